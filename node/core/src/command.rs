@@ -25,6 +25,7 @@ use crate::{
         SessionId,
     },
     kv::KeyRange,
+    mesh::CaUpdate,
     time::{Time, Ttl, WallTime},
 };
 
@@ -198,6 +199,8 @@ pub enum Command {
     AutopilotSet(AutopilotUpdate),
     /// Replace all keys of an interval by those of a snapshot.
     KeysRestore(KeysRestore),
+    /// Change the certificate authority of the service mesh.
+    Ca(CaUpdate),
 }
 
 /// Store a value under a key.

@@ -1,5 +1,7 @@
 //! Deadlines of everything that expires, ordered by time. When the earliest is due, the leader proposes a `Pulse`.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -32,6 +34,8 @@ pub enum DeadlineKey {
     Output(CheckKey),
     /// End of the longest hold of a mass failure.
     Hold,
+    /// End of the trust in a replaced CA root, by its id.
+    CaRoot(Arc<str>),
 }
 
 /// Time of a deadline, and its position in the queue, which may be earlier.

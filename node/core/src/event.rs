@@ -55,7 +55,7 @@ pub enum Change {
     Lease(LeaseId, bool),
     /// Member.
     Member(NodeName, Delta<Arc<Member>>),
-    /// CA root that was stored.
+    /// Roots or settings of the CA, with the root that is active afterwards.
     CaRoots(Arc<CaRoot>),
     /// Status of a member: the leader lost contact to it, or receives from it again.
     MemberStatus(Arc<Member>, Delta<Liveness>),
@@ -158,6 +158,8 @@ pub enum Topic {
     ConfigEntries,
     /// User events.
     UserEvents,
+    /// Instances that are proxies for one service, without their checks.
+    Proxies(ServiceName),
 }
 
 impl Topic {
@@ -169,6 +171,7 @@ impl Topic {
             Self::NodeServices(node) => Self::NodeServices(node.folded()),
             Self::Service(service) => Self::Service(service.folded()),
             Self::Endpoints(service) => Self::Endpoints(service.folded()),
+            Self::Proxies(service) => Self::Proxies(service.folded()),
             Self::Keys(_)
             | Self::Nodes
             | Self::Services
@@ -325,6 +328,8 @@ fn instance_topics(key: &InstanceKey, delta: &Delta<Arc<Instance>>) -> Vec<Topic
         // Answers on checks contain the name and tags of the instance.
         topics.extend([Topic::Services, Topic::Checks]);
     }
+    let rows = delta.before.iter().chain(&delta.after);
+    topics.extend(rows.filter_map(|row| row.proxied_service()).map(Topic::Proxies));
     let moved = before != after;
     topics.extend(before.into_iter().map(Topic::Service));
     if moved {

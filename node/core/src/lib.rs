@@ -54,6 +54,7 @@ pub mod kv;
 pub mod lease;
 pub mod limits;
 pub mod member;
+pub mod mesh;
 pub mod outcome;
 pub mod query;
 pub mod rules;

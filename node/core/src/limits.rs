@@ -132,6 +132,16 @@ pub const MEMBERS_MAX: usize = bound(64, 2);
 pub const CA_ROOTS_MAX: usize = bound(8, 2);
 /// Greatest encoded size of a CA root certificate with its encrypted key, in bytes.
 pub const CA_ROOT_BYTES_MAX: usize = bound(64 << 10, 512);
+/// Lifetime of leaf certificates unless another is set. Default of Consul.
+pub const LEAF_TTL_DEFAULT: Ttl = Ttl::seconds(72 * 3600);
+/// Shortest lifetime of leaf certificates. Their times are whole seconds, and the last third must suffice for a renewal.
+pub const LEAF_TTL_MIN: Ttl = Ttl::seconds(6);
+/// Longest lifetime of leaf certificates. Limit of Consul.
+pub const LEAF_TTL_MAX: Ttl = Ttl::seconds(365 * 24 * 3600);
+/// Greatest number of upstreams of a proxy.
+pub const UPSTREAMS_MAX: usize = bound(1_024, 2);
+/// Number of ports that are assigned to the sidecars at one address. Default of Consul.
+pub const SIDECAR_PORTS_MAX: usize = bound(256, 2);
 /// Greatest number of access rules of a policy, and of a credential with all its policies and roles.
 pub const RULES_MAX: usize = bound(4_096, 32);
 /// Greatest encoded size of the access rules of a policy or a credential, in bytes.

@@ -14,9 +14,11 @@ mod events;
 mod governance;
 mod keys;
 mod leases;
+mod mesh;
 mod prepared_queries;
 mod queue;
 mod secrets;
+mod sidecar;
 mod transactions;
 mod user_events;
 
@@ -37,11 +39,13 @@ pub use self::{
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
+    mesh::{IntentionsFor, MayCall, MeshCa, MeshEndpoints},
     prepared_queries::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, OnePreparedQuery, ResolvePreparedQuery,
     },
     queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
+    sidecar::{PlanSidecar, SidecarChanges, SidecarSource},
     transactions::{ReadCatalogTxn, ReadTxn},
     user_events::NewestUserEvents,
 };

@@ -6,6 +6,7 @@
 //! before anything is written, or executed completely.
 
 mod audit;
+mod ca;
 mod catalog_txn;
 mod client;
 mod deregister;
@@ -23,6 +24,7 @@ mod restored;
 mod resumed;
 mod rows;
 mod secret;
+mod sidecar;
 mod stored;
 mod tables;
 mod takeover;
@@ -51,7 +53,6 @@ use crate::{
     limits,
     member::Liveness,
     outcome::{Applied, Outcome, Rejection},
-    query::CaRootView,
     rules::{
         CLIENT_COMMANDS_INTERPRETED, DELETES_ARCHIVE_LATER, SESSIONS_RESERVED_FOR_SERVERS,
         SWEEP_FOLLOWS_WRITES,
@@ -272,6 +273,7 @@ impl State {
             Command::EventFire(event) => Ok(self.fire_event(w, event)),
             Command::AutopilotSet(update) => Ok(self.set_autopilot(w, *update)),
             Command::KeysRestore(restore) => Ok(self.kv.restore(w, restore)),
+            Command::Ca(update) => self.update_ca(w, update),
         }
     }
 
@@ -333,22 +335,6 @@ impl State {
         Ok(())
     }
 
-    fn set_ca_root(&mut self, w: &mut Writer, root: &CaRoot) -> Result<Outcome, Rejection> {
-        if !self.ca_roots.contains(&root.id) && self.ca_roots.len() >= limits::CA_ROOTS_MAX {
-            return Err(Rejection::too_many("CA roots", limits::CA_ROOTS_MAX));
-        }
-        let root = Arc::new(root.clone());
-        self.ca_roots.put(
-            root.id.clone(),
-            Arc::new(StoredRoot {
-                root: root.clone(),
-                index: w.index,
-            }),
-        );
-        w.emit(Change::CaRoots(root));
-        Ok(Outcome::CaRootSet)
-    }
-
     /// Appends events to the change log and updates the indexes of their topics.
     fn record(&mut self, events: &[Event]) {
         self.changes.append(events, self.quota());
@@ -375,6 +361,17 @@ impl State {
 
     /// Moves the topics of removed nodes and services to the removed topics, of which a bounded number is kept.
     fn bury_topics(&mut self, change: &Change) {
+        if let Change::Instance(
+            _,
+            Delta {
+                before: Some(before), ..
+            },
+        ) = change
+            && let Some(service) = before.proxied_service()
+            && self.catalog.proxies_of(&service).next().is_none()
+        {
+            self.touched.bury(&Topic::Proxies(service));
+        }
         match change {
             Change::Node(name, Delta { after: None, .. }) if !self.has_node(name) => {
                 for topic in [Topic::Node(name.clone()), Topic::NodeServices(name.clone())] {
@@ -490,17 +487,6 @@ impl State {
     /// Change log.
     pub fn changes(&self) -> &ChangeLog {
         &self.changes
-    }
-
-    /// CA roots. The one stored last is the active one.
-    pub fn ca_roots(&self) -> Vec<CaRootView> {
-        let newest = self.ca_roots.newest(..);
-        let view = |stored: &Arc<StoredRoot>| CaRootView {
-            root: stored.root.clone(),
-            active: Some(stored.index) == newest,
-            index: stored.index,
-        };
-        self.ca_roots.iter().map(|(_, stored)| view(stored)).collect()
     }
 
     /// Earliest time at which something may expire. `None` if nothing expires.

@@ -18,6 +18,7 @@ use crate::{
     id::{CheckId, CheckKey, InstanceKey, Key, check_name},
     kv::KeyRange,
     limits,
+    mesh::CaUpdate,
     outcome::Rejection,
     stored::PreparedQuery,
     time::Ttl,
@@ -94,6 +95,7 @@ impl Command {
             Self::PreparedQuery(update) => update.query().map_or(Ok(()), PreparedQuery::check),
             Self::AutopilotSet(update) => check_autopilot(&update.settings),
             Self::KeysRestore(restore) => check_keys_restore(restore),
+            Self::Ca(update) => check_ca(update),
             Self::Compact(_)
             | Self::LeaseRevoke(_)
             | Self::Renew(_)
@@ -166,6 +168,19 @@ fn check_autopilot(settings: &Autopilot) -> Result<(), Rejection> {
         )));
     }
     Ok(())
+}
+
+fn check_ca(update: &CaUpdate) -> Result<(), Rejection> {
+    let (min, max) = (limits::LEAF_TTL_MIN, limits::LEAF_TTL_MAX);
+    match update {
+        CaUpdate::SetLeafTtl(ttl) if !(min..=max).contains(ttl) => Err(Rejection::invalid(format!(
+            "the lifetime of leaf certificates must be at least {min} and at most {max}, not {ttl}"
+        ))),
+        CaUpdate::Rotate(rotation) => {
+            check_size("CA root", codec::encoded_len(rotation), limits::CA_ROOT_BYTES_MAX)
+        }
+        CaUpdate::SetLeafTtl(_) | CaUpdate::RetireOldRoots => Ok(()),
+    }
 }
 
 fn check_hold_limit(limit: Ttl) -> Result<(), Rejection> {
@@ -364,6 +379,9 @@ fn check_registration(registration: &Registration) -> Result<(), Rejection> {
         return Err(Rejection::invalid(format!(
             "details of check {id:?}, which is not in the registration"
         )));
+    }
+    if let Some(proxy) = &registration.service.proxy {
+        proxy.check(registration.register.service.as_ref())?;
     }
     check_register(&registration.register)
 }

@@ -31,9 +31,7 @@ pub fn needs(command: &Command, state: &State) -> Vec<Need> {
         Command::Txn(txn) => needs.add_txn(txn),
         Command::CatalogTxn(txn) => needs.add_catalog_txn(txn),
         Command::Register(register) => needs.add_registration(register, &NodeDetails::default()),
-        Command::Registration(registration) => {
-            needs.add_registration(&registration.register, &registration.node);
-        }
+        Command::Registration(registration) => needs.add_detailed_registration(registration),
         Command::Deregister(deregister) => needs.add_deregistration(deregister),
         Command::CheckUpdate(update) => needs.add_report(update),
         Command::LeaseOpen(open) => needs.add_new_lease(open),
@@ -55,6 +53,7 @@ pub fn needs(command: &Command, state: &State) -> Vec<Need> {
         Command::PreparedQuery(update) => needs.add_prepared_query(update),
         Command::Compact(_)
         | Command::CaRootSet(_)
+        | Command::Ca(_)
         | Command::RulesRaise(_)
         | Command::MemberRemove(_)
         | Command::QuotaSet(_)
@@ -173,10 +172,7 @@ impl<'a> Collector<'a> {
             match op {
                 CatalogOp::Keys(op) => self.add_op(op),
                 CatalogOp::Read(key) => self.add_row(Access::Read, key),
-                CatalogOp::Set(row, _) => {
-                    let registration = row.detailed_registration();
-                    self.add_registration(&registration.register, &registration.node);
-                }
+                CatalogOp::Set(row, _) => self.add_detailed_registration(&row.detailed_registration()),
                 CatalogOp::Remove(key, _) => self.add_row(Access::Write, key),
                 CatalogOp::EndLease(id) => self.add_lease(*id),
             }

@@ -51,6 +51,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         Command::HoldLimitSet(_) => Some("hold-limit"),
         Command::HoldRelease => Some("hold"),
         Command::AutopilotSet(_) => Some("autopilot"),
+        Command::Ca(_) => Some("ca"),
         Command::AuditKeep(_) => Some("audit"),
         _ => None,
     }

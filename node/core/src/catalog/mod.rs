@@ -1,8 +1,7 @@
 //! Service catalog: nodes and their instances.
 //!
 //! An instance is identified by its node and its id there. Names of services and nodes are compared without regard to
-//! the case of ASCII letters, ids with regard to it. `by_service`, `by_name` and `by_node_id` are derived from the two
-//! tables.
+//! the case of ASCII letters, ids with regard to it. The indexes `by_…` are derived from the two tables.
 
 mod write;
 
@@ -125,6 +124,8 @@ pub struct Catalog {
     pub(crate) instances: Table<InstanceKey, Arc<Instance>>,
     /// Instances by the service's name in lower case.
     by_service: Tree<(ServiceName, InstanceKey), ()>,
+    /// Proxies by the name of the service that they stand for, in lower case.
+    by_proxied: Tree<(ServiceName, InstanceKey), ()>,
     /// Nodes by their names in lower case, the oldest first.
     by_name: Tree<(NodeName, Index, NodeName), ()>,
     by_node_id: Tree<Arc<str>, Arc<Node>>,
@@ -184,6 +185,36 @@ impl Catalog {
                 .get(key)
                 .expect("by_service names rows of instances")
         })
+    }
+
+    /// Proxies that stand for a service, by node and id.
+    pub fn proxies_of(&self, service: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
+        self.proxies_from(service.folded(), NodeName::least())
+    }
+
+    /// Sidecars of an instance, by id.
+    pub fn sidecars_of(&self, instance: &Instance) -> impl Iterator<Item = &Arc<Instance>> {
+        let id = instance.service.id.as_str();
+        self.proxies_from(instance.service.name.folded(), instance.node.clone())
+            .take_while(|row| row.node == instance.node)
+            .filter(move |row| {
+                row.details
+                    .proxy
+                    .as_ref()
+                    .is_some_and(|proxy| *proxy.destination_id == *id)
+            })
+    }
+
+    fn proxies_from(&self, service: ServiceName, node: NodeName) -> impl Iterator<Item = &Arc<Instance>> {
+        let id = InstanceId::least();
+        self.by_proxied
+            .range((service.clone(), InstanceKey { node, id })..)
+            .take_while(move |((proxied, _), ())| *proxied == service)
+            .map(|((_, key), ())| {
+                self.instances
+                    .get(key)
+                    .expect("by_proxied names rows of instances")
+            })
     }
 
     /// Nodes with instances of a service, by name.

@@ -95,8 +95,7 @@ impl Catalog {
             .as_ref()
             .is_some_and(|instance| instance.service == *service && instance.details == *details);
         if let Some(before) = &before {
-            self.by_service
-                .remove(&(before.service.name.folded(), key.clone()));
+            self.forget_instance(before);
         }
         let instance = Arc::new(Instance {
             node: node.clone(),
@@ -139,8 +138,7 @@ impl Catalog {
         let Some(before) = self.instances.remove(key) else {
             return false;
         };
-        self.by_service
-            .remove(&(before.service.name.folded(), key.clone()));
+        self.forget_instance(&before);
         w.emit(Change::Instance(
             key.clone(),
             Delta {
@@ -149,6 +147,15 @@ impl Catalog {
             },
         ));
         true
+    }
+
+    /// Removes an instance from the derived indexes.
+    fn forget_instance(&mut self, instance: &Instance) {
+        self.by_service
+            .remove(&(instance.service.name.folded(), instance.key()));
+        if let Some(service) = instance.proxied_service() {
+            self.by_proxied.remove(&(service, instance.key()));
+        }
     }
 
     /// Removes a node from the derived indexes.
@@ -170,6 +177,9 @@ impl Catalog {
     pub(crate) fn load_instance(&mut self, instance: Arc<Instance>) {
         self.by_service
             .insert((instance.service.name.folded(), instance.key()), ());
+        if let Some(service) = instance.proxied_service() {
+            self.by_proxied.insert((service, instance.key()), ());
+        }
         self.instances.put(instance.key(), instance);
     }
 }

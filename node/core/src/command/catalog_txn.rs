@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     id::{CheckKey, InstanceKey, LeaseId, NodeName},
+    mesh::MESH_RULES,
     rules::REGISTRATION_DETAILS,
 };
 
@@ -89,7 +90,10 @@ impl CatalogTxn {
 
     /// First rules that support all operations of the transaction.
     pub(super) fn rules(&self) -> u32 {
-        if self.has_details() {
+        let is_in_mesh = |op: &CatalogOp| matches!(op, CatalogOp::Set(row, _) if row.is_in_mesh());
+        if self.ops.iter().any(is_in_mesh) {
+            MESH_RULES
+        } else if self.has_details() {
             REGISTRATION_DETAILS
         } else {
             2
@@ -120,8 +124,12 @@ impl CatalogTxn {
 }
 
 impl CatalogRow {
+    fn is_in_mesh(&self) -> bool {
+        matches!(self, Self::DetailedInstance(.., details) if details.is_in_mesh())
+    }
+
     fn for_rules(self, rules: u32) -> Self {
-        let knows = rules >= REGISTRATION_DETAILS;
+        let knows = rules >= REGISTRATION_DETAILS || self.is_in_mesh();
         match self {
             Self::DetailedNode(node, definition, details) if !knows || details.is_empty() => {
                 Self::Node(node, definition)

@@ -8,6 +8,7 @@ use super::{CheckDefinition, Command, Register};
 use crate::{
     codec,
     id::{CheckId, InstanceId, NodeName},
+    mesh::{MESH_RULES, Proxy},
     rules::REGISTRATION_DETAILS,
     tagged::tagged_fields,
 };
@@ -31,6 +32,10 @@ tagged_fields! {
         ports: Vec<ServicePort> => Ports,
         /// Locality of the instance, if it differs from that of its node.
         locality: Locality => Locality,
+        /// Settings of the proxy, if the instance is one. Since rules 6.
+        proxy: Option<Arc<Proxy>> => Proxy,
+        /// True if the instance speaks the mesh's mutual TLS itself. Since rules 6.
+        is_mesh_native: bool => MeshNative,
     }
 }
 
@@ -58,6 +63,13 @@ tagged_fields! {
         alias_service: Option<InstanceId> => AliasService,
         /// Node whose health the check copies, or the node of that instance if it isn't the check's own. Since rules 5.
         alias_node: Option<NodeName> => AliasNode,
+    }
+}
+
+impl ServiceDetails {
+    /// True if the instance takes connections of the service mesh.
+    pub fn is_in_mesh(&self) -> bool {
+        self.proxy.is_some() || self.is_mesh_native
     }
 }
 
@@ -126,9 +138,9 @@ impl Registration {
     }
 
     /// Command for this registration under the given rules. Rules before 3 don't support details, so the details are
-    /// left out.
+    /// left out. An instance of the mesh would be useless without them, so its command is refused under such rules.
     pub fn into_command(self, rules: u32) -> Command {
-        if rules < REGISTRATION_DETAILS || !self.has_details() {
+        if rules < REGISTRATION_DETAILS && !self.service.is_in_mesh() || !self.has_details() {
             Command::Register(Box::new(self.register))
         } else {
             Command::Registration(Box::new(self))
@@ -138,7 +150,9 @@ impl Registration {
     /// First rules that support the registration with all its details.
     pub(super) fn rules(&self) -> u32 {
         let is_new = |details: &CheckDetails| details.on_host || details.host_lease || details.is_alias();
-        if self.checks.values().any(is_new) {
+        if self.service.is_in_mesh() {
+            MESH_RULES
+        } else if self.checks.values().any(is_new) {
             HOST_AGENTS
         } else {
             REGISTRATION_DETAILS

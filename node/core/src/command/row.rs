@@ -1,7 +1,7 @@
 //! Table of commands: one row for each command, with its properties.
 
 use super::{CheckUpdate, Command, Register, Registration};
-use crate::rules::SESSIONS_EXEMPT_FROM_QUOTA;
+use crate::{mesh::MESH_RULES, rules::SESSIONS_EXEMPT_FROM_QUOTA};
 
 /// Row of the table of commands.
 pub(crate) struct CommandRow<'a> {
@@ -77,11 +77,18 @@ impl Command {
             Self::AuditKeep(_) => ("audit_keep", 4, Never, None),
             Self::Secret(update) => ("secret", 4, Growth::of(update.grows()), None),
             Self::PreparedQuery(update) => ("prepared_query", 5, Growth::of(update.query().is_some()), None),
-            Self::ConfigEntry(update) => ("config_entry", 5, Growth::of(update.change.grows()), None),
+            Self::ConfigEntry(update) => (
+                "config_entry",
+                update.change.rules(),
+                Growth::of(update.change.grows()),
+                None,
+            ),
             // The number of events has a small bound.
             Self::EventFire(_) => ("event_fire", 5, Never, None),
             Self::AutopilotSet(_) => ("autopilot_set", 5, Never, None),
             Self::KeysRestore(_) => ("keys_restore", 5, Always, None),
+            // A root whose key was stolen must be replaceable in a full cluster, too.
+            Self::Ca(_) => ("ca", MESH_RULES, Never, None),
         };
         CommandRow {
             name,

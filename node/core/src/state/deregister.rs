@@ -136,6 +136,9 @@ impl State {
     }
 
     pub(super) fn remove_instance(&mut self, w: &mut Writer, key: &InstanceKey) -> bool {
+        for sidecar in self.dependent_sidecars(key) {
+            self.drop_instance(w, &sidecar.key());
+        }
         let found = self.drop_instance(w, key);
         self.update_aliases(w, &key.node);
         found

@@ -51,6 +51,7 @@ impl State {
             DeadlineKey::Orphans(node) => self.end_orphans(w, &node),
             DeadlineKey::Output(check) => self.publish_output(w, &check),
             DeadlineKey::Hold => self.end_hold(w),
+            DeadlineKey::CaRoot(id) => self.retire_ca_root(w, &id),
         }
     }
 

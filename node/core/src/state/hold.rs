@@ -131,7 +131,16 @@ impl State {
 
     /// Applies the hold to the instances of one service: shows suspects as passing if too few instances would remain
     /// without them.
-    pub(crate) fn apply_hold(&self, mut endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
+    pub(crate) fn apply_hold(&self, endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
+        self.hold_suspects(endpoints, false)
+    }
+
+    /// Applies the hold to the proxies of one service. The sidecar of a suspect counts as one.
+    pub(crate) fn apply_hold_to_proxies(&self, endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
+        self.hold_suspects(endpoints, true)
+    }
+
+    fn hold_suspects(&self, mut endpoints: Vec<Endpoint>, through_aliases: bool) -> Vec<Endpoint> {
         if self.late.held_since.is_none() {
             return endpoints;
         }
@@ -140,16 +149,28 @@ impl State {
             .filter(|endpoint| endpoint.status() != Status::Critical);
         if left.count() * 2 < endpoints.len() {
             for endpoint in &mut endpoints {
-                self.show_failed_checks_as_passing(endpoint);
+                self.show_failed_checks_as_passing(endpoint, through_aliases);
             }
         }
         endpoints
     }
 
+    /// True for an alias check that is critical only because its instance is a suspect, such as that of a sidecar.
+    fn copies_suspect(&self, alias: &Check) -> bool {
+        let (Some(node), Some(id)) = (alias.aliased_node(), &alias.details.alias_service) else {
+            return false;
+        };
+        let checks = self.health.of(node, Some(id)).chain(self.health.of(node, None));
+        let mut critical = checks.filter(|check| check.status == Status::Critical).peekable();
+        critical.peek().is_some() && critical.all(|check| self.is_suspect(&check.key()))
+    }
+
     /// Shows the failed checks of an instance as passing.
-    fn show_failed_checks_as_passing(&self, endpoint: &mut Endpoint) {
+    fn show_failed_checks_as_passing(&self, endpoint: &mut Endpoint, through_aliases: bool) {
         for check in &mut endpoint.checks {
-            if self.check_failures.rows.contains(&check.key()) {
+            if self.check_failures.rows.contains(&check.key())
+                || through_aliases && self.copies_suspect(check)
+            {
                 let output = format!(
                     "held as passing, because many instances turned critical at once; the check says: {}",
                     check.output

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{
     command::{Addresses, StoredAutopilot},
     id::{Index, NodeName},
+    mesh::CaState,
     tagged::tagged_fields,
     time::{Time, Ttl},
 };
@@ -22,5 +23,7 @@ tagged_fields! {
         member_addresses: Arc<BTreeMap<NodeName, Addresses>> => MemberAddresses,
         /// Settings of the autopilot, if they were ever changed.
         autopilot: Option<StoredAutopilot> => Autopilot,
+        /// Settings of the mesh's CA, and the links between its roots.
+        ca: CaState => Ca,
     }
 }

@@ -59,16 +59,23 @@ impl State {
             changed |= self
                 .catalog
                 .put_instance(w, node, service, &registration.service, content);
+            // A registration that replaces checks takes over only those that it names.
+            let is_wanted = |check: &Check| {
+                *existing == ExistingChecks::Keep
+                    || checks.iter().any(|named| named.id == check.definition.id)
+            };
             for old in &previous {
-                self.take_over_checks(w, old, &key, register);
+                self.take_over_checks(w, old, &key, is_wanted);
                 changed = true;
             }
             changed |= self.put_checks(w, registration, Some(&service.id));
-            self.record_heartbeat(w, key, *heartbeat, repeated);
+            self.record_heartbeat(w, key.clone(), *heartbeat, repeated);
             for old in &previous {
+                self.move_sidecars(w, old, node);
                 self.remove_instance(w, old);
                 self.remove_node_if_unused(w, &old.node);
             }
+            self.update_sidecars(w, &key);
         } else {
             changed |= self.put_checks(w, registration, None);
         }
@@ -86,6 +93,7 @@ impl State {
             ..
         } = &registration.register;
         self.check_host_lease(registration)?;
+        self.check_assigned_port(registration)?;
         match node_update {
             Some(definition) => self.catalog.check_node_id(node, definition)?,
             None if self.catalog.node(node).is_none() => return Err(Rejection::UnknownNode(node.clone())),

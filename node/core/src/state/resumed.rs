@@ -80,6 +80,7 @@ impl State {
             DeadlineKey::Session(_)
             | DeadlineKey::LockDelay(_)
             | DeadlineKey::Output(_)
+            | DeadlineKey::CaRoot(_)
             | DeadlineKey::Hold => None,
         }
     }

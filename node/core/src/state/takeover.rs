@@ -42,29 +42,21 @@ impl State {
             .collect()
     }
 
-    fn effective_address(&self, node: &NodeName, service: &Service) -> Option<Arc<str>> {
+    pub(crate) fn effective_address(&self, node: &NodeName, service: &Service) -> Option<Arc<str>> {
         let address = self.catalog.node(node).map(|node| &node.definition.address);
         let own = Some(&service.address).filter(|own| !own.is_empty());
         own.or(address).cloned()
     }
 
     /// Copies the checks of a previous registration to the new instance, unless it has checks with these ids. The
-    /// registration that follows finds them and keeps their status. A registration that replaces checks takes over only
-    /// those that it names.
+    /// registration that follows finds them and keeps their status.
     pub(super) fn take_over_checks(
         &mut self,
         w: &mut Writer,
         from: &InstanceKey,
         to: &InstanceKey,
-        register: &Register,
+        wanted: impl Fn(&Check) -> bool,
     ) {
-        let wanted = |check: &Check| {
-            register.existing == ExistingChecks::Keep
-                || register
-                    .checks
-                    .iter()
-                    .any(|named| named.id == check.definition.id)
-        };
         let checks: Vec<_> = self
             .health
             .of(&from.node, Some(&from.id))

@@ -12,6 +12,7 @@ use crate::{
     command::Guard,
     id::{Index, check_name},
     limits,
+    mesh::{ANY_SERVICE, Intention, MESH_RULES},
     outcome::Rejection,
     table::Table,
     tagged::tagged_fields,
@@ -136,6 +137,9 @@ impl ConfigKey {
             | ConfigKind::ServiceRouter
             | ConfigKind::ServiceSplitter
             | ConfigKind::ServiceResolver => Need::named(Access::Write, Resource::Service, &self.name),
+            ConfigKind::ServiceIntentions if *self.name == *ANY_SERVICE => {
+                Need::all(Access::Write, Resource::Intention)
+            }
             ConfigKind::ServiceIntentions => Need::named(Access::Write, Resource::Intention, &self.name),
             ConfigKind::RateLimit | ConfigKind::RateLimitByAddress => {
                 Need::unnamed(Access::Write, Resource::Operator)
@@ -179,6 +183,8 @@ tagged_fields! {
         text: Arc<str> => Text,
         /// Part of the text that discovery chains are compiled from.
         part: ChainPart => Part,
+        /// Sources in the text of `service-intentions`, in their order. Since rules 6.
+        intentions: Vec<Intention> => Intentions,
     }
 }
 
@@ -281,6 +287,14 @@ impl ConfigChange {
         }
     }
 
+    /// First rules that support the change.
+    pub(crate) fn rules(&self) -> u32 {
+        match self {
+            Self::Set(entry) if !entry.intentions.is_empty() => MESH_RULES,
+            Self::Set(_) | Self::Remove(_) => 5,
+        }
+    }
+
     /// True if the change makes the state grow. Then it is rejected when the quota is used up.
     pub(crate) fn grows(&self) -> bool {
         match self {
@@ -316,6 +330,7 @@ impl ConfigUpdate {
                 limit: limits::CONFIG_ENTRY_BYTES_MAX as u64,
             });
         }
+        entry.check_intentions()?;
         entry.check_part().map_err(Rejection::invalid)
     }
 }

@@ -30,6 +30,7 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<ConfigUpdate, Bo
             (entry.kind, entry.name) = (kind, name.into());
             entry.text = expand(args.take_key("text").unwrap_or("{}")).into();
             entry.part = part(kind, args)?;
+            entry.intentions = super::mesh::intentions(args);
             ConfigChange::Set(entry)
         }
         "remove" => ConfigChange::Remove(ConfigKey::new(kind, &name)),
@@ -89,7 +90,10 @@ fn resolver(args: &mut ArgumentConsumer<'_>) -> Result<ServiceResolver, Box<dyn 
     Ok(resolver)
 }
 
-fn words<'a>(args: &mut ArgumentConsumer<'a>, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+pub(super) fn words<'a>(
+    args: &mut ArgumentConsumer<'a>,
+    key: &str,
+) -> impl Iterator<Item = &'a str> + use<'a> {
     args.take_key(key).into_iter().flat_map(|text| text.split(','))
 }
 
@@ -134,7 +138,7 @@ pub(super) fn ask(
                 Err(reason) => reason.clone(),
             })
         }
-        _ => return Ok(None),
+        _ => return super::mesh::ask(state, question, args),
     }))
 }
 

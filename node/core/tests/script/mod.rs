@@ -10,6 +10,7 @@ mod audit;
 mod catalog_txn;
 mod config_entry;
 mod governance;
+mod mesh;
 mod parse;
 mod queue;
 mod secret;
@@ -82,6 +83,13 @@ impl Script {
                     String::new()
                 }
                 Err(refusal) => refusal,
+            }),
+            "plan_sidecar" => Ok(match mesh::plan(&self.state, args)? {
+                Ok(command) => {
+                    self.proposed.push(Request::internal(command));
+                    String::new()
+                }
+                Err(rejection) => rejection.to_string(),
             }),
             "apply_proposed" => {
                 let proposed = std::mem::take(&mut self.proposed);

@@ -154,6 +154,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "config_entry" => Command::ConfigEntry(Box::new(super::config_entry::update(args)?)),
         "event_fire" => Command::EventFire(Box::new(super::stored::event(args)?)),
         "prepared_query" => Command::PreparedQuery(Box::new(super::stored::query_update(args)?)),
+        "ca" => Command::Ca(super::mesh::ca_update(args)?),
         "quota_set" => Command::QuotaSet(pos(args)?.parse()?),
         "keys_restore" => Command::KeysRestore(keys_restore(args)?),
         "autopilot_set" => Command::AutopilotSet(autopilot(args)?),
@@ -191,7 +192,7 @@ fn autopilot(args: &mut ArgumentConsumer<'_>) -> Result<AutopilotUpdate, Box<dyn
     Ok(AutopilotUpdate { settings, guard })
 }
 
-fn root(args: &mut ArgumentConsumer<'_>) -> Result<CaRoot, Box<dyn Error>> {
+pub(super) fn root(args: &mut ArgumentConsumer<'_>) -> Result<CaRoot, Box<dyn Error>> {
     Ok(CaRoot {
         id: pos(args)?.into(),
         trust_domain: "test".into(),
@@ -313,6 +314,8 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     check.alias_node = args.take_key("alias-node").map(unparsed);
     check.on_host = args.take_key("on-host") == Some("yes");
     check.host_lease = args.take_key("host-lease") == Some("yes");
+    service.proxy = super::mesh::proxy(args)?;
+    service.is_mesh_native = args.take_key("native") == Some("yes");
     let register = register(args)?;
     let details = |definition: &CheckDefinition| (definition.id.clone(), check.clone());
     Ok(Registration {
@@ -344,7 +347,7 @@ pub(crate) fn service_definition(
     Ok(Service {
         id: unparsed(args.take_key("id").unwrap_or(name)),
         name: unparsed(name),
-        kind: "".into(),
+        kind: args.take_key("kind").unwrap_or_default().into(),
         tags: words(args.take_key("tags")),
         address: expand(args.take_key("address").unwrap_or_default()).into(),
         tagged_addresses: BTreeMap::new(),

@@ -205,6 +205,7 @@ fn topic(topic: &Topic) -> String {
         Topic::PreparedQueries => "prepared-queries".into(),
         Topic::ConfigEntries => "config-entries".into(),
         Topic::UserEvents => "user-events".into(),
+        Topic::Proxies(service) => format!("proxies[{service}]"),
         Topic::All => "all".into(),
     }
 }

@@ -2,7 +2,9 @@
 
 use super::{Access, Collector, Need, Resource};
 use crate::{
-    command::{CatalogKey, CheckUpdate, Deregister, NodeDetails, Register, Target, UpdateSource},
+    command::{
+        CatalogKey, CheckUpdate, Deregister, NodeDetails, Register, Registration, Target, UpdateSource,
+    },
     id::{CheckKey, InstanceId, InstanceKey, NodeName},
 };
 
@@ -38,6 +40,14 @@ impl Collector<'_> {
                     id: check.id.clone(),
                 },
             );
+        }
+    }
+
+    /// Adds the needs of a registration with details. A proxy gets the traffic of the service that it stands for.
+    pub(super) fn add_detailed_registration(&mut self, registration: &Registration) {
+        self.add_registration(&registration.register, &registration.node);
+        if let Some(proxy) = &registration.service.proxy {
+            self.add(Need::named(Access::Write, Resource::Service, &proxy.destination));
         }
     }
 

@@ -39,7 +39,7 @@ impl State {
     }
 
     /// Lease of the agent on a node. `None` if there was never an agent.
-    fn host_lease(&self, node: &NodeName) -> Option<&Check> {
+    pub(crate) fn host_lease(&self, node: &NodeName) -> Option<&Check> {
         let mut checks = self.health.of(node, None);
         checks
             .find(|check| check.details.host_lease)

@@ -200,6 +200,7 @@ impl Model {
             | Command::ConfigEntry(_)
             | Command::EventFire(_)
             | Command::AutopilotSet(_)
+            | Command::Ca(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }

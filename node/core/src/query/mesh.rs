@@ -1,0 +1,132 @@
+//! Queries of the service mesh: endpoints, intentions and the CA.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{Answer, Endpoint, Query, has_many_rows};
+use crate::{
+    access::{Access, Mode, Need, Reader, Resource, Secrecy},
+    event::Topic,
+    id::ServiceName,
+    mesh::{CaView, Callers},
+    state::State,
+};
+
+/// Instances that take the mesh's connections for a service: its proxies, and its own instances that need none.
+#[derive(Clone, Debug)]
+pub struct MeshEndpoints(pub ServiceName);
+
+impl Query for MeshEndpoints {
+    type Value = Vec<Endpoint>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let native = state
+            .instances_of(&self.0)
+            .filter(|row| row.details.is_mesh_native);
+        let instances = state.catalog().proxies_of(&self.0).chain(native);
+        let endpoints = instances.map(|instance| Endpoint::of(state, instance));
+        self.head(state)
+            .with(state.apply_hold_to_proxies(endpoints.collect()))
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        let proxies = state.catalog().proxies_of(&self.0).map(|row| &row.service.name);
+        let services: BTreeSet<_> = proxies.chain([&self.0]).map(ServiceName::folded).collect();
+        let interest = services
+            .into_iter()
+            .map(Topic::Endpoints)
+            .chain([Topic::Proxies(self.0.folded())]);
+        Answer::new(state, interest.collect(), ())
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        has_many_rows(
+            state
+                .catalog()
+                .proxies_of(&self.0)
+                .chain(state.instances_of(&self.0)),
+        )
+    }
+
+    // The right to a service suffices for its proxies, whatever their own names are.
+    fn restrict(&self, mut endpoints: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        endpoints.retain(|row| {
+            reader.sees(reader.may_read_service(&self.0) && reader.may_read_node(&row.node.name))
+        });
+        Ok(endpoints)
+    }
+}
+
+/// Services that may call a service. As in Consul, a call that no intention matches is allowed unless access control denies by
+/// default.
+#[derive(Clone, Debug)]
+pub struct IntentionsFor(pub Arc<str>);
+
+impl Query for IntentionsFor {
+    type Value = Callers;
+
+    fn ask(&self, state: &State) -> Answer<Callers> {
+        let settings = &state.governance().settings().content;
+        let default = settings.mode == Mode::Open || settings.dry_run || settings.tokens_allow_by_default;
+        self.head(state)
+            .with(state.stored().config.callers(&self.0, default))
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        Answer::new(state, vec![Topic::ConfigEntries, Topic::Governance], ())
+    }
+
+    // The proxies of a service enforce its intentions, so the right to be that service suffices.
+    fn restrict(&self, callers: Callers, reader: &Reader<'_>) -> Result<Callers, Need> {
+        let as_proxy = reader.require(Need::named(Access::Write, Resource::Service, &self.0));
+        as_proxy.or_else(|_| reader.require(Need::named(Access::Read, Resource::Intention, &self.0)))?;
+        Ok(callers)
+    }
+}
+
+/// Decision of the intentions about the calls from one service to another.
+#[derive(Clone, Debug)]
+pub struct MayCall {
+    /// Name of the calling service.
+    pub source: Arc<str>,
+    /// Name of the called service.
+    pub destination: Arc<str>,
+}
+
+impl Query for MayCall {
+    type Value = bool;
+
+    fn ask(&self, state: &State) -> Answer<bool> {
+        let callers = IntentionsFor(self.destination.clone()).ask(state);
+        let allowed = callers.value.allows(&self.source);
+        callers.with(allowed)
+    }
+
+    fn restrict(&self, allowed: bool, reader: &Reader<'_>) -> Result<bool, Need> {
+        reader.require(Need::named(Access::Read, Resource::Service, &self.destination))?;
+        Ok(allowed)
+    }
+}
+
+/// Roots and settings of the mesh's CA.
+#[derive(Clone, Copy, Debug)]
+pub struct MeshCa;
+
+impl Query for MeshCa {
+    type Value = CaView;
+
+    fn ask(&self, state: &State) -> Answer<CaView> {
+        self.head(state).with(state.ca())
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        Answer::new(state, vec![Topic::CaRoots], ())
+    }
+
+    fn restrict(&self, ca: CaView, _reader: &Reader<'_>) -> Result<CaView, Need> {
+        Ok(ca)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Public
+    }
+}
