@@ -15,6 +15,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/lease.proto",
     "spine/v1/lock.proto",
     "spine/v1/members.proto",
+    "spine/v1/mesh.proto",
     "spine/v1/secret.proto",
     "spine/v1/session.proto",
     "spine/v1/watch.proto",
@@ -33,6 +34,7 @@ const INTERNAL: &[&str] = &[
 /// Messages with secrets. `src/lib.rs` implements `Debug` for them.
 const SECRET: &[&str] = &[
     ".spine.internal.v1.Requester",
+    ".spine.v1.GetLeafResponse",
     ".spine.v1.GetSecretResponse",
     ".spine.v1.PutSecretRequest",
 ];

@@ -26,6 +26,7 @@ mod lease;
 mod limits;
 mod lock;
 mod members;
+mod mesh;
 mod pool;
 mod queue;
 mod registration;
@@ -53,6 +54,7 @@ pub use self::{
     lease::{Lease, LeaseId, LeaseLost, Leases},
     lock::{Election, Leadership, Lock, LockGuard, Observer},
     members::Members,
+    mesh::Mesh,
     registration::Registration,
     resolver::{Resolver, ResolverBuilder},
     secrets::{SecretValue, Secrets},
@@ -86,6 +88,8 @@ pub struct Client {
     pub governance: Governance,
     /// The audit trail.
     pub audit: Audit,
+    /// Sidecars, config entries and certificates of the service mesh.
+    pub mesh: Mesh,
     /// Secrets for services.
     pub secrets: Secrets,
 }
@@ -178,6 +182,7 @@ impl Client {
             admin: Admin::new(caller.clone()),
             governance: Governance::new(caller.clone()),
             audit: Audit::new(caller.clone()),
+            mesh: Mesh::new(caller.clone()),
             secrets: Secrets::new(caller),
         }
     }
@@ -262,7 +267,7 @@ impl Builder {
     /// server answers before the deadline, or if one server rejects a write that another one may have
     /// applied.
     ///
-    /// These writes are numbered: puts, deletes and transactions of [`Kv`], writes of [`Secrets`],
+    /// These writes are numbered: puts, deletes and transactions of [`Kv`], writes of [`Secrets`] and config entries,
     /// registrations and deregistrations of [`Catalog`], and reports of [`Health`]. Writes of leases, locks,
     /// elections, members and administration are not numbered and behave as without a session.
     ///

@@ -110,6 +110,18 @@ methods! {
         server_status(v1::ServerStatusRequest) -> v1::ServerStatusResponse;
         transfer_leadership(v1::TransferLeadershipRequest) -> v1::TransferLeadershipResponse;
     }
+    mesh_client::MeshClient {
+        configure_ca(v1::ConfigureCaRequest) -> v1::ConfigureCaResponse;
+        delete_config_entry(v1::DeleteConfigEntryRequest) -> v1::DeleteConfigEntryResponse;
+        get_ca(v1::GetCaRequest) -> v1::GetCaResponse;
+        get_config_entry(v1::GetConfigEntryRequest) -> v1::GetConfigEntryResponse;
+        get_leaf(v1::GetLeafRequest) -> v1::GetLeafResponse;
+        list_config_entries(v1::ListConfigEntriesRequest) -> v1::ListConfigEntriesResponse;
+        put_config_entry(v1::PutConfigEntryRequest) -> v1::PutConfigEntryResponse;
+        register_sidecar(v1::RegisterSidecarRequest) -> v1::RegisterSidecarResponse;
+        retire_ca_roots(v1::RetireCaRootsRequest) -> v1::RetireCaRootsResponse;
+        rotate_ca(v1::RotateCaRequest) -> v1::RotateCaResponse;
+    }
     secrets_client::SecretsClient {
         delete_secret(v1::DeleteSecretRequest) -> v1::DeleteSecretResponse;
         get_secret(v1::GetSecretRequest) -> v1::GetSecretResponse;

@@ -7,25 +7,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose, SanType,
-    SerialNumber,
-};
-use sha2::{Digest, Sha256};
 use spine_api::{
     Blocking, Context, Error, Read, Registry, Role,
+    mesh::ca::first_root,
     seal::{Sealed, UnsealError},
 };
-use spine_core::{CaRoot, CaRoots, Command, Dialect, Outcome, WallTime};
-use time::OffsetDateTime;
+use spine_core::{CaRoot, CaRoots, Command, Dialect, Outcome};
 
-use crate::world::{World, rng::Rng};
+use crate::world::World;
 
-/// Lifetime of a root: ten years, because every proxy has to be updated when a root is replaced.
-const ROOT_LIFETIME: time::Duration = time::Duration::days(3652);
-/// A certificate is valid from a minute before its creation, because the clocks of machines differ.
-const CLOCK_SKEW: time::Duration = time::Duration::minutes(1);
 /// Time that a follower waits for the root before it checks again which server leads.
 const ROOT_WAIT: Duration = Duration::from_secs(1);
 
@@ -170,83 +160,17 @@ fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
             keys.seal(by, Sealed::CaKey(root), plain)
         })
     };
-    Ok(make_root(
-        &status.cluster_id,
-        world.clock.wall(),
-        &*world.rng,
-        seal,
-    )?)
-}
-
-/// Creates the root of a cluster: a certificate with an ECDSA P-256 key and the trust domain as URI. `seal` gets the id of
-/// the root and the private key, and returns the sealed form.
-fn make_root(
-    cluster_id: &str,
-    now: WallTime,
-    rng: &dyn Rng,
-    seal: impl FnOnce(&str, &[u8]) -> Option<Vec<u8>>,
-) -> Result<CaRoot, rcgen::Error> {
-    // Consul's form, which the tests of its clients expect. SPIFFE accepts any name.
-    let trust_domain = format!("{cluster_id}.consul");
-    // Positive as a signed 64-bit number, because Consul's clients parse it as one.
-    let serial = rng.bits() >> 1;
-    let made = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now.0) * 1_000_000);
-    let made = made.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let mut params = CertificateParams::default();
-    params.not_before = made - CLOCK_SKEW;
-    params.not_after = made + ROOT_LIFETIME;
-    params.serial_number = Some(SerialNumber::from(serial));
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![
-        KeyUsagePurpose::KeyCertSign,
-        KeyUsagePurpose::CrlSign,
-        KeyUsagePurpose::DigitalSignature,
-    ];
-    params.subject_alt_names = vec![SanType::URI(format!("spiffe://{trust_domain}").try_into()?)];
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(
-        DnType::CommonName,
-        format!("Spine CA {}", cluster_id.get(..8).unwrap_or(cluster_id)),
-    );
-    let key = KeyPair::generate()?;
-    let certificate = params.self_signed(&key)?;
-    let id = hex::encode(Sha256::digest(certificate.der()));
-    let sealed_key = seal(&id, key.serialized_der()).map(Bytes::from);
-    Ok(CaRoot {
-        sealed_key,
-        trust_domain: trust_domain.into(),
-        certificate_pem: certificate.pem().into(),
-        serial: serial.to_string().into(),
-        key_id: colons(&params.key_identifier(&key)).into(),
-        key_type: "ec".into(),
-        key_bits: 256,
-        not_before: wall(params.not_before),
-        not_after: wall(params.not_after),
-        id: id.into(),
-    })
-}
-
-/// Converts a certificate's time, which has whole seconds.
-fn wall(moment: OffsetDateTime) -> WallTime {
-    WallTime(u64::try_from(moment.unix_timestamp()).unwrap_or(0) * 1_000)
-}
-
-/// Formats bytes as `ab:cd:…`, the usual form of key ids.
-fn colons(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect::<Vec<_>>()
-        .join(":")
+    Ok(first_root(&status.cluster_id, world.clock.wall(), seal)?)
 }
 
 #[cfg(test)]
 mod tests {
+    use rcgen::KeyPair;
     use spine_api::{local::Local, seal::SealKeys};
-    use spine_core::NodeName;
+    use spine_core::{NodeName, WallTime};
 
     use super::*;
-    use crate::world::rng::OsRng;
+    use crate::world::rng::{OsRng, Rng};
 
     const NOW: WallTime = WallTime(1_800_000_000_000);
     const CLUSTER: &str = "11111111-2222-3333-4444-555555555555";
@@ -263,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_root_is_valid_for_ten_years_and_names_its_trust_domain() {
-        let root = make_root(CLUSTER, NOW, &OsRng, |_, _| None).unwrap();
+        let root = first_root(CLUSTER, NOW, |_, _| None).unwrap();
         assert_eq!(&*root.trust_domain, format!("{CLUSTER}.consul"));
         assert!(root.certificate_pem.starts_with("-----BEGIN CERTIFICATE-----"));
         assert!(root.serial.parse::<i64>().is_ok());
@@ -285,7 +209,7 @@ mod tests {
         let private = keys(&[7]).open(Sealed::CaKey(&made[0].root.id), &sealed).unwrap();
         assert!(KeyPair::try_from(private.as_slice()).is_ok());
         // The proposal of a leader that doesn't know the root yet is ignored.
-        let late = make_root("another", NOW, &OsRng, |_, _| None).unwrap();
+        let late = first_root("another", NOW, |_, _| None).unwrap();
         let cx = Context::new(Dialect::Internal);
         propose_root(&*local, &cx, Command::CaRootInitial(late))
             .await
@@ -295,7 +219,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_needs_the_key_that_sealed_the_root() {
-        let root = make_root(CLUSTER, NOW, &OsRng, |id, plain| {
+        let root = first_root(CLUSTER, NOW, |id, plain| {
             let keys = keys(&[7]);
             Some(keys.seal_for_0_3(keys.newest().unwrap(), id, plain))
         });

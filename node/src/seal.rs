@@ -8,6 +8,7 @@ use std::{
 use spine_api::seal::{KEY_BYTES, SealKeys, SecretKey};
 
 use crate::{
+    config::Config,
     owner_only::{self, ReadableByOthers},
     world::rng::Rng,
 };
@@ -34,6 +35,14 @@ pub enum SealKeyError {
         /// Length of the file in bytes.
         length: usize,
     },
+}
+
+/// Sealing keys of a server. If its data are temporary and no file is named, it gets a random key that ends with them.
+pub(crate) fn keys_of(config: &Config, rng: Arc<dyn Rng>) -> Result<SealKeys, SealKeyError> {
+    if config.data_dir.is_none() && config.seal_keys.is_empty() {
+        return Ok(SealKeys::temporary(move || rng.bits()));
+    }
+    read_keys(&config.seal_keys, rng)
 }
 
 /// Reads the sealing keys of a server, the newest first.

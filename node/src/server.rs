@@ -189,7 +189,7 @@ impl Server {
     }
 
     async fn begin(config: Config, world: World) -> Result<Self, ServeError> {
-        let seal_keys = seal::read_keys(&config.seal_keys, world.rng.clone())?;
+        let seal_keys = seal::keys_of(&config, world.rng.clone())?;
         let listeners = Listeners::open(&world, &config).await?;
         let (data_dir, temporary) = data_dir(&config)?;
         let locations = listeners.locations(data_dir);
@@ -636,6 +636,7 @@ fn grpc_router(config: &Config, ops: &Ops, host: Host, requests: &ClientRequests
     let settings = native::Settings {
         default_service_ttl: config.default_service_ttl,
         host: Some(Arc::new(host)),
+        config_decoder: Some(consul::decode_config_entry),
         ..native::Settings::default()
     };
     let services = native::services(ops.registry.clone(), settings);

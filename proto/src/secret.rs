@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::v1::{GetSecretResponse, PutSecretRequest};
+use crate::v1::{GetLeafResponse, GetSecretResponse, PutSecretRequest};
 
 impl fmt::Debug for PutSecretRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -17,6 +17,14 @@ impl fmt::Debug for GetSecretResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GetSecretResponse")
             .field("version", &self.version)
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for GetLeafResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GetLeafResponse")
+            .field("uri", &self.uri)
             .finish_non_exhaustive()
     }
 }

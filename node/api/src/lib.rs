@@ -14,12 +14,16 @@ pub mod dns;
 #[cfg(feature = "dialects")]
 mod draw;
 #[cfg(feature = "dialects")]
+mod duration;
+#[cfg(feature = "dialects")]
 pub mod excess;
 pub mod hub;
 pub mod limits;
 pub mod local;
 #[cfg(feature = "dialects")]
 pub mod login;
+#[cfg(feature = "dialects")]
+pub mod mesh;
 #[cfg(feature = "dialects")]
 pub mod native;
 pub mod read;

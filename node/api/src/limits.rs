@@ -129,6 +129,9 @@ pub const DNS_RECURSIONS_MAX: usize = 256;
 /// Longest time for the answer of one recursor.
 pub const DNS_RECURSION_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// Leaf certificates that one cache keeps. Further ones replace others, which are signed again when they are needed.
+pub const LEAVES_KEPT_MAX: usize = 4_096;
+
 /// Services on one page of the UI. Use the search to find others.
 pub const UI_SERVICES_MAX: usize = 500;
 /// Displayed instances of one service. The least healthy ones come first.

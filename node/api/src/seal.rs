@@ -208,6 +208,11 @@ impl SealKeys {
         }
     }
 
+    /// Creates one random sealing key, for a server whose data end with its process.
+    pub fn temporary(bits: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        Self::new(vec![SecretKey::random(&bits)], bits)
+    }
+
     /// Sealing keys of a server that has none.
     pub fn none() -> Self {
         Self::new(Vec::new(), || 0)

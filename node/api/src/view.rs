@@ -112,7 +112,7 @@ impl View {
     }
 
     /// Wall time of this server, at which credentials may have expired.
-    pub(crate) fn wall(&self) -> WallTime {
+    pub fn wall(&self) -> WallTime {
         self.access.wall()
     }
 

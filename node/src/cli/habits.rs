@@ -37,7 +37,6 @@ const HINTS: &[(&str, &str)] = &[
     ),
     ("acl", "this release has no access control"),
     ("auth", "this release has no access control"),
-    ("config", "this release has no config entries"),
     ("connect", "this release has no service mesh"),
     (
         "elect",

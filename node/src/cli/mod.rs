@@ -7,6 +7,8 @@
 
 mod audit;
 mod authority;
+mod ca;
+mod config;
 mod debug;
 mod doctor;
 mod exit;
@@ -29,6 +31,7 @@ mod seal;
 mod secret;
 mod service;
 mod snapshot;
+mod split;
 mod tls;
 mod transfer;
 mod upgrade;
@@ -74,6 +77,12 @@ pub enum ClientCommand {
     Service(service::Service),
     /// List the nodes of the catalog
     Nodes(service::Nodes),
+    /// Split the mesh's requests for a service between its versions
+    Split(split::Split),
+    /// Read and write config entries: routes, circuit breakers and intentions of the mesh
+    Config(config::Config),
+    /// Show or rotate the certificate authority of the mesh
+    Ca(ca::Ca),
     /// Save the state of the cluster in a file, or start a new cluster from one
     Snapshot(snapshot::Snapshot),
     /// Start a new cluster from the data of one stopped server, if most voters are lost permanently
@@ -307,6 +316,9 @@ async fn dispatch(
         ClientCommand::Lease(lease) => lease.run(streams).await,
         ClientCommand::Service(service) => service.run(streams).await,
         ClientCommand::Nodes(nodes) => nodes.run(streams).await,
+        ClientCommand::Split(split) => split.run(streams).await,
+        ClientCommand::Config(config) => config.run(streams).await,
+        ClientCommand::Ca(ca) => ca.run(streams).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(streams).await,
         ClientCommand::Recover(recover) => recover.run(streams).await,
         ClientCommand::Upgrade(upgrade) => upgrade.run(streams).await,

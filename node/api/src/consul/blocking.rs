@@ -49,7 +49,7 @@ impl Source {
 /// View that satisfies the options of a request.
 pub(crate) struct RequestedView {
     pub(crate) view: View,
-    source: Source,
+    pub(crate) source: Source,
 }
 
 impl Call {
@@ -141,7 +141,8 @@ impl Call {
         })
     }
 
-    fn wait(&self) -> Result<Option<(Index, Duration)>, Failure> {
+    /// Index that the client has, and the time for which it waits for another. `None` if it doesn't wait.
+    pub(crate) fn wait(&self) -> Result<Option<(Index, Duration)>, Failure> {
         let index = match self.params.text("index") {
             Some(text) => text.parse().map_err(|_| Failure::InvalidIndex)?,
             None => 0,

@@ -87,8 +87,21 @@ fn field_path(mut value: &Value, path: &Path) -> String {
     field_path
 }
 
+/// Returns true for an empty value. Clients send back what they have read, and there a missing proxy is a
+/// structure of empty fields.
+pub(crate) fn says_nothing(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => true,
+        Value::Bool(true) => false,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.iter().all(says_nothing),
+        Value::Object(fields) => fields.values().all(says_nothing),
+    }
+}
+
 /// Fields that contain a map whose keys are chosen by the client and whose values have no field names.
-const CLIENTS_MAPS: [&str; 3] = ["meta", "nodemeta", "header"];
+const CLIENTS_MAPS: [&str; 4] = ["meta", "nodemeta", "header", "config"];
 /// Field that contains a map whose keys are chosen by the client and whose values are structures.
 const TAGGED_ADDRESSES: &str = "taggedaddresses";
 

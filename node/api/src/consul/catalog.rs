@@ -8,9 +8,9 @@ use std::{
 use serde::Serialize;
 use spine_core::{
     AllEndpoints, CheckDefinition, CheckDetails, CheckId, CheckKind, Command, Deregister, Endpoint,
-    ExistingChecks, InstanceId, Node, NodeDefinition, NodeName, NodeServices, NodeWithInstances, Nodes,
-    Register, Registration, Rejection, Scope, Service, ServiceDetails, ServiceHealth, ServiceName, Services,
-    Target, Thresholds,
+    ExistingChecks, InstanceId, MeshEndpoints, Node, NodeDefinition, NodeName, NodeServices,
+    NodeWithInstances, Nodes, Query, Register, Registration, Rejection, Scope, Service, ServiceDetails,
+    ServiceHealth, ServiceName, Services, Target, Thresholds,
 };
 
 use super::{
@@ -80,7 +80,7 @@ pub(crate) fn catalog_service(mut body: ServiceBody) -> Result<(Service, Service
             "Must provide service name (Service.Service) when service ID is provided",
         ));
     }
-    let details = definition::service_details(&body);
+    let details = definition::service_details(&body)?;
     Ok((definition::service(body)?, details))
 }
 
@@ -250,6 +250,18 @@ fn by_name(services: &BTreeMap<ServiceName, BTreeSet<Arc<str>>>) -> InOrder<&str
 
 /// Lists the instances of a service.
 pub(crate) async fn service(call: Call) -> HandlerResult {
+    endpoints(call, ServiceHealth).await
+}
+
+/// Lists the instances that take the mesh's connections for a service.
+pub(crate) async fn connect(call: Call) -> HandlerResult {
+    endpoints(call, MeshEndpoints).await
+}
+
+async fn endpoints<Q>(call: Call, query: fn(ServiceName) -> Q) -> HandlerResult
+where
+    Q: Query<Value = Vec<Endpoint>> + 'static,
+{
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
     let (keep, meta, tags) = (
         call.filter(&CATALOG_SERVICE)?,
@@ -270,7 +282,7 @@ pub(crate) async fn service(call: Call) -> HandlerResult {
             .collect();
         call.json(&instances)
     };
-    call.respond_near(near, ServiceHealth(name), list).await
+    call.respond_near(near, query(name), list).await
 }
 
 /// Reads a node with its services by ID; `null` if the node doesn't exist.

@@ -1,6 +1,6 @@
 //! `/v1/config` and `/v1/discovery-chain/`: config entries, and the ways of requests that they define.
 
-mod body;
+pub(super) mod body;
 mod chain;
 mod names;
 
@@ -21,6 +21,7 @@ use super::{
     routes::{Route, route_table},
     unsupported,
 };
+use crate::registry::Error;
 
 pub(in crate::consul) static ROUTES: &[Route] = route_table! {
     "/v1/config/" GET get, PUT put, DELETE delete;
@@ -52,8 +53,16 @@ impl<'a> ConfigEntryWire<'a> {
 }
 
 /// Fields of an entry without kind, name and indexes.
-fn fields(entry: &ConfigEntry) -> Map<String, Value> {
+pub(super) fn fields(entry: &ConfigEntry) -> Map<String, Value> {
     serde_json::from_str(&entry.text).unwrap_or_default()
+}
+
+/// Decodes and validates a config entry in JSON, for other APIs.
+pub fn decode_config_entry(json: &[u8]) -> Result<ConfigEntry, Error> {
+    body::entry(json).map_err(|failure| match failure {
+        Failure::Unsupported(what) => Error::Unsupported(what.into()),
+        other => Rejection::Invalid(other.to_string().into()).into(),
+    })
 }
 
 /// Kind and name in the path. The name is missing in requests for a list.

@@ -11,7 +11,7 @@ use spine_core::{
 use super::{
     body::{CheckBody, LocalityBody, ServiceBody},
     error::Failure,
-    unsupported,
+    proxy, unsupported,
 };
 
 /// Check definition with the details that exist since rules version 3.
@@ -19,19 +19,11 @@ pub(crate) type DetailedCheck = (CheckDefinition, CheckDetails);
 
 /// Converts a service.
 pub(crate) fn service(body: ServiceBody) -> Result<Service, Failure> {
-    if !matches!(&*body.kind, "" | "typical") {
-        return Err(unsupported::error(format!("services of kind {:?}", body.kind)));
-    }
-    for (what, value) in [("Proxy", &body.proxy), ("Connect", &body.connect)] {
-        if value.as_ref().is_some_and(|value| !says_nothing(value)) {
-            return Err(unsupported::error(format!("a service's {what}")));
-        }
-    }
     let id = if body.id.is_empty() { &body.name } else { &body.id };
     Ok(Service {
         id: InstanceId::parse(id)?,
         name: ServiceName::parse(&body.name)?,
-        kind: "".into(),
+        kind: proxy::kind(&body.kind)?.into(),
         tags: body.tags.into_iter().map(Arc::from).collect(),
         address: body.address.into(),
         tagged_addresses: body
@@ -83,14 +75,8 @@ pub(crate) fn has_port(address: &str) -> bool {
     }
 }
 
-/// Unsupported part of a registration that is ignored. The service itself is registered.
-pub(crate) fn left_out(body: &ServiceBody) -> Option<&'static str> {
-    let sidecar = body.connect.as_ref()?.get("sidecarservice")?;
-    sidecar.is_object().then_some("Connect.SidecarService")
-}
-
 /// Details of a service that are not part of the core's `Service`.
-pub(crate) fn service_details(body: &ServiceBody) -> ServiceDetails {
+pub(crate) fn service_details(body: &ServiceBody) -> Result<ServiceDetails, Failure> {
     let port = |port: &super::body::PortBody| ServicePort {
         name: port.name.as_str().into(),
         port: port.port,
@@ -99,26 +85,14 @@ pub(crate) fn service_details(body: &ServiceBody) -> ServiceDetails {
     let mut details = ServiceDetails::default();
     details.ports = body.ports.iter().map(port).collect();
     details.locality = locality(&body.locality);
-    details
+    proxy::decode(body, &mut details)?;
+    Ok(details)
 }
 
 pub(crate) fn locality(body: &LocalityBody) -> Locality {
     Locality {
         region: body.region.as_str().into(),
         zone: body.zone.as_str().into(),
-    }
-}
-
-/// Returns true for an empty value. Clients send back what they have read, and there a missing proxy is a
-/// structure of empty fields.
-fn says_nothing(value: &serde_json::Value) -> bool {
-    match value {
-        serde_json::Value::Null | serde_json::Value::Bool(false) => true,
-        serde_json::Value::Bool(true) => false,
-        serde_json::Value::Number(number) => number.as_f64() == Some(0.0),
-        serde_json::Value::String(text) => text.is_empty(),
-        serde_json::Value::Array(list) => list.iter().all(says_nothing),
-        serde_json::Value::Object(fields) => fields.values().all(says_nothing),
     }
 }
 

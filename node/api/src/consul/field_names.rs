@@ -4,7 +4,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::error::Failure;
+use super::{body::says_nothing, error::Failure};
 
 /// Field names of one kind of definition.
 pub(crate) struct FieldNames {
@@ -29,6 +29,18 @@ impl FieldNames {
     pub(crate) fn read<T: DeserializeOwned>(object: Map<String, Value>) -> Result<T, Failure> {
         serde_path_to_error::deserialize(Value::Object(object))
             .map_err(|error| Failure::Decode(format!("{}: {}", error.path(), error.inner())))
+    }
+
+    /// Finds a field with an unknown name in a parsed object. Empty fields don't count, because newer clients send them unasked.
+    pub(crate) fn unknown<'a>(&self, fields: &'a Map<String, Value>) -> Option<&'a str> {
+        let below = |value: &'a Value| self.unknown(value.as_object()?);
+        fields.iter().find_map(|(name, value)| match value {
+            _ if self.opaque.contains(&name.as_str()) || says_nothing(value) => None,
+            _ if self.names.split_ascii_whitespace().all(|known| known != name) => Some(name.as_str()),
+            Value::Object(entries) if self.keyed.contains(&name.as_str()) => entries.values().find_map(below),
+            Value::Array(elements) => elements.iter().find_map(below),
+            _ => below(value),
+        })
     }
 
     fn written_fields(&self, fields: Map<String, Value>) -> Map<String, Value> {

@@ -1,8 +1,8 @@
 //! `/v1/health/`: checks, and instances with their nodes and checks.
 
 use spine_core::{
-    AllChecks, CheckView, Endpoint, HeadOf, NodeChecks, NodeName, ServiceChecks, ServiceHealth, ServiceName,
-    Status,
+    AllChecks, CheckView, Endpoint, HeadOf, MeshEndpoints, NodeChecks, NodeName, Query, ServiceChecks,
+    ServiceHealth, ServiceName, Status,
 };
 
 use super::{
@@ -69,6 +69,18 @@ fn list(call: &Call, keep: &ElementFilter, checks: &[CheckView]) -> Reply {
 
 /// Lists the instances of a service with their nodes and checks.
 pub(crate) async fn service(call: Call) -> HandlerResult {
+    endpoints(call, ServiceHealth).await
+}
+
+/// Lists the instances that take the mesh's connections for a service.
+pub(crate) async fn connect(call: Call) -> HandlerResult {
+    endpoints(call, MeshEndpoints).await
+}
+
+async fn endpoints<Q>(call: Call, query: fn(ServiceName) -> Q) -> HandlerResult
+where
+    Q: Query<Value = Vec<Endpoint>> + 'static,
+{
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
     let passing = call.params.switch("passing")?.unwrap_or(false);
     let (keep, meta, tags) = (call.filter(&ENDPOINT)?, NodeMeta::of(&call), Tags::of(&call));
@@ -90,10 +102,10 @@ pub(crate) async fn service(call: Call) -> HandlerResult {
             .collect();
         call.json(&endpoints)
     };
-    call.respond_near(near, ServiceHealth(name), list).await
+    call.respond_near(near, query(name), list).await
 }
 
-/// Returns an empty list, because there are no instances in a service mesh and no gateways.
+/// Returns an empty list, because there are no instances of Consul's kinds of gateways.
 pub(crate) async fn none(call: Call) -> HandlerResult {
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
     // The query still runs, so that blocking queries wait.

@@ -1,7 +1,7 @@
 //! Consul's HTTP API, version 1.
 //!
 //! Each request takes the same steps. `routes` finds the handler, and `call` contains the decoded request.
-//! The handler converts it to a command or a query (`params`, `body`, `duration`, `filter`) and passes that
+//! The handler converts it to a command or a query (`params`, `body`, `filter`) and passes that
 //! to the registry. `blocking` waits if the client asks for it, and `shared` lets equal requests share a
 //! response. The handler then encodes the result (`wire`, `reply`). `error` contains each error with its text
 //! and status code, and `unsupported` the endpoints that this release lacks.
@@ -20,7 +20,6 @@ mod config_entry;
 mod connect;
 mod coordinate;
 mod definition;
-mod duration;
 mod error;
 mod event;
 mod field_names;
@@ -33,6 +32,7 @@ mod moment;
 mod operator;
 mod params;
 mod prepared_query;
+mod proxy;
 mod reply;
 mod routes;
 mod secret;
@@ -57,13 +57,14 @@ pub use self::{
     acl::NOTATION,
     agent::control::{DiskSpace, Machine, Memory, OperatingSystem, Process, Processor},
     call::HOST,
+    config_entry::decode_config_entry,
     metrics::{Metric, MetricValue},
     routes::routes,
 };
 use self::{
     cache::Cache, error::Failure, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding,
 };
-use crate::{draw::LeaseIdGenerator, registry::Registry};
+use crate::{draw::LeaseIdGenerator, duration, mesh::ca::Leaves, registry::Registry};
 
 /// Release of Consul whose behaviour this API reproduces. Clients depend on it.
 pub const CONSUL_VERSION: &str = "1.22.0";
@@ -141,6 +142,7 @@ fn mounted(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encod
         sending: Arc::new(Semaphore::new(shared::half_of_the_processors())),
         drawn: AtomicU64::new(0),
         leases: LeaseIdGenerator::default(),
+        leaves: Leaves::default(),
         snapshots: SnapshotPermits::default(),
     });
     Router::new().fallback(move |request: Request| {
@@ -162,6 +164,7 @@ struct Dialect {
     /// Count of the numbers that [`Dialect::draw`] has returned.
     drawn: AtomicU64,
     leases: LeaseIdGenerator,
+    leaves: Leaves,
     snapshots: SnapshotPermits,
 }
 

@@ -50,6 +50,7 @@ static TABLES: &[&[Route]] = &[
     agent::control::ROUTES,
     agent::host::ROUTES,
     config_entry::ROUTES,
+    connect::ROUTES,
     coordinate::ROUTES,
     event::ROUTES,
     operator::ROUTES,
@@ -70,13 +71,13 @@ static ROUTES: &[Route] = route_table! {
     "/v1/catalog/service/" GET catalog::service;
     "/v1/catalog/node/" GET catalog::node;
     "/v1/catalog/node-services/" GET catalog::node_services;
-    "/v1/catalog/connect/" GET health::none;
+    "/v1/catalog/connect/" GET catalog::connect;
 
     "/v1/health/node/" GET health::node;
     "/v1/health/checks/" GET health::checks;
     "/v1/health/state/" GET health::state;
     "/v1/health/service/" GET health::service;
-    "/v1/health/connect/" GET health::none;
+    "/v1/health/connect/" GET health::connect;
     "/v1/health/ingress/" GET health::none;
 
     // Consul only accepts PUT, but the heartbeat of the first tutorial sends POST.
@@ -99,9 +100,6 @@ static ROUTES: &[Route] = route_table! {
     "/v1/agent/members" GET agent::server::members;
     "/v1/agent/version" GET agent::server::version;
     "/v1/agent/metrics" GET metrics::all;
-
-    "/v1/agent/connect/ca/roots" GET connect::roots;
-    "/v1/connect/ca/roots" GET connect::roots;
 
     "/v1/session/create" PUT session::create;
     "/v1/session/destroy/" PUT session::destroy;

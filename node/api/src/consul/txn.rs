@@ -59,7 +59,7 @@ enum ResultWire<'a> {
     #[serde(rename = "KV")]
     Key(KvWire),
     Node(NodeWire<'a>),
-    Service(ServiceWire<'a>),
+    Service(Box<ServiceWire<'a>>),
     Check(Box<CheckWire<'a>>),
 }
 
@@ -170,7 +170,7 @@ impl ResultRow {
         match self {
             Self::Key(key, row) => ResultWire::Key(KvWire::of(key, row, call.encoding)),
             Self::Node(node) => ResultWire::Node(NodeWire::of(node, call.datacenter())),
-            Self::Instance(instance) => ResultWire::Service(ServiceWire::of(instance)),
+            Self::Instance(instance) => ResultWire::Service(ServiceWire::of(instance).into()),
             Self::Check(check, instance) => {
                 ResultWire::Check(CheckWire::of(check, instance.as_deref()).into())
             }

@@ -18,9 +18,14 @@ enum Absence {
 const TABLE: &[(&str, Absence)] = &[
     ("/v1/coordinate", Absence::Coordinates),
     ("/v1/operator/usage", Absence::Later("operator endpoints")),
-    ("/v1/connect", Absence::Later("the service mesh")),
-    ("/v1/agent/connect", Absence::Later("the service mesh")),
-    ("/v1/catalog/gateway-services", Absence::Later("the service mesh")),
+    (
+        "/v1/connect/intentions",
+        Absence::Later(super::connect::INTENTIONS_BY_ID),
+    ),
+    (
+        "/v1/catalog/gateway-services",
+        Absence::Later("lists of a gateway's services"),
+    ),
     ("/v1/agent/metrics/stream", Absence::Later("metric streaming")),
     ("/v1/agent/token", Absence::Later("agent tokens")),
 ];

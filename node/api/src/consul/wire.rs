@@ -1,7 +1,7 @@
 //! JSON types of responses, with the names, the order and the formats of Consul's fields.
 //!
 //! Lists and maps are never `null`, and durations are Go's strings. The core's rows contain no field only
-//! because Consul has it. Features that Consul shows and the core lacks, such as proxies, are shown as Consul
+//! because Consul has it. Features that Consul shows and the core lacks, such as mesh gateways, are shown as Consul
 //! shows them when they are not used.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -13,7 +13,11 @@ use spine_core::{
     ServiceAddress, ServiceDetails, Status, TcpProbe, Ttl, Weights, query::CheckView,
 };
 
-use super::{body::CheckBody, duration::GoDuration};
+use super::{
+    body::CheckBody,
+    duration::GoDuration,
+    proxy::{ConnectWire, ProxyWire},
+};
 
 /// Encoding of bytes in JSON, which depends on the mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -186,15 +190,6 @@ fn tagged(addresses: &BTreeMap<Arc<str>, ServiceAddress>) -> BTreeMap<&str, Addr
         .collect()
 }
 
-/// Configuration of a service without a proxy, as Consul shows it.
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct NoProxy {
-    mode: &'static str,
-    mesh_gateway: Empty,
-    expose: Empty,
-}
-
 /// Empty object, `{}`.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Empty {}
@@ -226,8 +221,8 @@ pub(crate) struct CatalogServiceWire<'a> {
     service_locality: Option<LocalityWire<'a>>,
     service_socket_path: &'a str,
     service_enable_tag_override: bool,
-    service_proxy: NoProxy,
-    service_connect: Empty,
+    service_proxy: ProxyWire<'a>,
+    service_connect: ConnectWire,
     create_index: u64,
     modify_index: u64,
 }
@@ -255,8 +250,8 @@ impl<'a> CatalogServiceWire<'a> {
             service_locality: LocalityWire::of(&instance.details.locality),
             service_socket_path: &service.socket_path,
             service_enable_tag_override: service.enable_tag_override,
-            service_proxy: NoProxy::default(),
-            service_connect: Empty {},
+            service_proxy: ProxyWire::of(&instance.details).unwrap_or_default(),
+            service_connect: ConnectWire::of(&instance.details).unwrap_or_default(),
             create_index: instance.create_index.0,
             modify_index: instance.modify_index.0,
         }
@@ -269,8 +264,8 @@ impl<'a> CatalogServiceWire<'a> {
 pub(crate) struct ServiceWire<'a> {
     #[serde(flatten)]
     common: ServiceFields<'a>,
-    proxy: NoProxy,
-    connect: Empty,
+    proxy: ProxyWire<'a>,
+    connect: ConnectWire,
     create_index: u64,
     modify_index: u64,
 }
@@ -282,6 +277,10 @@ pub(crate) struct AgentServiceWire<'a> {
     #[serde(flatten)]
     common: ServiceFields<'a>,
     datacenter: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxy: Option<ProxyWire<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    connect: Option<ConnectWire>,
     /// Only set in responses to blocking queries by hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) content_hash: Option<String>,
@@ -334,8 +333,8 @@ impl<'a> ServiceWire<'a> {
     pub(crate) fn of(instance: &'a Instance) -> Self {
         Self {
             common: ServiceFields::of(instance),
-            proxy: NoProxy::default(),
-            connect: Empty {},
+            proxy: ProxyWire::of(&instance.details).unwrap_or_default(),
+            connect: ConnectWire::of(&instance.details).unwrap_or_default(),
             create_index: instance.create_index.0,
             modify_index: instance.modify_index.0,
         }
@@ -347,6 +346,8 @@ impl<'a> AgentServiceWire<'a> {
         Self {
             common: ServiceFields::of(instance),
             datacenter,
+            proxy: ProxyWire::of(&instance.details),
+            connect: ConnectWire::of(&instance.details),
             content_hash: None,
         }
     }

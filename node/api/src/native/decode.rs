@@ -102,7 +102,7 @@ pub(super) fn topic(wire: v1::Topic) -> Decoded<Topic> {
 
 /// Determines the node of a call, and the scope in which the id is looked up: without a node name, the nodes
 /// of all servers.
-fn node_and_scope(node: &str, own: NodeName) -> Decoded<(NodeName, Scope)> {
+pub(super) fn node_and_scope(node: &str, own: NodeName) -> Decoded<(NodeName, Scope)> {
     if node.is_empty() {
         Ok((own, Scope::Servers))
     } else {

@@ -18,6 +18,7 @@ mod lease;
 mod lock;
 mod login;
 mod members;
+mod mesh;
 mod page;
 mod queue;
 mod readiness;
@@ -41,6 +42,7 @@ pub use self::status::{client_limit, not_ready, tls_required};
 use crate::{
     draw::LeaseIdGenerator,
     limits,
+    mesh::{ConfigDecoder, ca::Leaves},
     read::Read,
     registry::{Consistency, Context, Credential, Error, Registry},
     view::View,
@@ -75,6 +77,8 @@ pub struct Settings {
     pub version: Arc<str>,
     /// Server process that contains the registry; `None` if the registry is embedded in another program.
     pub host: Option<Arc<dyn Host>>,
+    /// Decoder of config entries. `None`: they can be read and removed, but not stored.
+    pub config_decoder: Option<ConfigDecoder>,
 }
 
 impl Default for Settings {
@@ -85,6 +89,7 @@ impl Default for Settings {
             default_service_ttl: None,
             version: env!("CARGO_PKG_VERSION").into(),
             host: None,
+            config_decoder: None,
         }
     }
 }
@@ -95,6 +100,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
         registry,
         settings: Arc::new(settings),
         draw: Arc::default(),
+        leaves: Arc::default(),
     };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
@@ -111,6 +117,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
         .add_service(bounded!(v1::lock_server::LockServer<Api>))
         .add_service(bounded!(v1::election_server::ElectionServer<Api>))
         .add_service(bounded!(v1::members_server::MembersServer<Api>))
+        .add_service(bounded!(v1::mesh_server::MeshServer<Api>))
         .add_service(bounded!(v1::watch_server::WatchServer<Api>))
         .add_service(bounded!(v1::sessions_server::SessionsServer<Api>))
         .add_service(bounded!(v1::governance_server::GovernanceServer<Api>))
@@ -143,6 +150,7 @@ struct Api {
     registry: Arc<dyn Registry>,
     settings: Arc<Settings>,
     draw: Arc<LeaseIdGenerator>,
+    leaves: Arc<Leaves>,
 }
 
 impl Api {

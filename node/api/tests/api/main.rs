@@ -2,6 +2,7 @@
 //! change.
 
 mod bounds;
+mod certificates;
 mod consul;
 mod consul_strangers;
 mod dns;

@@ -185,6 +185,8 @@ fn requests() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
         "Catalog/Resolve": ResolveRequest { service: "web".into(), include_warning: true };
         "Health/UpdateCheck": UpdateCheckRequest { node: "n1".into(), check: "up".into(),
             status: v1::Status::Critical.into() };
+        "Mesh/RegisterSidecar": RegisterSidecarRequest { instance_id: "web".into() };
+        "Mesh/ConfigureCa": ConfigureCaRequest { leaf_ttl_ms: 60_000 };
         "Health/SetHoldLimit": SetHoldLimitRequest { limit_ms: 1 };
         "Lease/Grant": LeaseGrantRequest { id: vec![7; 16].into(), ttl_ms: 60_000 };
         "Lease/Renew": LeaseRenewRequest { id: lease() };

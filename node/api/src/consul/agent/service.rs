@@ -5,7 +5,8 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue, StatusCode};
 use spine_core::{
     Answer, Command, Deregister, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey, Interest,
-    NodeServices, Outcome, Register, Registration, Service, Status, Target,
+    NodeServices, Outcome, PlanSidecar, Register, Registration, Scope, Service, SidecarSource, Status,
+    Target,
 };
 use tokio::time::Instant;
 
@@ -17,38 +18,97 @@ use crate::{
         definition,
         error::Failure,
         filter::SERVICE,
+        proxy,
         reply::Reply,
+        unsupported,
         wire::{AgentServiceWire, InOrder},
     },
+    mesh,
     read::Read,
     registry::{Consistency, Error},
     view::View,
 };
 
-/// Registers a service with its checks, or renews an existing registration.
+/// Registers a service with its checks and its sidecar, or renews an existing registration.
 pub(crate) async fn register(call: Call) -> HandlerResult {
     let mut body: ServiceBody = body::decode(&call.body)?;
     if body.name.is_empty() {
         return Err(Failure::MissingServiceName);
     }
+    let sidecar = proxy::take_sidecar(&mut body)?;
+    let registration = decode_registration(&call, body)?;
+    let service = registration
+        .register
+        .service
+        .as_ref()
+        .expect("it was made from a service");
+    let id = service.id.clone();
+    let mut reply = Reply::empty(StatusCode::OK);
+    if let Some(address) = call.healthy_elsewhere(service) {
+        reply = reply.with(REPLACED, address);
+    }
+    match sidecar {
+        None => _ = call.register(registration).await?,
+        // Release 0.3.0 accepted a service with an empty sidecar, so it isn't refused because of that.
+        Some(sidecar) if sidecar.is_empty => {
+            call.register(registration).await?;
+            let sidecar = decode_registration(&call, sidecar.service);
+            match async { register_sidecar(&call, &id, sidecar?).await }.await {
+                Err(Failure::Refused(reason)) => {
+                    tracing::warn!(%id, %reason, "a service was registered without its sidecar");
+                    reply = reply.with(LEFT_OUT, HeaderValue::from_static("Connect.SidecarService"));
+                }
+                other => other?,
+            }
+        }
+        Some(sidecar) => {
+            let sidecar = decode_registration(&call, sidecar.service)?;
+            call.register(registration).await?;
+            register_sidecar(&call, &id, sidecar).await?;
+        }
+    }
+    Ok(reply)
+}
+
+async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -> Result<(), Failure> {
+    let plan = PlanSidecar {
+        instance: InstanceKey {
+            node: call.node()?,
+            id: of.clone(),
+        },
+        scope: Scope::Node,
+        source: SidecarSource::Instance(sidecar.into()),
+    };
+    mesh::register_sidecar(call.registry(), &call.context(Consistency::Linearizable), &plan).await?;
+    Ok(())
+}
+
+fn decode_registration(call: &Call, mut body: ServiceBody) -> Result<Registration, Failure> {
     // An empty `Check` counts as none, because clients without a check send one.
     let check = body.check.take().filter(|check| *check != CheckBody::default());
     let checks = check
         .into_iter()
         .chain(std::mem::take(&mut body.checks))
         .collect();
-    let details = definition::service_details(&body);
-    let left_out = definition::left_out(&body);
+    let details = definition::service_details(&body)?;
+    for upstream in details.proxy.iter().flat_map(|proxy| &proxy.upstreams) {
+        let elsewhere = |_| unsupported::error("upstreams in other data centres");
+        call.dialect
+            .check_datacenter(&upstream.datacenter)
+            .map_err(elsewhere)?;
+    }
     let mut service = definition::service(body)?;
-    definition::tag_address(&mut service);
+    // The port of a sidecar may still have to be assigned.
+    if details.proxy.is_none() || service.port != 0 {
+        definition::tag_address(&mut service);
+    }
     let mut checks = definition::service_checks(&service, checks)?;
     if call.host()?.is_some() {
         checks.iter_mut().for_each(run_on_host);
     }
-    let (id, replaced) = (service.id.clone(), call.healthy_elsewhere(&service));
     if definition::has_port(&service.address) {
         tracing::warn!(
-            %id,
+            id = %service.id,
             address = %service.address,
             "the address of a service contains a port, to which clients add `Port`; register the host alone"
         );
@@ -68,19 +128,10 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     };
     let mut registration = Registration::from(register).with_checks(checks);
     registration.service = details;
-    call.register(registration).await?;
-    let mut reply = Reply::empty(StatusCode::OK);
-    if let Some(address) = replaced {
-        reply = reply.with(REPLACED, address);
-    }
-    if let Some(what) = left_out {
-        tracing::warn!(%id, what, "a part of a registration was ignored, because this release doesn't support it");
-        reply = reply.with(LEFT_OUT, HeaderValue::from_static(what));
-    }
-    Ok(reply)
+    Ok(registration)
 }
 
-/// Response header: part of a registration that this release doesn't support and has ignored.
+/// Response header: part of a registration that was left out.
 const LEFT_OUT: HeaderName = HeaderName::from_static("x-spine-not-supported");
 
 /// Response header: address of a healthy instance that was replaced by a registration with the same ID.

@@ -1,6 +1,8 @@
 //! Bodies with config entries, and the checks of their content. The registry checks what discovery chains depend on.
 
+mod intentions;
 mod route;
+mod settings;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,16 +25,6 @@ use crate::consul::{
     unsupported,
 };
 
-/// Policies by which a load balancer chooses instances.
-const LOAD_BALANCER_POLICIES: [&str; 6] = [
-    "",
-    "random",
-    "round_robin",
-    "least_request",
-    "ring_hash",
-    "maglev",
-];
-
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct ResolverBody {
@@ -42,7 +34,6 @@ struct ResolverBody {
     failover: BTreeMap<Arc<str>, FailoverBody>,
     connect_timeout: GoDuration,
     request_timeout: GoDuration,
-    load_balancer: LoadBalancerBody,
 }
 
 #[derive(Default, Deserialize)]
@@ -74,12 +65,6 @@ struct FailoverBody {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct LoadBalancerBody {
-    policy: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
 struct SplitterBody {
     splits: Vec<SplitBody>,
 }
@@ -93,7 +78,7 @@ struct SplitBody {
 }
 
 /// Decodes a config entry.
-pub(super) fn entry(body: &[u8]) -> Result<ConfigEntry, Failure> {
+pub(in crate::consul) fn entry(body: &[u8]) -> Result<ConfigEntry, Failure> {
     let mut fields = NAMES.parse(body)?;
     let missing = "Payload does not contain a kind/Kind key at the top level";
     let kind = text(&mut fields, "Kind")?.ok_or_else(|| Failure::bad_request(missing))?;
@@ -107,6 +92,10 @@ pub(super) fn entry(body: &[u8]) -> Result<ConfigEntry, Failure> {
     }
     write_durations(&mut fields)?;
     entry.part = part(entry.kind, &mut fields)?;
+    settings::check(entry.kind, &fields)?;
+    if entry.kind == ConfigKind::ServiceIntentions {
+        entry.intentions = intentions::decode(&entry.name, &mut fields)?;
+    }
     entry.text = Value::Object(fields).to_string().into();
     Ok(entry)
 }
@@ -173,12 +162,6 @@ fn part(kind: ConfigKind, fields: &mut Map<String, Value>) -> Result<ChainPart, 
 }
 
 fn resolver(body: ResolverBody) -> Result<ChainPart, Failure> {
-    let policy = &body.load_balancer.policy;
-    if !LOAD_BALANCER_POLICIES.contains(&policy.as_str()) {
-        return Err(Failure::bad_request(format!(
-            "Bad LoadBalancer policy: {policy:?} is not supported"
-        )));
-    }
     for (name, duration) in [
         ("ConnectTimeout", body.connect_timeout),
         ("RequestTimeout", body.request_timeout),

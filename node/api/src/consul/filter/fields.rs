@@ -28,6 +28,14 @@ pub(crate) enum Field {
 
 const ADDRESS: Fields2 = [("Address", Field::Text), ("Port", Field::Number)];
 const WEIGHTS: Fields2 = [("Passing", Field::Number), ("Warning", Field::Number)];
+const UPSTREAM: Fields2 = [("DestinationName", Field::Text), ("LocalBindPort", Field::Number)];
+const CONNECT: [(&str, Field); 1] = [("Native", Field::Bool)];
+const PROXY: [(&str, Field); 4] = [
+    ("DestinationServiceName", Field::Text),
+    ("DestinationServiceID", Field::Text),
+    ("LocalServicePort", Field::Number),
+    ("Upstreams", Field::StructList(&UPSTREAM)),
+];
 type Fields2 = [(&'static str, Field); 2];
 
 /// Element of `catalog/nodes`.
@@ -41,7 +49,7 @@ pub(crate) static NODE: [(&str, Field); 6] = [
 ];
 
 /// Service without its node: `catalog/node`, `agent/services`.
-pub(crate) static SERVICE: [(&str, Field); 12] = [
+pub(crate) static SERVICE: [(&str, Field); 14] = [
     ("Kind", Field::Text),
     ("ID", Field::Text),
     ("Service", Field::Text),
@@ -53,11 +61,13 @@ pub(crate) static SERVICE: [(&str, Field); 12] = [
     ("SocketPath", Field::Text),
     ("Weights", Field::Struct(&WEIGHTS)),
     ("EnableTagOverride", Field::Bool),
+    ("Proxy", Field::Struct(&PROXY)),
+    ("Connect", Field::Struct(&CONNECT)),
     ("Datacenter", Field::Text),
 ];
 
 /// Service with the fields of its node: `catalog/service`, `catalog/services`.
-pub(crate) static CATALOG_SERVICE: [(&str, Field); 17] = [
+pub(crate) static CATALOG_SERVICE: [(&str, Field); 19] = [
     ("ID", Field::Text),
     ("Node", Field::Text),
     ("Address", Field::Text),
@@ -75,6 +85,8 @@ pub(crate) static CATALOG_SERVICE: [(&str, Field); 17] = [
     ("ServicePort", Field::Number),
     ("ServiceSocketPath", Field::Text),
     ("ServiceEnableTagOverride", Field::Bool),
+    ("ServiceProxy", Field::Struct(&PROXY)),
+    ("ServiceConnect", Field::Struct(&CONNECT)),
 ];
 
 /// Check.

@@ -1,79 +1,38 @@
 //! Routes of a `service-router`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use serde::Deserialize;
+use regex::bytes::RegexBuilder;
 use spine_core::stored::{ChainPart, ServiceSubset};
 
-use crate::consul::error::Failure;
+use crate::{
+    consul::error::Failure,
+    mesh::settings::{Destination, Route, Router, ValueMatch},
+};
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(super) struct RouterBody {
-    routes: Vec<RouteBody>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct RouteBody {
-    #[serde(rename = "Match")]
-    condition: MatchBody,
-    destination: DestinationBody,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "UPPERCASE", default)]
-struct MatchBody {
-    http: HttpMatchBody,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct HttpMatchBody {
-    path_exact: String,
-    path_prefix: String,
-    path_regex: String,
-    header: Vec<ValueMatchBody>,
-    query_param: Vec<ValueMatchBody>,
-    methods: Vec<String>,
-}
-
-/// Condition for a header or a parameter.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct ValueMatchBody {
-    name: String,
-    present: bool,
-    exact: String,
-    prefix: String,
-    suffix: String,
-    regex: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct DestinationBody {
-    service: Arc<str>,
-    service_subset: Arc<str>,
-    prefix_rewrite: String,
-}
+const METHODS: &str = "GET HEAD POST PUT PATCH DELETE CONNECT OPTIONS TRACE";
+/// Reasons for a retry that Consul accepts.
+const RETRY_REASONS: &str = "5xx gateway-error reset connect-failure envoy-ratelimited retriable-4xx refused-stream cancelled \
+                             deadline-exceeded internal resource-exhausted unavailable";
+/// Size of a compiled regular expression, in bytes, beyond which no proxy would accept it.
+const REGEX_BYTES: usize = 1 << 16;
 
 /// Checks the routes and returns their destinations.
-pub(super) fn router(body: RouterBody) -> Result<ChainPart, Failure> {
+pub(super) fn router(body: Router) -> Result<ChainPart, Failure> {
     let mut destinations = Vec::new();
     for (position, route) in body.routes.into_iter().enumerate() {
         route
             .check()
             .map_err(|problem| Failure::bad_request(format!("Route[{position}] {problem}")))?;
         destinations.push(ServiceSubset {
-            service: route.destination.service,
-            subset: route.destination.service_subset,
+            service: route.destination.service.into(),
+            subset: route.destination.service_subset.into(),
         });
     }
     Ok(ChainPart::Router(destinations))
 }
 
-impl RouteBody {
+impl Route {
     fn check(&self) -> Result<(), String> {
         let http = &self.condition.http;
         let paths = [&http.path_exact, &http.path_prefix, &http.path_regex];
@@ -106,20 +65,55 @@ impl RouteBody {
         if methods.len() < http.methods.len() {
             return Err("Methods contains a method more than once".into());
         }
-        Ok(())
+        if let Some(unknown) = methods.iter().find(|method| !is_listed(METHODS, method)) {
+            return Err(format!("Methods contains an invalid method {unknown:?}"));
+        }
+        check_regex(&http.path_regex)?;
+        self.destination.check()
     }
 }
 
-impl ValueMatchBody {
-    fn check(&self) -> Result<(), &'static str> {
+impl Destination {
+    fn check(&self) -> Result<(), String> {
+        if let Some(unknown) = self
+            .retry_on
+            .iter()
+            .find(|reason| !is_listed(RETRY_REASONS, reason))
+        {
+            return Err(format!("contains an invalid retry condition: {unknown:?}"));
+        }
+        if self.prefix_rewrite.contains(char::is_control) {
+            return Err("PrefixRewrite contains a control character".into());
+        }
+        self.request_headers.check()?;
+        self.response_headers.check()
+    }
+}
+
+impl ValueMatch {
+    fn check(&self) -> Result<(), String> {
         if self.name.is_empty() {
-            return Err("missing required Name field");
+            return Err("missing required Name field".into());
         }
         let texts = [&self.exact, &self.prefix, &self.suffix, &self.regex];
         let conditions = texts.iter().filter(|text| !text.is_empty()).count() + usize::from(self.present);
         match conditions {
-            1 => Ok(()),
-            _ => Err("should have one of Present, Exact, Prefix, Suffix, or Regex"),
+            1 => check_regex(&self.regex),
+            _ => Err("should have one of Present, Exact, Prefix, Suffix, or Regex".into()),
         }
     }
+}
+
+fn is_listed(words: &str, word: &str) -> bool {
+    words.split(' ').any(|listed| listed == word)
+}
+
+fn check_regex(text: &str) -> Result<(), String> {
+    let compiled = RegexBuilder::new(text)
+        .unicode(false)
+        .size_limit(REGEX_BYTES)
+        .build();
+    compiled
+        .map(drop)
+        .map_err(|_| format!("has a regular expression that is invalid or too large: {text:?}"))
 }

@@ -1,0 +1,125 @@
+//! The service mesh: sidecars, config entries and certificates.
+
+use std::time::Duration;
+
+use spine_proto::v1;
+
+use crate::{
+    error::{Kind, Result},
+    pool::Caller,
+};
+
+/// Sidecars, config entries and certificates. Config entries have the JSON form of Consul's `/v1/config`.
+#[derive(Clone, Debug)]
+pub struct Mesh(Caller);
+
+impl Mesh {
+    pub(crate) fn new(caller: Caller) -> Self {
+        Self(caller)
+    }
+
+    /// Registers the sidecar of an instance, or changes the one that it has.
+    pub async fn register_sidecar(
+        &self,
+        request: v1::RegisterSidecarRequest,
+    ) -> Result<v1::RegisterSidecarResponse> {
+        self.0.pool.call(Kind::Write, request).await
+    }
+
+    /// Stores a config entry, and returns the index of the request.
+    pub async fn put_config(&self, json: impl Into<String>) -> Result<u64> {
+        let request = v1::PutConfigEntryRequest {
+            json: json.into(),
+            expected_index: None,
+        };
+        Ok(self.0.pool.call_numbered(request).await?.index)
+    }
+
+    /// Stores a config entry if it was last changed at `expected`; 0 stands for a new one. Returns the index of the request, or
+    /// `None` if nothing was stored.
+    pub async fn put_config_if(&self, json: impl Into<String>, expected: u64) -> Result<Option<u64>> {
+        let request = v1::PutConfigEntryRequest {
+            json: json.into(),
+            expected_index: Some(expected),
+        };
+        let done = self.0.pool.call_numbered(request).await?;
+        Ok(done.stored.then_some(done.index))
+    }
+
+    /// Reads a config entry. `None` if there is none.
+    pub async fn get_config(&self, kind: &str, name: &str) -> Result<Option<v1::ConfigEntry>> {
+        let request = v1::GetConfigEntryRequest {
+            kind: kind.into(),
+            name: name.into(),
+            consistency: self.0.consistency(),
+        };
+        Ok(self.0.pool.call(Kind::Read, request).await?.entry)
+    }
+
+    /// Lists the config entries of a kind, as far as this client may read them.
+    pub async fn list_config(&self, kind: &str) -> Result<Vec<v1::ConfigEntry>> {
+        let mut request = v1::ListConfigEntriesRequest {
+            kind: kind.into(),
+            consistency: self.0.consistency(),
+            ..v1::ListConfigEntriesRequest::default()
+        };
+        let mut all = Vec::new();
+        loop {
+            let page = self.0.pool.call(Kind::Read, request.clone()).await?;
+            all.extend(page.entries);
+            match all.last() {
+                Some(last) if page.more => request.after.clone_from(&last.name),
+                _ => return Ok(all),
+            }
+        }
+    }
+
+    /// Removes a config entry. Returns the index of the request, or `None` if there is no such entry.
+    pub async fn delete_config(&self, kind: &str, name: &str) -> Result<Option<u64>> {
+        let request = v1::DeleteConfigEntryRequest {
+            kind: kind.into(),
+            name: name.into(),
+            expected_index: None,
+        };
+        let done = self.0.pool.call_numbered(request).await?;
+        Ok(done.deleted.then_some(done.index))
+    }
+
+    /// Reads the roots and settings of the certificate authority.
+    pub async fn ca(&self) -> Result<v1::GetCaResponse> {
+        let consistency = self.0.consistency();
+        self.0
+            .pool
+            .call(Kind::Read, v1::GetCaRequest { consistency })
+            .await
+    }
+
+    /// Gets the certificate of a service with its private key.
+    pub async fn leaf(&self, service: impl Into<String>) -> Result<v1::GetLeafResponse> {
+        let service = service.into();
+        self.0.pool.call(Kind::Read, v1::GetLeafRequest { service }).await
+    }
+
+    /// Replaces the active root. The old one stays trusted for two lifetimes of a leaf.
+    pub async fn rotate_ca(&self) -> Result<v1::RotateCaResponse> {
+        self.0.pool.call(Kind::Write, v1::RotateCaRequest {}).await
+    }
+
+    /// Stops trusting all roots but the active one now, and returns the index of the request.
+    pub async fn retire_ca_roots(&self) -> Result<u64> {
+        Ok(self
+            .0
+            .pool
+            .call(Kind::Write, v1::RetireCaRootsRequest {})
+            .await?
+            .index)
+    }
+
+    /// Sets the lifetime of leaf certificates, and returns the index of the request.
+    pub async fn set_leaf_ttl(&self, ttl: Duration) -> Result<u64> {
+        let request = v1::ConfigureCaRequest {
+            leaf_ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+        };
+        Ok(self.0.pool.call(Kind::Write, request).await?.index)
+    }
+}

@@ -1,0 +1,106 @@
+//! Leaf certificates of services, and the times at which they are renewed.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use parking_lot::Mutex;
+use spine_core::{
+    MeshCa, ServiceName, WallTime,
+    access::{Access, Need, Resource},
+    mesh::{CaView, spiffe_id},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{signer, unsigned};
+use crate::{
+    limits,
+    registry::{Error, Registry},
+    view::View,
+};
+
+/// Certificate of a service with its private key. Its `Debug` output doesn't contain the key.
+pub struct Leaf {
+    /// Certificate in PEM format, followed by the cross certificates that lead to older roots.
+    pub chain_pem: String,
+    /// Private key in PEM format.
+    pub key_pem: String,
+    /// SPIFFE id of the service.
+    pub uri: String,
+    /// Serial number, as `ab:cd:…`.
+    pub serial: String,
+    /// Start of the validity.
+    pub not_before: WallTime,
+    /// End of the validity.
+    pub not_after: WallTime,
+    /// Term in which it was signed.
+    pub term: LeafTerm,
+}
+
+impl fmt::Debug for Leaf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leaf")
+            .field("uri", &self.uri)
+            .field("serial", &self.serial)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Period in which a service keeps its certificate: two thirds of a certificate's lifetime, unless the CA changes earlier.
+///
+/// All servers compute the same terms. So a proxy that moves to another server keeps its certificate, and nothing is stored about
+/// it. The terms of each service are shifted by a hash of its name, so that renewals are spread evenly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeafTerm {
+    /// Identity of the term. A certificate is replaced when it changes.
+    pub version: u64,
+    /// Beginning of the period.
+    pub since: WallTime,
+    /// End of the period.
+    pub renew_at: WallTime,
+}
+
+impl LeafTerm {
+    /// Term of a service at a time.
+    pub fn at(ca: &CaView, service: &str, now: WallTime) -> Self {
+        let service = service.to_ascii_lowercase();
+        let length = (ca.leaf_ttl.0 / 3 * 2).max(1);
+        let elapsed = (now.0 + xxh3_64(service.as_bytes()) % length) % length;
+        let end = now.0 + length - elapsed;
+        let root = ca.active().map_or("", |active| &active.root.id);
+        let identity = format!("{root} {} {length} {end} {service}", ca.intermediates().count());
+        Self {
+            version: xxh3_64(identity.as_bytes()),
+            since: WallTime(end.saturating_sub(length)),
+            renew_at: WallTime(end),
+        }
+    }
+}
+
+/// Leaf certificates that this server has signed, by service.
+#[derive(Debug, Default)]
+pub struct Leaves(Mutex<BTreeMap<ServiceName, Arc<Leaf>>>);
+
+impl Leaves {
+    /// Returns the certificate of a service for the present term. The first call of a term signs it.
+    ///
+    /// # Errors
+    /// The sender may not write the service, or this server can't sign ([`Error::NoSealKey`]).
+    pub fn get(&self, registry: &dyn Registry, view: &View, service: &str) -> Result<Arc<Leaf>, Error> {
+        let name = ServiceName::parse(service)?.folded();
+        view.require(Need::named(Access::Write, Resource::Service, service))?;
+        let (ca, now) = (view.ask(&MeshCa)?.value, view.wall());
+        let term = LeafTerm::at(&ca, service, now);
+        if let Some(leaf) = self.0.lock().get(&name).filter(|leaf| leaf.term == term) {
+            return Ok(leaf.clone());
+        }
+        let uri = spiffe_id(ca.trust_domain(), &registry.status().datacenter, service);
+        let signed = signer(&ca, registry.seal_keys())?.leaf(uri, now, ca.leaf_ttl, term);
+        let mut leaf = signed.map_err(|error| unsigned(&error))?;
+        leaf.chain_pem.extend(ca.intermediates());
+        let (leaf, mut kept) = (Arc::new(leaf), self.0.lock());
+        if kept.len() >= limits::LEAVES_KEPT_MAX {
+            kept.pop_first();
+        }
+        kept.insert(name, leaf.clone());
+        Ok(leaf)
+    }
+}

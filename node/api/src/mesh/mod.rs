@@ -1,0 +1,37 @@
+//! Parts of the service mesh that all APIs share: certificates, the settings in config entries, and the registration of sidecars.
+
+pub mod ca;
+pub mod settings;
+
+use spine_core::{ConfigEntry, PlanSidecar, Registration, Rejection};
+
+use crate::{
+    read::Read,
+    registry::{Context, Error, Registry},
+};
+
+/// Decoder of config entries. Every API takes them in Consul's JSON form, so the server passes that dialect's decoder to the others.
+pub type ConfigDecoder = fn(&[u8]) -> Result<ConfigEntry, Error>;
+
+/// Registers the sidecar of an instance, and returns its complete registration.
+pub async fn register_sidecar(
+    registry: &dyn Registry,
+    cx: &Context,
+    plan: &PlanSidecar,
+) -> Result<Registration, Error> {
+    let mut registration = registry.read(cx, plan, None).await?.value?;
+    loop {
+        let command = registration.clone().into_command(registry.status().rules);
+        let rejection = match registry.propose(cx, command).await?.result {
+            Ok(_) => return Ok(registration),
+            Err(rejection @ Rejection::Invalid(_)) => rejection,
+            Err(rejection) => return Err(rejection.into()),
+        };
+        // Another sidecar may have taken the port. Then the plan is another one now.
+        let again = registry.read(cx, plan, None).await?.value?;
+        if again == registration {
+            return Err(rejection.into());
+        }
+        registration = again;
+    }
+}

@@ -1,0 +1,226 @@
+//! `spine split`: splits the mesh's requests for a service between its versions.
+//!
+//! It writes the config entries that one would write by hand: a subset for each version in the `service-resolver`, then the
+//! `service-splitter`. Only the splitter moves traffic, so an interrupted command can simply be repeated.
+
+use clap::Args;
+use serde::Serialize;
+use serde_json::{Value, json};
+use spine_client::{Error, Mesh};
+
+use super::{
+    Connection, Printing, Streams,
+    config::content,
+    exit::Failure,
+    print::{self, Row},
+};
+
+const SPLITTER: &str = "service-splitter";
+const RESOLVER: &str = "service-resolver";
+
+/// Split the mesh's requests for a service between its versions.
+#[derive(Args, Debug)]
+pub struct Split {
+    /// Name of the service
+    service: String,
+    /// Shares that add up to 100, such as v1=80 v2=20. Without any, the present ones are shown
+    #[arg(value_name = "VERSION=PERCENT", value_parser = share)]
+    shares: Vec<Share>,
+    /// Set the protocol of the service. Requests can only be split once it has one of these
+    #[arg(long, value_parser = ["http", "http2", "grpc"], requires = "shares")]
+    protocol: Option<String>,
+    /// End the split, so that all instances get requests by their weights
+    #[arg(long, conflicts_with = "shares")]
+    clear: bool,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+/// Share of one version.
+#[derive(Clone, Debug, Serialize)]
+struct Share {
+    version: String,
+    percent: f64,
+}
+
+impl Split {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        self.check_shares()?;
+        let client = self.connection.client(streams).await?;
+        let mesh = &client.mesh;
+        let changed_at = if self.clear {
+            mesh.delete_config(SPLITTER, &self.service).await?
+        } else if self.shares.is_empty() {
+            None
+        } else {
+            Some(self.write(mesh).await?)
+        };
+        if changed_at.is_some() {
+            self.remove_unused_subsets(mesh).await?;
+        }
+        let splitter = EditedEntry::read(mesh, SPLITTER, &self.service).await?;
+        let shares: Vec<_> = splitter.splits().map(Share::of).collect();
+        Ok(print::rows(streams, self.printing.output, &shares)?)
+    }
+
+    fn check_shares(&self) -> Result<(), Failure> {
+        let hundredths: f64 = self
+            .shares
+            .iter()
+            .map(|share| (share.percent * 100.0).round())
+            .sum();
+        if !self.shares.is_empty() && (hundredths - 10_000.0).abs() >= 1.0 {
+            let sum = hundredths / 100.0;
+            return Err(Failure::Usage(format!(
+                "the shares add up to {sum}; they must add up to 100"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Writes the entries, and returns the index at which the shares changed.
+    async fn write(&self, mesh: &Mesh) -> Result<u64, Failure> {
+        self.ensure_protocol(mesh).await?;
+        let mut resolver = EditedEntry::read(mesh, RESOLVER, &self.service).await?;
+        for Share { version, .. } in &self.shares {
+            let defined = &mut resolver.content["Subsets"][version];
+            if defined.is_null() {
+                *defined = subset(version);
+            }
+        }
+        resolver.store(mesh).await?;
+        let mut splitter = EditedEntry::read(mesh, SPLITTER, &self.service).await?;
+        let splits = self.shares.iter().map(|share| {
+            // A share keeps its other fields, such as changes of headers.
+            let before = splitter
+                .splits()
+                .find(|split| Share::of(split).version == share.version);
+            let mut split = before
+                .cloned()
+                .unwrap_or_else(|| json!({"ServiceSubset": share.version}));
+            split["Weight"] = share.percent.into();
+            split
+        });
+        splitter.content["Splits"] = splits.collect();
+        splitter.store(mesh).await
+    }
+
+    /// Sets or checks the protocol. It is never guessed: proxies that take a database for HTTP would cut off its clients.
+    async fn ensure_protocol(&self, mesh: &Mesh) -> Result<(), Failure> {
+        let mut own = EditedEntry::read(mesh, "service-defaults", &self.service).await?;
+        if let Some(protocol) = &self.protocol {
+            own.content["Protocol"] = protocol.as_str().into();
+            return own.store(mesh).await.map(drop);
+        }
+        let global = EditedEntry::read(mesh, "proxy-defaults", "global").await?;
+        let protocol = own.content["Protocol"]
+            .as_str()
+            .or(global.content["Config"]["protocol"].as_str());
+        if matches!(protocol, None | Some("" | "tcp")) {
+            return Err(Failure::GuardFailed(format!(
+                "the protocol of {:?} is tcp, which has no requests to split; add --protocol with http, http2 or grpc",
+                self.service
+            )));
+        }
+        Ok(())
+    }
+
+    /// Removes the subsets that earlier splits have added, so that they don't pile up with each release.
+    async fn remove_unused_subsets(&self, mesh: &Mesh) -> Result<(), Failure> {
+        let mut resolver = EditedEntry::read(mesh, RESOLVER, &self.service).await?;
+        let Some(subsets) = resolver.content["Subsets"].as_object_mut() else {
+            return Ok(());
+        };
+        subsets.retain(|name, defined| {
+            *defined != subset(name) || self.shares.iter().any(|share| share.version == *name)
+        });
+        match resolver.store(mesh).await {
+            // They stay if a route still needs one of them.
+            Ok(_) | Err(Failure::GuardFailed(_) | Failure::Client(Error::Refused(_))) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+/// Config entry that is read, changed and stored again.
+struct EditedEntry {
+    content: Value,
+    /// Index of its last change. 0 if it is new.
+    modify_index: u64,
+}
+
+impl EditedEntry {
+    async fn read(mesh: &Mesh, kind: &str, name: &str) -> Result<Self, Failure> {
+        let found = mesh.get_config(kind, name).await?;
+        Ok(Self {
+            content: found
+                .as_ref()
+                .map_or_else(|| json!({"Kind": kind, "Name": name}), content),
+            modify_index: found.map_or(0, |entry| entry.modify_index),
+        })
+    }
+
+    fn splits(&self) -> impl Iterator<Item = &Value> {
+        self.content["Splits"].as_array().into_iter().flatten()
+    }
+
+    async fn store(self, mesh: &Mesh) -> Result<u64, Failure> {
+        let index = mesh
+            .put_config_if(self.content.to_string(), self.modify_index)
+            .await?;
+        let kind = &self.content["Kind"];
+        index.ok_or_else(|| {
+            Failure::GuardFailed(format!("somebody else has just changed the {kind}; try again"))
+        })
+    }
+}
+
+/// Subset of the instances that have a version as metadata or as a tag. As in lookups, a leading `v` doesn't matter.
+fn subset(version: &str) -> Value {
+    let bare = version.strip_prefix('v').unwrap_or(version);
+    let test = |text: &str| format!(r#"Service.Meta.version == "{text}" or "{text}" in Service.Tags"#);
+    json!({"Filter": format!("{} or {}", test(&format!("v{bare}")), test(bare))})
+}
+
+fn share(text: &str) -> Result<Share, &'static str> {
+    let (version, percent) = text
+        .split_once('=')
+        .ok_or("write a share as VERSION=PERCENT, such as v2=20")?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
+    if matches!(version, "" | "v") || !version.chars().all(is_plain) {
+        return Err("a version consists of letters, digits and . _ + -");
+    }
+    let percent = percent
+        .trim_end_matches('%')
+        .parse()
+        .ok()
+        .filter(|percent| (0.0..=100.0).contains(percent));
+    Ok(Share {
+        version: version.into(),
+        percent: percent.ok_or("a share is a number from 0 to 100")?,
+    })
+}
+
+impl Share {
+    /// Share in a splitter. One that names a service is shown as `SERVICE/SUBSET`.
+    fn of(split: &Value) -> Self {
+        let text = |name| split[name].as_str().unwrap_or_default();
+        Self {
+            version: match (text("Service"), text("ServiceSubset")) {
+                ("", subset) => subset.into(),
+                (service, subset) => format!("{service}/{subset}"),
+            },
+            percent: split["Weight"].as_f64().unwrap_or_default(),
+        }
+    }
+}
+
+impl Row for Share {
+    const HEADER: &'static [&'static str] = &["VERSION", "PERCENT"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.version.clone(), self.percent.to_string()]
+    }
+}
