@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 import venv
@@ -11,6 +12,9 @@ from zipfile import ZipFile
 import pytest
 
 PACKAGE = Path(__file__).parents[1]
+REPOSITORY = PACKAGE.parents[1]
+#: Version of the release, as the Rust workspace has it.
+VERSION = re.findall(r'^version = "(.+)"', (REPOSITORY / "Cargo.toml").read_text(), re.MULTILINE)[0]
 
 PROGRAM = """
 import asyncio
@@ -60,10 +64,17 @@ def test_holds_the_package_and_nothing_else(wheel: Path) -> None:
     assert packaged == modules | {"hms_spine/py.typed"}
 
 
+def test_has_the_version_and_the_licence_of_the_release(wheel: Path) -> None:
+    assert wheel.name == f"hms_spine-{VERSION}-py3-none-any.whl"
+    archive, info = ZipFile(wheel), f"hms_spine-{VERSION}.dist-info"
+    assert b"License-Expression: Apache-2.0" in archive.read(f"{info}/METADATA")
+    assert archive.read(f"{info}/licenses/LICENSE") == (REPOSITORY / "LICENSE").read_bytes()
+
+
 def test_is_imported_away_from_the_sources(python: Path) -> None:
     program = "import hms_spine, hms_spine.aio; print(hms_spine.__version__, hms_spine.__file__)"
     version, location = run(python, "-I", "-c", program).split()
-    assert version == "0.1.0"
+    assert version == VERSION
     assert str(python.parents[1]) in location
 
 
