@@ -27,19 +27,20 @@ pub struct SpineProcess {
 impl SpineProcess {
     /// Starts `spine dev` with its listeners on free ports of the loopback interface, and waits until it is ready.
     pub fn dev() -> Self {
-        Self::dev_in("open")
+        Self::dev_with(&["--governance", "open"])
     }
 
     /// The same, with a server that requires a credential for every read and write.
     pub fn governed() -> Self {
-        Self::dev_in("all")
+        Self::dev_with(&["--governance", "all"])
     }
 
-    fn dev_in(mode: &str) -> Self {
+    /// The same, with further command-line options.
+    pub fn dev_with(options: &[&str]) -> Self {
         let http = free_address();
         let (http_address, grpc) = (http.to_string(), free_address().to_string());
         let listeners = ["--http-addr", &http_address, "--grpc-addr", &grpc];
-        let arguments = ["dev", "--governance", mode].into_iter().chain(listeners);
+        let arguments = ["dev"].iter().chain(&listeners).chain(options);
         Self::start(arguments, http)
     }
 
@@ -79,6 +80,22 @@ impl SpineProcess {
     /// Address of Consul's HTTP API.
     pub fn http_addr(&self) -> SocketAddr {
         self.http
+    }
+
+    /// Sends a `PUT` that must succeed to Consul's HTTP API.
+    pub fn put(&self, path: &str, body: &str) {
+        let answer = http::put(&self.url(path), body).expect("the server answers");
+        assert!(answer.status().is_success(), "{path}: {:?}", answer.text());
+    }
+
+    /// Creates the first management token, and returns its secret.
+    pub fn bootstrap(&self) -> &'static str {
+        const SECRET: &str = "11111111-2222-4333-8444-555555555555";
+        self.put(
+            "/v1/acl/bootstrap",
+            &format!(r#"{{"BootstrapSecret":"{SECRET}"}}"#),
+        );
+        SECRET
     }
 
     /// URL of `path` in Consul's HTTP API.

@@ -34,11 +34,6 @@ fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 1, number)
 }
 
-fn put(server: &SpineProcess, path: &str, body: &str) {
-    let answer = http::put(&server.url(path), body).expect("the server answers");
-    assert!(answer.status().is_success(), "{path}: {answer:?}");
-}
-
 /// Registers an instance of `web` with a check that only its service reports.
 fn register(server: &SpineProcess, number: u8) {
     let address = address(number);
@@ -46,12 +41,12 @@ fn register(server: &SpineProcess, number: u8) {
         r#"{{"ID":"web-{number}","Name":"web","Address":"{address}","Port":{PORT},
             "Check":{{"CheckID":"web-{number}","TTL":"10m","Status":"passing"}}}}"#
     );
-    put(server, "/v1/agent/service/register", &body);
+    server.put("/v1/agent/service/register", &body);
 }
 
 fn set_health(server: &SpineProcess, number: u8, is_passing: bool) {
     let status = if is_passing { "pass" } else { "fail" };
-    put(server, &format!("/v1/agent/check/{status}/web-{number}"), "");
+    server.put(&format!("/v1/agent/check/{status}/web-{number}"), "");
 }
 
 /// Lines that `dig` prints.
@@ -90,6 +85,51 @@ fn dig_finds_services() {
             "{whole}"
         );
         assert!(dig(&["example.com"]).join("\n").contains("status: REFUSED"));
+    });
+}
+
+#[test]
+fn dig_finds_nodes_queries_and_the_zone() {
+    namespace::sealed("dig_finds_nodes_queries_and_the_zone", || {
+        let server = SpineProcess::dev_with(&["--name", "n1"]);
+        register(&server, 7);
+        let node = r#"{"Node":"db","Address":"10.0.0.5","NodeMeta":{"rack":"r1"}}"#;
+        server.put("/v1/catalog/register", node);
+        let query = http::post(
+            &server.url("/v1/query"),
+            r#"{"Name":"front","Service":{"Service":"web"}}"#,
+        );
+        assert!(query.is_some_and(|answer| answer.status().is_success()));
+        for (name, kind, expected) in [
+            ("db.node.consul", "A", "10.0.0.5"),
+            ("db.node.dc1.consul", "TXT", r#""rack=r1""#),
+            ("0a000005.addr.dc1.consul", "A", "10.0.0.5"),
+            ("5.0.0.10.in-addr.arpa", "PTR", "db.node.dc1.consul."),
+            ("7.1.0.127.in-addr.arpa", "PTR", "web.service.consul."),
+            ("front.query.consul", "A", "127.0.1.7"),
+            (
+                "_front._tcp.query.consul",
+                "SRV",
+                "1 1 9000 7f000107.addr.dc1.consul.",
+            ),
+            ("consul", "NS", "n1.node.dc1.consul."),
+        ] {
+            assert_eq!(dig(&["+short", name, kind]), [expected], "{name} {kind}");
+        }
+        // Each of these has the SOA record: as its answer, or as the authority of a negative one.
+        for (name, kind, status, counts) in [
+            ("consul", "SOA", "NOERROR", "ANSWER: 1"),
+            ("db.node.consul", "AAAA", "NOERROR", "ANSWER: 0, AUTHORITY: 1"),
+            ("none.node.consul", "A", "NXDOMAIN", "ANSWER: 0, AUTHORITY: 1"),
+        ] {
+            let whole = dig(&[name, kind]).join("\n");
+            assert!(
+                [status, counts, "hostmaster.consul."]
+                    .iter()
+                    .all(|part| whole.contains(part)),
+                "{whole}"
+            );
+        }
     });
 }
 
@@ -252,7 +292,7 @@ fn keeps_up(server: &SpineProcess, proxy: &Proxy) {
             set_health(server, critical, true);
         }
         register(server, 7);
-        put(server, "/v1/agent/service/deregister/web-1", "");
+        server.put("/v1/agent/service/deregister/web-1", "");
         register(server, 8);
         proxy.await_instances(&[2, 3, 4, 5, 6, 7, 8]);
         is_over.store(true, Ordering::SeqCst);
