@@ -1,4 +1,5 @@
 //! Code that `cargo x` shares with the tests.
 
 pub mod cargo;
+pub mod package;
 pub mod version;

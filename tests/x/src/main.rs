@@ -13,6 +13,7 @@
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
 //! | `cargo x ci` | everything above, partly in parallel and with fewer rounds, and the totals at the end |
 //! | `cargo x bench [--quick]` | the cost of servers, on the release build; `tests/src/bench/main.rs` has all options |
+//! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
 //!
 //! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or skipped test counts
 //! as a failure, so success means that everything above has run.
@@ -26,6 +27,7 @@
 mod breaks;
 mod debian;
 mod install;
+mod packaging;
 mod run;
 mod stages;
 mod tally;
@@ -94,7 +96,7 @@ fn main() -> ExitCode {
     let command = COMMANDS.iter().find(|command| command.name == name);
     let is_known = match command {
         Some(command) => rest.is_empty() || command.name == "sim",
-        None => name == "bench",
+        None => name == "bench" || name == "package",
     };
     if !is_known {
         return misused();
@@ -106,6 +108,9 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if name == "package" {
+        return packaging::run(&workspace, rest);
+    }
     let groups = match command {
         Some(_) if rest.first().is_some_and(|first| first == "--breaks") => {
             match breaks::stages(&workspace, &rest[1..]) {
@@ -137,6 +142,10 @@ fn misused() -> ExitCode {
     eprintln!(
         "  {:8} what a node costs, on the release build; --quick: at most ten minutes",
         "bench"
+    );
+    eprintln!(
+        "  {:8} the static binary and the packages of a release",
+        "package"
     );
     ExitCode::from(2)
 }

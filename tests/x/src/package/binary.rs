@@ -1,0 +1,55 @@
+//! The static binary.
+//!
+//! It is linked with glibc, so it needs no second Rust target and no C compiler for musl, and has the C library that all
+//! tests use. Only the last link has to know that the program is static.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+use super::output;
+use crate::cargo::cargo;
+
+/// Largest size of a released binary.
+const BYTES_MAX: u64 = 30_000_000;
+
+/// Arguments with which rustc links a static, stripped program. It must run in the root of the repository.
+pub const LINK_ARGUMENTS: &[&str] = &[
+    "-Ctarget-feature=+crt-static",
+    "-Cstrip=symbols",
+    "-Clink-arg=-Wl,-z,pack-relative-relocs",
+    "-Clink-arg=deploy/static/name_services.c",
+    // The file above comes after the C library on the linker's command line.
+    "-Clink-arg=-Wl,--undefined=__nss_configure_lookup",
+];
+
+/// Builds the binary below the target directory, and returns its path.
+pub fn build(root: &Path, target: &Path) -> io::Result<PathBuf> {
+    let mut cargo = cargo();
+    // Without the rest of the workspace, the binary gets no features that only tests ask for.
+    cargo.args([
+        "rustc",
+        "--profile=dist",
+        "--locked",
+        "--package=spine-node",
+        "--bin=spine",
+    ]);
+    output(cargo.arg("--").args(LINK_ARGUMENTS).current_dir(root))?;
+    Ok(target.join("dist/spine"))
+}
+
+/// Checks that a program is static, stripped and small enough for a release.
+pub fn check(program: &Path) -> io::Result<()> {
+    let headers = output(Command::new("readelf").args(["--wide", "--headers"]).arg(program))?;
+    let bytes = fs::metadata(program)?.len();
+    let defect = if headers.contains(" INTERP ") {
+        "needs shared libraries".to_owned()
+    } else if headers.contains(" SYMTAB ") {
+        "isn't stripped".to_owned()
+    } else if bytes > BYTES_MAX {
+        format!("has {bytes} bytes, and the limit is {BYTES_MAX}")
+    } else {
+        return Ok(());
+    };
+    Err(io::Error::other(format!("{} {defect}", program.display())))
+}
