@@ -1,0 +1,20 @@
+# From the root of the repository: docker build --file deploy/container/Dockerfile --tag spine .
+FROM docker.io/library/rust:1.95-slim AS build
+WORKDIR /src
+COPY . .
+RUN cargo x package image
+
+# `--build-context files=target/package/image` replaces this stage by files that are built already.
+FROM scratch AS files
+COPY --from=build /src/target/package/image/ /
+
+FROM scratch
+LABEL org.opencontainers.image.source=https://github.com/hardisonco/spine
+COPY --from=files /root-files/ /
+COPY --from=files --chown=65532:65532 /empty/ /tmp/
+COPY --from=files --chown=65532:65532 /empty/ /var/lib/spine/
+USER 65532:65532
+EXPOSE 8500 8502 8600 8600/udp
+ENTRYPOINT ["/usr/bin/spine"]
+# A published port doesn't reach the container's loopback address, on which `spine dev` listens by default.
+CMD ["dev", "--http-addr=0.0.0.0:8500", "--grpc-addr=0.0.0.0:8502", "--dns-addr=0.0.0.0:8600"]
