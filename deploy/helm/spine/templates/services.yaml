@@ -1,0 +1,29 @@
+# One address for clients, which leads to the servers that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "spine.name" . }}
+  {{- include "spine.metadata" . | nindent 2 }}
+spec:
+  selector:
+    {{- include "spine.selector" . | nindent 4 }}
+  ports:
+    - { name: {{ include "spine.scheme" . }}, port: {{ include "spine.httpPort" . }} }
+    - { name: grpc, port: 8502 }
+    - { name: dns-tcp, port: 8600 }
+    - { name: dns-udp, port: 8600, protocol: UDP }
+---
+# A name for each server. Servers must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "spine.name" . }}-peers
+  {{- include "spine.metadata" . | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "spine.selector" . | nindent 4 }}
+  ports:
+    - { name: peer, port: 8300 }
+    - { name: grpc, port: 8502 }

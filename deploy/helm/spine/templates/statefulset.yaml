@@ -1,0 +1,96 @@
+{{- $scheme := include "spine.scheme" . -}}
+{{- $secrets := dict "tls" .Values.tlsSecret "seal" .Values.sealKeySecret -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "spine.name" . }}
+  {{- include "spine.metadata" . | nindent 2 }}
+spec:
+  serviceName: {{ include "spine.name" . }}-peers
+  replicas: {{ .Values.replicas }}
+  # No server is ready before the others run. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "spine.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "spine.selector" . | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      # At SIGTERM a server hands over leadership and writes a checkpoint, so it needs no preStop hook.
+      terminationGracePeriodSeconds: 90
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      {{- if .Values.antiAffinity }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  {{- include "spine.selector" . | nindent 18 }}
+      {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: spine
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [serve]
+          env:
+            {{- include "spine.env" . | nindent 12 }}
+          ports:
+            - { name: {{ $scheme }}, containerPort: {{ include "spine.httpPort" . }} }
+            - { name: grpc, containerPort: 8502 }
+            - { name: peer, containerPort: 8300 }
+            - { name: dns-tcp, containerPort: 8600 }
+            - { name: dns-udp, containerPort: 8600, protocol: UDP }
+          # A start applies the log after the last checkpoint, and gets ten minutes.
+          startupProbe:
+            httpGet: { path: /livez, port: {{ $scheme }}, scheme: {{ upper $scheme }} }
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /livez, port: {{ $scheme }}, scheme: {{ upper $scheme }} }
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: { path: /readyz, port: {{ $scheme }}, scheme: {{ upper $scheme }} }
+            periodSeconds: 2
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/spine }
+            - { name: tmp, mountPath: /tmp }
+            {{- range $name, $secret := $secrets }}
+            {{- if $secret }}
+            - { name: {{ $name }}, mountPath: /etc/spine/{{ $name }}, readOnly: true }
+            {{- end }}
+            {{- end }}
+      volumes:
+        - { name: tmp, emptyDir: {} }
+        {{- range $name, $secret := $secrets }}
+        {{- if $secret }}
+        - name: {{ $name }}
+          secret: { secretName: {{ quote $secret }}, defaultMode: 0440 }
+        {{- end }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ quote .Values.storage.size }} }
