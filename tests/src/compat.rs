@@ -86,7 +86,8 @@ pub fn must(program: &mut Command) {
     output(program);
 }
 
-fn output(program: &mut Command) -> String {
+/// The same, and returns its standard output.
+pub fn output(program: &mut Command) -> String {
     let Output {
         status,
         stdout,
@@ -114,7 +115,7 @@ fn pip(environment: &Path) -> Command {
 }
 
 /// Directory of an installation. `fill` fills it, unless that was done before.
-fn installed(name: &str, made_from: &[&Path], tool: &str, fill: impl FnOnce(&Path)) -> PathBuf {
+pub fn installed(name: &str, made_from: &[&Path], tool: &str, fill: impl FnOnce(&Path)) -> PathBuf {
     let mut digest = Sha256::new_with_prefix(tool);
     for file in made_from {
         digest.update(fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display())));

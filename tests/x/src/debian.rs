@@ -20,6 +20,13 @@ const NEEDED: &[(&[&str], &str)] = &[
         &["sh", "-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"],
         "libfaketime",
     ),
+    // Packages: a bare system, the image, the units, YAML and the wheel.
+    (&["mmdebstrap", "--version"], "mmdebstrap"),
+    (&["curl", "--version"], "curl"),
+    (&["buildah", "--version"], "buildah"),
+    (&["systemd-analyze", "--version"], "systemd"),
+    (&["/usr/bin/python3", "-c", "import yaml"], "python3-yaml"),
+    (&["python3", "-m", "pip", "--version"], "python3-pip"),
     // Network devices in the namespaces of tests.
     (&["ip", "-V"], "iproute2"),
     // Clients of the DNS port.

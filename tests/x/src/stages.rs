@@ -92,6 +92,7 @@ fn clients(workspace: &Workspace) -> Stage {
         &[
             "tutorial",
             "demo",
+            "packages",
             "consul_compat",
             "dns",
             "host_agent",

@@ -1,0 +1,164 @@
+//! The Debian package on a bare system, which has apt and no network. Its units are run by hand.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use spine_testbed::process::Process;
+use spine_tests::compat::{self, must, output};
+use spine_tests::wait;
+use spine_x::package;
+
+use crate::{SOON, is_listed, overlay, register, repository, sealed, stripped_binary};
+
+const SERVER: &str = "127.0.0.1:8500";
+/// An id from the range of systemd's dynamic users.
+const USER: u32 = 61234;
+
+/// Throw-away system.
+struct System {
+    root: PathBuf,
+}
+
+impl System {
+    fn shell(&self, script: &str) -> Command {
+        let mut shell = Command::new("chroot");
+        shell.env_clear().env("PATH", "/usr/sbin:/usr/bin");
+        shell.arg(&self.root).args(["sh", "-ec", script]);
+        shell
+    }
+
+    fn run(&self, script: &str) -> String {
+        output(&mut self.shell(script))
+    }
+
+    /// Values of a key in an installed unit.
+    fn settings(&self, unit: &str, key: &str) -> Vec<String> {
+        let values = self.run(&format!(
+            "sed -n s/^{key}=//p /usr/lib/systemd/system/{unit}.service"
+        ));
+        values.lines().map(str::to_owned).collect()
+    }
+
+    /// Runs the command of a unit as an unprivileged user, and waits until it reports that it is ready.
+    fn start(&self, unit: &str) -> Process {
+        let state = self
+            .root
+            .join("var/lib")
+            .join(&self.settings(unit, "StateDirectory")[0]);
+        fs::create_dir_all(&state).unwrap();
+        chown(state, Some(USER), Some(USER)).unwrap();
+
+        let socket = self.root.join("run").join(unit);
+        let notifications = UnixDatagram::bind(&socket).unwrap();
+        notifications.set_nonblocking(true).unwrap();
+        fs::set_permissions(&socket, Permissions::from_mode(0o666)).unwrap();
+
+        let script = format!(
+            "set -a; NOTIFY_SOCKET=/run/{unit} {variables}; [ ! -e {file} ] || . {file}
+             exec setpriv --reuid={USER} --regid={USER} --clear-groups {command}",
+            variables = self.settings(unit, "Environment").join(" "),
+            file = self.settings(unit, "EnvironmentFile")[0].trim_start_matches('-'),
+            command = self.settings(unit, "ExecStart")[0],
+        );
+        let mut process = Process::new(unit, self.root.join("var/log").join(unit));
+        process.start(&mut self.shell(&script)).unwrap();
+        let mut message = [0; 7];
+        let is_ready = || notifications.recv(&mut message).is_ok() && &message == b"READY=1";
+        process.await_ready(SOON, is_ready).unwrap();
+        fs::remove_file(socket).unwrap();
+        process
+    }
+
+    fn reload(&self, unit: &str, process: &Process) {
+        let id = process.id().unwrap().to_string();
+        self.run(&self.settings(unit, "ExecReload")[0].replace("${MAINPID}", &id));
+    }
+}
+
+/// Smallest Debian with apt. It has this machine's release, whose C library the debug binary needs.
+fn bare_debian() -> PathBuf {
+    let release = output(Command::new("sh").args(["-c", ". /etc/os-release; printf $VERSION_CODENAME"]));
+    compat::installed("debian", &[], &release, |directory| {
+        must(
+            Command::new("mmdebstrap")
+                .args(["--variant=apt", "--dpkgopt=force-unsafe-io", &release])
+                .arg(directory),
+        );
+    })
+}
+
+#[test]
+fn from_install_to_purge() {
+    let bare = bare_debian();
+    sealed("apt::from_install_to_purge", |place| {
+        let system = System {
+            root: overlay(&bare, &place.join("system")),
+        };
+        package::deb(repository(), &stripped_binary(place), &system.root.join("srv")).unwrap();
+
+        let start = Instant::now();
+        system.run("cd /srv; apt install --yes ./spine_*.deb");
+        let mut server = system.start("spine");
+        register(SERVER, "photo");
+        assert!(system.run("spine service list").contains("photo"));
+        let took = start.elapsed();
+        println!("from apt install to the first service: {took:.1?}");
+        assert!(took < Duration::from_secs(30));
+        let version = system.run("dpkg-query --show --showformat '${Version}' spine");
+        assert_eq!(version.replace('~', "-"), env!("CARGO_PKG_VERSION"));
+
+        verify_units(&system.root);
+        system.reload("spine", &server);
+        wait::until_true("the reload", SOON, || server.output().contains("were read again"));
+        agent_registers_a_definition(&system);
+
+        // An upgrade keeps settings and data.
+        system.run("echo 'log-level = \"warn\"' >> /etc/spine/spine.toml");
+        system.run("dpkg --install /srv/spine_*.deb; grep -q warn /etc/spine/spine.toml");
+        assert!(server.stop(SOON).unwrap().unwrap().success());
+        let server = system.start("spine");
+        assert!(is_listed(SERVER, "photo"));
+        drop(server);
+
+        system.run("apt purge --yes spine");
+        assert_eq!(system.run("find /etc /usr -name 'spine*'"), "");
+        assert_ne!(system.run("ls /var/lib/spine"), "");
+    });
+}
+
+/// Enables both units, and checks that systemd has nothing to say about them.
+fn verify_units(root: &Path) {
+    let units = ["spine.service", "spine-agent.service"];
+    must(
+        Command::new("systemctl")
+            .arg("--root")
+            .arg(root)
+            .arg("enable")
+            .args(units),
+    );
+    let mut verify = Command::new("systemd-analyze");
+    // The bare system lacks systemd's own units, on which all others depend.
+    verify
+        .args(["verify", "--recursive-errors=no", "--root"])
+        .arg(root);
+    let verified = verify.args(units).output().unwrap();
+    assert!(
+        verified.status.success() && verified.stderr.is_empty(),
+        "{verified:?}"
+    );
+}
+
+fn agent_registers_a_definition(system: &System) {
+    // The server has the default name and port.
+    let settings = "SPINE_AGENT_JOIN=127.0.0.1\nSPINE_NAME=web7\nSPINE_HTTP_ADDR=127.0.0.1:8510";
+    system.run(&format!("echo '{settings}' >> /etc/default/spine-agent"));
+    let agent = system.start("spine-agent");
+    system.run("echo 'service { name = \"web\" }' > /etc/spine/agent.d/web.hcl");
+    system.reload("spine-agent", &agent);
+    wait::until_true("the agent's service", SOON, || is_listed(SERVER, "web"));
+    system.run("rm /etc/spine/agent.d/web.hcl");
+}

@@ -1,0 +1,216 @@
+//! The Helm chart. Its rendered pods are run with the names, variables, volumes and probes that Kubernetes gives them.
+
+use std::fs;
+use std::os::unix::fs::chown;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use spine_tests::compat::{self, must, output};
+use spine_x::package;
+
+use crate::containers::{Container, Network, await_cluster};
+use crate::image::Image;
+use crate::{items, repository, run, sealed, strings, text, yaml};
+
+const HELM_VERSION: &str = "4.2.0";
+const SECURE: &str = "governance=all,tlsSecret=tls,sealKeySecret=seal,managementTokenSecret=management";
+
+/// Installs Helm from conda-forge. Without micromamba it is compiled, which takes some minutes.
+fn install_helm() -> PathBuf {
+    let directory = compat::installed("helm", &[], HELM_VERSION, |directory| {
+        let prefix = directory.join("prefix");
+        if Command::new("micromamba").arg("--version").output().is_ok() {
+            let package = format!("kubernetes-helm={HELM_VERSION}");
+            let create = ["create", "--yes", "--channel=conda-forge", &package, "--prefix"];
+            must(Command::new("micromamba").args(create).arg(prefix));
+        } else {
+            let module = format!("helm.sh/helm/v4/cmd/helm@v{HELM_VERSION}");
+            must(
+                Command::new("go")
+                    .args(["install", &module])
+                    .env("GOBIN", prefix.join("bin")),
+            );
+        }
+    });
+    directory.join("prefix/bin/helm")
+}
+
+fn helm(arguments: &[&str], values: &str) -> Command {
+    let mut helm = Command::new(install_helm());
+    helm.args(arguments).arg(repository().join("deploy/helm/spine"));
+    helm.args(["--namespace=shop", "--kube-version=1.30.0", "--set", values]);
+    helm
+}
+
+/// Rendered chart.
+struct Release {
+    objects: Vec<Value>,
+    /// Directory with a folder for each Secret, and in it a file for each key.
+    secrets: PathBuf,
+}
+
+impl Release {
+    fn render(place: &Path, values: &str) -> Self {
+        Self {
+            objects: yaml(&output(&mut helm(&["template", "spine"], values))),
+            secrets: place.join("secrets"),
+        }
+    }
+
+    fn spec(&self, kind: &str, name: &str) -> &Value {
+        let is_wanted = |object: &&Value| object["kind"] == kind && object["metadata"]["name"] == name;
+        &self.objects.iter().find(is_wanted).unwrap()["spec"]
+    }
+
+    fn pod(&self) -> &Value {
+        &self.spec("StatefulSet", "spine")["template"]["spec"]
+    }
+
+    fn container(&self) -> &Value {
+        &self.pod()["containers"][0]
+    }
+
+    /// DNS names of the pods. Checks that Kubernetes starts and publishes all pods before one is ready.
+    fn names(&self) -> Vec<String> {
+        let set = self.spec("StatefulSet", "spine");
+        let name = text(&set["serviceName"]);
+        let service = self.spec("Service", name);
+        assert_eq!(set["podManagementPolicy"], "Parallel");
+        assert_eq!(service["clusterIP"], "None");
+        assert_eq!(service["publishNotReadyAddresses"], true);
+        assert_eq!(service["selector"], set["template"]["metadata"]["labels"]);
+        let ordinals = 0..set["replicas"].as_u64().unwrap();
+        ordinals
+            .map(|ordinal| format!("spine-{ordinal}.{name}.shop.svc.cluster.local"))
+            .collect()
+    }
+
+    /// Creates a pod with its volumes. They belong to root and to the pod's `fsGroup`.
+    fn create(&self, image: &Image, network: &Network, ordinal: usize) -> Container {
+        let pod = Container::new(image, network, &format!("spine-{ordinal}"));
+        let number = |value: &Value| u32::try_from(value.as_u64().unwrap()).unwrap();
+        let group = number(&self.pod()["securityContext"]["fsGroup"]);
+        for mount in items(&self.container()["volumeMounts"]) {
+            let directory = pod.add_volume(text(&mount["mountPath"]));
+            chown(&directory, Some(0), Some(group)).unwrap();
+            run(&format!("chmod 2775 {}", directory.display()));
+            let volume = items(&self.pod()["volumes"]).find(|volume| volume["name"] == mount["name"]);
+            if let Some(secret) = volume.and_then(|volume| volume.get("secret")) {
+                for key in fs::read_dir(self.secrets.join(text(&secret["secretName"]))).unwrap() {
+                    let (key, mode) = (key.unwrap(), number(&secret["defaultMode"]) | 0o440);
+                    package::copy(&key.path(), &directory.join(key.file_name()), mode).unwrap();
+                }
+            }
+        }
+        pod.make_read_only();
+        pod
+    }
+
+    /// Starts pods, and waits until all their probes pass.
+    fn start(&self, pods: &mut [Container]) {
+        for pod in pods.iter_mut() {
+            pod.arguments = strings(&self.container()["args"]);
+            pod.variables.clear();
+            for variable in items(&self.container()["env"]) {
+                let value = self.value(variable, pod);
+                pod.variables.insert(text(&variable["name"]).to_owned(), value);
+            }
+            pod.start();
+            // A server that waits for the others must not be killed.
+            pod.await_ready(|pod| self.passes("startupProbe", pod) && self.passes("livenessProbe", pod));
+        }
+        for pod in pods {
+            pod.await_ready(|pod| self.passes("readinessProbe", pod));
+        }
+    }
+
+    fn value(&self, variable: &Value, pod: &Container) -> String {
+        let source = &variable["valueFrom"];
+        if source["fieldRef"]["fieldPath"] == "metadata.name" {
+            return pod.host.clone();
+        }
+        if let Some(secret) = source.get("secretKeyRef") {
+            let file = self
+                .secrets
+                .join(text(&secret["name"]))
+                .join(text(&secret["key"]));
+            return fs::read_to_string(file).unwrap();
+        }
+        let mut value = text(&variable["value"]).to_owned();
+        for (name, earlier) in &pod.variables {
+            value = value.replace(&format!("$({name})"), earlier);
+        }
+        value
+    }
+
+    fn passes(&self, probe: &str, pod: &Container) -> bool {
+        let get = &self.container()[probe]["httpGet"];
+        let port = items(&self.container()["ports"]).find(|port| port["name"] == get["port"]);
+        let port = &port.unwrap()["containerPort"];
+        let url = format!(
+            "{}://{}:{port}{}",
+            text(&get["scheme"]),
+            pod.address,
+            text(&get["path"])
+        );
+        // The kubelet doesn't verify certificates either.
+        let arguments = ["--fail", "--insecure", "--noproxy", "*", "--max-time", "5", &url];
+        Command::new("curl")
+            .args(arguments)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    }
+}
+
+#[test]
+fn lint_finds_nothing_and_the_versions_are_those_of_the_release() {
+    for values in ["", SECURE, "join=true,antiAffinity=false,networkPolicy=false"] {
+        let report = output(&mut helm(&["lint", "--strict"], values));
+        assert!(!report.lines().any(|line| line.starts_with('[')), "{report}");
+    }
+    let chart = yaml(&fs::read_to_string(repository().join("deploy/helm/spine/Chart.yaml")).unwrap());
+    assert_eq!(chart[0]["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(chart[0]["appVersion"], env!("CARGO_PKG_VERSION"));
+}
+
+#[test]
+fn wrong_values_are_refused() {
+    for (values, reason) in [
+        ("governance=all", "set tlsSecret"),
+        ("tlsSecrets=tls", "tlsSecrets"),
+        ("replicas=0", "replicas"),
+    ] {
+        let refused = helm(&["template"], values).output().unwrap();
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && message.contains(reason), "{message}");
+    }
+}
+
+#[test]
+fn the_pods_form_a_cluster_that_others_join() {
+    install_helm();
+    sealed("chart::the_pods_form_a_cluster_that_others_join", |place| {
+        let first = Release::render(place, "");
+        let grown = Release::render(place, "join=true,replicas=4");
+        assert_eq!(first.names().len(), 3);
+        let (image, network) = (Image::build(place), Network::new(place, &grown.names()));
+        let mut pods = [0, 1, 2, 3].map(|ordinal| first.create(&image, &network, ordinal));
+        first.start(&mut pods[..3]);
+        await_cluster(&pods[..3]);
+        pods[0].await_spine("kv put color blue");
+
+        grown.start(&mut pods[3..]);
+        await_cluster(&pods);
+        // One of the first pods gets the new values, and another one has also lost its volume.
+        pods[2].stop();
+        grown.start(&mut pods[2..3]);
+        pods[0].stop();
+        fs::remove_dir_all(pods[0].path(&pods[0].variables["SPINE_DATA_DIR"])).unwrap();
+        grown.start(&mut pods[..1]);
+        await_cluster(&pods);
+        assert_eq!(pods[0].await_spine("kv get color").trim(), "blue");
+    });
+}

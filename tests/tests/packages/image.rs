@@ -1,0 +1,70 @@
+//! The container image, built from its recipe by buildah.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use spine_tests::compat::output;
+use spine_tests::http;
+use spine_x::package;
+
+use crate::containers::{Container, Network};
+use crate::{is_listed, register, repository, sealed, stripped_binary};
+
+/// Unpacked image.
+pub(crate) struct Image {
+    pub(crate) files: PathBuf,
+    /// `Entrypoint`, `Cmd`, `User` and the other settings of the OCI format.
+    pub(crate) config: Value,
+}
+
+impl Image {
+    /// Builds the image. The binary under test replaces the stage that compiles.
+    pub(crate) fn build(place: &Path) -> Self {
+        let spine = stripped_binary(place);
+        let context = package::image(repository(), &spine, place).unwrap();
+        let buildah = |arguments: &[&str]| {
+            let mut buildah = Command::new("buildah");
+            buildah
+                .args(["--storage-driver=vfs", "--root"])
+                .arg(place.join("images"));
+            buildah
+                .env("TMPDIR", place)
+                .current_dir(repository().join("deploy/container"));
+            output(buildah.args(arguments)).trim().to_owned()
+        };
+        let context = format!("--build-context=files={}", context.display());
+        buildah(&["build", "--pull-never", "--tag=spine", &context, "."]);
+        let mut inspected: Value =
+            serde_json::from_str(&buildah(&["inspect", "--type=image", "spine"])).unwrap();
+        let files = PathBuf::from(buildah(&["mount", &buildah(&["from", "--pull-never", "spine"])]));
+
+        // The debug binary needs libraries. For the static one, this list is empty.
+        let libraries = Command::new("ldd").arg(spine).output().unwrap().stdout;
+        for word in String::from_utf8_lossy(&libraries).split_whitespace() {
+            if let Some(path) = word.strip_prefix('/') {
+                package::copy(Path::new(word), &files.join(path), package::PROGRAM).unwrap();
+            }
+        }
+        let config = inspected["OCIv1"]["config"].take();
+        Self { files, config }
+    }
+}
+
+#[test]
+fn without_arguments_it_serves_other_hosts() {
+    sealed("image::without_arguments_it_serves_other_hosts", |place| {
+        // Docker names a host by the id of its container.
+        let host = "3f2a9c1b7d4e";
+        let network = Network::new(place, &[host.to_owned()]);
+        let mut container = Container::new(&Image::build(place), &network, host);
+        let address = format!("{}:8500", container.address);
+        container.start();
+        container.await_ready(|_| http::is_ok(&format!("http://{address}/readyz")));
+        register(&address, "photo");
+        assert!(is_listed(&address, "photo"));
+        assert!(http::is_ok(&format!("http://{address}/ui/")));
+        assert!(container.spine("service list").unwrap().contains("photo"));
+        container.stop();
+    });
+}

@@ -1,0 +1,107 @@
+//! Packages, built as `cargo x package` builds them, then installed and run in namespaces.
+//!
+//! They contain the binary of `SPINE_BIN`: the debug build in `cargo x compat`, and the static one before a release.
+//! The tests need root and programs of others, but no container engine.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod apt;
+mod chart;
+mod compose;
+mod containers;
+mod image;
+mod static_link;
+mod wheel;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+use spine_tests::compat::{must, output};
+use spine_tests::{http, spine_process};
+
+/// Time limit for a start or an election on a loaded machine.
+const SOON: Duration = Duration::from_mins(1);
+
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Stripped copy of the binary under test.
+fn stripped_binary(place: &Path) -> PathBuf {
+    let copy = place.join("spine");
+    must(
+        Command::new("strip")
+            .arg("-o")
+            .arg(&copy)
+            .arg(spine_process::binary()),
+    );
+    copy
+}
+
+/// Runs a command whose arguments have no spaces.
+fn run(line: &str) {
+    let mut words = line.split(' ');
+    must(Command::new(words.next().unwrap()).args(words));
+}
+
+/// Mounts a writable view of `base` with its own `/proc` below `place`, and returns its path. `base` doesn't change.
+fn overlay(base: &Path, place: &Path) -> PathBuf {
+    assert!(spine_testbed::namespace::is_inside());
+    fs::create_dir_all(place).unwrap();
+    let shell = "mkdir -p changes/proc scratch merged \
+        && mount -t overlay -o \"lowerdir=$0,upperdir=changes,workdir=scratch\" overlay merged \
+        && mount -t proc proc merged/proc";
+    must(
+        Command::new("sh")
+            .args(["-c", shell])
+            .arg(base)
+            .current_dir(place),
+    );
+    place.join("merged")
+}
+
+/// Runs a test in namespaces of its own, with a directory in memory that ends with them.
+fn sealed(test: &str, scenario: impl FnOnce(&Path)) {
+    spine_tests::namespace::sealed(test, || {
+        run("mount -t tmpfs tmpfs /run");
+        scenario(Path::new("/run"));
+    });
+}
+
+/// Documents of a text in YAML.
+fn yaml(text: &str) -> Vec<Value> {
+    let convert = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
+    serde_json::from_str(&output(
+        Command::new("/usr/bin/python3").args(["-c", convert, text]),
+    ))
+    .unwrap()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array()
+        .unwrap_or_else(|| panic!("{list} is no list"))
+        .iter()
+}
+
+fn strings(list: &Value) -> Vec<String> {
+    items(list).map(|item| text(item).to_owned()).collect()
+}
+
+/// Registers a service through Consul's API at `address`.
+fn register(address: &str, service: &str) {
+    let url = format!("http://{address}/v1/agent/service/register");
+    let response = http::put(&url, &format!(r#"{{"Name": "{service}", "Port": 80}}"#));
+    assert_eq!(response.unwrap().status(), 200);
+}
+
+fn is_listed(address: &str, service: &str) -> bool {
+    let instances = http::get_json(&format!("http://{address}/v1/catalog/service/{service}"));
+    instances.is_some_and(|instances| instances[0]["ServiceName"] == service)
+}
