@@ -17,6 +17,8 @@ mod draw;
 mod duration;
 #[cfg(feature = "dialects")]
 pub mod excess;
+#[cfg(feature = "dialects")]
+pub mod gateway;
 pub mod hub;
 pub mod limits;
 pub mod local;

@@ -140,3 +140,6 @@ pub const UI_SERVICE_INSTANCES_MAX: usize = 50;
 pub const UI_INSTANCES_MAX: usize = 5_000;
 /// Displayed bytes of a check's output in the UI. The API returns all of it.
 pub const UI_OUTPUT_BYTES_MAX: usize = 300;
+
+/// Pairs of host and path in one `ingress-gateway`, and its listeners.
+pub const GATEWAY_ROUTES_MAX: usize = 512;

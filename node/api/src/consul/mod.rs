@@ -40,6 +40,7 @@ mod session;
 mod shared;
 mod snapshot;
 mod status;
+mod subset;
 mod txn;
 mod unsupported;
 mod wire;
@@ -60,6 +61,7 @@ pub use self::{
     config_entry::decode_config_entry,
     metrics::{Metric, MetricValue},
     routes::routes,
+    subset::SubsetFilter,
 };
 use self::{
     cache::Cache, error::Failure, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding,

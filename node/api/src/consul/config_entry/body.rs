@@ -24,6 +24,7 @@ use crate::consul::{
     filter::{ENDPOINT, Filter},
     unsupported,
 };
+use crate::gateway::{Gateway, JwtProvider};
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -157,6 +158,18 @@ fn part(kind: ConfigKind, fields: &mut Map<String, Value>) -> Result<ChainPart, 
         ConfigKind::ServiceResolver => resolver(FieldNames::read(fields.clone())?)?,
         ConfigKind::ServiceSplitter => splitter(FieldNames::read(fields.clone())?)?,
         ConfigKind::ServiceRouter => route::router(FieldNames::read(fields.clone())?)?,
+        ConfigKind::IngressGateway => {
+            FieldNames::read::<Gateway>(fields.clone())?
+                .check()
+                .map_err(Failure::bad_request)?;
+            ChainPart::None
+        }
+        ConfigKind::JwtProvider => {
+            FieldNames::read::<JwtProvider>(fields.clone())?
+                .keys()
+                .map_err(Failure::bad_request)?;
+            ChainPart::None
+        }
         _ => ChainPart::None,
     })
 }

@@ -2,7 +2,7 @@
 
 use crate::consul::field_names::FieldNames;
 
-/// Names of Consul's client library, which are those of its replies.
+/// Names of Consul's client library, which are those of its replies. The last three are Spine's, for gateways.
 pub(super) const NAMES: FieldNames = FieldNames {
     names: "ACL AccessLogs Action Add Addresses AllowEnablingPermissiveMutualTLS Arguments Audiences AutoConfig \
         BalanceInboundConnections BalanceOutboundConnections BaseEjectionTime BaseInterval CAFile \
@@ -31,7 +31,7 @@ pub(super) const NAMES: FieldNames = FieldNames {
         SanitizeXForwardedClientCert SectionName ServerDiscovery Service ServiceSubset Services Session Set Size SourceIP Sources \
         Splits Status Subscribe Subsets Suffix TLS TLSCertificates TLSMaxVersion TLSMinVersion TTL Targets Tenancy Terminal \
         TextFormat TimeoutFilter TransparentProxy TrustedCA Txn Type URI URLRewrite UpstreamConfig UseSNI ValidateClusters Value \
-        ValuePrefix VerifyClaims Weight WriteRate",
+        ValuePrefix VerifyClaims Weight WriteRate ExtAuthz PortName RateLimit",
     opaque: &["Meta", "LegacyMeta", "Config", "Arguments", "Add", "Set"],
     keyed: &["Subsets", "Failover"],
 };
