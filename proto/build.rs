@@ -16,6 +16,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/lock.proto",
     "spine/v1/members.proto",
     "spine/v1/mesh.proto",
+    "spine/v1/proxies.proto",
     "spine/v1/secret.proto",
     "spine/v1/session.proto",
     "spine/v1/watch.proto",

@@ -28,6 +28,7 @@ mod lock;
 mod members;
 mod mesh;
 mod pool;
+mod proxies;
 mod queue;
 mod registration;
 pub mod resolver;
@@ -55,6 +56,7 @@ pub use self::{
     lock::{Election, Leadership, Lock, LockGuard, Observer},
     members::Members,
     mesh::Mesh,
+    proxies::Proxies,
     registration::Registration,
     resolver::{Resolver, ResolverBuilder},
     secrets::{SecretValue, Secrets},
@@ -86,6 +88,8 @@ pub struct Client {
     pub admin: Admin,
     /// Settings of the cluster's governance.
     pub governance: Governance,
+    /// Status of the proxies of the service mesh.
+    pub proxies: Proxies,
     /// The audit trail.
     pub audit: Audit,
     /// Sidecars, config entries and certificates of the service mesh.
@@ -181,6 +185,7 @@ impl Client {
             watch: Watch::new(caller.clone()),
             admin: Admin::new(caller.clone()),
             governance: Governance::new(caller.clone()),
+            proxies: Proxies::new(caller.clone()),
             audit: Audit::new(caller.clone()),
             mesh: Mesh::new(caller.clone()),
             secrets: Secrets::new(caller),

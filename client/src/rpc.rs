@@ -122,6 +122,9 @@ methods! {
         retire_ca_roots(v1::RetireCaRootsRequest) -> v1::RetireCaRootsResponse;
         rotate_ca(v1::RotateCaRequest) -> v1::RotateCaResponse;
     }
+    proxies_client::ProxiesClient {
+        list_proxies(v1::ListProxiesRequest) -> v1::ListProxiesResponse;
+    }
     secrets_client::SecretsClient {
         delete_secret(v1::DeleteSecretRequest) -> v1::DeleteSecretResponse;
         get_secret(v1::GetSecretRequest) -> v1::GetSecretResponse;

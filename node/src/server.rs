@@ -640,9 +640,18 @@ fn grpc_router(config: &Config, ops: &Ops, host: Host, requests: &ClientRequests
         ..native::Settings::default()
     };
     let services = native::services(ops.registry.clone(), settings);
+    let services = spine_xds::add_services(services, ops.registry.clone(), ops.metrics.xds());
     requests
         .limit(services.into_axum_router(), Dialect::Native)
-        .layer(Count::new(ops.metrics.clone(), |_| "native"))
+        .layer(Count::new(ops.metrics.clone(), grpc_dialect))
+}
+
+fn grpc_dialect(path: &str) -> &'static str {
+    if path.starts_with("/envoy.") {
+        "xds"
+    } else {
+        "native"
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod labelled;
 mod process;
 mod registration;
 mod series;
+mod xds;
 
 use std::{
     sync::{
@@ -25,7 +26,7 @@ use spine_api::{NodeStatus, Role, consul::Metric};
 use spine_core::{Hold, RULES_KNOWN, Status, access::Reason};
 
 pub use self::series::{Row, SERIES};
-use self::{labelled::Labelled, registration::RegisteredMetrics};
+use self::{labelled::Labelled, registration::RegisteredMetrics, xds::XdsMetrics};
 use crate::{
     leader::Quota,
     metrics_sink::{NodeMetrics, Request},
@@ -91,6 +92,7 @@ pub struct Metrics {
     probe_runs: Labelled<Counter, 2>,
     probe_delay: Histogram,
     probe_contradictions: Counter,
+    xds: Arc<XdsMetrics>,
     memory: Position,
     cpu: Counter<f64, AtomicU64>,
     open_fds: Position,
@@ -150,6 +152,7 @@ impl Metrics {
             probe_runs: Labelled::default(),
             probe_delay: histogram(REQUEST_BUCKETS),
             probe_contradictions: Counter::default(),
+            xds: XdsMetrics::new().into(),
             memory: Gauge::default(),
             cpu: Counter::default(),
             open_fds: Gauge::default(),
@@ -202,6 +205,7 @@ impl Metrics {
         all.add("spine_probe_runs_total", &self.probe_runs);
         all.add("spine_probe_delay_seconds", &self.probe_delay);
         all.add("spine_probe_contradictions_total", &self.probe_contradictions);
+        self.xds.register(&mut all);
         all.add("process_resident_memory_bytes", &self.memory);
         all.add("process_cpu_seconds_total", &self.cpu);
         all.add("process_open_fds", &self.open_fds);
@@ -212,6 +216,11 @@ impl Metrics {
     /// Sets the age of the newest backup. `None`: there is none, or another server leads.
     pub fn newest_backup(&self, age: Option<Duration>) {
         self.backup_age.set(age.map_or(f64::NAN, |age| age.as_secs_f64()));
+    }
+
+    /// Metrics of the xDS server.
+    pub(crate) fn xds(&self) -> Arc<dyn spine_xds::Observer> {
+        self.xds.clone()
     }
 
     /// Counts a failed backup.

@@ -35,6 +35,11 @@ pub(crate) const LAYERS: &[Layer] = &[
         scripts: &["node/api/tests/scripts/"],
     },
     Layer {
+        limits: "node/xds/src/limits.rs",
+        tests: &["node/xds/"],
+        scripts: &["node/xds/tests/scripts/"],
+    },
+    Layer {
         limits: "node/src/limits.rs",
         tests: &["node/src/", "node/tests/"],
         scripts: &[],

@@ -35,8 +35,14 @@ const RULES: &[Rule] = &[
         never: &["openraft", "openraft-rt-tokio", "sled", "turmoil"],
     },
     Rule {
+        name: "spine-xds",
+        ours: &["spine-core", "spine-proto", "spine-api"],
+        never: &["openraft", "sled", "turmoil"],
+    },
+    Rule {
         name: "spine-node",
         ours: &[
+            "spine-xds",
             "spine-core",
             "spine-grant",
             "spine-proto",
@@ -61,6 +67,7 @@ const RULES: &[Rule] = &[
             "spine-grant",
             "spine-testbed",
             "spine-x",
+            "spine-xds",
         ],
         never: &[],
     },

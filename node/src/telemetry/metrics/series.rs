@@ -132,6 +132,24 @@ pub const SERIES: &[Row] = &[
         "spine_probe_contradictions_total",
         "Probes that failed on this server but not on another one, so that their checks didn't become critical; a rising number means that this server can't reach the services",
     ),
+    row(
+        "spine_xds_streams",
+        "Open xDS streams of sidecars, gateways and gRPC clients",
+    ),
+    row(
+        "spine_xds_builds_total",
+        "Times that the xDS resources of a called service were built",
+    ),
+    row("spine_xds_sent_resources_total", "xDS resources sent, by type"),
+    row("spine_xds_sent_bytes_total", "Bytes of these resources"),
+    row(
+        "spine_xds_ack_duration_seconds",
+        "Time from an xDS response to its acknowledgement, by type",
+    ),
+    row(
+        "spine_xds_rejections_total",
+        "xDS responses that a client rejected, by type; spine connect status shows why",
+    ),
     row("process_resident_memory_bytes", "Memory that the process holds"),
     row(
         "process_cpu_seconds_total",

@@ -1,0 +1,34 @@
+//! Clients of the xDS server: sidecars, gateways and gRPC clients.
+
+use spine_proto::v1;
+
+use crate::{
+    error::{Kind, Result},
+    pool::Caller,
+};
+
+/// Clients of the xDS server: sidecars, gateways and gRPC clients.
+#[derive(Clone, Debug)]
+pub struct Proxies(Caller);
+
+impl Proxies {
+    pub(crate) fn new(caller: Caller) -> Self {
+        Self(caller)
+    }
+
+    /// Lists those that are connected to one server. Each server knows only its own, so use a client with one address.
+    /// Needs no leader.
+    pub async fn list(&self) -> Result<Vec<v1::ProxyStatus>> {
+        let (mut proxies, mut next) = (Vec::new(), Some(0));
+        while let Some(from) = next {
+            let page = self
+                .0
+                .pool
+                .call(Kind::Read, v1::ListProxiesRequest { from })
+                .await?;
+            proxies.extend(page.proxies);
+            next = page.next.filter(|next| *next > from);
+        }
+        Ok(proxies)
+    }
+}

@@ -1,0 +1,15 @@
+//! Tests of the xDS server on a registry in memory.
+//!
+//! A stream has no task of its own, so these tests have none either: the server runs while a client polls it, and time
+//! passes only when a test says so.
+
+#![cfg(test)]
+
+mod bounds;
+mod client;
+mod json;
+mod random;
+mod scripts;
+mod server;
+mod suspects;
+mod transport;

@@ -1,0 +1,150 @@
+//! Property: after any changes and reconnects, at any moment of the exchange, clients of both protocols have what a new client
+//! gets from a new server. On the way, the fake client checks that no route leads to a missing cluster.
+
+use std::time::Duration;
+
+use proptest::{
+    collection::vec,
+    prelude::*,
+    sample::{select, subsequence},
+};
+use serde_json::{Value, json};
+use spine_xds::{Identity, ResourceType};
+
+use crate::{
+    client::{ClientSettings, FakeClient},
+    server::{TestServer, gateway, sidecar_of},
+};
+
+const SERVICES: &[&str] = &["api", "db"];
+
+#[derive(Clone, Debug)]
+enum Step {
+    Register(String),
+    /// Method and path of a request without a body.
+    Call(&'static str, String),
+    Configure(Value),
+    Split(&'static str, u8),
+    Upstreams(Vec<&'static str>),
+    RotateRoot,
+    Wait,
+    /// The clients connect to another server.
+    Reconnect,
+}
+
+fn entry() -> impl Strategy<Value = Value> {
+    let routes = |services: Vec<&str>, rate: u8| {
+        let route = |name| json!({"Name": name, "RateLimit": {"RequestsPerSecond": rate}});
+        services.into_iter().map(route).collect::<Value>()
+    };
+    prop_oneof![
+        (select(&["api", "db", "web"][..]), select(&["tcp", "http", "grpc"][..]))
+            .prop_map(|(name, protocol)| json!({"Kind": "service-defaults", "Name": name, "Protocol": protocol})),
+        (1..3).prop_map(|time| json!({"Kind": "service-defaults", "Name": "web", "UpstreamConfig": {"Defaults": {"ConnectTimeoutMs": time}}})),
+        select(&["allow", "deny"][..])
+            .prop_map(|action| json!({"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": "api", "Action": action}]})),
+        Just(json!({"Kind": "service-resolver", "Name": "api", "Redirect": {"Service": "db"}})),
+        Just(json!({"Kind": "service-resolver", "Name": "api", "Failover": {"*": {"Service": "db"}}})),
+        (subsequence(SERVICES, 0..=2), 1..3_u8).prop_map(move |(services, rate)| {
+            let listener = json!({"Port": 80, "Protocol": "http", "Services": routes(services, rate)});
+            json!({"Kind": "ingress-gateway", "Name": "front", "Listeners": [listener]})
+        }),
+    ]
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        3 => "(api|db)-[12]".prop_map(Step::Register),
+        3 => "/v1/agent/(service/deregister|check/(pass|warn|fail))/(api|db)-[12]".prop_map(|path| Step::Call("PUT", path)),
+        1 => "/v1/config/service-(splitter|resolver)/(api|db)".prop_map(|path| Step::Call("DELETE", path)),
+        5 => entry().prop_map(Step::Configure),
+        4 => (select(SERVICES), select(&[0, 20, 100][..])).prop_map(|(service, share)| Step::Split(service, share)),
+        2 => subsequence(SERVICES, 0..=2).prop_shuffle().prop_map(Step::Upstreams),
+        1 => Just(Step::RotateRoot),
+        2 => Just(Step::Wait),
+        3 => Just(Step::Reconnect),
+    ]
+}
+
+/// Plays steps. After each, the clients take the given number of responses.
+fn play(steps: Vec<(Step, usize)>) {
+    let mut server = TestServer::new();
+    server
+        .configure(&json!({"Kind": "proxy-defaults", "Config": {"protocol": "http"}}))
+        .unwrap();
+    server.register("web-1", SERVICES);
+    let mut clients = Vec::new();
+    for identity in [
+        sidecar_of("web-1"),
+        gateway("front"),
+        Identity::Proxyless("grpc".into()),
+    ] {
+        for is_delta in [true, false] {
+            let targets = SERVICES.iter().map(ToString::to_string).collect();
+            clients.push(FakeClient::connect(
+                &server,
+                ClientSettings {
+                    targets,
+                    ..ClientSettings::new(identity.clone(), is_delta)
+                },
+            ));
+        }
+    }
+    let mut rotations = 0..2;
+    for (step, responses) in steps {
+        // The registry refuses some of the changes, such as a split of TCP.
+        match step {
+            Step::Register(id) => server.register(&id, &[]),
+            Step::Call(method, path) => drop(server.http(method, &path, "")),
+            Step::Configure(entry) => drop(server.configure(&entry)),
+            Step::Split(service, share) => drop(server.split(service, &[100 - share, share])),
+            Step::Upstreams(services) => server.register("web-1", &services),
+            Step::RotateRoot if rotations.next().is_some() => server.rotate_root(),
+            Step::RotateRoot | Step::Wait => server.advance(Duration::from_secs(1)),
+            Step::Reconnect => {
+                server.replace();
+                for client in &mut clients {
+                    client.reconnect(&server);
+                }
+            }
+        }
+        for client in &mut clients {
+            (0..responses).all(|_| client.step(&server));
+        }
+    }
+    compare(&mut server, &mut clients);
+}
+
+fn compare(server: &mut TestServer, clients: &mut [FakeClient]) {
+    // Old clusters go in the second round.
+    for _ in 0..2 {
+        server.advance(Duration::from_secs(2));
+        for client in &mut *clients {
+            client.catch_up(server);
+        }
+    }
+    let listed = server.proxies(0, "").unwrap().proxies;
+    assert!(
+        listed.len() == clients.len() && listed.iter().all(|proxy| proxy.pending.is_empty()),
+        "{listed:#?}"
+    );
+    server.replace();
+    for pair in clients.chunks(2) {
+        let mut new = FakeClient::connect(server, pair[0].settings.clone());
+        new.catch_up(server);
+        for client in pair {
+            for kind in ResourceType::ALL {
+                assert_eq!(client.resources(kind), new.resources(kind), "{:#?}", client.log);
+            }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn all_histories_end_in_the_same_configuration(steps in vec((step(), 0..6_usize), 1..25)) {
+        play(steps);
+    }
+}
