@@ -9,10 +9,12 @@ mod audit;
 mod authority;
 mod ca;
 mod config;
+mod connect;
 mod debug;
 mod doctor;
 mod exit;
 mod facts;
+mod gateway;
 mod governance;
 mod grant;
 pub mod habits;
@@ -115,6 +117,10 @@ pub enum ClientCommand {
     Login(login::Login),
     /// End a login: its token isn't valid any more
     Logout(login::Logout),
+    /// Run Envoy as a sidecar, configure a gRPC client, or list the proxies
+    Connect(connect::Connect),
+    /// Run Envoy as a gateway for callers from outside of the mesh
+    Gateway(Box<gateway::Gateway>),
     /// Print a completion script for a shell
     Completion {
         /// Name of the shell
@@ -336,6 +342,8 @@ async fn dispatch(
         ClientCommand::Seal(seal) => seal.run(streams).await,
         ClientCommand::Login(login) => login.run(streams).await,
         ClientCommand::Logout(logout) => logout.run(streams).await,
+        ClientCommand::Connect(connect) => connect.run(streams).await,
+        ClientCommand::Gateway(gateway) => gateway.run(streams).await,
         ClientCommand::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut program, "spine", &mut script);

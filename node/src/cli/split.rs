@@ -3,6 +3,8 @@
 //! It writes the config entries that one would write by hand: a subset for each version in the `service-resolver`, then the
 //! `service-splitter`. Only the splitter moves traffic, so an interrupted command can simply be repeated.
 
+use std::time::Duration;
+
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -11,6 +13,7 @@ use spine_client::{Error, Mesh};
 use super::{
     Connection, Printing, Streams,
     config::content,
+    connect::status::await_acknowledged,
     exit::Failure,
     print::{self, Row},
 };
@@ -32,6 +35,10 @@ pub struct Split {
     /// End the split, so that all instances get requests by their weights
     #[arg(long, conflicts_with = "shares")]
     clear: bool,
+    /// Wait until every connected proxy has acknowledged the shares, for 30s or this time
+    #[arg(long, value_name = "TIME", value_parser = super::duration)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "30s")]
+    wait: Option<Duration>,
     #[command(flatten)]
     connection: Connection,
     #[command(flatten)]
@@ -62,7 +69,13 @@ impl Split {
         }
         let splitter = EditedEntry::read(mesh, SPLITTER, &self.service).await?;
         let shares: Vec<_> = splitter.splits().map(Share::of).collect();
-        Ok(print::rows(streams, self.printing.output, &shares)?)
+        print::rows(streams, self.printing.output, &shares)?;
+        if let Some(within) = self.wait {
+            let index = changed_at.filter(|_| self.clear).unwrap_or(splitter.modify_index);
+            let proxies = await_acknowledged(&self.connection, &client, index, within, streams).await?;
+            writeln!(streams.err, "acknowledged by all connected proxies: {proxies}")?;
+        }
+        Ok(())
     }
 
     fn check_shares(&self) -> Result<(), Failure> {

@@ -1,0 +1,130 @@
+//! `spine connect`: runs sidecars, writes bootstraps, and shows what the proxies have acknowledged.
+
+pub(super) mod envoy;
+mod servers;
+pub(super) mod status;
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use clap::{Args, Subcommand};
+use spine_client::{Client, proto};
+use spine_core::{InstanceId, InstanceKey, NameError, NodeName};
+use spine_xds::Identity;
+
+use self::envoy::EnvoyOptions;
+use super::{Connection, Printing, Streams, exit::Failure, print};
+
+/// Arguments of `spine connect`.
+#[derive(Args, Debug)]
+pub struct Connect {
+    #[command(subcommand)]
+    command: ConnectCommand,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Subcommand)]
+enum ConnectCommand {
+    /// Register a sidecar for an instance, and run Envoy as that sidecar
+    Envoy(Box<Sidecar>),
+    /// Print the bootstrap with which a gRPC client finds services without a proxy
+    Grpc {
+        /// Name of the client in the list of proxies
+        #[arg(long, default_value = "grpc", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        id: String,
+    },
+    /// List the proxies of all servers, with what they have acknowledged and rejected
+    Status(Printing),
+}
+
+#[derive(Args, Debug)]
+struct Sidecar {
+    /// Id of the instance that gets the sidecar
+    #[arg(long = "sidecar-for", value_name = "ID", required_unless_present = "proxy_id")]
+    instance: Option<String>,
+    /// Id of a proxy that is registered already. Nothing is written
+    #[arg(long, value_name = "ID", conflicts_with_all = ["instance", "port", "upstreams"])]
+    proxy_id: Option<String>,
+    /// Node of the instance [default: that of any server]
+    #[arg(long)]
+    node: Option<String>,
+    /// Port for other proxies [default: the registered one, or the first free one from 21000]
+    #[arg(long)]
+    port: Option<u16>,
+    /// Service that the instance calls, and the port for it on 127.0.0.1; may be repeated [default: the registered ones]
+    #[arg(long = "upstream", value_name = "SERVICE[:PORTNAME]=PORT", value_parser = upstream)]
+    upstreams: Vec<proto::Upstream>,
+    #[command(flatten)]
+    envoy: EnvoyOptions,
+}
+
+impl Connect {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let Self { command, connection } = self;
+        let client = connection.client(streams).await?;
+        match command {
+            ConnectCommand::Envoy(mut sidecar) => {
+                sidecar.envoy.find_binary()?;
+                let (identity, address) = sidecar.register(&client).await?;
+                sidecar
+                    .envoy
+                    .run(identity, address, &connection, &client, streams)
+                    .await
+            }
+            ConnectCommand::Grpc { id } => {
+                let servers = servers::find(&connection, &client).await?;
+                Ok(print::json(streams, &servers.grpc_bootstrap(&id))?)
+            }
+            ConnectCommand::Status(printing) => {
+                status::print(&connection, &client, printing.output, streams).await
+            }
+        }
+    }
+}
+
+impl Sidecar {
+    /// Registers the sidecar, unless it is named by its own id. Returns its identity and the address for its metrics.
+    async fn register(&mut self, client: &Client) -> Result<(Identity, IpAddr), Failure> {
+        let any = Ipv4Addr::UNSPECIFIED.into();
+        if let Some(id) = &self.proxy_id {
+            let node = match self.node.clone() {
+                Some(node) => node,
+                None => client.members.server_status().await?.name,
+            };
+            return Ok((identity(&node, id)?, any));
+        }
+        let request = proto::RegisterSidecarRequest {
+            node: self.node.clone().unwrap_or_default(),
+            instance_id: self.instance.clone().unwrap_or_default(),
+            port: self.port.unwrap_or_default().into(),
+            upstreams: self.upstreams.clone(),
+            metrics_port: self.envoy.metrics_port.unwrap_or_default().into(),
+        };
+        let sidecar = client.mesh.register_sidecar(request).await?;
+        self.envoy.metrics_port = u16::try_from(sidecar.metrics_port).ok().filter(|port| *port != 0);
+        Ok((
+            identity(&sidecar.node, &sidecar.id)?,
+            sidecar.address.parse().unwrap_or(any),
+        ))
+    }
+}
+
+fn identity(node: &str, id: &str) -> Result<Identity, Failure> {
+    let usage = |error: NameError| Failure::Usage(error.to_string());
+    Ok(Identity::Sidecar(InstanceKey {
+        node: NodeName::parse(node).map_err(usage)?,
+        id: InstanceId::parse(id).map_err(usage)?,
+    }))
+}
+
+fn upstream(text: &str) -> Result<proto::Upstream, &'static str> {
+    let form = "write a service and a local port, such as api=9001 or api:admin=9002";
+    let (service, port) = text.rsplit_once('=').ok_or(form)?;
+    let (service, port_name) = service.split_once(':').unwrap_or((service, ""));
+    Ok(proto::Upstream {
+        service: service.into(),
+        port_name: port_name.into(),
+        bind_port: port.parse::<u16>().map_err(|_| form)?.into(),
+        ..proto::Upstream::default()
+    })
+}
