@@ -19,6 +19,7 @@ pub mod console;
 pub mod crash;
 pub mod disk;
 pub mod embedded;
+pub mod envoy;
 pub mod http;
 pub mod local_api;
 pub mod namespace;

@@ -9,7 +9,7 @@ use std::{
 
 use spine_tests::{
     console::{Shell, Step, is_as_shown, steps},
-    namespace, spine_process, wait,
+    envoy, namespace, spine_process, wait,
 };
 
 /// Time limit for a command, and for its expected output, which may depend on a health check.
@@ -21,6 +21,7 @@ const SERVERS: &[&str] = &[
     "spine dev",
     "spine serve",
     "spine join",
+    "spine connect envoy",
     "python3 -m http.server",
     "dnsmasq ",
 ];
@@ -32,6 +33,10 @@ fn is_any(command: &str, beginnings: &[&str]) -> bool {
 }
 
 fn run_page(page: &str) {
+    run_page_with(page, Vec::new());
+}
+
+fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
     // The examples store their data in /tmp.
     let mounted = Command::new("mount")
         .args(["-t", "tmpfs", "tmpfs", "/tmp"])
@@ -44,7 +49,8 @@ fn run_page(page: &str) {
     fs::set_permissions(bin.join("spine"), fs::Permissions::from_mode(0o755)).expect("a fresh file");
     let text = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
     let steps = steps(&fs::read_to_string(text).expect("the page is there"));
-    let mut shell = Shell::new(bin, &[("HOME", "/tmp".to_owned())]);
+    environment.push(("HOME", "/tmp".to_owned()));
+    let mut shell = Shell::new(bin, &environment);
     // Without a terminal, curl prints its progress.
     shell.run("curl() { command curl -sS \"$@\"; }", WITHIN);
     let mut number_run = 0;
@@ -184,6 +190,13 @@ fn audit() {
 #[test]
 fn secrets() {
     namespace::sealed("secrets", || run_page("docs/secrets.md"));
+}
+
+#[test]
+fn mesh() {
+    // Installed here, because the namespace has no network.
+    let environment = vec![("SPINE_ENVOY_BINARY", envoy::install().display().to_string())];
+    namespace::sealed("mesh", || run_page_with("docs/mesh.md", environment));
 }
 
 #[test]

@@ -95,6 +95,7 @@ fn clients(workspace: &Workspace) -> Stage {
             "packages",
             "consul_compat",
             "dns",
+            "envoy",
             "host_agent",
             "backups",
             "guide",
