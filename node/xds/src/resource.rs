@@ -107,6 +107,11 @@ impl Version {
         Self(versions.fold(1, |sum, version| sum.wrapping_add(version.0)))
     }
 
+    /// Other version for the same content, with which a client can't resume.
+    pub(crate) fn provisional(self) -> Self {
+        Self(!self.0)
+    }
+
     /// Parses a version that a client has. Any other text gives a version that nothing has.
     pub(crate) fn parse(text: &str) -> Self {
         u64::from_str_radix(text, 16).map(Self).unwrap_or_default()

@@ -10,6 +10,9 @@
 //! - A listener or routes wait for their own clusters. Envoy answers 503 on a route to an unknown cluster.
 //! - The last endpoint of a cluster is removed after the routes that avoid the cluster are sent.
 //! - Each type has one response in flight at most. Changes in the meantime are sent together.
+//! - With state of the world, Envoy keeps the version of a type when it drops the resources, and repeats it when it needs them
+//!   again. So the versions of endpoints, secrets and routes count only together with those of clusters and listeners. A changed
+//!   list of these has a provisional version, and is sent with its real one once the client has all that it refers to.
 
 mod subscription;
 #[cfg(test)]
@@ -28,7 +31,7 @@ use crate::{
     limits,
     resource::{
         ByType, Name, Resource,
-        ResourceType::{self, Cluster, Endpoints, Listener, Routes},
+        ResourceType::{self, Cluster, Endpoints, Listener, Routes, Secret},
         Resources, Snapshot, Version,
     },
 };
@@ -46,6 +49,10 @@ pub(crate) struct Stream {
     subscriptions: ByType<Subscription>,
     /// Time since when the client has the listeners and routes of the target, and no others.
     routed_since: Option<Duration>,
+    /// Types whose last complete list had a provisional version.
+    provisional: BTreeSet<ResourceType>,
+    /// True once it is known that the client didn't come with the clusters and listeners that it should have.
+    has_new_lists: bool,
     last_nonce: u64,
 }
 
@@ -134,6 +141,8 @@ impl Stream {
             retired: ByType::default(),
             subscriptions: ByType::default(),
             routed_since: None,
+            provisional: BTreeSet::new(),
+            has_new_lists: false,
             last_nonce: 0,
         }
     }
@@ -191,11 +200,11 @@ impl Stream {
             RequestedNames::All { names, version } => {
                 subscription.replace(kind, &names);
                 if resumes {
-                    subscription.resume_set(version, &self.target.resources[kind]);
+                    self.resume(kind, version);
                 }
             }
         }
-        subscription.check_bounds()?;
+        self.subscriptions[kind].check_bounds()?;
         Ok(sent.map(|sent| Reply {
             kind,
             took: now.saturating_sub(sent),
@@ -214,6 +223,7 @@ impl Stream {
             .routed_since
             .is_some_and(|since| since + REMOVAL_DELAY <= now);
         self.drop_retired(may_remove);
+        self.confirm_lists();
         let Some(mut response) = ResourceType::ALL
             .into_iter()
             .find_map(|kind| self.due(kind, may_remove))
@@ -227,8 +237,19 @@ impl Stream {
                 }
             }
         }
+        let is_changed = |resource: &Arc<Resource>| self.subscriptions[response.kind].lacks(resource);
+        if self.client == ClientKind::Envoy
+            && self.is_complete(response.kind)
+            && response.resources.iter().any(is_changed)
+        {
+            self.provisional.insert(response.kind);
+            self.has_new_lists = true;
+        }
         self.last_nonce = response.nonce;
         response.version = self.subscriptions[response.kind].record(&response, now);
+        if self.provisional.contains(&response.kind) {
+            response.version = response.version.provisional();
+        }
         Ok(Some(response))
     }
 
@@ -250,6 +271,33 @@ impl Stream {
     /// Listeners that the client subscribes to by name.
     pub(crate) fn listeners(&self) -> &BTreeSet<Name> {
         self.subscriptions[Listener].names()
+    }
+
+    /// Takes the version in the first request for a type, with state of the world.
+    fn resume(&mut self, kind: ResourceType, version: Version) {
+        if version == Version::default() || self.has_new_lists && !kind.has_wildcard() {
+            return;
+        }
+        let is_current = self.subscriptions[kind].resume_set(version, &self.target.resources[kind]);
+        if !is_current && kind.has_wildcard() {
+            self.has_new_lists = true;
+            for kind in [Endpoints, Secret, Routes] {
+                self.subscriptions[kind].answer_again();
+            }
+        }
+    }
+
+    /// Has the lists with provisional versions sent again, once the client has everything.
+    fn confirm_lists(&mut self) {
+        if !self.provisional.is_empty()
+            && ResourceType::ALL
+                .into_iter()
+                .all(|kind| self.is_acknowledged(kind))
+        {
+            for kind in mem::take(&mut self.provisional) {
+                self.subscriptions[kind].require_response();
+            }
+        }
     }
 
     fn reply_deadline(&self) -> Option<Duration> {

@@ -139,19 +139,21 @@ impl Subscription {
         self.forget_unwanted();
     }
 
-    /// Records that the client has all that it wants of `resources`, if that set has this version.
-    pub(super) fn resume_set(&mut self, version: Version, resources: &Resources) {
+    /// Records that the client has all that it wants of `resources`, if that set has this version. Returns true then.
+    pub(super) fn resume_set(&mut self, version: Version, resources: &Resources) -> bool {
         let wanted: Vec<_> = resources
             .values()
             .filter(|resource| self.wants(&resource.name))
             .collect();
-        if Version::of_set(wanted.iter().map(|resource| resource.version)) == version {
+        let is_current = Version::of_set(wanted.iter().map(|resource| resource.version)) == version;
+        if is_current {
             self.resume(
                 wanted
                     .iter()
                     .map(|resource| (resource.name.clone(), resource.version)),
             );
         }
+        is_current
     }
 
     pub(super) fn check_bounds(&self) -> Result<(), StreamError> {
@@ -214,6 +216,16 @@ impl Subscription {
     /// Has a resource sent once more.
     pub(super) fn repeat(&mut self, name: &Name) {
         self.repeated.insert(name.clone());
+    }
+
+    /// Has all named resources sent, whatever the client claimed to have.
+    pub(super) fn answer_again(&mut self) {
+        self.held.clear();
+        self.unanswered.clone_from(&self.names);
+    }
+
+    pub(super) fn require_response(&mut self) {
+        self.needs_response = true;
     }
 
     pub(super) fn cancel_repeat(&mut self, name: &str) {

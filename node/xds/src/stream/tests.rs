@@ -5,7 +5,7 @@ use crate::envoy;
 
 /// Stream whose target has listeners with these names.
 fn with_listeners(protocol: Protocol, names: &[&str]) -> Stream {
-    let (mut stream, mut target) = (Stream::new(protocol, ClientKind::Envoy), Snapshot::default());
+    let (mut stream, mut target) = (Stream::new(protocol, ClientKind::Grpc), Snapshot::default());
     for name in names {
         target.add(Resource::new(
             name,

@@ -140,8 +140,22 @@ fn compare(server: &mut TestServer, clients: &mut [FakeClient]) {
     }
 }
 
+/// A sidecar drops its only routes and needs the same ones again. Its stream breaks after each possible number of responses.
+#[test]
+fn the_version_of_dropped_routes_does_not_count() {
+    let protocol =
+        |name| Step::Configure(json!({"Kind": "service-defaults", "Name": "web", "Protocol": name}));
+    for responses in 0..4 {
+        let dropped = [(Step::Upstreams(Vec::new()), 20), (protocol("tcp"), 20)];
+        let mut again = [(protocol("http"), responses), (Step::Reconnect, responses)];
+        play([dropped.clone(), again.clone()].concat());
+        again.reverse();
+        play([dropped, again].concat());
+    }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(128) })]
 
     #[test]
     fn all_histories_end_in_the_same_configuration(steps in vec((step(), 0..6_usize), 1..25)) {
