@@ -2,11 +2,12 @@
 //! in both modes. One cluster is switched between them, so that other load on the machine affects both.
 
 use std::{
+    collections::BTreeMap,
     path::Path,
     process::Command,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant, SystemTime},
 };
@@ -34,6 +35,9 @@ use crate::{BenchResult, load::Figures, server::cpu_seconds, table::Table};
 const VALUE_BYTES: usize = 256;
 /// Largest number of connections. More clients than that share them.
 const CONNECTIONS_MAX: usize = 99;
+
+/// Number of the next key.
+static NEXT: AtomicUsize = AtomicUsize::new(0);
 
 /// Size of the load.
 pub(crate) struct Plan {
@@ -83,14 +87,22 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
     let connections =
         runtime.block_on(async { connect(&cluster, &ca, plan.clients.min(CONNECTIONS_MAX)) })?;
     let mut table = Table::default();
+    switch(&cluster, place.path(), "writes")?;
+    table.add(
+        "first use of each grant at each server: puts/s",
+        runtime.block_on(introduce(&connections, &grants))?,
+    );
+    let mut modes = [("open", None), ("writes", Some(&grants))];
     for run in 1..=plan.runs {
         println!("run {run} of {}", plan.runs);
-        let mut rates = Vec::new();
-        for (mode, grants) in [("open", None), ("writes", Some(&grants))] {
+        let mut rates = BTreeMap::new();
+        // The state grows, so no mode may always be the later one.
+        modes.reverse();
+        for (mode, grants) in modes {
             switch(&cluster, place.path(), mode)?;
             let (figures, cpu_seconds) =
                 runtime.block_on(put(&cluster, &connections, grants.cloned(), plan))?;
-            rates.push(figures.rate());
+            rates.insert(mode, figures.rate());
             table.add(format!("{mode}: puts/s"), figures.rate());
             table.add(format!("{mode}: p50, ms"), figures.percentile_ms(50));
             table.add(format!("{mode}: p99, ms"), figures.percentile_ms(99));
@@ -101,7 +113,7 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
         }
         table.add(
             "puts/s in `writes`, as a part of those in `open`",
-            rates[1] / rates[0],
+            rates["writes"] / rates["open"],
         );
     }
     println!(
@@ -192,6 +204,37 @@ fn connect(cluster: &Cluster, ca: &[u8], count: usize) -> BenchResult<Vec<Channe
     (0..count).map(channel).collect()
 }
 
+fn request(number: usize, grant: Option<&MetadataValue<Ascii>>) -> Request<PutRequest> {
+    let mut request = Request::new(PutRequest {
+        key: format!("bench/{number:012}").into(),
+        value: vec![b'v'; VALUE_BYTES].into(),
+        ..PutRequest::default()
+    });
+    if let Some(grant) = grant {
+        request.metadata_mut().insert("authorization", grant.clone());
+    }
+    request
+}
+
+/// Puts once with each grant at each server, which then verifies its signatures. Returns the rate of these puts.
+async fn introduce(connections: &[Channel], grants: &[MetadataValue<Ascii>]) -> BenchResult<f64> {
+    let began = Instant::now();
+    let clients = connections.iter().enumerate().map(|(at, connection)| async move {
+        let mut kv = KvClient::new(connection.clone());
+        for grant in grants
+            .iter()
+            .skip(at / SERVERS)
+            .step_by(connections.len() / SERVERS)
+        {
+            kv.put(request(NEXT.fetch_add(1, Ordering::Relaxed), Some(grant)))
+                .await?;
+        }
+        Ok::<_, Status>(())
+    });
+    futures::future::try_join_all(clients).await?;
+    Ok(f64::from(u32::try_from(grants.len() * SERVERS)?) / began.elapsed().as_secs_f64())
+}
+
 /// Puts in the measured time, and the processor time that the servers used for them.
 async fn put(
     cluster: &Cluster,
@@ -199,7 +242,6 @@ async fn put(
     grants: Option<Arc<Vec<MetadataValue<Ascii>>>>,
     plan: &Plan,
 ) -> BenchResult<(Figures, f64)> {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
     let (counts, over) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let mut tasks = JoinSet::new();
     for client in 0..plan.clients {
@@ -209,15 +251,10 @@ async fn put(
             let mut latencies = Vec::new();
             while !over.load(Ordering::Relaxed) {
                 let number = NEXT.fetch_add(1, Ordering::Relaxed);
-                let mut request = Request::new(PutRequest {
-                    key: format!("bench/{number:012}").into(),
-                    value: vec![b'v'; VALUE_BYTES].into(),
-                    ..PutRequest::default()
-                });
-                if let Some(grants) = &grants {
-                    let grant = &grants[usize::try_from(number).unwrap_or(0) % grants.len()];
-                    request.metadata_mut().insert("authorization", grant.clone());
-                }
+                let request = request(
+                    number,
+                    grants.as_ref().map(|grants| &grants[number % grants.len()]),
+                );
                 let sent = Instant::now();
                 kv.put(request).await?;
                 if counts.load(Ordering::Relaxed) {
