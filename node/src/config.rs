@@ -143,6 +143,8 @@ pub struct Config {
     pub log_format: LogFormat,
     /// True if core dumps are allowed.
     pub core_dumps: bool,
+    /// Directory with definitions of services and checks.
+    pub definitions_dir: Option<PathBuf>,
 }
 
 /// An address to listen on, and the one that others should use.
@@ -296,6 +298,7 @@ impl Config {
             log_level: options.log_level.unwrap_or_default(),
             log_format: options.log_format.unwrap_or_default(),
             core_dumps: options.core_dumps.unwrap_or_default(),
+            definitions_dir: options.config_dir,
             name,
         };
         config.check_protection()?;
@@ -308,6 +311,7 @@ fn with_home(options: Options) -> Options {
     let at_home = |path: Option<PathBuf>| path.as_deref().map(at_home);
     Options {
         data_dir: at_home(options.data_dir),
+        config_dir: at_home(options.config_dir),
         tls_cert: at_home(options.tls_cert),
         tls_key: at_home(options.tls_key),
         tls_client_ca: at_home(options.tls_client_ca),

@@ -28,6 +28,8 @@ pub mod config;
 pub mod control;
 #[cfg(feature = "server")]
 pub mod core_dumps;
+#[cfg(feature = "server")]
+mod definitions;
 pub mod digests;
 pub mod forward;
 pub mod leader;

@@ -319,18 +319,20 @@ fn signals() -> io::Result<[Signal; 3]> {
     ])
 }
 
-/// Applies the settings that can change while a server runs: its certificates and the log level. Logs the result, and
-/// returns what is wrong.
+/// Applies the settings that can change while a server runs: its certificates, its definition files and the log level. Logs the
+/// result, and returns what is wrong.
 fn reload(server: &Server, config: Result<Config, ConfigError>) -> Result<(), String> {
     let reloaded = config.map_err(|error| error.to_string()).and_then(|config| {
         telemetry::set_level(config.log_level);
+        let definitions = server.reload_definitions().map_err(|error| error.to_string());
         server
             .reload_certificate(&config)
             .map_err(|error| error.to_string())
+            .and(definitions)
     });
     match &reloaded {
         Ok(()) => tracing::info!(
-            "the certificates and the log level were read again; other settings wait for the next start"
+            "the certificates, definition files and log level were read again; other settings wait for the next start"
         ),
         Err(error) => tracing::error!("what was read again doesn't serve, and what was there stays: {error}"),
     }

@@ -12,6 +12,7 @@
 //! error, and writes a checkpoint.
 
 mod clients;
+mod definitions;
 mod dns;
 mod host;
 mod listen;
@@ -19,13 +20,14 @@ mod login;
 mod ops;
 mod port;
 mod router;
+mod settings;
 mod socket;
 pub mod systemd;
 mod tls;
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -55,20 +57,18 @@ use self::{
     tls::Acceptor,
 };
 use crate::{
-    Node, NodeSettings, World,
+    Node, World,
     backup::schedule::Schedule,
     ca::{self, CaError},
     cli::Exit,
-    config::{Config, Endpoint, HostPort, PortTls, defaults},
+    config::{Config, Endpoint, HostPort, PortTls},
     control::{ProcessControl, ReloadRequest},
+    definitions::{DefinitionError, registrar::DefinitionFiles},
     leader::ConfiguredGovernance,
-    node::{PeerPort, PeerSettings},
     probe::{Guard, NetProber, Probes},
     seal::{self, SealKeyError},
     startup::{StartError, WaitStatus},
-    storage::log::LogOptions,
     telemetry::{count::Count, metrics::Metrics},
-    world::net::Listener,
 };
 
 /// Interval between two checks of the reason why the node is not ready.
@@ -113,6 +113,9 @@ pub enum ServeError {
     /// A sealing key is unusable.
     #[error(transparent)]
     SealKey(#[from] SealKeyError),
+    /// A definition file is wrong.
+    #[error("--config-dir: {0}")]
+    Definitions(#[from] DefinitionError),
     /// The node can't start.
     #[error(transparent)]
     Node(#[from] StartError),
@@ -149,6 +152,8 @@ pub struct Server {
     grpc_tls: Option<Acceptor>,
     locations: ServerLocations,
     drain: Duration,
+    definitions: DefinitionFiles,
+    _registering: AbortOnDrop,
     /// Data directory of a `dev` server. It is removed when the server has stopped.
     temporary: Option<tempfile::TempDir>,
     _replacing_root: AbortOnDrop,
@@ -190,6 +195,7 @@ impl Server {
 
     async fn begin(config: Config, world: World) -> Result<Self, ServeError> {
         let seal_keys = seal::keys_of(&config, world.rng.clone())?;
+        let definitions = DefinitionFiles::open(config.definitions_dir.clone())?;
         let listeners = Listeners::open(&world, &config).await?;
         let (data_dir, temporary) = data_dir(&config)?;
         let locations = listeners.locations(data_dir);
@@ -198,7 +204,7 @@ impl Server {
         let _systemd_status = AbortOnDrop(tokio::spawn(systemd::waiting(wait_status.clone())));
         let routers = PortRouters::default();
         let governance = config.governance.for_node(&*world.rng);
-        let settings = settings(&config, &locations, listeners.peer.clone(), governance);
+        let settings = settings::of_node(&config, &locations, listeners.peer.clone(), governance);
         let (stopping, stop) = watch::channel(false);
         let https_tls = listeners.https.as_ref().and_then(ClientListener::acceptor);
         let grpc_tls = listeners.grpc.as_ref().and_then(ClientListener::acceptor);
@@ -222,21 +228,7 @@ impl Server {
         let login_client = LoginClient::new(world.clone(), config.governance.kubernetes_token_file.clone());
         login::accept(&*registry, &config.datacenter, login_client);
 
-        let own_ports = [locations.http, locations.https, locations.grpc, locations.dns]
-            .into_iter()
-            .flatten()
-            .map(|address| address.port());
-        let guard = Guard::new(config.probe_allow.clone(), own_ports);
-        let prober = Arc::new(NetProber::new(world.net.clone(), guard));
-        let peer_probes = node.peer_probes();
-        peer_probes.answer(registry.clone(), prober.clone());
-        let probes = Probes::start(
-            registry.clone(),
-            prober,
-            Arc::new(peer_probes),
-            world.rng.clone(),
-            metrics.clone(),
-        );
+        let probes = start_probes(&node, &config, &locations, &world, metrics.clone());
 
         let clock = world.clock.clone();
         let host = Host::new(
@@ -265,8 +257,9 @@ impl Server {
             schedule.start(stop).map_err(ServeError::Backups)?;
         }
         let requests = ClientRequests::new(config.client_limits, &ops);
+        let http = http_router(&config, &ops, &requests);
         routers.set_ready(ReadyRouters {
-            http: http_router(&config, &ops, &requests),
+            http: http.clone(),
             grpc: grpc_router(&config, &ops, host, &requests),
         });
         let interface = dns::interface(&config.dns, &config.datacenter, registry);
@@ -281,6 +274,8 @@ impl Server {
             https_tls,
             grpc_tls,
             locations,
+            _registering: definitions::keep_registered(definitions.clone(), http),
+            definitions,
             drain: config.drain,
             temporary,
             _replacing_root: replacing_root,
@@ -314,6 +309,14 @@ impl Server {
         let https = reload(&self.https_tls, config.https.as_ref().map(|https| &https.tls));
         let grpc = reload(&self.grpc_tls, config.grpc_tls.as_ref().map(|grpc| &grpc.tls));
         https.and(grpc).and(peers)
+    }
+
+    /// Reads the definition files again, and begins to register what has changed.
+    ///
+    /// # Errors
+    /// The first error in a file. Everything then stays as it is.
+    pub fn reload_definitions(&self) -> Result<(), DefinitionError> {
+        self.definitions.reload()
     }
 
     /// Earlier name of [`reload_certificate`](Self::reload_certificate).
@@ -442,6 +445,31 @@ impl Ports<'_> {
     }
 }
 
+/// Starts the health checks that this server runs.
+fn start_probes(
+    node: &Node,
+    config: &Config,
+    locations: &ServerLocations,
+    world: &World,
+    metrics: Arc<Metrics>,
+) -> Probes {
+    let own_ports = [locations.http, locations.https, locations.grpc, locations.dns]
+        .into_iter()
+        .flatten()
+        .map(|address| address.port());
+    let guard = Guard::new(config.probe_allow.clone(), own_ports);
+    let prober = Arc::new(NetProber::new(world.net.clone(), guard));
+    let peer_probes = node.peer_probes();
+    peer_probes.answer(node.registry(), prober.clone());
+    Probes::start(
+        node.registry(),
+        prober,
+        Arc::new(peer_probes),
+        world.rng.clone(),
+        metrics,
+    )
+}
+
 fn data_dir(config: &Config) -> Result<(PathBuf, Option<tempfile::TempDir>), ServeError> {
     if let Some(data_dir) = &config.data_dir {
         return Ok((data_dir.clone(), None));
@@ -451,94 +479,6 @@ fn data_dir(config: &Config) -> Result<(PathBuf, Option<tempfile::TempDir>), Ser
         .tempdir()
         .map_err(ServeError::Temporary)?;
     Ok((temporary.path().to_owned(), Some(temporary)))
-}
-
-fn settings(
-    config: &Config,
-    locations: &ServerLocations,
-    peer_port: Option<Arc<dyn Listener>>,
-    governance: ConfiguredGovernance,
-) -> NodeSettings {
-    let advertised = |endpoint: Option<&Endpoint>, bound: Option<SocketAddr>| match (endpoint, bound) {
-        (Some(endpoint), Some(bound)) => Some(
-            endpoint
-                .advertise
-                .clone()
-                .unwrap_or_else(|| HostPort::new(advertised_host(bound), bound.port())),
-        ),
-        (_, _) => None,
-    };
-    let http = advertised(config.http.as_ref(), locations.http);
-    let grpc = advertised(config.grpc.as_ref(), locations.grpc);
-    let text = |address: Option<&HostPort>| address.map(ToString::to_string).unwrap_or_default().into();
-    let https = config.https.as_ref().map(|https| &https.endpoint);
-    let https = advertised(https, locations.https);
-    let dns = advertised(config.dns.endpoint.as_ref(), locations.dns);
-    let peer = advertised(config.peer.as_ref(), locations.peer);
-    let host = [&http, &https, &grpc]
-        .into_iter()
-        .flatten()
-        .next()
-        .map_or("127.0.0.1", |address| &address.host);
-    NodeSettings {
-        datacenter: config.datacenter.as_str().into(),
-        host: host.into(),
-        http_address: text(http.as_ref()),
-        grpc_address: text(grpc.as_ref()),
-        addresses: [("https", &https), ("dns", &dns)]
-            .into_iter()
-            .filter_map(|(name, address)| Some((name.into(), address.as_ref()?.to_string().into())))
-            .collect(),
-        // A single server has no port for peers. Clients still tell servers apart by the address that it would have.
-        peer_address: match (config.founders.address(config.name.as_str()), peer) {
-            (Some(listed), _) => listed.into(),
-            (None, Some(advertised)) => advertised.to_string().into(),
-            (None, None) => HostPort::new(host, defaults::PEER_PORT).to_string().into(),
-        },
-        peers: peer_port.map(|listener| PeerSettings {
-            port: PeerPort::Bound(listener),
-            founders: config.founders.peers().collect(),
-            join: config.join.iter().map(ToString::to_string).collect(),
-            replace: config.replace.as_ref().map(ToString::to_string),
-        }),
-        peer_tls: config.peer_tls.clone(),
-        history: config.history,
-        rules_hold: config.rules_hold,
-        quota: config.quota,
-        governance,
-        timing: config.timing,
-        log: LogOptions {
-            engine: config.log_engine,
-            ..LogOptions::default()
-        },
-        ..NodeSettings::new(config.name.clone(), locations.data_dir.clone())
-    }
-}
-
-/// Host that other machines can use to reach the address `bound`. For an unspecified address, such as 0.0.0.0, this is
-/// the address that the machine sends from.
-fn advertised_host(bound: SocketAddr) -> String {
-    let ip = bound.ip();
-    if !ip.is_unspecified() {
-        return ip.to_string();
-    }
-    source_address(ip)
-        .unwrap_or(Ipv4Addr::LOCALHOST.into())
-        .to_string()
-}
-
-/// Source address of packets that this machine sends. No packet is sent: connecting a UDP socket is enough to select
-/// the address.
-#[expect(clippy::disallowed_methods, reason = "asks the machine about its addresses")]
-fn source_address(any: IpAddr) -> Option<IpAddr> {
-    let somewhere: IpAddr = match any {
-        // Addresses reserved for documentation. They are routed like any other.
-        IpAddr::V4(_) => Ipv4Addr::new(192, 0, 2, 1).into(),
-        IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((somewhere, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Waits until the node is ready. Logs the reason for the wait every few seconds.

@@ -2,6 +2,7 @@
 
 use std::{fs, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde_json::json;
 use spine_api::consul::HOST;
@@ -9,10 +10,14 @@ use spine_core::NodeName;
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    options::{AgentCredential, NodeMeta, Settings},
+    options::NodeMeta,
     servers::{Answer, NoAnswer, ServerRequest, Servers},
+    tokens::{TokenKind, Tokens},
 };
-use crate::world::rng::Rng;
+use crate::{
+    definitions::registrar::{AgentEndpoints, DefinitionFiles},
+    world::rng::Rng,
+};
 
 /// File with the id of the node.
 const ID_FILE: &str = "node-id";
@@ -40,20 +45,12 @@ pub(super) fn node_id(directory: &Path, rng: &dyn Rng) -> io::Result<String> {
 
 /// Calls of the agent itself to the servers.
 pub(super) struct AgentCalls {
-    servers: Arc<Servers>,
-    node: NodeName,
-    credential: AgentCredential,
+    pub(super) servers: Arc<Servers>,
+    pub(super) node: NodeName,
+    pub(super) tokens: Arc<Tokens>,
 }
 
 impl AgentCalls {
-    pub(super) fn new(servers: Arc<Servers>, settings: &Settings) -> Self {
-        Self {
-            servers,
-            node: settings.name.clone(),
-            credential: settings.credential.clone(),
-        }
-    }
-
     /// Sends a call in the name of the agent.
     pub(super) async fn send(&self, call: AgentCall<'_>) -> Result<Answer, NoAnswer> {
         let mut headers = HeaderMap::new();
@@ -62,7 +59,7 @@ impl AgentCalls {
         }
         let token = match call.token {
             Some(token) => Ok(Some(token)),
-            None => self.credential.token(),
+            None => self.tokens.of_agent(),
         };
         let token =
             token.map_err(|error| NoAnswer::Unreachable(format!("can't read the agent's token: {error}")))?;
@@ -78,6 +75,39 @@ impl AgentCalls {
             within: call.wait + ANSWER_TIME,
         };
         self.servers.send(&request).await
+    }
+}
+
+#[async_trait]
+impl AgentEndpoints for AgentCalls {
+    async fn put(&self, path: &str, body: String, token: Option<String>) -> Option<(StatusCode, String)> {
+        let token = token.or_else(|| self.tokens.get(TokenKind::Definitions));
+        let answer = self
+            .send(AgentCall {
+                token,
+                ..AgentCall::put(path, body)
+            })
+            .await
+            .ok()?;
+        Some((answer.status, text(&answer)))
+    }
+}
+
+/// Keeps the host's definitions registered while its node is. They are removed with the node, and registered again with it.
+pub(super) async fn keep_definitions(
+    calls: Arc<AgentCalls>,
+    files: DefinitionFiles,
+    mut presence: watch::Receiver<Presence>,
+) {
+    while presence
+        .wait_for(|now| *now == Presence::Registered)
+        .await
+        .is_ok()
+    {
+        tokio::select! {
+            () = files.keep_registered(&*calls) => {}
+            changed = presence.changed() => if changed.is_err() { return },
+        }
     }
 }
 

@@ -11,9 +11,10 @@ use tokio::{sync::watch, time::timeout};
 use super::{
     host::{Presence, text},
     proxy::refusal,
-    registrar::DefinitionFiles,
     servers::{ServerRequest, Servers},
+    tokens::{TokenKind, Tokens},
 };
+use crate::definitions::registrar::DefinitionFiles;
 
 /// Time for the response of a server.
 const ANSWER_TIME: Duration = Duration::from_secs(6);
@@ -23,7 +24,6 @@ const PRESENCE_TIME: Duration = Duration::from_secs(3);
 const OF_MACHINE: &[&str] = &[
     "/v1/agent/join",
     "/v1/agent/force-leave",
-    "/v1/agent/token",
     "/v1/agent/host",
     "/v1/agent/monitor",
     "/v1/agent/metrics",
@@ -38,6 +38,8 @@ pub(super) enum LocalCall {
     Reload,
     /// Remove the host, and end the agent.
     Leave,
+    /// Replace a token. `None` is a kind that agents don't have.
+    SetToken(Option<TokenKind>),
     /// The call has another method.
     NeedsPut,
     /// Only servers have this call.
@@ -60,6 +62,9 @@ pub(super) fn call(request: &Parts) -> Option<LocalCall> {
         "/v1/agent/leave" => return Some(of_put(LocalCall::Leave)),
         _ => {}
     }
+    if let Some(kind) = path.strip_prefix("/v1/agent/token/") {
+        return Some(of_put(LocalCall::SetToken(TokenKind::parse(kind))));
+    }
     let is_below = |parent: &&&str| {
         let rest = path.strip_prefix(**parent);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -76,6 +81,7 @@ pub(super) struct Control {
     pub(super) node: NodeName,
     pub(super) servers: Arc<Servers>,
     pub(super) files: DefinitionFiles,
+    pub(super) tokens: Arc<Tokens>,
     pub(super) presence: Arc<watch::Sender<Presence>>,
 }
 
@@ -90,14 +96,34 @@ impl Control {
     }
 
     /// Answers a call. `headers` has the client's credential.
-    pub(super) async fn answer(&self, call: LocalCall, headers: HeaderMap) -> Response<Body> {
+    pub(super) async fn answer(&self, call: LocalCall, headers: HeaderMap, body: &[u8]) -> Response<Body> {
         match call {
             LocalCall::Alive => refusal(StatusCode::OK, "ok"),
             LocalCall::Reload => match self.files.reload() {
                 Ok(()) => refusal(StatusCode::OK, ""),
                 Err(error) => refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
             },
-            LocalCall::Leave => self.leave(headers).await,
+            LocalCall::Leave => {
+                let node = json!({ "Node": self.node.as_str() }).to_string();
+                let answer = self.put("/v1/catalog/deregister", headers, node).await;
+                if answer.status().is_success() {
+                    self.presence.send_replace(Presence::Left);
+                }
+                answer
+            }
+            LocalCall::SetToken(Some(kind)) => {
+                let answer = self.put("/v1/spine/host/control", headers, String::new()).await;
+                if answer.status().is_success()
+                    && let Err(text) = self.tokens.set(kind, body)
+                {
+                    return refusal(StatusCode::BAD_REQUEST, text);
+                }
+                answer
+            }
+            LocalCall::SetToken(None) => refusal(
+                StatusCode::NOT_IMPLEMENTED,
+                "not supported: a host agent has the tokens default, agent and config_file_service_registration",
+            ),
             LocalCall::NeedsPut => refusal(StatusCode::METHOD_NOT_ALLOWED, "this call needs PUT"),
             LocalCall::NotSupported(call) => {
                 let text = format!("not supported by host agents: {call}. Ask a server");
@@ -106,20 +132,17 @@ impl Control {
         }
     }
 
-    /// Removes the node with everything on it. A server decides whether the client may do that.
-    async fn leave(&self, headers: HeaderMap) -> Response<Body> {
+    /// Sends a request with the client's credential, so that a server decides whether the client may do that.
+    async fn put(&self, path: &str, headers: HeaderMap, body: String) -> Response<Body> {
         let request = ServerRequest {
             method: Method::PUT,
-            target: "/v1/catalog/deregister".to_owned(),
+            target: path.to_owned(),
             headers,
-            body: json!({ "Node": self.node.as_str() }).to_string().into(),
+            body: body.into(),
             within: ANSWER_TIME,
         };
         match self.servers.send(&request).await {
-            Ok(answer) if answer.status.is_success() => {
-                self.presence.send_replace(Presence::Left);
-                refusal(StatusCode::OK, "")
-            }
+            Ok(answer) if answer.status.is_success() => refusal(StatusCode::OK, ""),
             Ok(answer) => refusal(answer.status, &text(&answer)),
             Err(error) => refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
         }

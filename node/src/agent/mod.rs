@@ -4,8 +4,7 @@
 //!  programs ──► listen ──► proxy ──► servers ──► HTTP port of a server
 //!                            │
 //!                            └──► kept: the last responses, for the time without a server
-//!  host:    registers the node and renews its lease
-//!  registrar: registers what definition files say
+//!  host:    registers the node and what definition files say, and renews its lease
 //!  checks:  learns the checks of the host's services, runs them, and reports changes
 //!  dns:     passes on DNS questions, and keeps the last responses
 //! ```
@@ -17,9 +16,7 @@
 //! [`read`] and [`kept`] decide and change nothing outside. Everything runs on one thread.
 
 mod checks;
-mod definitions;
 mod dns;
-mod hcl;
 mod host;
 mod kept;
 mod listen;
@@ -27,8 +24,8 @@ mod local;
 mod options;
 mod proxy;
 mod read;
-mod registrar;
 mod servers;
+mod tokens;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -36,7 +33,6 @@ use rustls::{ClientConfig, RootCertStore};
 use spine_core::NodeName;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-pub use self::definitions::DefinitionError;
 pub use self::options::{InvalidOption, Options, Settings};
 use self::{
     checks::HostChecks,
@@ -45,11 +41,13 @@ use self::{
     local::Control,
     options::ServerAddress,
     proxy::Proxy,
-    registrar::{DefinitionFiles, Registrar},
     servers::Servers,
+    tokens::Tokens,
 };
+pub use crate::definitions::DefinitionError;
 use crate::{
     config::HostPort,
+    definitions::registrar::DefinitionFiles,
     probe::{Guard, NetProber},
     tls::{self, PemFile, TlsError},
     world::World,
@@ -136,7 +134,12 @@ impl Agent {
         let address = own_address(&settings, &world).await?;
         let servers = settings.servers.clone();
         let servers = Arc::new(Servers::new(world.net.clone(), tls, servers, world.rng.bits()));
-        let calls = Arc::new(AgentCalls::new(servers.clone(), &settings));
+        let tokens = Arc::new(Tokens::new(&settings));
+        let calls = Arc::new(AgentCalls {
+            servers: servers.clone(),
+            node: name.clone(),
+            tokens: tokens.clone(),
+        });
         let mut tasks = JoinSet::new();
 
         let files = DefinitionFiles::open(settings.config_dir.clone())?;
@@ -149,16 +152,16 @@ impl Agent {
             presence: presence.clone(),
         };
         tasks.spawn(lease.keep());
-        let registrar = Registrar {
-            calls: calls.clone(),
-            wanted: files.wanted(),
-            presence: is_present.clone(),
-        };
-        tasks.spawn(registrar.keep());
+        tasks.spawn(host::keep_definitions(
+            calls.clone(),
+            files.clone(),
+            is_present.clone(),
+        ));
         let control = Arc::new(Control {
             node: name.clone(),
             servers: servers.clone(),
             files,
+            tokens,
             presence,
         });
         let own_ports = [http_address, dns_address]

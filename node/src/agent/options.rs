@@ -5,7 +5,7 @@ use std::{fmt, io, path::PathBuf, str::FromStr, time::Duration};
 use spine_core::NodeName;
 
 use crate::{
-    config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Span, defaults},
+    config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults},
     limits::{AGENT_LEASE_MAX, AGENT_LEASE_MIN},
 };
 
@@ -71,6 +71,14 @@ pub struct Options {
     /// File that holds this credential. It is read again for each call
     #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
+    /// Credential for the HTTP requests of programs that send none. Every program of this host then has its rights
+    #[arg(
+        long,
+        env = "SPINE_AGENT_DEFAULT_TOKEN",
+        hide_env_values = true,
+        value_name = "TOKEN"
+    )]
+    default_token: Option<Secret>,
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
     #[arg(long, alias = "ca-file", env = "SPINE_CA_FILE", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
@@ -111,6 +119,8 @@ pub struct Settings {
     pub(super) lease: Duration,
     /// Credential of the agent itself.
     pub(super) credential: AgentCredential,
+    /// Credential for programs that send none.
+    pub(super) default_token: Option<Secret>,
     /// File with the CAs of the servers.
     pub(super) tls_ca: Option<PathBuf>,
     /// Networks that probes may reach.
@@ -199,6 +209,7 @@ impl Options {
                 (None, Some(file)) => AgentCredential::File(file),
                 (None, None) => AgentCredential::None,
             },
+            default_token: self.default_token,
             tls_ca: self.tls_ca,
             probe_allow: self.probe_allow,
         })

@@ -23,6 +23,7 @@ use super::{
     local::{self, Control},
     read::{Question, Read},
     servers::{Answer, NoAnswer, ServerRequest, Servers},
+    tokens::TokenKind,
 };
 use crate::limits::{AGENT_KEPT_BYTES_MAX, AGENT_REQUEST_BYTES_MAX, BODY_PAUSE_MAX};
 
@@ -72,28 +73,41 @@ impl Proxy {
 
     /// Answers a request.
     pub(super) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
-        let (parts, body) = request.into_parts();
-        if let Some(call) = local::call(&parts) {
-            return self.control.answer(call, self.headers(&parts)).await;
-        }
-        if parts.method == Method::GET && !is_streamed(&parts) {
-            let read = Read::of(&parts.uri, &parts.headers);
-            let headers = self.headers(&parts);
-            return response(self.read(read, headers).await);
-        }
-        let size = body.size_hint().exact();
-        if is_streamed(&parts) || size.is_none_or(|size| size > AGENT_REQUEST_BYTES_MAX as u64) {
-            return self.stream(&parts, body).await;
+        let (mut parts, body) = request.into_parts();
+        self.add_default_token(&mut parts);
+        let local = local::call(&parts);
+        if local.is_none() {
+            if parts.method == Method::GET && !is_streamed(&parts) {
+                let read = Read::of(&parts.uri, &parts.headers);
+                let headers = self.headers(&parts);
+                return response(self.read(read, headers).await);
+            }
+            let size = body.size_hint().exact();
+            if is_streamed(&parts) || size.is_none_or(|size| size > AGENT_REQUEST_BYTES_MAX as u64) {
+                return self.stream(&parts, body).await;
+            }
         }
         let body = Limited::new(body, AGENT_REQUEST_BYTES_MAX).collect();
         let body = match timeout(BODY_PAUSE_MAX, body).await {
             Ok(Ok(body)) => body.to_bytes(),
             Ok(Err(_)) | Err(_) => return refusal(StatusCode::BAD_REQUEST, "Request body could not be read"),
         };
+        if let Some(call) = local {
+            return self.control.answer(call, self.headers(&parts), &body).await;
+        }
         if acts_on_node(&parts) {
             self.control.await_presence().await;
         }
         response(self.servers.send(&self.request(&parts, body)).await)
+    }
+
+    fn add_default_token(&self, request: &mut Parts) {
+        if let Some(token) = self.control.tokens.get(TokenKind::Default)
+            && spine_api::consul::credential_of(&request.uri, &request.headers).is_none()
+            && let Ok(token) = HeaderValue::try_from(token)
+        {
+            request.headers.insert(X_CONSUL_TOKEN, token);
+        }
     }
 
     async fn read(self: Arc<Self>, read: Read, headers: HeaderMap) -> Outcome {

@@ -320,6 +320,11 @@ pub struct Options {
     /// Allow core dumps. They contain secrets [default: false]
     #[arg(long, env = "SPINE_CORE_DUMPS", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub core_dumps: Option<bool>,
+
+    /// Directory with definitions of services and checks, as Consul's agents read them: files in JSON and HCL. They are read
+    /// again at SIGHUP [default: none]
+    #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR")]
+    pub config_dir: Option<PathBuf>,
 }
 
 impl Options {
@@ -392,6 +397,7 @@ impl Options {
             seal_key: self.seal_key.or(other.seal_key),
             old_seal_key: self.old_seal_key.or(other.old_seal_key),
             core_dumps: self.core_dumps.or(other.core_dumps),
+            config_dir: self.config_dir.or(other.config_dir),
         }
     }
 }

@@ -28,13 +28,22 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Starts a server whose data stays. Port 0 selects a free one.
 async fn server(data: &Path, port: u16) -> Server {
-    let at = |port| Some(OrOff::On(HostPort::new("127.0.0.1", port)));
+    dev_server(Options {
+        data_dir: Some(data.join("server")),
+        http_addr: Some(OrOff::On(HostPort::new("127.0.0.1", port))),
+        ..Options::default()
+    })
+    .await
+}
+
+/// Starts a server on free ports, unless the options name one for HTTP.
+async fn dev_server(options: Options) -> Server {
+    let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
     let options = Options {
         name: Some("s1".into()),
-        data_dir: Some(data.join("server")),
-        http_addr: at(port),
-        grpc_addr: at(0),
-        ..Options::default()
+        http_addr: options.http_addr.or_else(free),
+        grpc_addr: free(),
+        ..options
     };
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
     Server::start(config, World::real()).await.unwrap()
@@ -400,4 +409,74 @@ async fn dns_questions_reach_a_server_and_the_last_response_is_kept() {
         .unwrap()
         .unwrap();
     assert_eq!(buffer[..length], [question(2), b"10.0.0.7".to_vec()].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_registers_definition_files_and_reads_them_again() {
+    let files = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(files.path().join(name), text).unwrap();
+    // A definition that isn't supported doesn't hold up the later ones.
+    write(
+        "a.hcl",
+        r#"service { name = "a" check { udp = "127.0.0.1:1" interval = "1s" } }"#,
+    );
+    write(
+        "web.json",
+        r#"{"services": [{"name": "web", "port": 80}, {"name": "old"}]}"#,
+    );
+    write(
+        "check.hcl",
+        r#"check { name = "apart" service_id = "web" ttl = "1h" }"#,
+    );
+    let server = dev_server(Options {
+        config_dir: Some(files.path().into()),
+        ..Options::default()
+    })
+    .await;
+    let is_at = |port: u16| {
+        move |answer: &Response| answer.json()[0]["Service"]["Port"] == port && answer.body.contains("apart")
+    };
+    until(http(&server), "/v1/health/service/web", is_at(80)).await;
+
+    write("web.json", "{");
+    assert!(
+        server
+            .reload_definitions()
+            .unwrap_err()
+            .to_string()
+            .contains("web.json")
+    );
+    write("web.json", r#"{"service": {"name": "web", "port": 81}}"#);
+    server.reload_definitions().unwrap();
+    until(http(&server), "/v1/health/service/web", is_at(81)).await;
+    assert_eq!(
+        ask(http(&server), "GET /v1/agent/service/old", "").await.status,
+        404
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_sets_the_token_for_programs_that_have_none() {
+    let data = tempfile::tempdir().unwrap();
+    let line = Options::augment_args(Command::new("dev")).get_matches_from(["dev", "--governance", "all"]);
+    let server = dev_server(Options::from_arg_matches(&line).unwrap()).await;
+    let created = ask(http(&server), "PUT /v1/acl/bootstrap", "").await.json();
+    let secret = created["SecretID"].as_str().unwrap();
+    let agent = agent(data.path(), "h1", http(&server), &["--token", secret]).await;
+    let status = async |line: &str, body: &str| ask(agent.http.unwrap(), line, body).await.status;
+    let (set, body) = (
+        format!("PUT /v1/agent/token/default?token={secret}"),
+        format!(r#"{{"Token": "{secret}"}}"#),
+    );
+
+    assert_eq!(status("PUT /v1/agent/token/default", &body).await, 403);
+    assert_eq!(status("PUT /v1/kv/a", "").await, 403);
+    assert_eq!(status(&set, secret).await, 400);
+    assert_eq!(status(&set, &body).await, 200);
+    assert_eq!(status("PUT /v1/kv/a", "").await, 200);
+    assert_eq!(status("GET /v1/kv/a", "").await, 200);
+    assert_eq!(status("GET /v1/kv/a?token=wrong", "").await, 403);
+    assert_eq!(status("PUT /v1/agent/token/replication", &body).await, 501);
+    assert_eq!(status(&set, r#"{"Token": ""}"#).await, 200);
+    assert_eq!(status("GET /v1/kv/a", "").await, 403);
 }

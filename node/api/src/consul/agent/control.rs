@@ -158,7 +158,7 @@ impl Call {
         self.settings().host.process().ok_or_else(embedded)
     }
 
-    fn require(&self, need: Need) -> Result<(), Failure> {
+    pub(super) fn require(&self, need: Need) -> Result<(), Failure> {
         let view = self.registry().newest_view(&self.context(Consistency::Stale));
         Ok(view.require(need)?)
     }

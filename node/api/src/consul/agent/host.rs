@@ -9,6 +9,7 @@ use spine_core::{
     Assignment, CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command, ExistingChecks,
     Index, NodeChecks, NodeDefinition, NodeName, Register, Registration, Scope, Status, Thresholds, Ttl,
     UpdateSource,
+    access::{Access, Need, Resource},
 };
 
 use crate::consul::{
@@ -27,6 +28,7 @@ pub(in crate::consul) static ROUTES: &[Route] = route_table! {
     "/v1/spine/host/lease" PUT renew;
     "/v1/spine/host/checks" GET checks;
     "/v1/spine/host/report" PUT report;
+    "/v1/spine/host/control" PUT control;
 };
 
 /// Check that is the lease of a host, as Consul calls it.
@@ -161,5 +163,15 @@ pub(crate) async fn report(call: Call) -> HandlerResult {
         scope: Scope::Node,
     };
     call.propose(Command::CheckUpdate(update)).await?;
+    Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Succeeds if the sender may control the agent of a host. The agent asks this before it takes a token from a client.
+pub(crate) async fn control(call: Call) -> HandlerResult {
+    call.require(Need::named(
+        Access::Write,
+        Resource::Agent,
+        agents_node(&call)?.as_str(),
+    ))?;
     Ok(Reply::empty(StatusCode::OK))
 }

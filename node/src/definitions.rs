@@ -1,7 +1,10 @@
 //! Service definitions in files: `--config-dir`, in the form that Consul's agents read.
 //!
-//! The agent registers what the files define, and removes what they no longer define when they are read again. It reads only
-//! `service`, `services`, `check` and `checks`; other settings of Consul's agents have no meaning here.
+//! A host agent or a server registers what the files define, and removes what they no longer define when they are read again.
+//! Only `service`, `services`, `check` and `checks` are read; other settings of Consul's agents have no meaning here.
+
+mod hcl;
+pub(crate) mod registrar;
 
 use std::{
     collections::BTreeMap,
@@ -11,28 +14,28 @@ use std::{
 
 use serde_json::{Map, Value};
 
-use super::hcl::{self, HclError};
+use self::hcl::HclError;
 
 /// Definition of a service or a check of this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Definition {
+struct Definition {
     /// File that has it, for messages.
-    pub(super) file: PathBuf,
+    file: PathBuf,
     /// Body of its registration.
-    pub(super) body: Value,
+    body: Value,
     /// Credential with which it is registered, if it has one of its own.
-    pub(super) token: Option<String>,
+    token: Option<String>,
 }
 
 /// Kind and id of a definition. Services come before the checks that name them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DefinitionKey {
+enum DefinitionKey {
     Service(String),
     Check(String),
 }
 
 /// All definitions of a directory.
-pub(super) type Definitions = BTreeMap<DefinitionKey, Definition>;
+type Definitions = BTreeMap<DefinitionKey, Definition>;
 
 /// Error in a definition file.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +65,7 @@ impl From<HclError> for String {
 }
 
 /// Reads the files of a directory that end in `.json` or `.hcl`, in the order of their names.
-pub(super) fn read(directory: &Path) -> Result<Definitions, DefinitionError> {
+fn read(directory: &Path) -> Result<Definitions, DefinitionError> {
     let unreadable = |path: &Path, source| DefinitionError::Unreadable {
         path: path.to_owned(),
         source,
@@ -163,7 +166,7 @@ fn gather_checks(fields: &mut Map<String, Value>) {
     if !scripts.is_empty() {
         tracing::warn!(
             service = text(fields, "name"),
-            "a check of this definition runs a program, which agents don't do; the service is registered without it"
+            "a check of this definition runs a program, which Spine doesn't do; the service is registered without it"
         );
     }
     fields.insert("Checks".to_owned(), Value::Array(checks));
