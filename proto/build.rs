@@ -17,6 +17,7 @@ const NATIVE: &[&str] = &[
     "spine/v1/members.proto",
     "spine/v1/mesh.proto",
     "spine/v1/proxies.proto",
+    "spine/v1/mirror.proto",
     "spine/v1/secret.proto",
     "spine/v1/session.proto",
     "spine/v1/watch.proto",

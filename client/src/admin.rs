@@ -64,6 +64,19 @@ impl Admin {
             Part::Chunk(_) | Part::End(_) => Err(broken("the first message is not the start")),
         }
     }
+
+    /// Reads the record of the mirror; `None` if no other registry is mirrored.
+    pub async fn mirror(&self) -> Result<Option<v1::MirrorStatus>> {
+        let request = v1::GetMirrorRequest {
+            consistency: self.0.consistency(),
+        };
+        Ok(self.0.pool.call(Kind::Read, request).await?.status)
+    }
+
+    /// Sends a request of the mirror, or of its operator.
+    pub async fn update_mirror(&self, request: v1::UpdateMirrorRequest) -> Result<()> {
+        self.0.pool.call_numbered(request).await.map(drop)
+    }
 }
 
 /// Snapshot that is being downloaded. The client doesn't verify its content.

@@ -125,6 +125,10 @@ methods! {
     proxies_client::ProxiesClient {
         list_proxies(v1::ListProxiesRequest) -> v1::ListProxiesResponse;
     }
+    mirror_client::MirrorClient {
+        get_mirror(v1::GetMirrorRequest) -> v1::GetMirrorResponse;
+        update_mirror(v1::UpdateMirrorRequest) -> v1::UpdateMirrorResponse;
+    }
     secrets_client::SecretsClient {
         delete_secret(v1::DeleteSecretRequest) -> v1::DeleteSecretResponse;
         get_secret(v1::GetSecretRequest) -> v1::GetSecretResponse;

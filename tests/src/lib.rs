@@ -10,6 +10,7 @@
 //! - [`cargo`] builds programs for tests, [`release`] servers of earlier releases, [`embedded`] the example with an embedded
 //!   registry.
 //! - [`local_api`] serves the native API in this process, on a registry in memory.
+//! - [`mirror`] runs `spine mirror`, and moves clients from one registry to another.
 //! - [`rounds`] sets how long tests of faults take.
 //! - [`trace`] records the events of a simulation, so that two runs can be compared.
 
@@ -22,6 +23,7 @@ pub mod embedded;
 pub mod envoy;
 pub mod http;
 pub mod local_api;
+pub mod mirror;
 pub mod namespace;
 pub mod release;
 pub mod rounds;

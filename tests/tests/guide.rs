@@ -22,11 +22,20 @@ const SERVERS: &[&str] = &[
     "spine serve",
     "spine join",
     "spine connect envoy",
+    "spine mirror consul",
     "python3 -m http.server",
     "dnsmasq ",
 ];
 /// Words of commands that change data. These run once; others are repeated until their output is right.
-const CHANGES: &[&str] = &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate "];
+const CHANGES: &[&str] = &[
+    "PUT",
+    " put ",
+    " remove ",
+    " transfer ",
+    " lock ",
+    " rotate ",
+    " cutover ",
+];
 
 fn is_any(command: &str, beginnings: &[&str]) -> bool {
     beginnings.iter().any(|beginning| command.starts_with(beginning))
@@ -197,6 +206,11 @@ fn mesh() {
     // Installed here, because the namespace has no network.
     let environment = vec![("SPINE_ENVOY_BINARY", envoy::install().display().to_string())];
     namespace::sealed("mesh", || run_page_with("docs/mesh.md", environment));
+}
+
+#[test]
+fn mirror() {
+    namespace::sealed("mirror", || run_page("docs/mirror.md"));
 }
 
 #[test]

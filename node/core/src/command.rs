@@ -26,6 +26,7 @@ use crate::{
     },
     kv::KeyRange,
     mesh::CaUpdate,
+    mirror::MirrorUpdate,
     time::{Time, Ttl, WallTime},
 };
 
@@ -201,6 +202,8 @@ pub enum Command {
     KeysRestore(KeysRestore),
     /// Change the certificate authority of the service mesh.
     Ca(CaUpdate),
+    /// Change the record of the mirror, or copy keys of the mirrored registry.
+    Mirror(Box<MirrorUpdate>),
 }
 
 /// Store a value under a key.

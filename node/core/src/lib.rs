@@ -55,6 +55,7 @@ pub mod lease;
 pub mod limits;
 pub mod member;
 pub mod mesh;
+pub mod mirror;
 pub mod outcome;
 pub mod query;
 pub mod rules;

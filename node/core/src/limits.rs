@@ -218,6 +218,10 @@ pub const CHAIN_DEPTH_MAX: usize = bound(32, 2);
 pub const USER_EVENTS_MAX: usize = bound(256, 2);
 /// Greatest encoded size of a user event, in bytes.
 pub const USER_EVENT_BYTES_MAX: usize = bound(4 << 10, 128);
+/// Greatest number of mirrored prefixes with an owner of their own.
+pub const MIRROR_PREFIXES_MAX: usize = bound(256, 2);
+/// Greatest size of a request that changes the record of the mirror, in bytes.
+pub const MIRROR_UPDATE_BYTES_MAX: usize = bound(64 << 10, 64);
 
 /// Earlier name of [`SESSION_REPLACEABLE_AFTER`].
 #[deprecated(since = "0.4.0", note = "renamed to `SESSION_REPLACEABLE_AFTER`")]

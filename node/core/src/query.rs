@@ -15,6 +15,7 @@ mod governance;
 mod keys;
 mod leases;
 mod mesh;
+mod mirror;
 mod prepared_queries;
 mod queue;
 mod secrets;
@@ -40,6 +41,7 @@ pub use self::{
     keys::{CountKeys, FirstKeysAt, GetKey, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
     mesh::{IntentionsFor, MayCall, MeshCa, MeshEndpoints},
+    mirror::{MirrorStatus, MirrorView},
     prepared_queries::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, OnePreparedQuery, ResolvePreparedQuery,
     },
@@ -328,7 +330,7 @@ impl Endpoint {
         endpoints
     }
 
-    fn of(state: &State, instance: &Arc<Instance>) -> Self {
+    pub(crate) fn of(state: &State, instance: &Arc<Instance>) -> Self {
         let node = state
             .catalog()
             .node(&instance.node)

@@ -19,7 +19,7 @@
 //! | 3 | 0.4.0 | registrations with details: [`Command::Registration`]; named addresses of servers: [`Command::MemberAddresses`]; names of nodes and services in any case, protection of the servers' own rows, registrations without weights: `CLIENT_COMMANDS_INTERPRETED`; a changed output without a changed status is published later: `OUTPUT_EVENTS_DELAYED`; mass failures are held: `MASS_FAILURES_ARE_HELD`; a deletion of many keys leaves the archiving of their rows to later entries: `DELETES_ARCHIVE_LATER`; the nodes of servers have tagged addresses by IP version: `NODES_TAGGED_BY_IP_VERSION` |
 //! | 4 | 0.4.0 | governance tables, logins, and modes other than `open`: [`Command::Governance`]; a record of each change: [`Command::AuditKeep`]; entries hold the complete authorization of each request, which is checked when they are applied: `ENTRIES_HOLD_AUTHORIZATIONS`; secrets for services, and keys that are sealed again: [`Command::Secret`] |
 //! | 5 | 0.4.0 | checks that a host agent runs; config entries, prepared queries and events; settings of the autopilot; keys restored from a snapshot |
-//! | 6 | 0.4.0 | the service mesh: proxies and intentions ([`MESH_RULES`](crate::mesh::MESH_RULES)), rotation and settings of its CA: [`Command::Ca`] |
+//! | 6 | 0.4.0 | the service mesh: proxies and intentions ([`MESH_RULES`](crate::mesh::MESH_RULES)), rotation and settings of its CA: [`Command::Ca`]; the mirror of another registry: [`Command::Mirror`] |
 
 use crate::{
     command::{Command, Entry},

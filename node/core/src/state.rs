@@ -16,6 +16,7 @@ mod hold;
 mod late;
 mod lease;
 mod member;
+mod mirror;
 mod register;
 mod renew;
 mod report;
@@ -211,6 +212,7 @@ impl State {
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
         let result = first_time.and_then(|()| self.dispatch(&mut w, request));
+        self.replace_copies(&mut w);
         let applied = Applied {
             index: self.index,
             result,
@@ -234,6 +236,7 @@ impl State {
         command.check()?;
         self.admits(command)?;
         self.check_authorization(&request.authorization, || needs(command, self))?;
+        self.check_key_owners(command)?;
         if command.grows(self.rules) {
             self.check_quota()?;
         }
@@ -272,6 +275,7 @@ impl State {
             Command::ConfigEntry(update) => self.update_config_entry(w, update),
             Command::EventFire(event) => Ok(self.fire_event(w, event)),
             Command::AutopilotSet(update) => Ok(self.set_autopilot(w, *update)),
+            Command::Mirror(update) => self.update_mirror(w, update),
             Command::KeysRestore(restore) => Ok(self.kv.restore(w, restore)),
             Command::Ca(update) => self.update_ca(w, update),
         }

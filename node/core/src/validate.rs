@@ -19,6 +19,7 @@ use crate::{
     kv::KeyRange,
     limits,
     mesh::CaUpdate,
+    mirror::MirrorUpdate,
     outcome::Rejection,
     stored::PreparedQuery,
     time::Ttl,
@@ -94,6 +95,7 @@ impl Command {
             Self::EventFire(event) => event.check(),
             Self::PreparedQuery(update) => update.query().map_or(Ok(()), PreparedQuery::check),
             Self::AutopilotSet(update) => check_autopilot(&update.settings),
+            Self::Mirror(update) => check_mirror(update),
             Self::KeysRestore(restore) => check_keys_restore(restore),
             Self::Ca(update) => check_ca(update),
             Self::Compact(_)
@@ -157,6 +159,22 @@ fn check_keys_restore(KeysRestore { range, keys }: &KeysRestore) -> Result<(), R
         }
     }
     Ok(())
+}
+
+fn check_mirror(update: &MirrorUpdate) -> Result<(), Rejection> {
+    if let MirrorUpdate::Copy { txn, .. } = update {
+        return check_txn(txn);
+    }
+    let prefixes = update.prefixes();
+    check_count("mirrored prefixes", prefixes.len(), limits::MIRROR_PREFIXES_MAX)?;
+    for prefix in prefixes {
+        check_size("prefix", prefix.len() as u64, limits::NAME_BYTES_MAX)?;
+    }
+    check_size(
+        "request of the mirror",
+        codec::encoded_len(update),
+        limits::MIRROR_UPDATE_BYTES_MAX,
+    )
 }
 
 fn check_autopilot(settings: &Autopilot) -> Result<(), Rejection> {

@@ -71,6 +71,7 @@ pub(super) async fn gather(
     Ok(ClusterFacts {
         servers: join_all(servers).await,
         voters: voters.map(|voters| voters as usize),
+        mirror: client.stale().admin.mirror().await.ok().flatten(),
     })
 }
 

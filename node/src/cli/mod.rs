@@ -25,6 +25,7 @@ mod lease;
 mod lock;
 mod login;
 mod members;
+mod mirror;
 mod print;
 mod progress;
 mod recover;
@@ -89,6 +90,8 @@ pub enum ClientCommand {
     Snapshot(snapshot::Snapshot),
     /// Start a new cluster from the data of one stopped server, if most voters are lost permanently
     Recover(recover::Recover),
+    /// Move from Consul or etcd: copy keys and services while both registries run
+    Mirror(mirror::Mirror),
     /// Show the status of an upgrade, or make it final
     Upgrade(upgrade::Upgrade),
     /// Print changes as they happen, one JSON event per line
@@ -235,6 +238,18 @@ impl Connection {
     /// Creates a client for these servers, with the same options. A scheme in `--addr` holds for them as well, so that
     /// nothing is sent in plain text to servers that are learned from a cluster with TLS.
     fn client_for(&self, addresses: &str) -> Result<Client, Error> {
+        self.builder_for(addresses)?.build()
+    }
+
+    /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost one didn't answer.
+    fn lasting_client(&self) -> Result<Client, Error> {
+        self.builder_for(&self.addr)?
+            .follow_members(true)
+            .exactly_once(true)
+            .build()
+    }
+
+    fn builder_for(&self, addresses: &str) -> Result<spine_client::Builder, Error> {
         let mut given = self.addr.split(',');
         let scheme = given.find_map(|address| address.trim().split_once("://"));
         let addresses = match scheme {
@@ -250,7 +265,7 @@ impl Connection {
         } else if let Some(file) = &self.token_file {
             builder = builder.token_file(file);
         }
-        builder.build()
+        Ok(builder)
     }
 }
 
@@ -327,6 +342,7 @@ async fn dispatch(
         ClientCommand::Ca(ca) => ca.run(streams).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(streams).await,
         ClientCommand::Recover(recover) => recover.run(streams).await,
+        ClientCommand::Mirror(mirror) => mirror.run(streams).await,
         ClientCommand::Upgrade(upgrade) => upgrade.run(streams).await,
         ClientCommand::Watch(watch) => watch.run(streams).await,
         ClientCommand::Lock(lock) => lock.run(streams).await,

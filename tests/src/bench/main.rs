@@ -11,6 +11,7 @@
 //! | `--puts` | puts to three servers by more and more clients, with either engine of the log |
 //! | `--grants` | puts to three servers that use TLS, without credentials and with thousands of grants |
 //! | `--scale [--only keys\|install\|fanout]` | limits of three servers: see [`scale`] |
+//! | `--mirror` | first copy of a large registry, and the lag while clients move |
 //! | `--embedded` | cost of a registry inside another program |
 //!
 //! `--quick` takes less time. `--smoke` only checks that everything works.
@@ -22,6 +23,7 @@ mod everyday;
 mod grants;
 mod http;
 mod load;
+mod mirror;
 mod puts;
 mod scale;
 mod server;
@@ -39,7 +41,7 @@ use self::{
 type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "[--everyday | --watchers | --puts | --grants | --scale [--only keys|install|fanout] | \
-                     --embedded] [--quick | --smoke]";
+                     --mirror | --embedded] [--quick | --smoke]";
 
 /// Size of the load, and number of runs.
 struct Plan {
@@ -114,6 +116,7 @@ fn main() -> BenchResult {
         "--grants",
         "--scale",
         "--embedded",
+        "--mirror",
     ];
     let what = arguments.next_if(|it| parts_of_it.contains(it));
     let mut size = Size::Whole;
@@ -147,6 +150,10 @@ fn main() -> BenchResult {
             scale::measure(&size.pick(Plan::WHOLE, Plan::QUICK, Plan::SMOKE), &parts)
         }
         Some("--embedded") => embedded::measure(),
+        Some("--mirror") => {
+            use mirror::Plan;
+            mirror::measure(&size.pick(Plan::WHOLE, Plan::QUICK, Plan::SMOKE))
+        }
         Some("--everyday") => measure_everyday(size),
         Some("--watchers") => measure_watchers(size),
         _ => {

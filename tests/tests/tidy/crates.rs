@@ -48,12 +48,19 @@ const RULES: &[Rule] = &[
             "spine-proto",
             "spine-api",
             "spine-client",
+            "spine-mirror",
         ],
         never: &["turmoil", "madsim"],
     },
     Rule {
         name: "spine-client",
         ours: &["spine-proto"],
+        never: &["openraft", "sled", "axum"],
+    },
+    // It is a client of both registries.
+    Rule {
+        name: "spine-mirror",
+        ours: &["spine-client", "spine-core"],
         never: &["openraft", "sled", "axum"],
     },
     Rule {

@@ -34,6 +34,9 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["haproxy", "-v"], "haproxy"),
     (&["nginx", "-v"], "nginx-light"),
     (&["dnsmasq", "--version"], "dnsmasq-base"),
+    // Old registry of the mirror.
+    (&["etcd", "--version"], "etcd-server"),
+    (&["etcdctl", "version"], "etcd-client"),
     // Stops a disk.
     (&["fsfreeze", "--version"], "util-linux"),
 ];

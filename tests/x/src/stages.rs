@@ -97,6 +97,7 @@ fn clients(workspace: &Workspace) -> Stage {
             "dns",
             "envoy",
             "host_agent",
+            "mirror",
             "backups",
             "guide",
         ],

@@ -357,7 +357,10 @@ fn rejection_status(rejection: &Rejection) -> StatusCode {
         Rejection::TooMany { .. } | Rejection::QuotaExceeded { .. } => StatusCode::TOO_MANY_REQUESTS,
         // Some server doesn't support this request yet.
         Rejection::RulesTooLow { .. } => StatusCode::NOT_IMPLEMENTED,
-        Rejection::Forbidden(_) | Rejection::AlreadyBootstrapped { .. } => StatusCode::FORBIDDEN,
+        Rejection::Forbidden(_) | Rejection::AlreadyBootstrapped { .. } | Rejection::KeyMirrored(_) => {
+            StatusCode::FORBIDDEN
+        }
+        Rejection::MirrorConflict(_) => StatusCode::CONFLICT,
         // The leader proposes such a request again. This one was tried too often.
         Rejection::StaleAuthorization(_) => StatusCode::SERVICE_UNAVAILABLE,
         Rejection::Invalid(_)

@@ -19,6 +19,7 @@ mod lock;
 mod login;
 mod members;
 mod mesh;
+mod mirror;
 mod page;
 mod queue;
 mod readiness;
@@ -123,6 +124,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
         .add_service(bounded!(v1::governance_server::GovernanceServer<Api>))
         .add_service(bounded!(v1::audit_server::AuditServer<Api>))
         .add_service(bounded!(v1::secrets_server::SecretsServer<Api>))
+        .add_service(bounded!(v1::mirror_server::MirrorServer<Api>))
         .add_service(administration.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
         .add_service(
             readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),

@@ -262,6 +262,8 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         | Rejection::Ambiguous { .. }
         | Rejection::StaleAssignment(_)
         | Rejection::CheckCritical(_)
+        | Rejection::KeyMirrored(_)
+        | Rejection::MirrorConflict(_)
         | Rejection::UnknownSession(_)
         | Rejection::AnsweredBefore { .. }
         | Rejection::RulesUnsupported { .. }

@@ -200,6 +200,8 @@ fn requests() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
         "Election/Leader": LeaderRequest { name: "a".into() };
         "Election/Observe": ObserveRequest { name: "a".into() };
         "Election/Resign": ResignRequest { name: "a".into(), lease: lease() };
+        "Mirror/UpdateMirror": UpdateMirrorRequest { lease: lease(),
+            update: Some(v1::update_mirror_request::Update::Start(v1::MirrorStart::default())) };
         "Governance/SetGovernanceMode": SetGovernanceModeRequest { mode: v1::GovernanceMode::Open.into() };
         "Governance/SetAuthority": SetAuthorityRequest { name: "root".into(), public_key: vec![7; 32].into() };
         "Governance/RevokeGrants": RevokeGrantsRequest { ids: vec![vec![7; 64].into()] };

@@ -17,6 +17,7 @@ use crate::{
     },
     id::{Key, LeaseId},
     kv::KeyRange,
+    mirror::MirrorUpdate,
     state::State,
     stored::{ConfigChange, PreparedQuery},
 };
@@ -47,6 +48,7 @@ pub fn needs(command: &Command, state: &State) -> Vec<Need> {
         Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
             needs.add(Need::unnamed(Access::Write, Resource::Governance));
         }
+        Command::Mirror(update) => needs.add_mirror(update),
         Command::Secret(update) => needs.add(secret_need(update)),
         Command::ConfigEntry(update) => needs.add_config_entry(&update.change),
         Command::EventFire(event) => needs.add(Need::named(Access::Write, Resource::Event, &event.name)),
@@ -196,6 +198,17 @@ impl<'a> Collector<'a> {
             for service in entry.destinations() {
                 self.add(Need::named(Access::Read, Resource::Service, service));
             }
+        }
+    }
+
+    /// Adds the needs of the mirror. Whoever decides about the owner of keys must be allowed to write them.
+    fn add_mirror(&mut self, update: &MirrorUpdate) {
+        self.add(Need::unnamed(Access::Write, Resource::Operator));
+        if let MirrorUpdate::Copy { txn, .. } = update {
+            self.add_txn(txn);
+        }
+        for prefix in update.prefixes() {
+            self.add_keys(Access::Write, &KeyRange::prefix(prefix.clone()));
         }
     }
 

@@ -52,6 +52,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         Command::HoldRelease => Some("hold"),
         Command::AutopilotSet(_) => Some("autopilot"),
         Command::Ca(_) => Some("ca"),
+        Command::Mirror(update) if update.changes_ownership() => Some("mirror"),
         Command::AuditKeep(_) => Some("audit"),
         _ => None,
     }

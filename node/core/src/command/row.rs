@@ -89,6 +89,7 @@ impl Command {
             Self::KeysRestore(_) => ("keys_restore", 5, Always, None),
             // A root whose key was stolen must be replaceable in a full cluster, too.
             Self::Ca(_) => ("ca", MESH_RULES, Never, None),
+            Self::Mirror(update) => ("mirror", 6, Growth::of(update.grows()), None),
         };
         CommandRow {
             name,

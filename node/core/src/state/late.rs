@@ -6,6 +6,7 @@ use crate::{
     command::{Addresses, StoredAutopilot},
     id::{Index, NodeName},
     mesh::CaState,
+    mirror::Mirror,
     tagged::tagged_fields,
     time::{Time, Ttl},
 };
@@ -25,5 +26,7 @@ tagged_fields! {
         autopilot: Option<StoredAutopilot> => Autopilot,
         /// Settings of the mesh's CA, and the links between its roots.
         ca: CaState => Ca,
+        /// Record of the mirror, while another registry is mirrored.
+        mirror: Option<Arc<Mirror>> => Mirror,
     }
 }

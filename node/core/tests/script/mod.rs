@@ -11,6 +11,7 @@ mod catalog_txn;
 mod config_entry;
 mod governance;
 mod mesh;
+mod mirror;
 mod parse;
 mod queue;
 mod secret;
@@ -27,9 +28,10 @@ use std::{
 use goldenscript::{ArgumentConsumer, Context, Runner};
 use spine_core::{
     AllChecks, AllEndpoints, AllLeases, AutopilotSettings, CaRoots, Command, CountKeys, Entry, FindInstance,
-    GetKey, Index, InstanceHealth, KeyNames, LeaseId, LeaseUsage, ListKeys, ListKeysAt, Members, NodeChecks,
-    NodeServices, Nodes, OneCheck, OneLease, Query, ReadCatalogTxn, ReadTxn, RenewalRequest, Request,
-    Revision, ServiceChecks, ServiceHealth, Services, State, Status, Time, Topic, WallTime,
+    GetKey, Index, InstanceHealth, KeyNames, LeaseId, LeaseUsage, ListKeys, ListKeysAt, Members,
+    MirrorStatus, NodeChecks, NodeServices, Nodes, OneCheck, OneLease, Query, ReadCatalogTxn, ReadTxn,
+    RenewalRequest, Request, Revision, ServiceChecks, ServiceHealth, Services, State, Status, Time, Topic,
+    WallTime,
     access::Authorization,
     codec,
     snapshot::{self, Header, Restore},
@@ -302,6 +304,11 @@ impl Script {
                 })
             }
             "autopilot" => show::answer(&AutopilotSettings.ask(state), |stored| format!("{stored:?}\n")),
+            "mirror-status" => MirrorStatus
+                .ask(state)
+                .value
+                .as_ref()
+                .map_or("none".into(), mirror::show),
             "members" => show::answer(&Members.ask(state), |all| show::lines(all, show::member)),
             "roots" => show::answer(&CaRoots.ask(state), |all| {
                 show::lines(all, |root| {

@@ -3,6 +3,7 @@
 //! Each check is a function. It returns a finding for each problem, or a single one with the measured values if there
 //! is none.
 
+mod mirror;
 mod protection;
 
 use std::{
@@ -23,6 +24,8 @@ pub(in crate::cli) struct ClusterFacts {
     /// Number of voters. It includes lost ones that have already been replaced in the list of members. `None`: no
     /// server reported it.
     pub(in crate::cli) voters: Option<usize>,
+    /// Record of the mirror. `None` if no registry is mirrored, or the server doesn't say.
+    pub(super) mirror: Option<v1::MirrorStatus>,
 }
 
 /// Facts about a member.
@@ -86,7 +89,7 @@ const FILES_MIN: u64 = 4_096;
 
 /// Runs all checks.
 pub(in crate::cli) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
-    let checks: [fn(&ClusterFacts) -> Vec<Finding>; 16] = [
+    let checks: [fn(&ClusterFacts) -> Vec<Finding>; _] = [
         members,
         quorum,
         leader,
@@ -103,6 +106,7 @@ pub(in crate::cli) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
         ports,
         peer_tls,
         mass_failure,
+        mirror::copies,
     ];
     checks.iter().flat_map(|check| check(facts)).collect()
 }

@@ -201,6 +201,7 @@ impl Model {
             | Command::EventFire(_)
             | Command::AutopilotSet(_)
             | Command::Ca(_)
+            | Command::Mirror(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }

@@ -78,6 +78,7 @@ fn server(number: u64) -> ServerFacts {
 
 fn three() -> ClusterFacts {
     ClusterFacts {
+        mirror: None,
         servers: (1..=3).map(server).collect(),
         voters: None,
     }
@@ -159,6 +160,7 @@ fn a_failed_server_is_reported_with_its_effect_on_the_quorum() {
 /// A healthy cluster with `count` servers.
 fn of(count: u64) -> ClusterFacts {
     let mut facts = ClusterFacts {
+        mirror: None,
         servers: (1..=count).map(server).collect(),
         voters: None,
     };
@@ -398,6 +400,7 @@ fn a_closed_client_port_is_a_failure_and_a_closed_peer_port_a_warning() {
     assert_eq!(problems_after(closed(1)), one("ports", Fail));
     assert_eq!(problems_after(closed(2)), one("ports", Warn));
     let mut alone = ClusterFacts {
+        mirror: None,
         servers: vec![server(1)],
         voters: Some(1),
     };

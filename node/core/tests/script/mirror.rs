@@ -1,0 +1,64 @@
+//! Syntax of the mirror's requests, and the output of its record.
+
+use std::error::Error;
+
+use goldenscript::ArgumentConsumer;
+use spine_core::{
+    LeaseId, MirrorView,
+    mirror::{Cutover, MirrorStart, MirrorUpdate, Side},
+};
+
+use super::parse::pos;
+
+/// Parses `start PREFIX…`, `copy OPERATION…`, `report`, `begin PREFIX`, `finish PREFIX` or `end`. The lease is 1 unless `by`
+/// names another one.
+pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Box<dyn Error>> {
+    let lease = LeaseId(args.take_key("by").unwrap_or("1").parse()?);
+    let notes = args.take_key("note").map(Into::into).into_iter().collect();
+    let is_good = args.take_key("good") != Some("no");
+    Ok(match pos(args)? {
+        "start" => MirrorUpdate::Start(MirrorStart {
+            lease,
+            origin: args.take_key("origin").unwrap_or("consul").into(),
+            overwrite: args.take_key("overwrite") == Some("yes"),
+            prefixes: std::iter::from_fn(|| Some(args.next_pos()?.to_owned().into())).collect(),
+        }),
+        "copy" => MirrorUpdate::Copy {
+            lease,
+            txn: super::txn::txn(args)?,
+        },
+        "report" => MirrorUpdate::Report {
+            lease,
+            is_synced: is_good,
+            notes,
+        },
+        "begin" => MirrorUpdate::BeginCutover(cutover(args)?),
+        "finish" => MirrorUpdate::FinishCutover {
+            lease,
+            cutover: cutover(args)?,
+            is_equal: is_good,
+            notes,
+        },
+        "end" => MirrorUpdate::End,
+        other => return Err(format!("a mirror has no request {other:?}").into()),
+    })
+}
+
+fn cutover(args: &mut ArgumentConsumer<'_>) -> Result<Cutover, Box<dyn Error>> {
+    Ok(Cutover {
+        prefix: pos(args)?.to_owned().into(),
+        to: if args.take_key("to") == Some("old") {
+            Side::Old
+        } else {
+            Side::Spine
+        },
+    })
+}
+
+pub(super) fn show(MirrorView { mirror, is_running }: &MirrorView) -> String {
+    let synced = mirror.synced.map(|at| at.0);
+    format!(
+        "running={is_running} synced={synced:?} notes={:?} {:?}",
+        mirror.notes, mirror.ownership
+    )
+}

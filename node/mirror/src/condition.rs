@@ -1,0 +1,107 @@
+//! Condition of the copiers, for the log and for `spine mirror status`.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use spine_client::proto as v1;
+use tokio::time::sleep;
+
+use crate::Error;
+
+/// Pause after a first error. It doubles with each further one.
+const RETRY_FIRST: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(3);
+/// Greatest number of notes in one request. Together they stay below the size that Spine accepts.
+const NOTES_MAX: usize = 32;
+const NOTE_BYTES_MAX: usize = 1 << 10;
+
+/// Condition of one copier.
+pub(crate) struct Condition {
+    /// Rows that it copies, such as "services".
+    subject: String,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    is_synced: bool,
+    /// Number of errors since the copies were last up to date.
+    failures: u32,
+    notes: Vec<String>,
+}
+
+impl Condition {
+    pub(crate) fn new(subject: String) -> Self {
+        Self {
+            subject,
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Records that the copies are up to date, apart from what the notes say.
+    pub(crate) fn synced(&self, notes: Vec<String>) {
+        let mut progress = self.progress.lock();
+        if !progress.is_synced {
+            tracing::info!("{}: the copies are up to date", self.subject);
+        }
+        *progress = Progress {
+            is_synced: true,
+            failures: 0,
+            notes,
+        };
+    }
+
+    /// Records that copies are outdated. A repeated problem is logged once.
+    pub(crate) fn behind(&self, problem: String) {
+        let mut progress = self.progress.lock();
+        if !progress.notes.contains(&problem) {
+            tracing::warn!("{}: {problem}; trying again", self.subject);
+        }
+        (progress.is_synced, progress.notes) = (false, vec![problem]);
+    }
+
+    /// Records an error, and waits until the next attempt is due.
+    pub(crate) async fn failed(&self, error: Error) {
+        self.behind(error.to_string());
+        let factor = 2_u32.saturating_pow(self.progress.lock().failures);
+        self.progress.lock().failures += 1;
+        sleep(RETRY_FIRST.saturating_mul(factor).min(RETRY_MAX)).await;
+    }
+}
+
+/// Report on all copiers.
+pub(crate) fn report(conditions: &[&Condition]) -> v1::MirrorReport {
+    let (mut synced, mut notes) = (true, Vec::new());
+    for Condition { subject, progress } in conditions {
+        let progress = progress.lock();
+        synced &= progress.is_synced;
+        notes.extend(progress.notes.iter().map(|note| format!("{subject}: {note}")));
+    }
+    v1::MirrorReport {
+        synced,
+        notes: bounded(notes),
+    }
+}
+
+/// Cuts notes to the size of one request.
+pub(crate) fn bounded(mut notes: Vec<String>) -> Vec<String> {
+    notes.truncate(NOTES_MAX);
+    for note in &mut notes {
+        note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_core::limits;
+
+    use super::*;
+
+    #[test]
+    fn notes_fit_into_one_request() {
+        let notes = bounded(vec!["写".repeat(5_000); 300]);
+        assert_eq!(notes.len(), NOTES_MAX);
+        assert!(notes.concat().len() <= limits::MIRROR_UPDATE_BYTES_MAX / 2);
+    }
+}

@@ -1,0 +1,260 @@
+//! Nodes and services in Consul.
+//!
+//! Three blocking queries follow a catalog of any size: all nodes, all checks, and the names of all services. One query for
+//! each service would exceed Consul's limit of connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::json;
+use spine_client::proto as v1;
+
+use super::{Consul, escaped};
+use crate::{
+    Result,
+    services::{CHECK_NAME, Catalog, Hint, Instance},
+};
+
+const NODES: &str = "/v1/catalog/nodes?consistent";
+const CHECKS: &str = "/v1/health/state/any?consistent";
+/// The filter keeps every service. With it, the answer's index moves with each change of an instance.
+const SERVICES: &str = "/v1/catalog/services?consistent&filter=ServiceID%20!%3D%20%22%22";
+
+/// Rows of a list, each with a text that changes when the row does.
+type Versions = BTreeSet<(Hint, String)>;
+type Texts = Option<BTreeMap<String, String>>;
+type TagsByService = BTreeMap<String, Option<BTreeSet<String>>>;
+
+#[async_trait]
+impl Catalog for Consul {
+    async fn services(&self) -> Result<Vec<String>> {
+        let services: TagsByService = self.read(SERVICES).await?.value;
+        Ok(services.into_keys().collect())
+    }
+
+    async fn nodes(&self) -> Result<BTreeMap<String, v1::NodeDefinition>> {
+        let nodes: Vec<NodeWire> = self.read(NODES).await?.value;
+        Ok(nodes.into_iter().map(NodeWire::decode).collect())
+    }
+
+    async fn instances(&self, service: &str) -> Result<Vec<Instance>> {
+        let path = format!("/v1/health/service/{}?consistent", escaped(service.as_bytes()));
+        let endpoints: Vec<EndpointWire> = self.read(&path).await?.value;
+        Ok(endpoints.into_iter().map(EndpointWire::decode).collect())
+    }
+
+    async fn follow<'a>(&'a self) -> Result<BoxStream<'a, Result<Vec<Hint>>>> {
+        let nodes = self.differences(NODES, |nodes: Vec<NodeWire>| {
+            nodes
+                .into_iter()
+                .map(|row| (Hint::Node(row.node), row.modify_index.to_string()))
+                .collect()
+        });
+        let checks = self.differences(CHECKS, |checks: Vec<CheckWire>| {
+            checks.into_iter().map(CheckWire::version).collect()
+        });
+        let services = self.differences(SERVICES, |services: TagsByService| {
+            services
+                .into_iter()
+                .map(|(name, tags)| (Hint::Service(name), format!("{tags:?}")))
+                .collect()
+        });
+        // No list shows a new port, or a further instance without checks.
+        let services = services
+            .await?
+            .map_ok(|hints| [hints, vec![Hint::AnyService]].concat());
+        Ok(stream::select_all([services.boxed(), nodes.await?, checks.await?]).boxed())
+    }
+
+    async fn register(&self, instance: &Instance) -> Result<()> {
+        let status = match instance.status {
+            v1::Status::Passing => "passing",
+            v1::Status::Warning => "warning",
+            v1::Status::Critical | v1::Status::Unspecified => "critical",
+        };
+        let body = json!({
+            "Node": instance.node,
+            "Address": instance.host.address,
+            "TaggedAddresses": instance.host.tagged_addresses,
+            "NodeMeta": instance.host.meta,
+            "Service": ServiceWire::encode(instance.service.clone()),
+            "Check": {
+                "CheckID": instance.check_id(),
+                "Name": CHECK_NAME,
+                "ServiceID": instance.service.id,
+                "Status": status,
+            },
+        });
+        self.put("/v1/catalog/register", body.to_string()).await
+    }
+
+    async fn deregister(&self, node: &str, id: Option<&str>) -> Result<()> {
+        let body = json!({"Node": node, "ServiceID": id.unwrap_or_default()});
+        self.put("/v1/catalog/deregister", body.to_string()).await
+    }
+}
+
+impl Consul {
+    /// Follows a list, and yields the rows in which each answer differs from the one before.
+    async fn differences<T: DeserializeOwned + Default + Send + 'static>(
+        &self,
+        path: &str,
+        versions: fn(T) -> Versions,
+    ) -> Result<BoxStream<'_, Result<Vec<Hint>>>> {
+        let first = self.read(path).await?;
+        let mut newest = versions(first.value);
+        let hints = self.answers(path.to_owned(), first.index).map_ok(move |answer| {
+            let before = std::mem::replace(&mut newest, versions(answer.value));
+            before
+                .symmetric_difference(&newest)
+                .map(|(hint, _)| hint.clone())
+                .collect()
+        });
+        Ok(hints.boxed())
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct EndpointWire {
+    node: NodeWire,
+    service: ServiceWire,
+    checks: Option<Vec<CheckWire>>,
+}
+
+impl EndpointWire {
+    fn decode(self) -> Instance {
+        let statuses = self.checks.iter().flatten().map(|check| match &*check.status {
+            "passing" => v1::Status::Passing,
+            "warning" => v1::Status::Warning,
+            _ => v1::Status::Critical,
+        });
+        let (node, host) = self.node.decode();
+        Instance {
+            node,
+            host,
+            service: self.service.decode(),
+            status: statuses.max().unwrap_or(v1::Status::Passing),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeWire {
+    node: String,
+    address: String,
+    tagged_addresses: Texts,
+    meta: Texts,
+    modify_index: u64,
+}
+
+impl NodeWire {
+    fn decode(self) -> (String, v1::NodeDefinition) {
+        let definition = v1::NodeDefinition {
+            id: String::new(),
+            address: self.address,
+            tagged_addresses: self.tagged_addresses.unwrap_or_default(),
+            meta: self.meta.unwrap_or_default(),
+        };
+        (self.node, definition)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CheckWire {
+    node: String,
+    #[serde(rename = "CheckID")]
+    id: String,
+    status: String,
+    service_name: String,
+    modify_index: u64,
+}
+
+impl CheckWire {
+    /// The index, not the status: the copier may have read a status that came and went between two answers.
+    fn version(self) -> (Hint, String) {
+        let version = format!("{} {} {}", self.node, self.id, self.modify_index);
+        (Hint::of_check(self.node, self.service_name), version)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ServiceWire {
+    #[serde(rename = "ID")]
+    id: String,
+    service: String,
+    kind: String,
+    tags: Option<Vec<String>>,
+    address: String,
+    port: u32,
+    /// Consul before 1.10 refuses this field.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    socket_path: String,
+    tagged_addresses: Option<BTreeMap<String, AddressWire>>,
+    meta: Texts,
+    weights: Option<WeightsWire>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct AddressWire {
+    address: String,
+    port: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct WeightsWire {
+    passing: u32,
+    warning: u32,
+}
+
+impl ServiceWire {
+    fn decode(self) -> v1::Service {
+        let addresses = self.tagged_addresses.into_iter().flatten();
+        let weights = self.weights.map(|weights| (weights.passing, weights.warning));
+        let (passing, warning) = weights.filter(|weights| *weights != (0, 0)).unwrap_or((1, 1));
+        v1::Service {
+            id: self.id,
+            name: self.service,
+            kind: self.kind,
+            tags: self.tags.unwrap_or_default(),
+            address: self.address,
+            port: self.port,
+            socket_path: self.socket_path,
+            tagged_addresses: addresses
+                .map(|(tag, AddressWire { address, port })| (tag, v1::ServiceAddress { address, port }))
+                .collect(),
+            meta: self.meta.unwrap_or_default(),
+            weights: Some(v1::Weights { passing, warning }),
+        }
+    }
+
+    fn encode(service: v1::Service) -> Self {
+        let addresses = service.tagged_addresses.into_iter();
+        let addresses =
+            addresses.map(|(tag, v1::ServiceAddress { address, port })| (tag, AddressWire { address, port }));
+        Self {
+            id: service.id,
+            service: service.name,
+            kind: service.kind,
+            tags: Some(service.tags),
+            address: service.address,
+            port: service.port,
+            socket_path: service.socket_path,
+            tagged_addresses: Some(addresses.collect()),
+            meta: Some(service.meta),
+            weights: service
+                .weights
+                .map(|v1::Weights { passing, warning }| WeightsWire { passing, warning }),
+        }
+    }
+}

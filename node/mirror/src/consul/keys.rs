@@ -1,0 +1,160 @@
+//! Keys in Consul, and the policies by which its clients write them.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, stream::BoxStream};
+use reqwest::Method;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use spine_core::Key;
+
+use super::{Answer, Consul, escaped};
+use crate::{
+    Error, Result,
+    http::{self, from_base64, to_base64},
+    keys::{Content, Entry, KeyStore, Keys, Listing, OldKeyStore, Update, Write, quoted, rule_name},
+};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct KeyWire {
+    key: String,
+    #[serde(deserialize_with = "from_base64")]
+    value: Bytes,
+    flags: u64,
+    #[serde(default)]
+    session: String,
+}
+
+/// Policy or session in a list.
+#[derive(Deserialize)]
+struct NamedWire {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Name")]
+    name: String,
+}
+
+#[async_trait]
+impl KeyStore for Consul {
+    async fn list(&self, prefix: &Key) -> Result<Listing> {
+        let answer = self.read(&list_path(prefix)).await?;
+        Ok(Listing {
+            position: answer.index,
+            keys: keys(answer)?,
+        })
+    }
+
+    async fn get(&self, key: &Key) -> Result<Option<Entry>> {
+        let answer = self.read(&format!("/v1/kv/{}?consistent", escaped(key))).await?;
+        Ok(keys(answer)?.remove(key))
+    }
+
+    fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
+        let answers = self.answers(list_path(prefix), position);
+        answers.map(|answer| keys(answer?).map(Update::All)).boxed()
+    }
+
+    fn objection(&self, key: &Key, _content: &Content) -> Option<&'static str> {
+        let is_path = |key: &str| {
+            key.split_terminator('/')
+                .all(|part| !matches!(part, "" | "." | ".."))
+        };
+        (!str::from_utf8(key).is_ok_and(is_path))
+            .then_some("Consul's keys are paths in UTF-8, without a leading slash, `//`, `.` and `..`")
+    }
+
+    async fn write(&self, batch: &[Write]) -> Result<()> {
+        if let [(key, Some(Content { value, flags }))] = batch {
+            // The largest values don't fit into a transaction.
+            return self
+                .put(&format!("/v1/kv/{}?flags={flags}", escaped(key)), value.clone())
+                .await;
+        }
+        let op = |(key, content): &Write| {
+            let key = String::from_utf8_lossy(key);
+            match content {
+                Some(Content { value, flags }) => {
+                    json!({"KV": {"Verb": "set", "Key": key, "Value": to_base64(value), "Flags": flags}})
+                }
+                None => json!({"KV": {"Verb": "delete", "Key": key}}),
+            }
+        };
+        let ops: Value = batch.iter().map(op).collect();
+        self.put("/v1/txn", ops.to_string()).await
+    }
+}
+
+#[async_trait]
+impl OldKeyStore for Consul {
+    async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
+        match self.switch_policy(prefix, is_allowed).await {
+            // Consul has no access control, or the token may not manage it.
+            Err(Error::Refused { status, .. }) if matches!(status.as_u16(), 401 | 403) => Ok(false),
+            switched => switched,
+        }
+    }
+
+    fn rule_advice(&self, prefix: &Key) -> String {
+        format!(
+            "run `consul acl policy create -name {} -rules '{}'`, and give that policy to the clients in the place of their own \
+             rules for this prefix",
+            rule_name(prefix),
+            rules(prefix, false)
+        )
+    }
+
+    async fn sessions(&self) -> Result<Vec<String>> {
+        let sessions: Vec<NamedWire> = self.read("/v1/session/list").await?.value;
+        Ok(sessions
+            .iter()
+            .map(|NamedWire { id, name }| format!("{id} {name:?}"))
+            .collect())
+    }
+}
+
+impl Consul {
+    /// Changes the policy of a prefix. A policy with any further rule isn't the mirror's, and stays as it is.
+    async fn switch_policy(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
+        let policies: Vec<NamedWire> =
+            http::json(self.request(Method::GET, "/v1/acl/policies").send().await?).await?;
+        let Some(found) = policies.iter().find(|policy| policy.name == rule_name(prefix)) else {
+            return Ok(false);
+        };
+        let path = format!("/v1/acl/policy/{}", found.id);
+        let mut policy: Value = http::json(self.request(Method::GET, &path).send().await?).await?;
+        let compact = |rules: &str| rules.split_whitespace().collect::<String>();
+        let present = compact(policy["Rules"].as_str().unwrap_or_default());
+        if present != compact(&rules(prefix, !is_allowed)) {
+            return Ok(present == compact(&rules(prefix, is_allowed)));
+        }
+        policy["Rules"] = rules(prefix, is_allowed).into();
+        self.put(&path, policy.to_string()).await?;
+        Ok(true)
+    }
+}
+
+fn rules(prefix: &Key, is_allowed: bool) -> String {
+    let access = if is_allowed { "write" } else { "read" };
+    format!("key_prefix {} {{ policy = \"{access}\" }}", quoted(prefix))
+}
+
+fn list_path(prefix: &Key) -> String {
+    format!("/v1/kv/{}?recurse&consistent", escaped(prefix))
+}
+
+/// Keys of an answer. A filtered list is an error, because the hidden keys would count as deleted.
+fn keys(answer: Answer<Vec<KeyWire>>) -> Result<Keys> {
+    if answer.is_filtered {
+        return Err(Error::Unusable(
+            "the token may not read all keys; use another one, or choose keys with --prefix".into(),
+        ));
+    }
+    let entry = |row: KeyWire| {
+        (
+            row.key.into(),
+            Entry::new(row.value, row.flags, !row.session.is_empty()),
+        )
+    };
+    Ok(answer.value.into_iter().map(entry).collect())
+}

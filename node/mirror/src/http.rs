@@ -1,0 +1,166 @@
+//! HTTP client of the old registry.
+
+use std::time::Duration;
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use reqwest::{Certificate, Client, Identity, Method, RequestBuilder, Response, Url, redirect};
+use serde::{Deserialize, Deserializer, de::DeserializeOwned};
+
+use crate::{Error, Result};
+
+/// Time for which a watch or a blocking query waits for a change. Then it is sent again, which finds out a server that hangs.
+pub(crate) const WATCH_TIME: Duration = Duration::from_secs(10);
+/// Silence after which a request has failed.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+const CONNECT_TIME: Duration = Duration::from_secs(5);
+/// Characters of a refusal that an error repeats.
+const REFUSAL_CHARS_MAX: usize = 300;
+
+/// Certificates for TLS with the old registry, in PEM format.
+#[derive(Default)]
+pub struct TlsPem {
+    /// CAs that sign its certificate. `None`: those of this machine.
+    pub ca: Option<Vec<u8>>,
+    /// Certificate and private key of the mirror.
+    pub identity: Option<Vec<u8>>,
+}
+
+/// Client of one server.
+pub(crate) struct Http {
+    client: Client,
+    /// URL without a slash at its end.
+    base: String,
+}
+
+impl Http {
+    pub(crate) fn new(address: &str, default_port: u16, tls: &TlsPem) -> Result<Self> {
+        let base = base_url(address, default_port, tls.ca.is_some() || tls.identity.is_some())?;
+        // This fails if the process has a provider already, which works as well.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let unusable = |_| Error::Usage("a certificate or key for the old registry isn't valid PEM".into());
+        let mut client = Client::builder()
+            .connect_timeout(CONNECT_TIME)
+            .read_timeout(SILENCE_MAX)
+            // The credential is for this server alone.
+            .redirect(redirect::Policy::none())
+            .no_proxy();
+        if let Some(ca) = &tls.ca {
+            client = client.tls_certs_only(Certificate::from_pem_bundle(ca).map_err(unusable)?);
+        } else if base.starts_with("http:") {
+            // A machine without CAs, such as a small container, can still use plain text.
+            client = client.tls_certs_only([]);
+        }
+        if let Some(identity) = &tls.identity {
+            client = client.identity(Identity::from_pem(identity).map_err(unusable)?);
+        }
+        Ok(Self {
+            client: client.build()?,
+            base,
+        })
+    }
+
+    pub(crate) fn base(&self) -> &str {
+        &self.base
+    }
+
+    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        self.client.request(method, format!("{}{path}", self.base))
+    }
+}
+
+/// Completes `HOST`, `HOST:PORT` or a URL. An error doesn't repeat the address, which may hold a password.
+fn base_url(address: &str, default_port: u16, has_certificates: bool) -> Result<String> {
+    let scheme = if has_certificates { "https" } else { "http" };
+    let has_port = address
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| !port.ends_with(']'));
+    let complete = if address.contains("://") {
+        address.to_owned()
+    } else if has_port {
+        format!("{scheme}://{address}")
+    } else {
+        format!("{scheme}://{address}:{default_port}")
+    };
+    let is_plain = |url: &Url| url.username().is_empty() && url.password().is_none() && url.query().is_none();
+    match Url::parse(&complete) {
+        Ok(url) if matches!(url.scheme(), "http" | "https") && is_plain(&url) => {
+            Ok(url.as_str().trim_end_matches('/').to_owned())
+        }
+        _ => Err(Error::Usage(format!(
+            "the address of the old registry must be one URL without credentials, such as http://HOST:{default_port}"
+        ))),
+    }
+}
+
+/// Turns a response that reports no success into an error.
+pub(crate) async fn successful(response: Response) -> Result<Response> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let text = response
+        .text()
+        .await?
+        .trim()
+        .chars()
+        .take(REFUSAL_CHARS_MAX)
+        .collect();
+    Err(Error::Refused { status, text })
+}
+
+/// Decodes the body of a successful response.
+pub(crate) async fn json<T: DeserializeOwned>(response: Response) -> Result<T> {
+    Ok(serde_json::from_slice(
+        &successful(response).await?.bytes().await?,
+    )?)
+}
+
+pub(crate) fn to_base64(bytes: &[u8]) -> String {
+    BASE64_STANDARD.encode(bytes)
+}
+
+/// Decodes a field in base64. `null` is empty.
+pub(crate) fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    let text = Option::<String>::deserialize(deserializer)?.unwrap_or_default();
+    BASE64_STANDARD
+        .decode(text)
+        .map(Bytes::from)
+        .map_err(serde::de::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_completed() {
+        for (given, expected) in [
+            ("consul", "http://consul:8500"),
+            ("consul:18500", "http://consul:18500"),
+            ("[::1]", "http://[::1]:8500"),
+            ("https://proxy/consul/", "https://proxy/consul"),
+        ] {
+            assert_eq!(base_url(given, 8500, false).unwrap(), expected);
+        }
+        assert_eq!(base_url("a:8501", 8500, true).unwrap(), "https://a:8501");
+    }
+
+    #[test]
+    fn credentials_in_an_address_are_refused_and_not_shown() {
+        for given in [
+            "http://me:hunter2@a",
+            "a:1?token=hunter2",
+            "unix:///hunter2",
+            "a:1,b:2",
+            "",
+        ] {
+            assert!(
+                !base_url(given, 8500, false)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("hunter2")
+            );
+        }
+    }
+}

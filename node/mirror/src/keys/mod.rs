@@ -1,0 +1,106 @@
+//! Keys: each one is copied from its owner to the other side.
+
+pub(crate) mod copier;
+pub(crate) mod plan;
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use spine_core::Key;
+
+use crate::Result;
+
+/// Keys of one registry.
+#[async_trait]
+pub(crate) trait KeyStore: Send + Sync {
+    /// Reads all keys with a prefix at one moment, with every acknowledged write.
+    async fn list(&self, prefix: &Key) -> Result<Listing>;
+
+    /// Reads one key, with every acknowledged write.
+    async fn get(&self, key: &Key) -> Result<Option<Entry>>;
+
+    /// Follows a prefix from the position of a listing. The stream misses nothing, or fails.
+    fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>>;
+
+    /// Reason why this registry can't store a key. `None` if it can.
+    fn objection(&self, key: &Key, content: &Content) -> Option<&'static str>;
+
+    /// Writes one of the [batches](plan::batches).
+    async fn write(&self, batch: &[Write]) -> Result<()>;
+}
+
+/// Keys of the old registry, with its access control.
+#[async_trait]
+pub(crate) trait OldKeyStore: KeyStore {
+    /// Sets the [access rule](rule_name) of a prefix to write or to read. Returns false if the operator has created none.
+    async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool>;
+
+    /// Instruction to create that rule.
+    fn rule_advice(&self, prefix: &Key) -> String;
+
+    /// Names of the sessions or leases. They aren't copied.
+    async fn sessions(&self) -> Result<Vec<String>>;
+}
+
+/// State of a key that exists.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    /// Ordinary key.
+    Plain(Content),
+    /// Key that is locked or ends with a lease. Its holder is known to one registry only.
+    Held,
+}
+
+impl Entry {
+    pub(crate) fn new(value: Bytes, flags: u64, is_held: bool) -> Self {
+        if is_held {
+            Self::Held
+        } else {
+            Self::Plain(Content { value, flags })
+        }
+    }
+}
+
+/// Part of a key that is copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub(crate) value: Bytes,
+    pub(crate) flags: u64,
+}
+
+pub(crate) type Keys = BTreeMap<Key, Entry>;
+/// New states of keys. `None` is a deleted key.
+pub(crate) type Changes = BTreeMap<Key, Option<Entry>>;
+/// Key to put, or with `None` to delete.
+pub(crate) type Write = (Key, Option<Content>);
+
+/// Keys with a prefix.
+pub(crate) struct Listing {
+    pub(crate) keys: Keys,
+    /// Index or revision at which they were read.
+    pub(crate) position: u64,
+}
+
+/// Message of a registry about a prefix.
+pub(crate) enum Update {
+    /// All its keys, as a blocking query returns them.
+    All(Keys),
+    /// Changed keys, as a watch sends them.
+    Changed(Changes),
+}
+
+/// Name of the policy or role in the old registry by which its clients may write a prefix. The mirror changes no other one.
+pub(crate) fn rule_name(prefix: &[u8]) -> String {
+    let prefix = String::from_utf8_lossy(prefix).replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    match prefix.trim_matches('-') {
+        "" => "spine-mirror".to_owned(),
+        words => format!("spine-mirror-{words}"),
+    }
+}
+
+/// Key in quotes, for messages.
+pub(crate) fn quoted(key: &[u8]) -> String {
+    format!("{:?}", String::from_utf8_lossy(key))
+}

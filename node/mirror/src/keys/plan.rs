@@ -1,0 +1,197 @@
+//! Decisions about keys: what has changed, what to write, and which writes came too late.
+
+use std::collections::BTreeSet;
+
+use spine_core::{
+    Key, KeyRange,
+    mirror::{Ownership, Side},
+};
+
+use super::{Changes, Content, Entry, Keys, Update, Write};
+use crate::pair::Pair;
+
+/// Operations in one transaction. Consul before 1.14 accepts no more.
+const BATCH_WRITES_MAX: usize = 64;
+/// Bytes of keys and values in one transaction. In base64 they stay below Consul's limit of 512 KiB.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// Keys of both sides, as the mirror has last read or written them.
+#[derive(Debug, Default)]
+pub(crate) struct KnownKeys(pub(crate) Pair<Keys>);
+
+/// Relation between a key and its copy.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Equal,
+    /// The key is locked or leased on one side. Both sides stay as they are.
+    Held,
+    /// The copy on this side must get this content.
+    Outdated(Side, Option<Content>),
+}
+
+impl KnownKeys {
+    /// Part of an update that differs from what is known.
+    pub(crate) fn news(&self, side: Side, prefix: &Key, update: Update) -> Changes {
+        let known = &self.0[side];
+        let is_new = |(key, entry): &(Key, Option<Entry>)| known.get(key) != entry.as_ref();
+        match update {
+            Update::Changed(changes) => changes.into_iter().filter(is_new).collect(),
+            Update::All(keys) => {
+                let gone = under(known, prefix).filter(|key| !keys.contains_key(*key));
+                let mut news: Changes = gone.map(|key| (key.clone(), None)).collect();
+                news.extend(
+                    keys.into_iter()
+                        .map(|(key, entry)| (key, Some(entry)))
+                        .filter(is_new),
+                );
+                news
+            }
+        }
+    }
+
+    /// Keys among the old registry's changes that Spine owns, and that the mirror hasn't written.
+    pub(crate) fn late_writes(&self, ownership: &Ownership, changes: &Changes) -> Vec<Key> {
+        let is_late = |(key, entry): &(&Key, &Option<Entry>)| {
+            ownership.owner(key) == Some(Side::Spine)
+                && ![self.0.old.get(*key), self.0.spine.get(*key)].contains(&entry.as_ref())
+        };
+        changes
+            .iter()
+            .filter(is_late)
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
+
+    pub(crate) fn set(&mut self, side: Side, key: Key, entry: Option<Entry>) {
+        match entry {
+            Some(entry) => self.0[side].insert(key, entry),
+            None => self.0[side].remove(&key),
+        };
+    }
+
+    /// Keys with a prefix that exist on either side.
+    pub(crate) fn names(&self, prefix: &Key) -> BTreeSet<Key> {
+        under(&self.0.old, prefix)
+            .chain(under(&self.0.spine, prefix))
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) fn judge(&self, ownership: &Ownership, key: &Key) -> Verdict {
+        let Some(owner) = ownership.owner(key) else {
+            return Verdict::Equal;
+        };
+        match (self.0[owner].get(key), self.0[owner.other()].get(key)) {
+            (Some(Entry::Held), _) | (_, Some(Entry::Held)) => Verdict::Held,
+            (original, copy) if original == copy => Verdict::Equal,
+            (Some(Entry::Plain(content)), _) => Verdict::Outdated(owner.other(), Some(content.clone())),
+            (None, _) => Verdict::Outdated(owner.other(), None),
+        }
+    }
+}
+
+fn under<'a>(keys: &'a Keys, prefix: &Key) -> impl Iterator<Item = &'a Key> {
+    keys.range(KeyRange::prefix(prefix.clone()).bounds())
+        .map(|(key, _)| key)
+}
+
+/// Splits writes into transactions that every registry accepts. A larger write is a batch of its own.
+pub(crate) fn batches(mut writes: &[Write]) -> Vec<&[Write]> {
+    let mut batches = Vec::new();
+    while !writes.is_empty() {
+        let mut bytes = 0;
+        let fitting = writes.iter().take(BATCH_WRITES_MAX).take_while(|(key, content)| {
+            bytes += key.len() + content.as_ref().map_or(0, |content| content.value.len());
+            bytes <= BATCH_BYTES_MAX
+        });
+        let (batch, rest) = writes.split_at(fitting.count().max(1));
+        batches.push(batch);
+        writes = rest;
+    }
+    batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn content(value: &str) -> Content {
+        Content {
+            value: value.to_owned().into(),
+            flags: 0,
+        }
+    }
+
+    /// Reads `KEY=VALUE …`. The value `held` is a lock.
+    fn keys(text: &'static str) -> Keys {
+        let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
+        pairs
+            .map(|(key, value)| (key.into(), Entry::new(value.into(), 0, value == "held")))
+            .collect()
+    }
+
+    fn known(old: &'static str, spine: &'static str) -> KnownKeys {
+        KnownKeys(Pair {
+            old: keys(old),
+            spine: keys(spine),
+        })
+    }
+
+    /// Spine owns `new/`, and the old registry the rest.
+    fn ownership() -> Ownership {
+        Ownership {
+            owners: [("".into(), Side::Old), ("new/".into(), Side::Spine)].into(),
+            cutover: None,
+        }
+    }
+
+    #[test]
+    fn a_key_is_copied_from_its_owner_unless_it_is_held() {
+        let known = known(
+            "a=1 b=1 lock=held new/a=1 new/lock=held",
+            "a=1 b=2 c=2 lock=2 new/a=2",
+        );
+        for (key, expected) in [
+            ("a", Verdict::Equal),
+            ("b", Verdict::Outdated(Side::Spine, Some(content("1")))),
+            ("c", Verdict::Outdated(Side::Spine, None)),
+            ("lock", Verdict::Held),
+            ("new/a", Verdict::Outdated(Side::Old, Some(content("2")))),
+            ("new/lock", Verdict::Held),
+        ] {
+            assert_eq!(known.judge(&ownership(), &key.into()), expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_listing_says_nothing_about_other_prefixes() {
+        let known = known("a=1 new/gone=1 new/same=1 z=1", "");
+        let news = known.news(Side::Old, &"new/".into(), Update::All(keys("new/same=1")));
+        assert_eq!(news, [("new/gone".into(), None)].into());
+    }
+
+    #[test]
+    fn only_a_strangers_change_of_a_copy_is_a_late_write() {
+        let known = known(
+            "a=1 new/changed=1 new/copied=1 new/gone=1",
+            "a=1 new/changed=1 new/copied=2 new/gone=1",
+        );
+        let news = known.news(
+            Side::Old,
+            &Key::new(),
+            Update::All(keys("a=2 new/changed=2 new/copied=2")),
+        );
+        assert_eq!(
+            known.late_writes(&ownership(), &news),
+            ["new/changed", "new/gone"]
+        );
+    }
+
+    #[test]
+    fn batches_are_bounded_by_count_and_size() {
+        let write = |size| (Key::from("k"), Some(content(&"v".repeat(size))));
+        let writes = [vec![write(1); 65], vec![write(BATCH_BYTES_MAX), write(1)]].concat();
+        let sizes: Vec<_> = batches(&writes).into_iter().map(<[Write]>::len).collect();
+        assert_eq!(sizes, [64, 1, 1, 1]);
+    }
+}

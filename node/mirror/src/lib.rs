@@ -1,0 +1,83 @@
+//! The mirror: copies keys and services between Spine and the registry that it replaces, so that clients can move one by one.
+//!
+//! ```text
+//!                 ┌── keys:     from the owner of each key to the other side ──┐
+//!  consul, etcd ◄─┤                                                            ├─► spine
+//!                 └── services: both ways, under nodes of the mirror ──────────┘
+//!  run:      holds the lock, runs the copiers, and reports their condition
+//!  operate:  cutover, comparison and end, for the operator
+//! ```
+//!
+//! The mirror is a client of both registries, and stores nothing itself. Its lock and the owners of the keys are in Spine's
+//! state ([`spine_core::mirror`]). After an error a copier reads both sides again, so every write may be repeated, and the
+//! process may be killed at any time. The modules `plan` decide what to write, without I/O.
+
+mod condition;
+mod consul;
+mod error;
+mod etcd;
+mod http;
+mod keys;
+mod operate;
+mod pair;
+mod run;
+mod services;
+mod spine;
+
+use std::sync::Arc;
+
+use self::{consul::Consul, etcd::Etcd, http::Http, keys::OldKeyStore, services::Catalog};
+pub use self::{
+    error::{Error, Result},
+    http::TlsPem,
+    operate::{Comparison, CutoverOutcome, Finding, compare, cut_over, end},
+    run::{Settings, run},
+};
+
+/// Client of the registry that Spine replaces.
+#[derive(Clone)]
+pub struct OldRegistry {
+    /// Kind and URL.
+    origin: String,
+    keys: Arc<dyn OldKeyStore>,
+    /// `None` for etcd, which has only keys.
+    catalog: Option<Arc<dyn Catalog>>,
+}
+
+impl OldRegistry {
+    /// Creates a client of Consul's HTTP API.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if the URL or a certificate is invalid.
+    pub fn consul(url: &str, tls: &TlsPem, token: Option<String>) -> Result<Self> {
+        let http = Http::new(url, 8500, tls)?;
+        let origin = format!("consul {}", http.base());
+        let consul = Arc::new(Consul { http, token });
+        Ok(Self {
+            origin,
+            keys: consul.clone(),
+            catalog: Some(consul),
+        })
+    }
+
+    /// Creates a client of etcd's JSON gateway. `user` is `NAME:PASSWORD`.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if the URL, a certificate or the user is invalid.
+    pub fn etcd(url: &str, tls: &TlsPem, user: Option<&str>) -> Result<Self> {
+        let http = Http::new(url, 2379, tls)?;
+        Ok(Self {
+            origin: format!("etcd {}", http.base()),
+            keys: Arc::new(Etcd::new(http, user)?),
+            catalog: None,
+        })
+    }
+
+    /// Leaves out the services, so that only keys are copied and compared.
+    pub fn without_services(self) -> Self {
+        Self {
+            catalog: None,
+            ..self
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Commands of the operator: cutover, comparison and end.
+//!
+//! The functions return boxed futures, so that their machine code is in this crate.
+
+use std::collections::BTreeSet;
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, try_join_all},
+};
+use serde::Serialize;
+use spine_client::{
+    Client,
+    proto::{self as v1, update_mirror_request::Update},
+};
+use spine_core::{
+    Key,
+    mirror::{Cutover, Side},
+};
+use tokio::time::sleep;
+
+use crate::{
+    Error, OldRegistry, Result,
+    keys::{
+        KeyStore,
+        plan::{KnownKeys, Verdict},
+    },
+    pair::{self, Pair, SIDES},
+    run::POLL_INTERVAL,
+    services::{Catalog, Catalogs, plan},
+    spine::{self, Spine},
+};
+
+/// Services that are read at the same time.
+const READS_AT_ONCE: usize = 16;
+
+/// Result of a cutover.
+#[derive(Debug)]
+pub struct CutoverOutcome {
+    /// New owner. `None` if the cutover was given up.
+    pub owner: Option<Side>,
+    /// Steps of the mirror, for people.
+    pub notes: Vec<String>,
+}
+
+/// Asks the running mirror to give a prefix to a side, and waits for the result. `None` is the side that doesn't own it.
+///
+/// # Errors
+/// No mirror runs, the prefix isn't mirrored, or another cutover is under way.
+pub fn cut_over(client: Client, prefix: Key, to: Option<Side>) -> BoxFuture<'static, Result<CutoverOutcome>> {
+    let waiting = async move {
+        let spine = Spine::without_lock(client);
+        let other = spine.ownership().await?.owner(&prefix).map(Side::other);
+        let cutover = Cutover {
+            prefix,
+            to: to.or(other).unwrap_or(Side::Spine),
+        };
+        spine.begin_cutover(&cutover).await?;
+        let unknown = |why: &str| {
+            let text = format!(
+                "the cutover has begun, but {why}. A mirror will finish it: see `spine mirror status`"
+            );
+            Error::Spine(spine_client::Error::Unknown(text.into()))
+        };
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let status = spine
+                .status()
+                .await
+                .map_err(|error| unknown(&error.to_string()))?;
+            let ownership = spine::ownership(&status);
+            if ownership.cutover.as_ref() != Some(&cutover) {
+                let mut within = ownership
+                    .owners
+                    .iter()
+                    .filter(|(prefix, _)| prefix.starts_with(&cutover.prefix));
+                return Ok(CutoverOutcome {
+                    owner: within
+                        .all(|(_, owner)| *owner == cutover.to)
+                        .then_some(cutover.to),
+                    notes: status.cutover_notes,
+                });
+            }
+            if !status.running {
+                return Err(unknown("the mirror has stopped"));
+            }
+        }
+    };
+    waiting.boxed()
+}
+
+/// Result of comparing both registries.
+#[derive(Debug, Default, Serialize)]
+pub struct Comparison {
+    /// Number of compared keys.
+    pub keys: usize,
+    /// Number of compared instances, without their copies.
+    pub instances: usize,
+    /// Copies that are missing, outdated or left over.
+    pub differences: Vec<Finding>,
+    /// Locks, sessions and keys with leases, which are never copied.
+    pub not_copied: Vec<Finding>,
+}
+
+/// Row that isn't the same in both registries.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// `key`, `instance` or `session`.
+    pub kind: &'static str,
+    /// Name of the row.
+    pub name: String,
+    /// Description of the difference.
+    pub state: String,
+}
+
+/// Compares the mirrored keys and all services. It writes nothing, and needs no running mirror.
+///
+/// # Errors
+/// A registry can't be read, or none is mirrored.
+pub fn compare(client: Client, old: OldRegistry) -> BoxFuture<'static, Result<Comparison>> {
+    let comparing = async move {
+        let spine = &Spine::without_lock(client);
+        let mut comparison = Comparison::default();
+        comparison.add_keys(&*old.keys, spine).await?;
+        if let Some(old) = old.catalog.as_deref() {
+            comparison.add_services(Catalogs { old, spine }).await?;
+        }
+        let sessions = old.keys.sessions().await?.into_iter();
+        comparison.not_copied.extend(sessions.map(|name| Finding {
+            kind: "session",
+            name,
+            state: "not copied".into(),
+        }));
+        Ok(comparison)
+    };
+    comparing.boxed()
+}
+
+impl Comparison {
+    async fn add_keys(&mut self, old: &dyn KeyStore, spine: &Spine) -> Result<()> {
+        let ownership = spine.ownership().await?;
+        for root in ownership.roots() {
+            let (old, spine) = tokio::try_join!(old.list(&root), spine.list(&root))?;
+            let known = KnownKeys(Pair {
+                old: old.keys,
+                spine: spine.keys,
+            });
+            for key in known.names(&root) {
+                self.keys += 1;
+                let finding = |state| Finding {
+                    kind: "key",
+                    name: String::from_utf8_lossy(&key).into(),
+                    state,
+                };
+                match known.judge(&ownership, &key) {
+                    Verdict::Equal => {}
+                    Verdict::Held => self
+                        .not_copied
+                        .push(finding("not copied: locked or leased".into())),
+                    Verdict::Outdated(side, content) => self
+                        .differences
+                        .push(finding(difference(side, content.is_some()))),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_services(&mut self, catalogs: Catalogs<'_>) -> Result<()> {
+        let services = Vec::from_iter(catalogs.services().await?);
+        for services in services.chunks(READS_AT_ONCE) {
+            let all = try_join_all(services.iter().map(|service| catalogs.instances(service))).await?;
+            for (found, side) in all.iter().flat_map(|found| SIDES.map(|side| (found, side))) {
+                self.instances += found[side]
+                    .iter()
+                    .filter(|instance| instance.is_original())
+                    .count();
+                let plan = plan::plan(side, found);
+                for (copies, has_original) in [(plan.register, true), (plan.remove, false)] {
+                    self.differences.extend(copies.iter().map(|copy| Finding {
+                        kind: "instance",
+                        name: format!("{}/{}", copy.node, copy.service.id),
+                        state: difference(side, has_original),
+                    }));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn difference(side: Side, has_original: bool) -> String {
+    let state = if has_original {
+        "missing or outdated"
+    } else {
+        "left over"
+    };
+    format!("{state} in {}", pair::name(side))
+}
+
+/// Ends mirroring: lets clients write all keys in Spine, and removes the copies of instances from Spine and from `old`. Returns
+/// the number of these copies. It may be repeated.
+///
+/// # Errors
+/// The mirror still runs, or a registry can't be used.
+pub fn end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
+    let ending = async move {
+        let spine = Spine::without_lock(client);
+        spine.update(Update::End(v1::MirrorEnd {})).await?;
+        let mut removed = remove_copies(&spine, Side::Spine).await?;
+        if let Some(old) = old.and_then(|old| old.catalog) {
+            removed += remove_copies(&*old, Side::Old).await?;
+        }
+        Ok(removed)
+    };
+    ending.boxed()
+}
+
+async fn remove_copies(catalog: &dyn Catalog, side: Side) -> Result<usize> {
+    let (mut removed, mut used) = (0, BTreeSet::new());
+    for service in catalog.services().await? {
+        for instance in catalog.instances(&service).await? {
+            if instance.is_copy_on(side) {
+                catalog
+                    .deregister(&instance.node, Some(&instance.service.id))
+                    .await?;
+                removed += 1;
+            } else {
+                used.insert(instance.node);
+            }
+        }
+    }
+    for (name, node) in catalog.nodes().await? {
+        if plan::is_own_node(side, &name, &node) && !used.contains(&name) {
+            catalog.deregister(&name, None).await?;
+        }
+    }
+    Ok(removed)
+}

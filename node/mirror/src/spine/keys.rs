@@ -1,0 +1,100 @@
+//! Keys in Spine.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream::BoxStream};
+use spine_client::{
+    Batch, KeyRange, Topic, WatchStream,
+    proto::{self as v1, event::Change, txn_op::Op, update_mirror_request},
+};
+use spine_core::{Key, limits};
+
+use super::Spine;
+use crate::{
+    Result,
+    keys::{Content, Entry, KeyStore, Keys, Listing, Update, Write},
+};
+
+#[async_trait]
+impl KeyStore for Spine {
+    async fn list(&self, prefix: &Key) -> Result<Listing> {
+        let mut scan = self.client.kv.scan(KeyRange::Prefix(prefix.clone())).await?;
+        let (mut keys, mut header) = (Keys::new(), None);
+        while let Some(page) = scan.next().await? {
+            header = header.or(page.header);
+            keys.extend(page.kvs.iter().map(|kv| (detached(&kv.key), entry(kv))));
+        }
+        Ok(Listing {
+            keys,
+            position: header.unwrap_or_default().applied_index,
+        })
+    }
+
+    async fn get(&self, key: &Key) -> Result<Option<Entry>> {
+        Ok(self.client.kv.get(key.clone()).await?.as_ref().map(entry))
+    }
+
+    fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
+        let watch = self
+            .client
+            .watch
+            .topics([Topic::prefix(prefix.clone())])
+            .after(position);
+        let batches = watch
+            .start()
+            .map_ok(WatchStream::into_stream)
+            .try_flatten_stream();
+        batches.map_ok(update).err_into().boxed()
+    }
+
+    fn objection(&self, key: &Key, content: &Content) -> Option<&'static str> {
+        let is_too_large = key.len() > limits::KEY_BYTES_MAX || content.value.len() > limits::VALUE_BYTES_MAX;
+        is_too_large.then_some("Spine stores keys of up to 4 KiB and values of up to 512 KiB")
+    }
+
+    async fn write(&self, batch: &[Write]) -> Result<()> {
+        let op = |(key, content): Write| match content {
+            Some(Content { value, flags }) => Op::Put(v1::PutRequest {
+                key,
+                value,
+                flags,
+                ..Default::default()
+            }),
+            None => Op::Delete(v1::DeleteRequest {
+                range: Some(KeyRange::Key(key).into()),
+                guard: None,
+            }),
+        };
+        let txn = v1::TxnRequest {
+            then: batch
+                .iter()
+                .map(|write| v1::TxnOp {
+                    op: Some(op(write.clone())),
+                })
+                .collect(),
+            ..Default::default()
+        };
+        self.update(update_mirror_request::Update::Copy(txn)).await
+    }
+}
+
+fn update(batch: Batch) -> Update {
+    let changes = batch.events.into_iter().filter_map(|event| match event.change? {
+        Change::Key(change) => Some((detached(&change.key), change.after.as_ref().map(entry))),
+        _ => None,
+    });
+    Update::Changed(changes.collect())
+}
+
+fn entry(kv: &v1::KeyValue) -> Entry {
+    Entry::new(
+        detached(&kv.value),
+        kv.flags,
+        kv.lease.is_some() || kv.lock.is_some(),
+    )
+}
+
+/// Copies bytes out of their message, which would otherwise stay in memory with them.
+fn detached(bytes: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}

@@ -1,0 +1,292 @@
+//! `spine mirror` between Spine and a real etcd, and a second Spine that stands in for Consul. Run by `cargo x compat`.
+
+use std::{path::Path, process::Command};
+
+use serde_json::json;
+use spine_testbed::process::Process;
+use spine_tests::{
+    compat, http,
+    mirror::{Operator, PATIENCE, healthy_ports, move_clients, put, register},
+    server::{REFUSED, Server},
+    spine_process::{SpineProcess, free_address},
+    wait,
+};
+
+fn server(place: &Path, name: &str) -> Server {
+    let mut server = Server::new(place, name);
+    server.start(&["serve"]);
+    server.await_ready();
+    server
+}
+
+/// Starts a stand-in for Consul, and Spine.
+fn two_registries(place: &Path) -> (Server, Server, Operator) {
+    let (old, new) = (server(place, "old"), server(place, "new"));
+    let operator = Operator {
+        spine: new.grpc,
+        old: format!("consul {}", old.http),
+    };
+    (old, new, operator)
+}
+
+fn await_key(server: &Server, key: &str, value: Option<&str>) {
+    wait::until_true(&format!("{key} is copied"), PATIENCE, || {
+        server.get(key).as_deref() == value
+    });
+}
+
+fn await_ports(server: &Server, service: &str, ports: &[u64]) {
+    wait::until_true(&format!("{service} has {ports:?}"), PATIENCE, || {
+        healthy_ports(server.http, service) == ports
+    });
+}
+
+#[test]
+fn a_hundred_clients_move_while_the_leader_is_killed() {
+    let figures = move_clients(tempfile::tempdir().unwrap().path());
+    assert!(figures.lookups > 20);
+    assert_eq!(figures.failed_lookups, 0);
+}
+
+#[test]
+fn a_prefix_moves_to_spine_and_back() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new, operator) = two_registries(place.path());
+    let session = put(old.http, "/v1/session/create", r#"{"Name": "job"}"#);
+    let lock = format!("app/lock?acquire={}", session["ID"].as_str().unwrap());
+    for key in ["app/a", "app/gone", "app/ü%20%3F%25?flags=7", "other", &lock] {
+        assert!(old.put(key, "1"));
+    }
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    operator.awaits("mirror compare OLD", "keys: 5, instances: 0, differences: 0");
+    operator.sees("mirror compare OLD", 0, "\"job\"");
+    assert_eq!(new.get("app/lock"), None);
+    operator.sees("kv put app/a 2", REFUSED, "spine mirror cutover");
+
+    operator.sees(
+        "mirror cutover app/",
+        0,
+        "can't make the old registry refuse writes",
+    );
+    let largest = "v".repeat(512 << 10);
+    assert!(new.put("app/a", "2") && new.put("app/large", &largest) && !new.put("other", "2"));
+    operator.sees("kv delete app/gone", 0, "");
+    await_key(&old, "app/large", Some(&largest));
+    await_key(&old, "app/gone", None);
+    await_key(&old, "app/a", Some("2"));
+    assert_eq!(old.get("app/lock").unwrap(), "1");
+
+    assert!(old.put("app/a", "late"));
+    operator.awaits(
+        "doctor",
+        "late writes in the old registry: 1, the last one to \"app/a\"",
+    );
+    await_key(&old, "app/a", Some("2"));
+
+    // After the way back, this key would be deleted, because Consul lacks it.
+    operator.sees("kv put app/../x 1", 0, "");
+    operator.sees("mirror cutover app/", REFUSED, "\"app/../x\" can't be copied");
+    operator.sees("kv delete app/../x", 0, "");
+    operator.sees("mirror cutover app/", 0, "the old registry owns \"app/\" now");
+    assert!(old.put("app/a", "3") && !new.put("app/a", "4"));
+    await_key(&new, "app/a", Some("3"));
+}
+
+#[test]
+fn services_flow_both_ways_and_outlive_the_mirror() {
+    let place = tempfile::tempdir().unwrap();
+    let (mut old, new, operator) = two_registries(place.path());
+    let mut mirror = operator.start_mirror(&place.path().join("mirror"), "--no-keys");
+    register(old.http, "web", 1);
+    register(new.http, "api", 2);
+    await_ports(&new, "web", &[1]);
+    await_ports(&old, "api", &[2]);
+    for (path, ports) in [
+        ("check/fail/service:web-1", &[][..]),
+        ("check/pass/service:web-1", &[1]),
+        ("maintenance?enable=true", &[]),
+        ("maintenance?enable=false", &[1]),
+    ] {
+        put(old.http, &format!("/v1/agent/{path}"), "");
+        await_ports(&new, "web", ports);
+    }
+    old.stop();
+    operator.awaits("mirror status", "problem");
+    assert_eq!(healthy_ports(new.http, "web"), [1]);
+    old.start(&["serve"]);
+
+    // No list of Consul shows the new port of an instance without checks.
+    for port in [3, 4, 5] {
+        let body = json!({"Node": "db1", "Address": "10.0.0.1", "Service": {"Service": "db", "Port": port}});
+        put(old.http, "/v1/catalog/register", &body.to_string());
+        await_ports(&new, "db", &[port]);
+    }
+    put(old.http, "/v1/catalog/deregister", r#"{"Node": "db1"}"#);
+    wait::until_true("the empty node is removed", PATIENCE, || {
+        !operator.run("nodes").1.contains("mirror-db1")
+    });
+
+    operator.sees("mirror end", REFUSED, "still runs");
+    assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
+    operator.awaits(
+        "doctor",
+        &format!(
+            "no mirror runs; copies from consul http://{}: up to date",
+            old.http
+        ),
+    );
+    assert_eq!(healthy_ports(new.http, "web"), [1]);
+    register(new.http, "web", 1);
+    assert_eq!(healthy_ports(new.http, "web"), [1]);
+    register(old.http, "later", 6);
+    operator.sees("mirror compare OLD", 1, "missing or outdated in Spine");
+    operator.sees("mirror end OLD", 0, "removed: 1");
+    await_ports(&old, "api", &[]);
+    await_ports(&old, "web", &[1]);
+}
+
+#[test]
+fn a_second_mirror_takes_over_from_a_killed_one() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new, operator) = two_registries(place.path());
+    let mut first = operator.start_mirror(&place.path().join("first"), "--prefix app/");
+    operator.awaits("mirror status", "up to date");
+    let second = operator.start_mirror(&place.path().join("second"), "");
+    wait::until_true("the second one waits", PATIENCE, || {
+        second.output().contains("another mirror runs")
+    });
+    first.kill().unwrap();
+    assert!(old.put("app/a", "1"));
+    await_key(&new, "app/a", Some("1"));
+    assert!(new.put("other", "1"), "a later start adds no prefix");
+}
+
+#[test]
+fn a_wrong_start_changes_nothing() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new, operator) = two_registries(place.path());
+    operator.sees(
+        &format!("mirror consul {}", free_address()),
+        1,
+        "Connection refused",
+    );
+    operator.sees("mirror OLD/wrong", 1, "404");
+    operator.sees(&format!("mirror etcd {}", old.http), 1, "404");
+    operator.sees("mirror cutover app/", REFUSED, "no registry is mirrored");
+    assert!(new.put("own", "1"));
+    operator.sees("mirror OLD", REFUSED, "--overwrite");
+    operator.sees("mirror status", 3, "no registry is mirrored");
+}
+
+#[test]
+fn a_cutover_makes_consul_refuse_writes() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new) = (SpineProcess::governed(), server(place.path(), "new"));
+    let secret = |path: &str, body: &str| {
+        put(old.http_addr(), path, body)["SecretID"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let root = secret("/v1/acl/bootstrap", "");
+    let policy =
+        json!({"Name": "spine-mirror-app", "Rules": "key_prefix \"app/\" {\n  policy = \"write\"\n}"});
+    put(
+        old.http_addr(),
+        &format!("/v1/acl/policy?token={root}"),
+        &policy.to_string(),
+    );
+    let client = secret(
+        &format!("/v1/acl/token?token={root}"),
+        r#"{"Policies": [{"Name": "spine-mirror-app"}]}"#,
+    );
+    let may_write = || http::put_key(old.http_addr(), &format!("app/a?token={client}"), "1");
+    let operator = Operator {
+        spine: new.grpc,
+        old: format!("consul {} --old-token {root}", old.http_addr()),
+    };
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    assert!(may_write());
+    await_key(&new, "app/a", Some("1"));
+    operator.sees(
+        "mirror cutover app/",
+        0,
+        "refuses writes that rest on spine-mirror-app",
+    );
+    assert!(!may_write());
+    operator.sees("mirror cutover app/", 0, "");
+    wait::until_true("the client may write again", PATIENCE, may_write);
+}
+
+#[test]
+fn keys_move_from_etcd_and_back() {
+    let place = tempfile::tempdir().unwrap();
+    let [url, peer] = [(); 2].map(|()| format!("http://{}", free_address()));
+    let mut command = Command::new("etcd");
+    command
+        .current_dir(place.path())
+        .args(["--bcrypt-cost", "4", "--listen-peer-urls", &peer]);
+    command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    let mut etcd = Process::new("etcd", place.path().join("etcd.log"));
+    let mut restart = || {
+        etcd.kill().unwrap();
+        etcd.start(&mut command).unwrap();
+        etcd.await_ready(PATIENCE, || http::is_ok(&format!("{url}/health")))
+            .unwrap();
+    };
+    restart();
+    let etcdctl = |words: &str| {
+        let mut etcdctl = Command::new("etcdctl");
+        etcdctl.args(["--endpoints", &url]).args(words.split(' '));
+        etcdctl
+    };
+    let as_client = |words: &str| {
+        String::from_utf8(
+            etcdctl(&format!("--user app:pw {words}"))
+                .output()
+                .unwrap()
+                .stdout,
+        )
+        .unwrap()
+    };
+    http::post(&format!("{url}/v3/lease/grant"), r#"{"ID": 7, "TTL": 600}"#).unwrap();
+    for words in [
+        "put /app/a 1",
+        "put /app/gone 1",
+        "put /app/leased 1 --lease 7",
+        "role add spine-mirror-app",
+        "role grant-permission spine-mirror-app --prefix readwrite /app/",
+        "user add app:pw",
+        "user grant-role app spine-mirror-app",
+        "user add root:pw",
+        "auth enable",
+    ] {
+        compat::must(&mut etcdctl(words));
+    }
+    let new = server(place.path(), "new");
+    let operator = Operator {
+        spine: new.grpc,
+        old: format!("etcd {url} --old-user root:pw"),
+    };
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    operator.awaits("mirror compare OLD", "keys: 3, instances: 0, differences: 0");
+    operator.sees("mirror compare OLD", 0, "lease 0000000000000007");
+    operator.sees("kv get /app/leased", 3, "");
+    as_client("del /app/gone");
+    operator.awaits("mirror compare OLD", "keys: 2, instances: 0, differences: 0");
+    restart();
+    as_client("put /app/a second");
+    operator.awaits("kv get /app/a", "second");
+
+    operator.sees("mirror cutover /app/", 0, "locked or leased: \"/app/leased\"");
+    assert_eq!(as_client("put /app/a refused"), "");
+    operator.sees("kv put /app/a third", 0, "");
+    wait::until_true("etcd has the copy", PATIENCE, || {
+        as_client("get /app/a") == "/app/a\nthird\n"
+    });
+    operator.sees("mirror cutover /app/", 0, "");
+    wait::until_true("the client may write again", PATIENCE, || {
+        as_client("put /app/a fourth") == "OK\n"
+    });
+    operator.awaits("kv get /app/a", "fourth");
+}
