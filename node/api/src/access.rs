@@ -15,8 +15,8 @@ use spine_core::{
     Answer, Command, Dialect, GovernanceChange, Index, Query, Rejection, Renewal, State, Topic, Ttl,
     WallTime,
     access::{
-        Authorization, CredentialId, Decision, Mode, Need, Principal, Reader, Reason, Refusal, RequestAuthor,
-        SecretHash, needs, needs_no_credential, registered_addresses, renewal_needs,
+        Authorization, CredentialId, Decision, Governance, Mode, Need, Principal, Reader, Reason, Refusal,
+        RequestAuthor, SecretHash, needs, needs_no_credential, registered_addresses, renewal_needs,
     },
 };
 use tokio::sync::Semaphore;
@@ -266,10 +266,23 @@ impl AccessControl {
 
     /// Decides whether a credential would allow an access if everything needed a right. Nothing is counted or logged.
     pub(crate) fn explain(&self, state: &State, sender: Sender<'_>, need: &Need) -> Decision {
-        let mut authorizer = state.governance().authorizer(self.clock_skew);
+        self.explain_for(
+            state.governance(),
+            principal(&self.holders.find(state, sender)),
+            need,
+        )
+    }
+
+    /// Decides the same for a principal.
+    pub(crate) fn explain_for(
+        &self,
+        governance: &Governance,
+        principal: Result<&Principal, Reason>,
+        need: &Need,
+    ) -> Decision {
+        let mut authorizer = governance.authorizer(self.clock_skew);
         (authorizer.settings.mode, authorizer.settings.dry_run) = (Mode::All, false);
-        let holder = self.holders.find(state, sender);
-        authorizer.decide(principal(&holder), std::slice::from_ref(need), (self.wall)())
+        authorizer.decide(principal, std::slice::from_ref(need), (self.wall)())
     }
 
     /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read everything.

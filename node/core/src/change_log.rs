@@ -125,6 +125,12 @@ impl ChangeLog {
         requests.flat_map(|(_, request)| request.events.iter().rev())
     }
 
+    /// Requests before an index with their events, the newest first.
+    pub(crate) fn before(&self, index: Index) -> impl Iterator<Item = (Index, &[Event])> {
+        let requests = self.requests.range(..index).rev();
+        requests.map(|(index, request)| (*index, &request.events[..]))
+    }
+
     /// True if at most `max` events follow from index `from` on, and `looked_for` accepts none of them.
     pub(crate) fn has_no_match(&self, from: Index, max: usize, looked_for: impl Fn(&Event) -> bool) -> bool {
         let requests = self.requests.range(from..);

@@ -16,6 +16,7 @@ mod keys;
 mod leases;
 mod mesh;
 mod mirror;
+mod newest;
 mod prepared_queries;
 mod queue;
 mod secrets;
@@ -38,10 +39,11 @@ pub use self::{
     config_entries::{ChainOf, ChainView, ConfigEntriesOfKind, OneConfigEntry},
     events::{Compacted, EventBatch, EventsFrom},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
-    keys::{CountKeys, FirstKeysAt, GetKey, KeyNames, ListKeys, ListKeysAt},
+    keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
     mesh::{IntentionsFor, MayCall, MeshCa, MeshEndpoints},
     mirror::{MirrorStatus, MirrorView},
+    newest::{NewestAuditRecords, NewestEvents, NewestRows},
     prepared_queries::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, OnePreparedQuery, ResolvePreparedQuery,
     },

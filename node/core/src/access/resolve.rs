@@ -67,7 +67,11 @@ impl Governance {
         })
     }
 
-    fn token_principal(&self, token: &Token, datacenter: &str) -> Result<Principal, Reason> {
+    /// Principal of a token that is known already.
+    ///
+    /// # Errors
+    /// [`Reason::TooManyRules`].
+    pub fn token_principal(&self, token: &Token, datacenter: &str) -> Result<Principal, Reason> {
         let roles = token.roles.iter().filter_map(|id| self.roles().get(id));
         let links = std::iter::once(&token.links).chain(roles.map(|role| &role.content.links));
         let mut rules: Vec<_> = links.flat_map(|links| self.rules_of(links, datacenter)).collect();

@@ -108,6 +108,11 @@ impl AuditTrail {
         })
     }
 
+    /// Records before an index, the newest first.
+    pub(crate) fn before(&self, index: Index) -> impl Iterator<Item = AuditRecord> {
+        self.records.range(..index).rev().map(|(_, row)| row.record())
+    }
+
     /// Appends a record at a cluster time.
     pub(crate) fn append(&mut self, record: &AuditRecord, time: Time) {
         let newest = self.records.iter().next_back();

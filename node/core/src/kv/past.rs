@@ -1,7 +1,7 @@
 //! Reads at older revisions: finds the newest version of each key up to a revision, in the table, in the history and in
 //! deletions that are not archived yet.
 
-use std::{iter::Peekable, sync::Arc};
+use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
 
 use super::{KeyRange, Kv, KvRow, Page};
 use crate::{
@@ -61,6 +61,21 @@ impl Kv {
     ) -> Result<Vec<(Key, Arc<KvRow>)>, Rejection> {
         self.check_readable(at)?;
         Ok(self.merged(range, at).take(limit).collect())
+    }
+
+    /// Versions of a key that a read at some revision returns, the newest first.
+    pub(crate) fn history_of(&self, key: &Key) -> Vec<(Revision, Option<Arc<KvRow>>)> {
+        let mut versions = BTreeMap::new();
+        for version in self
+            .versions(&KeyRange::one(key.clone()), self.revision)
+            .into_iter()
+            .flatten()
+        {
+            versions.insert(version.revision, version.row.cloned());
+        }
+        // Compacted versions stay in the table until they are swept.
+        let newer = versions.split_off(&self.compacted.next());
+        newer.into_iter().rev().chain(versions.pop_last()).collect()
     }
 
     fn check_readable(&self, at: Revision) -> Result<(), Rejection> {

@@ -73,7 +73,7 @@ impl EventsFrom {
 }
 
 /// True if a reader may see a changed row, as it was before and as it is now.
-fn may_read(change: &Change, reader: &Reader<'_>) -> bool {
+pub(super) fn may_read(change: &Change, reader: &Reader<'_>) -> bool {
     match change {
         Change::Key(key, _) => reader.may_read_key(key),
         Change::Node(node, _) => reader.may_read_node(node),

@@ -36,6 +36,24 @@ impl Query for GetKey {
     }
 }
 
+/// Versions of a key that aren't compacted, the newest first. `None` is a deletion.
+#[derive(Clone, Debug)]
+pub struct KeyHistory(pub Key);
+
+impl Query for KeyHistory {
+    type Value = Vec<(Revision, Option<Arc<KvRow>>)>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let interest = vec![Topic::Keys(KeyRange::one(self.0.clone()))];
+        Answer::new(state, interest, state.kv().history_of(&self.0))
+    }
+
+    fn restrict(&self, versions: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(Need::one(Access::Read, Resource::Key, self.0.clone()))?;
+        Ok(versions)
+    }
+}
+
 /// Keys of an interval with their rows, in byte order.
 #[derive(Clone, Debug)]
 pub struct ListKeys {

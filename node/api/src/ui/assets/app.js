@@ -1,63 +1,85 @@
-// Keeps the list of services current. Without this script the page is complete, and as old as its loading.
+// Keeps a page up to date. Without this script the page is complete, and shows the state at the time of loading.
 "use strict";
 
 (() => {
+  const RETRY_MS = 2000;
+  /** Silence after which the connection counts as lost. The server sends an event at least every 5 s. */
+  const SILENCE_MS = 12000;
+  const content = document.getElementById("content");
   const live = document.getElementById("live");
-  const list = () => document.getElementById("services");
-  const RETRY_MS = 3000;
+  if (!content.dataset.section) return;
 
-  const say = (text, lost) => {
-    live.textContent = text;
-    live.classList.toggle("lost", lost);
+  let source;
+  let timer;
+
+  const show = (isLive) => {
+    const text = isLive ? "Live" : "No connection: what you see may be old";
+    if (live.textContent !== text) live.textContent = text;
+    live.classList.toggle("notice", !isLive);
   };
 
-  // Replaces the list with what the server shows now; what was folded out or in focus stays so.
-  const replace = (html) => {
-    const fresh = new DOMParser().parseFromString(html, "text/html").getElementById("services");
-    if (!fresh) return;
-    const open = new Set([...list().querySelectorAll("details[open]")].map((service) => service.id));
-    const focused = document.activeElement?.closest("#services details")?.id;
-    for (const service of fresh.querySelectorAll("details")) {
-      service.open = open.has(service.id);
-    }
-    list().replaceWith(fresh);
-    if (focused) document.getElementById(focused)?.querySelector("summary").focus();
+  // Changes only the nodes that differ, so that selected text and scrolled tables stay as they are.
+  const update = (old, fresh) => {
+    const children = [...fresh.childNodes];
+    children.forEach((child, at) => {
+      const present = old.childNodes[at];
+      if (!present) old.append(child);
+      else if (present.isEqualNode(child)) return;
+      else if (present.cloneNode().isEqualNode(child.cloneNode())) update(present, child);
+      else present.replaceWith(child);
+    });
+    while (old.childNodes.length > children.length) old.lastChild.remove();
   };
 
-  // One fetch at a time; a change meanwhile leads to one more.
-  let fetching = false;
-  let again = false;
+  const load = async () => {
+    const answer = await fetch(location.href, { signal: AbortSignal.timeout(SILENCE_MS) });
+    const fresh = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("content");
+    const focused = document.activeElement;
+    update(content, fresh);
+    // The row with the focus may have moved.
+    if (!focused.isConnected) [...content.querySelectorAll("a")].find((link) => link.href === focused.href)?.focus();
+  };
+
+  // One load at a time; changes meanwhile lead to one more.
+  let wanted = 0;
   const refresh = async () => {
-    if (fetching) {
-      again = true;
-      return;
-    }
-    fetching = true;
+    if (wanted++ > 0) return;
     try {
       do {
-        again = false;
-        const answer = await fetch(`/ui/services${location.search}`);
-        if (!answer.ok) throw new Error(`the server answered ${answer.status}`);
-        replace(await answer.text());
-        say("Live: changes appear by themselves.", false);
-      } while (again);
+        wanted = 1;
+        await load();
+      } while (wanted > 1);
     } catch {
-      say("The server does not answer: what you see may be old.", true);
-    } finally {
-      fetching = false;
+      lose();
     }
+    wanted = 0;
   };
 
-  // The browser reconnects by itself and says the last event it saw; only where the server refuses it gives up.
+  const after = (milliseconds, action) => {
+    clearTimeout(timer);
+    timer = setTimeout(action, milliseconds);
+  };
+
+  const lose = () => {
+    show(false);
+    source?.close();
+    after(RETRY_MS, listen);
+  };
+
+  // A hidden tab doesn't listen, because a browser opens only six connections to a server.
   const listen = () => {
-    const source = new EventSource(`/ui/events?from=${list().dataset.index}`);
-    source.addEventListener("open", () => say("Live: changes appear by themselves.", false));
+    source?.close();
+    clearTimeout(timer);
+    if (document.hidden) return;
+    if (source) refresh();
+    const { index, section } = content.dataset;
+    source = new EventSource(`/ui/events?${new URLSearchParams({ from: index, section })}`);
+    source.addEventListener("open", () => show(true));
     source.addEventListener("changed", refresh);
-    source.addEventListener("error", () => {
-      say("Connection lost, trying again: what you see may be old.", true);
-      if (source.readyState === EventSource.CLOSED) setTimeout(listen, RETRY_MS);
-    });
+    source.addEventListener("error", lose);
+    for (const name of ["open", "changed", "alive"]) source.addEventListener(name, () => after(SILENCE_MS, lose));
   };
 
+  document.addEventListener("visibilitychange", listen);
   listen();
 })();

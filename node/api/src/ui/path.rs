@@ -1,0 +1,198 @@
+//! Addresses of the pages. They have the form of Consul's: `/ui/DATACENTER/services/photo/instances`.
+
+use std::fmt;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use spine_core::{InstanceId, InstanceKey, Key, LeaseId, NodeName, ServiceName};
+use uuid::Uuid;
+
+/// Page, with the names in its address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum PagePath {
+    Services,
+    Service(ServiceName),
+    Instance(ServiceName, InstanceKey),
+    Deregister(ServiceName, InstanceKey),
+    Nodes,
+    Node(NodeName),
+    /// Keys and folders directly under a prefix, which is empty or ends with a slash.
+    Folder(Key),
+    NewKey(Key),
+    Key(Key),
+    EditKey(Key),
+    DeleteKey(Key),
+    /// Earlier version of a key, by its revision.
+    KeyVersion(Key, u64),
+    Leases,
+    Lease(LeaseId),
+    Cluster,
+    Transfer(NodeName),
+    Access,
+    AccessCheck,
+    Events,
+    Login,
+    Logout,
+    Unknown,
+}
+
+/// Pages in the navigation, with their labels.
+pub(super) static SECTIONS: [(&str, PagePath); 7] = [
+    ("Services", PagePath::Services),
+    ("Nodes", PagePath::Nodes),
+    ("Keys", PagePath::Folder(Key::new())),
+    ("Locks", PagePath::Leases),
+    ("Cluster", PagePath::Cluster),
+    ("Access", PagePath::Access),
+    ("Events", PagePath::Events),
+];
+
+impl PagePath {
+    /// Parses the path of a request.
+    pub(super) fn parse(path: &str, datacenter: &str) -> Self {
+        let parts: Vec<_> = path.split('/').skip(2).collect();
+        let found = match &parts[..] {
+            ["" | "services"] => Some(Self::Services),
+            [first, rest @ ..] if decode(first) == datacenter.as_bytes() => Self::within_datacenter(rest),
+            _ => None,
+        };
+        found.unwrap_or(Self::Unknown)
+    }
+
+    /// Parses the parts behind the datacenter. Consul has tabs for a service or a node, which are one page here.
+    pub(super) fn within_datacenter(parts: &[&str]) -> Option<Self> {
+        let text = |part: &str| String::from_utf8(decode(part)).ok();
+        let service = |part: &str| ServiceName::parse(&text(part)?).ok();
+        let node = |part: &str| NodeName::parse(&text(part)?).ok();
+        let instance = |host: &str, id: &str| {
+            Some(InstanceKey {
+                node: node(host)?,
+                id: InstanceId::parse(&text(id)?).ok()?,
+            })
+        };
+        Some(match parts {
+            ["kv", rest @ ..] => return Self::of_keys(rest),
+            [] | [""] | ["services"] | ["services", ""] => Self::Services,
+            ["services", name, "instances", host, id, "deregister"] => {
+                Self::Deregister(service(name)?, instance(host, id)?)
+            }
+            ["services", name, "instances", host, id, ..] => {
+                Self::Instance(service(name)?, instance(host, id)?)
+            }
+            ["services", name, ..] => Self::Service(service(name)?),
+            ["nodes"] | ["nodes", ""] => Self::Nodes,
+            ["nodes", name, ..] => Self::Node(node(name)?),
+            ["leases"] => Self::Leases,
+            ["leases", id] => Self::Lease(LeaseId(Uuid::parse_str(id).ok()?.as_u128())),
+            ["cluster"] | ["overview", ..] => Self::Cluster,
+            ["cluster", "transfer", name] => Self::Transfer(node(name)?),
+            ["access"] | ["acls", ..] => Self::Access,
+            ["access", "check"] => Self::AccessCheck,
+            ["events"] => Self::Events,
+            ["login"] => Self::Login,
+            ["logout"] => Self::Logout,
+            _ => return None,
+        })
+    }
+
+    fn of_keys(parts: &[&str]) -> Option<Self> {
+        let (last, parts) = parts.split_last().unwrap_or((&"", &[]));
+        let folder: Key = parts
+            .iter()
+            .flat_map(|part| [decode(part), vec![b'/']])
+            .flatten()
+            .collect();
+        let key = folder.slice(..folder.len().saturating_sub(1));
+        Some(match *last {
+            "" => Self::Folder(folder),
+            "create" => Self::NewKey(folder),
+            "view" => Self::Key(key),
+            "edit" => Self::EditKey(key),
+            "delete" => Self::DeleteKey(key),
+            other => Self::KeyVersion(key, other.strip_prefix("revision-")?.parse().ok()?),
+        })
+    }
+
+    /// Page in the navigation to which this one belongs.
+    pub(super) fn section(&self) -> Self {
+        match self {
+            Self::Services | Self::Service(_) | Self::Instance(..) | Self::Deregister(..) => Self::Services,
+            Self::Nodes | Self::Node(_) => Self::Nodes,
+            Self::Folder(_)
+            | Self::NewKey(_)
+            | Self::Key(_)
+            | Self::EditKey(_)
+            | Self::DeleteKey(_)
+            | Self::KeyVersion(..) => Self::Folder(Key::new()),
+            Self::Leases | Self::Lease(_) => Self::Leases,
+            Self::Cluster | Self::Transfer(_) => Self::Cluster,
+            Self::Access | Self::AccessCheck => Self::Access,
+            Self::Events => Self::Events,
+            Self::Login | Self::Logout | Self::Unknown => Self::Unknown,
+        }
+    }
+}
+
+/// Formats the part of the address behind the datacenter.
+impl fmt::Display for PagePath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let key = |key: &Key| {
+            key.split(|byte| *byte == b'/')
+                .map(encode)
+                .collect::<Vec<_>>()
+                .join("/")
+        };
+        match self {
+            Self::Services | Self::Unknown => write!(f, "services"),
+            Self::Service(name) => write!(f, "services/{}/instances", encode(name.as_str())),
+            Self::Instance(name, InstanceKey { node, id }) => {
+                write!(
+                    f,
+                    "{}/{}/{}",
+                    Self::Service(name.clone()),
+                    encode(node.as_str()),
+                    encode(id.as_str())
+                )
+            }
+            Self::Deregister(name, instance) => {
+                write!(f, "{}/deregister", Self::Instance(name.clone(), instance.clone()))
+            }
+            Self::Nodes => write!(f, "nodes"),
+            Self::Node(name) => write!(f, "nodes/{}", encode(name.as_str())),
+            Self::Folder(prefix) => write!(f, "kv/{}", key(prefix)),
+            Self::NewKey(prefix) => write!(f, "kv/{}create", key(prefix)),
+            Self::Key(name) => write!(f, "kv/{}/view", key(name)),
+            Self::EditKey(name) => write!(f, "kv/{}/edit", key(name)),
+            Self::DeleteKey(name) => write!(f, "kv/{}/delete", key(name)),
+            Self::KeyVersion(name, revision) => write!(f, "kv/{}/revision-{revision}", key(name)),
+            Self::Leases => write!(f, "leases"),
+            Self::Lease(LeaseId(id)) => write!(f, "leases/{}", Uuid::from_u128(*id)),
+            Self::Cluster => write!(f, "cluster"),
+            Self::Transfer(name) => write!(f, "cluster/transfer/{}", encode(name.as_str())),
+            Self::Access => write!(f, "access"),
+            Self::AccessCheck => write!(f, "access/check"),
+            Self::Events => write!(f, "events"),
+            Self::Login => write!(f, "login"),
+            Self::Logout => write!(f, "logout"),
+        }
+    }
+}
+
+/// Encodes a name as one part of a path. Browsers resolve `.` and `..` even if they are escaped, so these get a mark.
+pub(super) fn encode(name: impl AsRef<[u8]>) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+    let mark = if matches!(name.as_ref(), b"." | b"..") {
+        "!"
+    } else {
+        ""
+    };
+    format!("{mark}{}", percent_encode(name.as_ref(), RESERVED))
+}
+
+pub(super) fn decode(part: &str) -> Vec<u8> {
+    let part = if matches!(part, "!." | "!..") {
+        &part[1..]
+    } else {
+        part
+    };
+    percent_decode_str(part).collect()
+}

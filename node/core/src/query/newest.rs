@@ -1,0 +1,106 @@
+//! Queries of the newest changes, for people who look back from the present.
+
+use super::{Answer, Query, events::may_read};
+use crate::{
+    access::{Access, Need, Reader, Resource, Secrecy},
+    audit::AuditRecord,
+    event::{Event, Topic},
+    id::Index,
+    limits,
+    state::State,
+};
+
+/// Events of one request that an answer has.
+const EVENTS_PER_REQUEST: usize = 20;
+
+/// Rows of the newest requests, the newest request first.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NewestRows<T> {
+    /// Rows.
+    pub rows: Vec<T>,
+    /// Index before which there are further rows. `None` if there are none.
+    pub older_than: Option<Index>,
+}
+
+impl<T> NewestRows<T> {
+    /// Takes whole requests, until there are enough rows.
+    fn of<R: IntoIterator<Item = T>>(requests: impl Iterator<Item = (Index, R)>) -> Self {
+        let mut rows = Vec::new();
+        for (index, request) in requests {
+            if rows.len() >= limits::AUDIT_SCANNED_MAX {
+                return Self {
+                    rows,
+                    older_than: Some(index.next()),
+                };
+            }
+            rows.extend(request);
+        }
+        Self {
+            rows,
+            older_than: None,
+        }
+    }
+}
+
+/// Newest events of the change log. Of a large request it has only the first ones.
+#[derive(Clone, Copy, Debug)]
+pub struct NewestEvents {
+    /// Index before which the log is read. `None` reads from its end.
+    pub before: Option<Index>,
+}
+
+impl Query for NewestEvents {
+    type Value = NewestRows<Event>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let requests = state
+            .changes()
+            .before(self.before.unwrap_or(state.index().next()));
+        let requests =
+            requests.map(|(index, events)| (index, events.iter().take(EVENTS_PER_REQUEST).cloned()));
+        Answer::new(state, vec![Topic::All], NewestRows::of(requests))
+    }
+
+    fn restrict(&self, mut events: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        events
+            .rows
+            .retain(|event| reader.sees(may_read(&event.change, reader)));
+        Ok(events)
+    }
+}
+
+/// Newest records of the audit trail.
+#[derive(Clone, Copy, Debug)]
+pub struct NewestAuditRecords {
+    /// Index before which the trail is read. `None` reads from its end.
+    pub before: Option<Index>,
+}
+
+impl NewestAuditRecords {
+    /// Right that a reader needs.
+    pub fn need() -> Need {
+        Need::unnamed(Access::Read, Resource::Governance)
+    }
+}
+
+impl Query for NewestAuditRecords {
+    type Value = NewestRows<AuditRecord>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let records = state.audit().before(self.before.unwrap_or(state.index().next()));
+        Answer::new(
+            state,
+            vec![Topic::Audit],
+            NewestRows::of(records.map(|record| (record.index, [record]))),
+        )
+    }
+
+    fn restrict(&self, records: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(Self::need())?;
+        Ok(records)
+    }
+
+    fn secrecy(&self) -> Secrecy {
+        Secrecy::Secret
+    }
+}
