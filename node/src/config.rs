@@ -145,6 +145,8 @@ pub struct Config {
     pub core_dumps: bool,
     /// Directory with definitions of services and checks.
     pub definitions_dir: Option<PathBuf>,
+    /// URL of the collector of traces.
+    pub otlp_endpoint: Option<url::Url>,
 }
 
 /// An address to listen on, and the one that others should use.
@@ -299,11 +301,19 @@ impl Config {
             log_format: options.log_format.unwrap_or_default(),
             core_dumps: options.core_dumps.unwrap_or_default(),
             definitions_dir: options.config_dir,
+            otlp_endpoint: options.otlp_endpoint.as_deref().map(otlp_endpoint).transpose()?,
             name,
         };
         config.check_protection()?;
         Ok(config)
     }
+}
+
+fn otlp_endpoint(text: &str) -> Result<url::Url, ConfigError> {
+    let url = url::Url::parse(text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or_else(|| invalid("--otlp-endpoint", "expected a URL such as http://localhost:4318"))
 }
 
 /// Replaces a leading `~` in paths by the user's home directory. A shell does this only at the beginning of a word.

@@ -55,6 +55,7 @@ mod tasks;
 #[cfg(feature = "server")]
 pub mod telemetry;
 pub mod tls;
+pub mod trace;
 pub mod world;
 
 pub use {spine_api, spine_core};

@@ -136,3 +136,6 @@ pub const AGENT_PROBE_RUNS_MAX: usize = 64;
 pub const AGENT_DNS_QUESTIONS_MAX: usize = 128;
 /// Bytes of the DNS questions and responses that a host agent keeps for the time when no server can be reached.
 pub const AGENT_DNS_KEPT_BYTES_MAX: usize = 1 << 20;
+
+/// Requests that a server traces in a second: this number without a `traceparent`, and as many with one.
+pub const TRACES_PER_SECOND_MAX: usize = 100;

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use spine_core::{Dialect, access::Reason};
 
+use crate::trace::{AppliedBatch, TracedWrite};
+
 /// Receives the events of a running node. Methods must not wait.
 pub trait NodeMetrics: Send + Sync + 'static {
     /// Reports a flush of the log: its duration, and the entries and bytes that it carried.
@@ -24,6 +26,12 @@ pub trait NodeMetrics: Send + Sync + 'static {
 
     /// Reports that a write request was answered.
     fn request(&self, _request: Request) {}
+
+    /// Reports that a traced write was answered.
+    fn traced(&self, _write: TracedWrite) {}
+
+    /// Reports that applied requests were published, and their watchers woken.
+    fn published(&self, _batch: AppliedBatch) {}
 
     /// Reports that a request was refused because of missing rights. In a dry run it was executed all the same.
     fn forbidden(&self, _reason: Reason, _is_dry_run: bool) {}

@@ -73,6 +73,7 @@ use crate::{
     raft::{Consensus, ReadError, checkpoint_writer::CheckpointRequest},
     startup::identity::Identity,
     tasks::Task,
+    trace::{SpanContext, TracedWrite},
     world::{clock::Clock, rng::Rng},
 };
 
@@ -245,14 +246,29 @@ impl NodeRegistry {
     }
 
     async fn submit_command(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
-        let requester = self.screened(cx, Write::Command(&command))?;
+        let mut requester = self.screened(cx, Write::Command(&command))?;
+        let traced = SpanContext::of_next_write().map(|(request, write)| {
+            requester.trace = Some(write);
+            TracedWrite::begin(request, Some(write.span), &command)
+        });
         let request = Box::new(Request {
             // Read by leaders of releases up to 0.3.
             authorization: requester.author().into(),
             id: cx.request,
             ..Request::internal(command)
         });
-        self.submit_own(request, requester, cx.deadline).await
+        let applied = self.submit_own(request, requester, cx.deadline).await;
+        self.end_trace(traced, applied.as_ref().ok());
+        applied
+    }
+
+    fn end_trace(&self, traced: Option<TracedWrite>, applied: Option<&Applied>) {
+        if let Some(mut write) = traced {
+            write.during.end = Instant::now();
+            write.index = applied.map(|applied| applied.index);
+            write.is_leader = self.status().role == Role::Leader;
+            self.metrics.traced(write);
+        }
     }
 
     async fn submit_renewal(&self, cx: &Context, renewal: Renewal) -> Result<(Index, Renewed), Error> {

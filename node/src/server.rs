@@ -68,7 +68,11 @@ use crate::{
     probe::{Guard, NetProber, Probes},
     seal::{self, SealKeyError},
     startup::{StartError, WaitStatus},
-    telemetry::{count::Count, metrics::Metrics},
+    telemetry::{
+        count::Count,
+        metrics::Metrics,
+        traces::{Collector, Tracer},
+    },
 };
 
 /// Interval between two checks of the reason why the node is not ready.
@@ -113,6 +117,9 @@ pub enum ServeError {
     /// A sealing key is unusable.
     #[error(transparent)]
     SealKey(#[from] SealKeyError),
+    /// The client of the collector of traces can't be created.
+    #[error("--otlp-endpoint: can't use the CAs of this machine: {0}")]
+    Traces(io::Error),
     /// A definition file is wrong.
     #[error("--config-dir: {0}")]
     Definitions(#[from] DefinitionError),
@@ -154,6 +161,7 @@ pub struct Server {
     drain: Duration,
     definitions: DefinitionFiles,
     _registering: AbortOnDrop,
+    _exporting: Option<AbortOnDrop>,
     /// Data directory of a `dev` server. It is removed when the server has stopped.
     temporary: Option<tempfile::TempDir>,
     _replacing_root: AbortOnDrop,
@@ -199,7 +207,7 @@ impl Server {
         let listeners = Listeners::open(&world, &config).await?;
         let (data_dir, temporary) = data_dir(&config)?;
         let locations = listeners.locations(data_dir);
-        let metrics = Arc::new(Metrics::new(world.clock.clone()));
+        let (metrics, exporting) = start_telemetry(&config, &world)?;
         let wait_status = WaitStatus::default();
         let _systemd_status = AbortOnDrop(tokio::spawn(systemd::waiting(wait_status.clone())));
         let routers = PortRouters::default();
@@ -259,8 +267,8 @@ impl Server {
         let requests = ClientRequests::new(config.client_limits, &ops);
         let http = http_router(&config, &ops, &requests);
         routers.set_ready(ReadyRouters {
-            http: http.clone(),
-            grpc: grpc_router(&config, &ops, host, &requests),
+            http: ops.traced(http.clone()),
+            grpc: ops.traced(grpc_router(&config, &ops, host, &requests)),
         });
         let interface = dns::interface(&config.dns, &config.datacenter, registry);
         let is_first = dns.set(interface).is_ok();
@@ -274,6 +282,7 @@ impl Server {
             https_tls,
             grpc_tls,
             locations,
+            _exporting: exporting,
             _registering: definitions::keep_registered(definitions.clone(), http),
             definitions,
             drain: config.drain,
@@ -443,6 +452,22 @@ impl Ports<'_> {
         });
         ports.chain(dns).collect()
     }
+}
+
+/// Creates the metrics, and starts the task that sends traces if there is a collector.
+fn start_telemetry(
+    config: &Config,
+    world: &World,
+) -> Result<(Arc<Metrics>, Option<AbortOnDrop>), ServeError> {
+    let mut metrics = Metrics::new(world.clock.clone());
+    let Some(url) = config.otlp_endpoint.clone() else {
+        return Ok((Arc::new(metrics), None));
+    };
+    let collector = Collector::new(url, config.name.to_string(), world.clock.clone())
+        .map_err(|error| ServeError::Traces(io::Error::other(error)))?;
+    let tracer = metrics.tracer.insert(Arc::new(Tracer::new(world.rng.clone())));
+    let exporting = AbortOnDrop(tokio::spawn(tracer.clone().export(collector)));
+    Ok((Arc::new(metrics), Some(exporting)))
 }
 
 /// Starts the health checks that this server runs.

@@ -1,4 +1,4 @@
-//! Log and metrics of a server.
+//! Log, metrics and traces of a server.
 //!
 //! The log goes to standard error as text or JSON, with one line for each event. `RUST_LOG` sets its filter.
 //! [`metrics`] has all series in one table, [`count`] counts the requests of the ports, and [`recent`] keeps the newest
@@ -8,6 +8,7 @@ pub mod count;
 pub mod metrics;
 mod monitor;
 pub mod recent;
+pub(crate) mod traces;
 
 use std::{
     io::{self, IsTerminal},

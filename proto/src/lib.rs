@@ -44,6 +44,7 @@ pub mod internal {
                 .field("credential", &self.credential.as_ref().map(|_| ".."))
                 .field("address", &self.address)
                 .field("dialect", &self.dialect())
+                .field("trace", &self.trace)
                 .finish()
         }
     }

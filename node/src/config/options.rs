@@ -325,6 +325,10 @@ pub struct Options {
     /// again at SIGHUP [default: none]
     #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR")]
     pub config_dir: Option<PathBuf>,
+
+    /// Send traces to this OpenTelemetry collector, by OTLP over HTTP, which usually has port 4318 [default: none]
+    #[arg(long, env = "SPINE_OTLP_ENDPOINT", value_name = "URL", hide_env_values = true)]
+    pub otlp_endpoint: Option<String>,
 }
 
 impl Options {
@@ -398,6 +402,7 @@ impl Options {
             old_seal_key: self.old_seal_key.or(other.old_seal_key),
             core_dumps: self.core_dumps.or(other.core_dumps),
             config_dir: self.config_dir.or(other.config_dir),
+            otlp_endpoint: self.otlp_endpoint.or(other.otlp_endpoint),
         }
     }
 }

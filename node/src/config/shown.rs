@@ -54,6 +54,7 @@ impl Config {
             log_format,
             core_dumps,
             definitions_dir,
+            otlp_endpoint,
         } = self;
         let https_endpoint = https.as_ref().map(|Https { endpoint, .. }| endpoint);
         let port_tls = https.as_ref().map(|https| &https.tls);
@@ -95,6 +96,7 @@ impl Config {
             ("old-seal-key", is_set(seal_keys.len() > 1)),
             ("core-dumps", core_dumps.to_string()),
             ("config-dir", is_set(definitions_dir.is_some())),
+            ("otlp-endpoint", is_set(otlp_endpoint.is_some())),
             ("probe-allow", is_set(probe_allow.is_some())),
             ("drain", format!("{drain:?}")),
             ("log-level", log_level.name().to_owned()),

@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, io, mem,
+    fmt, io,
     sync::Arc,
 };
 
@@ -18,8 +18,11 @@ use openraft::{
     type_config::alias::SnapshotOf,
 };
 use spine_api::hub::Hub;
-use spine_core::{Entry, Event, RULES_KNOWN, State, codec};
-use tokio::sync::{mpsc, oneshot, watch};
+use spine_core::{Entry, Event, Index, RULES_KNOWN, State, codec};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::Instant,
+};
 
 use super::{
     snapshot::{ExistingSnapshot, SnapshotData, SnapshotOffers},
@@ -31,6 +34,7 @@ use crate::{
     metrics_sink::NodeMetrics,
     startup::StartError,
     storage::log::{LogStore, Position},
+    trace::AppliedBatch,
 };
 
 /// Maximum number of entries, and of requests in them, that are applied between two publications. A response waits for
@@ -255,7 +259,7 @@ impl Applier {
     }
 
     async fn apply_batch(&self, next: &mut Applied, entries: Vec<EntryResponder<Types>>) -> io::Result<()> {
-        let mut unpublished = Unpublished::default();
+        let mut unpublished = Unpublished::after(&next.state);
         for (entry, responder) in entries {
             let before = next.state.index();
             let response = apply(next, entry, &mut unpublished.events)?;
@@ -266,16 +270,25 @@ impl Applier {
                 .answers
                 .extend(responder.map(|responder| (responder, response)));
             if unpublished.requests >= BATCH_REQUESTS {
-                self.publish(next, mem::take(&mut unpublished)).await;
+                self.publish(next, unpublished).await;
                 // Lets other tasks use the thread.
                 tokio::task::yield_now().await;
+                unpublished = Unpublished::after(&next.state);
             }
         }
         self.publish(next, unpublished).await;
         Ok(())
     }
 
-    async fn publish(&self, next: &Applied, Unpublished { events, answers, .. }: Unpublished) {
+    async fn publish(&self, next: &Applied, unpublished: Unpublished) {
+        let Unpublished {
+            first,
+            began,
+            events,
+            answers,
+            ..
+        } = unpublished;
+        let applying = began..Instant::now();
         // The hub is first: when a reader learns that an entry is applied, it must find the state there.
         let woken = self.hub.publish(next.state.clone(), &events);
         self.applied.send_replace(next.clone());
@@ -287,15 +300,34 @@ impl Applier {
             tokio::task::yield_now().await;
             drop(woken);
         }
+        self.metrics.published(AppliedBatch {
+            indexes: first..next.state.index().next(),
+            applying,
+            woken: Instant::now(),
+        });
     }
 }
 
 /// Results that are not published yet.
-#[derive(Default)]
 struct Unpublished {
+    /// Index of the first request, and the time at which it began to be applied.
+    first: Index,
+    began: Instant,
     requests: usize,
     events: Vec<Event>,
     answers: Vec<(ApplyResponder<Types>, Response)>,
+}
+
+impl Unpublished {
+    fn after(published: &State) -> Self {
+        Self {
+            first: published.index().next(),
+            began: Instant::now(),
+            requests: 0,
+            events: Vec::new(),
+            answers: Vec::new(),
+        }
+    }
 }
 
 fn apply(next: &mut Applied, entry: RaftEntry, events: &mut Vec<Event>) -> io::Result<Response> {

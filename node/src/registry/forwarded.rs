@@ -1,7 +1,7 @@
 //! Requests that followers forward to this node. They get into the same queue as those of its own clients, and the
 //! answers are encoded for the network.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::de::DeserializeOwned;
 use spine_api::Error;
@@ -10,18 +10,25 @@ use spine_proto::internal::v1::{self as proto, answer::Result as Answered};
 use tokio::time::Instant;
 
 use super::{NodeRegistry, PendingAnswer, admission::Authorized, ask::Envelope};
-use crate::{limits, raft::ReadError};
+use crate::{limits, raft::ReadError, trace::TracedWrite};
 
 impl NodeRegistry {
     /// Submits all requests in their order, and answers each.
     pub(crate) async fn propose_forwarded(&self, requests: Vec<proto::Forwarded>) -> Vec<proto::Answer> {
         self.begin_to_prepare(&requests);
-        let submit = |forwarded| {
+        let mut traced = BTreeMap::new();
+        let submit = |(position, forwarded)| {
             let (request, envelope) = decode::<Box<Request>>(forwarded)?;
+            if let Some(parent) = envelope.requester.trace {
+                traced.insert(position, TracedWrite::begin(parent, None, &request.command));
+            }
             self.submit::<_, Applied>(request, envelope)
         };
-        let submitted: Vec<_> = requests.into_iter().map(submit).collect();
-        self.answers(submitted).await
+        let submitted: Vec<_> = requests.into_iter().enumerate().map(submit).collect();
+        self.answers(submitted, |position, applied| {
+            self.end_trace(traced.remove(&position), applied)
+        })
+        .await
     }
 
     /// Submits all renewals in their order, and answers each.
@@ -35,7 +42,7 @@ impl NodeRegistry {
             self.submit(renewal, envelope)
         };
         let submitted: Vec<_> = renewals.into_iter().map(submit).collect();
-        self.answers(submitted).await
+        self.answers(submitted, |_, _| {}).await
     }
 
     /// Read index, if this node leads. A follower's request for one is never forwarded.
@@ -61,9 +68,11 @@ impl NodeRegistry {
         }
     }
 
+    /// Waits for all answers. `answered` gets the position of each request, and its result if it has one.
     async fn answers<A: serde::Serialize>(
         &self,
         submitted: Vec<Result<PendingAnswer<A>, Error>>,
+        mut answered: impl FnMut(usize, Option<&A>),
     ) -> Vec<proto::Answer> {
         let mut answers = Vec::with_capacity(submitted.len());
         for submitted in submitted {
@@ -71,6 +80,7 @@ impl NodeRegistry {
                 Ok(submitted) => submitted.answer().await,
                 Err(error) => Err(error),
             };
+            answered(answers.len(), answer.as_ref().ok());
             answers.push(proto::Answer {
                 result: Some(match answer {
                     Ok(applied) => Answered::Applied(codec::encode_row(&applied).into()),

@@ -6,6 +6,8 @@ use spine_api::{Context, registry::Credential};
 use spine_core::{Dialect, Rejection, access::RequestAuthor};
 use spine_proto::internal::v1 as proto;
 
+use crate::trace::SpanContext;
+
 /// Client that sent a request. Its `Debug` output doesn't contain the credential.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Requester {
@@ -15,6 +17,8 @@ pub(super) struct Requester {
     pub(super) address: Option<Arc<str>>,
     /// API through which the request came.
     pub(super) dialect: Dialect,
+    /// Span of the write on the client's server, if the request is traced.
+    pub(super) trace: Option<SpanContext>,
 }
 
 impl Requester {
@@ -30,7 +34,8 @@ impl Requester {
             .as_ref()
             .map_or(0, |Credential(secret)| secret.len());
         let address = self.address.as_ref().map_or(0, |address| address.len());
-        (credential + address) as u64 + MESSAGE_OVERHEAD
+        let trace = self.trace.map_or(0, |span| span.to_string().len());
+        (credential + address + trace) as u64 + MESSAGE_OVERHEAD
     }
 }
 
@@ -43,6 +48,7 @@ impl From<&Context> for Requester {
             credential: cx.credential.clone(),
             address: cx.peer.clone(),
             dialect: cx.dialect,
+            trace: None,
         }
     }
 }
@@ -54,6 +60,7 @@ impl From<&RequestAuthor> for Requester {
             credential: None,
             address: author.peer.clone(),
             dialect: author.dialect,
+            trace: None,
         }
     }
 }
@@ -72,6 +79,7 @@ impl From<&Requester> for proto::Requester {
             credential: credential.map(|Credential(secret)| secret.to_string()),
             address: requester.address.as_deref().map(str::to_owned),
             dialect: dialect.into(),
+            trace: requester.trace.map(|span| span.to_string()),
         }
     }
 }
@@ -98,6 +106,9 @@ impl TryFrom<proto::Requester> for Requester {
             credential: requester.credential.map(|secret| Credential(secret.into())),
             address: requester.address.map(Into::into),
             dialect,
+            trace: requester
+                .trace
+                .and_then(|header| Some(SpanContext::parse(&header)?.0)),
         })
     }
 }

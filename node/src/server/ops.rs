@@ -33,6 +33,14 @@ pub(super) struct Ops {
 const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
 
 impl Ops {
+    /// Traces the requests of a router, if this server sends traces.
+    pub(super) fn traced(&self, router: Router) -> Router {
+        match self.metrics.tracer.clone() {
+            Some(tracer) => tracer.around(router),
+            None => router,
+        }
+    }
+
     /// Router for `/livez`, `/readyz` and `/metrics`.
     pub(super) fn router(&self) -> Router {
         Router::new()

@@ -113,7 +113,7 @@ fn is_blocking<B>(request: &Request<B>) -> bool {
 
 /// Outcome label of a response. A gRPC response without a message has its status in the header `grpc-status`, beside
 /// HTTP's 200.
-fn outcome(status: StatusCode, headers: &HeaderMap) -> &'static str {
+pub(super) fn outcome(status: StatusCode, headers: &HeaderMap) -> &'static str {
     if headers
         .get("x-spine-outcome")
         .is_some_and(|outcome| outcome == "unknown")

@@ -31,6 +31,8 @@ use crate::{
     leader::Quota,
     metrics_sink::{NodeMetrics, Request},
     probe::ProbeMetrics,
+    telemetry::traces::Tracer,
+    trace::{AppliedBatch, TracedWrite},
     world::clock::Clock,
 };
 
@@ -50,6 +52,8 @@ fn histogram((start, factor, count): (f64, f64, u16)) -> Histogram {
 /// The metrics of one server.
 #[derive(Debug)]
 pub struct Metrics {
+    /// Receives the times of writes, if traces are sent.
+    pub(crate) tracer: Option<Arc<Tracer>>,
     registered: RegisteredMetrics,
     clock: Arc<dyn Clock>,
     started: Duration,
@@ -110,6 +114,7 @@ impl Metrics {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let started = clock.monotonic();
         let metrics = Self {
+            tracer: None,
             registered: RegisteredMetrics::default(),
             checkpointed_ms: AtomicU64::new(millis(started)),
             clock,
@@ -333,6 +338,18 @@ impl Drop for OpenConnection {
 }
 
 impl NodeMetrics for Metrics {
+    fn traced(&self, write: TracedWrite) {
+        if let Some(tracer) = &self.tracer {
+            tracer.add_write(write);
+        }
+    }
+
+    fn published(&self, batch: AppliedBatch) {
+        if let Some(tracer) = &self.tracer {
+            tracer.add_batch(batch);
+        }
+    }
+
     fn flushed(&self, took: Duration, entries: u64, bytes: u64) {
         self.flush.observe(took.as_secs_f64());
         self.flushed_entries.inc_by(entries);

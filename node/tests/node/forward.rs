@@ -403,6 +403,7 @@ async fn the_leader_judges_what_a_follower_forwards() {
     let leader = cluster.leader_among(&ALL).await;
     let requester = |dialect: v1::Dialect| {
         Some(v1::Requester {
+            trace: None,
             credential: Some("s3cret".to_owned()),
             address: None,
             dialect: dialect.into(),

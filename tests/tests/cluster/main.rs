@@ -10,3 +10,4 @@ mod node_crash;
 mod operations;
 mod quota;
 mod recover;
+mod traces;

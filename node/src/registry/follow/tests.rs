@@ -86,6 +86,7 @@ fn leader(id: u64) -> Leader {
 
 fn requester() -> Requester {
     Requester {
+        trace: None,
         credential: Some(Credential("s3cret".into())),
         address: Some("10.0.0.7:4711".into()),
         dialect: Dialect::Consul,
