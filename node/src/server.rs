@@ -73,6 +73,7 @@ use crate::{
         metrics::Metrics,
         traces::{Collector, Tracer},
     },
+    tls::expiry,
 };
 
 /// Interval between two checks of the reason why the node is not ready.
@@ -152,6 +153,7 @@ impl ServeError {
 pub struct Server {
     node: Node,
     process: Arc<ProcessControl>,
+    metrics: Arc<Metrics>,
     probes: Probes,
     ports: Vec<port::RunningPort>,
     stopping: watch::Sender<bool>,
@@ -198,7 +200,12 @@ impl Server {
     // Boxed, like `stop`, so that this crate contains the machine code. An async function is compiled where it is
     // awaited, which would be once for each program and test.
     pub fn start(config: Config, world: World) -> BoxFuture<'static, Result<Self, ServeError>> {
-        Self::begin(config, world).boxed()
+        async {
+            Self::begin(config, world)
+                .await
+                .inspect(Self::report_certificates)
+        }
+        .boxed()
     }
 
     async fn begin(config: Config, world: World) -> Result<Self, ServeError> {
@@ -277,6 +284,7 @@ impl Server {
             ports,
             node,
             process: ops.process,
+            metrics: ops.metrics,
             probes,
             stopping,
             https_tls,
@@ -317,6 +325,7 @@ impl Server {
         };
         let https = reload(&self.https_tls, config.https.as_ref().map(|https| &https.tls));
         let grpc = reload(&self.grpc_tls, config.grpc_tls.as_ref().map(|grpc| &grpc.tls));
+        self.report_certificates();
         https.and(grpc).and(peers)
     }
 
@@ -326,6 +335,21 @@ impl Server {
     /// The first error in a file. Everything then stays as it is.
     pub fn reload_definitions(&self) -> Result<(), DefinitionError> {
         self.definitions.reload()
+    }
+
+    /// Shows in the metrics when the certificates in use expire.
+    fn report_certificates(&self) {
+        let https = self.https_tls.as_ref().and_then(Acceptor::expiry);
+        let grpc = self.grpc_tls.as_ref().and_then(Acceptor::expiry);
+        let peer = self
+            .node
+            .peer_tls()
+            .and_then(|tls| expiry::of_chain(&tls.chain()));
+        for (port, expiry) in [("https", https), ("grpc", grpc), ("peer", peer)] {
+            if let Some(expiry) = expiry {
+                self.metrics.certificate_expires(port, expiry.unix_timestamp());
+            }
+        }
     }
 
     /// Earlier name of [`reload_certificate`](Self::reload_certificate).

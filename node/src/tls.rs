@@ -4,6 +4,8 @@
 
 #[cfg(feature = "server")]
 pub mod authority;
+#[cfg(feature = "server")]
+pub(crate) mod expiry;
 mod pem;
 
 use std::{

@@ -24,6 +24,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
+use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 
 use self::certificates::{Certificates, describe_failure};
@@ -104,6 +105,11 @@ impl PeerTls {
     pub fn reload(&self, settings: &PeerTlsSettings) -> Result<(), TlsError> {
         *self.certificates.write() = Certificates::read(settings)?;
         Ok(())
+    }
+
+    /// Certificate that this server shows on new connections, followed by its chain towards a root.
+    pub fn chain(&self) -> Vec<CertificateDer<'static>> {
+        self.certificates.read().chain.to_vec()
     }
 
     /// Mode that was asked for.

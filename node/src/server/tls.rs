@@ -7,47 +7,60 @@ use rustls::{
     ServerConfig,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
+use time::OffsetDateTime;
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
     config::{ClientAuth, ClientCertificates, PortTls},
     owner_only::ReadableByOthers,
-    tls::{PemFile, TlsError, provider},
+    tls::{PemFile, TlsError, expiry, provider},
 };
 
 /// TLS acceptor with the newest certificates that were read. Clones share it.
 #[derive(Clone)]
 pub(super) struct Acceptor {
-    current: Arc<RwLock<TlsAcceptor>>,
+    current: Arc<RwLock<LoadedCertificates>>,
     /// Protocol within TLS. A client that offers only others fails in the handshake.
     protocol: &'static str,
+}
+
+/// Certificates of a port, ready for handshakes.
+struct LoadedCertificates {
+    acceptor: TlsAcceptor,
+    expiry: Option<OffsetDateTime>,
 }
 
 impl Acceptor {
     /// Reads the certificates for a port that speaks `protocol`.
     pub(super) fn new(tls: &PortTls, protocol: &'static str) -> Result<Self, TlsError> {
         Ok(Self {
-            current: Arc::new(RwLock::new(acceptor(tls, protocol)?)),
+            current: Arc::new(RwLock::new(load(tls, protocol)?)),
             protocol,
         })
     }
 
     /// Reads them again. If they are unusable, the old ones stay. Open connections aren't affected.
     pub(super) fn reload(&self, tls: &PortTls) -> Result<(), TlsError> {
-        *self.current.write() = acceptor(tls, self.protocol)?;
+        *self.current.write() = load(tls, self.protocol)?;
         Ok(())
     }
 
     /// Acceptor for a new handshake.
     pub(super) fn current(&self) -> TlsAcceptor {
-        self.current.read().clone()
+        self.current.read().acceptor.clone()
+    }
+
+    /// Time at which the port's certificate, or one in its chain, expires.
+    pub(super) fn expiry(&self) -> Option<OffsetDateTime> {
+        self.current.read().expiry
     }
 }
 
-fn acceptor(tls: &PortTls, protocol: &str) -> Result<TlsAcceptor, TlsError> {
+fn load(tls: &PortTls, protocol: &str) -> Result<LoadedCertificates, TlsError> {
     let certificate = PemFile::new("--tls-cert", &tls.certificate);
     let key = PemFile::new("--tls-key", &tls.key);
     let chain = certificate.certificates()?;
+    let expiry = expiry::of_chain(&chain);
     let secret = key.private_key()?;
     warn_of_readers(&key);
     let clients = match &tls.clients {
@@ -66,7 +79,8 @@ fn acceptor(tls: &PortTls, protocol: &str) -> Result<TlsAcceptor, TlsError> {
             source: Box::new(source),
         })?;
     config.alpn_protocols = vec![protocol.into()];
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    Ok(LoadedCertificates { acceptor, expiry })
 }
 
 fn client_verifier(clients: &ClientCertificates) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {

@@ -92,6 +92,7 @@ pub struct Metrics {
     connections: Labelled<Gauge, 1>,
     connections_refused: Labelled<Counter, 1>,
     client_refusals: Labelled<Counter, 1>,
+    certificate_expiry: Labelled<Gauge, 1>,
     probes: Labelled<Gauge, 1>,
     probe_runs: Labelled<Counter, 2>,
     probe_delay: Histogram,
@@ -153,6 +154,7 @@ impl Metrics {
             connections: Labelled::default(),
             connections_refused: Labelled::default(),
             client_refusals: Labelled::default(),
+            certificate_expiry: Labelled::default(),
             probes: Labelled::default(),
             probe_runs: Labelled::default(),
             probe_delay: histogram(REQUEST_BUCKETS),
@@ -206,6 +208,10 @@ impl Metrics {
         all.add("spine_connections", &self.connections);
         all.add("spine_connections_refused_total", &self.connections_refused);
         all.add("spine_client_refusals_total", &self.client_refusals);
+        all.add(
+            "spine_certificate_expiry_timestamp_seconds",
+            &self.certificate_expiry,
+        );
         all.add("spine_probes", &self.probes);
         all.add("spine_probe_runs_total", &self.probe_runs);
         all.add("spine_probe_delay_seconds", &self.probe_delay);
@@ -231,6 +237,11 @@ impl Metrics {
     /// Counts a failed backup.
     pub fn backup_failed(&self) {
         self.backup_failures.inc();
+    }
+
+    /// Sets the time at which the certificate of `port` expires.
+    pub fn certificate_expires(&self, port: &'static str, unix_seconds: i64) {
+        self.certificate_expiry.get([("port", port)]).set(unix_seconds);
     }
 
     /// Sets the number of instances in a mass failure. `None`: there is no mass failure.
@@ -457,6 +468,7 @@ pub(crate) mod tests {
         let _open = metrics.connection("http");
         metrics.connection_refused("http");
         metrics.client_refused("connections");
+        metrics.certificate_expires("https", 2_000_000_000);
         metrics.request("consul", "ok", Some(Duration::from_millis(3)));
         metrics.probes(Status::Passing, 7);
         metrics.probe_run("http", Status::Critical, Duration::ZERO);

@@ -28,6 +28,8 @@ pub(super) struct Certificates {
     pub(super) connector: TlsConnector,
     /// Name that the certificate of each server carries.
     pub(super) name: ServerName<'static>,
+    /// Certificate of this server, followed by its chain towards a root.
+    pub(super) chain: Arc<[CertificateDer<'static>]>,
 }
 
 impl Certificates {
@@ -72,7 +74,7 @@ impl Certificates {
             .with_protocol_versions(&[&TLS13])
             .expect("ring has the ciphers of TLS 1.3")
             .with_root_certificates(roots)
-            .with_client_auth_cert(chain, secret)
+            .with_client_auth_cert(chain.clone(), secret)
             .map_err(unusable)?;
         client.alpn_protocols = vec![PROTOCOL.to_vec()];
         client.resumption = Resumption::disabled();
@@ -80,6 +82,7 @@ impl Certificates {
             acceptor: Arc::new(server).into(),
             connector: Arc::new(client).into(),
             name,
+            chain: chain.into(),
         })
     }
 

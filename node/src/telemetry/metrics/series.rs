@@ -125,6 +125,10 @@ pub const SERIES: &[Row] = &[
         "spine_client_refusals_total",
         "Requests and connections refused because one client had reached its limit, by limit",
     ),
+    row(
+        "spine_certificate_expiry_timestamp_seconds",
+        "Unix time at which the certificate in use, or one in its chain, expires, by port",
+    ),
     row("spine_probes", "Checks that this server probes, by status"),
     row("spine_probe_runs_total", "Probes run, by kind and result"),
     row("spine_probe_delay_seconds", "Time by which a probe started late"),
