@@ -30,6 +30,9 @@ pub(crate) enum Failure {
     /// There is no such endpoint.
     #[error("Invalid URL path {0:?}: not a recognized HTTP API endpoint")]
     NoSuchPath(String),
+    /// The path belongs to a feature of Consul that no release will have.
+    #[error("not supported by Spine: {0}")]
+    NoSuchFeature(&'static str),
     /// A name in the path is not UTF-8.
     #[error("Invalid URL path: not UTF-8 behind the percent signs")]
     PathEncoding,
@@ -231,6 +234,7 @@ impl Failure {
         match self {
             Self::MethodNotAllowed { .. } => StatusCode::METHOD_NOT_ALLOWED,
             Self::NoSuchPath(_)
+            | Self::NoSuchFeature(_)
             | Self::UnknownServiceId(_)
             | Self::NoService(_)
             | Self::NoSession(_)
