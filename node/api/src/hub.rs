@@ -40,6 +40,8 @@ struct Waiters {
     /// state, so it is only done if there are such waiters.
     by_service: BTreeMap<ServiceName, BTreeMap<u64, Arc<Mark>>>,
     by_range: Ranges,
+    /// Waiters that no event concerns. They are woken when the hub is closed or its state is replaced.
+    without_topic: BTreeMap<u64, Arc<Mark>>,
     closed: bool,
 }
 
@@ -193,13 +195,19 @@ impl Waiters {
     fn all(&self) -> impl Iterator<Item = &Arc<Mark>> {
         let by_topic = self.by_topic.values().flat_map(BTreeMap::values);
         let by_service = self.by_service.values().flat_map(BTreeMap::values);
-        by_topic.chain(by_service).chain(self.by_range.all())
+        by_topic
+            .chain(by_service)
+            .chain(self.by_range.all())
+            .chain(self.without_topic.values())
     }
 
     fn add(&mut self, interest: &[Topic], mark: &Arc<Mark>) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
         self.waiting += 1;
+        if interest.is_empty() {
+            self.without_topic.insert(id, mark.clone());
+        }
         for topic in interest {
             match topic.folded() {
                 Topic::Keys(range) => self.by_range.add(&range, id, mark),
@@ -212,6 +220,7 @@ impl Waiters {
 
     fn remove(&mut self, interest: &[Topic], id: u64) {
         self.waiting -= 1;
+        self.without_topic.remove(&id);
         for topic in interest {
             match topic.folded() {
                 Topic::Keys(range) => self.by_range.remove(&range, id),
