@@ -290,16 +290,18 @@ impl SessionWire {
                 LeaseEnd::Release => "release",
                 LeaseEnd::Delete => "delete",
             },
-            ttl: view
-                .ttl
-                .map(|ttl| GoDuration::from(ttl).to_string())
-                .unwrap_or_default(),
+            ttl: view.ttl.map(in_seconds).unwrap_or_default(),
             node_checks: terms.node_checks.clone(),
             service_checks: terms.service_checks.iter().map(service_check).collect(),
             create_index: view.create_index.0,
             modify_index: view.create_index.0,
         })
     }
+}
+
+/// Writes a TTL in seconds. Consul repeats the client's text, which isn't stored here; most clients send seconds.
+fn in_seconds(ttl: Ttl) -> String {
+    format!("{}s", std::time::Duration::from_millis(ttl.0).as_secs_f64())
 }
 
 #[cfg(test)]
