@@ -607,7 +607,8 @@ fn http_router(config: &Config, ops: &Ops, requests: &ClientRequests) -> Router 
         version: env!("CARGO_PKG_VERSION").into(),
         host: Arc::new(ops.clone()),
     };
-    let dialects = ui::router(ops.registry.clone()).merge(consul::router(ops.registry.clone(), settings));
+    let page = ui::router_with_host(ops.registry.clone(), Some(Arc::new(ops.clone())));
+    let dialects = page.merge(consul::router(ops.registry.clone(), settings));
     requests
         .limit(ops.router().merge(dialects), Dialect::Consul)
         .layer(Count::new(ops.metrics.clone(), http_dialect))

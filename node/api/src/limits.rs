@@ -132,13 +132,15 @@ pub const DNS_RECURSION_TIME_MAX: Duration = Duration::from_secs(2);
 /// Leaf certificates that one cache keeps. Further ones replace others, which are signed again when they are needed.
 pub const LEAVES_KEPT_MAX: usize = 4_096;
 
-/// Services on one page of the UI. Use the search to find others.
-pub const UI_SERVICES_MAX: usize = 500;
-/// Displayed instances of one service. The least healthy ones come first.
-pub const UI_SERVICE_INSTANCES_MAX: usize = 50;
-/// Instances on one page of the UI, for all services together.
-pub const UI_INSTANCES_MAX: usize = 5_000;
-/// Displayed bytes of a check's output in the UI. The API returns all of it.
+/// Rows of a table that the web page shows at once. Links lead to the others.
+pub const UI_ROWS_MAX: usize = 100;
+/// Earlier names of [`UI_ROWS_MAX`].
+pub use self::{
+    UI_ROWS_MAX as UI_INSTANCES_MAX, UI_ROWS_MAX as UI_SERVICE_INSTANCES_MAX, UI_ROWS_MAX as UI_SERVICES_MAX,
+};
+/// Size of a form of the web page. A browser sends up to six bytes for one byte of a value.
+pub const UI_FORM_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
+/// Bytes of a check's output, or of a value, in a table of the web page. Its own page shows all of it.
 pub const UI_OUTPUT_BYTES_MAX: usize = 300;
 
 /// Pairs of host and path in one `ingress-gateway`, and its listeners.

@@ -9,11 +9,12 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use spine_api::{NodeStatus, Registry, consul};
+use spine_api::{NodeStatus, Registry, consul, ui};
 use spine_core::WallTime;
 
 use crate::{
     control::ProcessControl,
+    machine::Disk,
     telemetry::metrics::Metrics,
     world::{clock::Clock, rng::Rng},
 };
@@ -54,6 +55,13 @@ impl Ops {
         let hub = self.registry.hub();
         self.metrics.hold(hub.newest().hold());
         self.metrics.text(&self.registry.status(), hub.waiting())
+    }
+}
+
+impl ui::Host for Ops {
+    fn disk_space(&self) -> Option<(u64, u64)> {
+        let disk = Disk::of(&self.data_dir).ok()?;
+        Some((disk.available_bytes, disk.total_bytes))
     }
 }
 

@@ -1,13 +1,10 @@
 //! Routing: maps paths to handlers, and does the steps that all requests share.
 
-use std::{net::SocketAddr, pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc};
 
-use axum::{
-    body::Body,
-    extract::{ConnectInfo, Request},
-};
+use axum::{body::Body, extract::Request};
 use bytes::{Bytes, BytesMut};
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt;
 
 use super::{
@@ -22,7 +19,7 @@ use super::{
     secret, session, snapshot, status, txn, unsupported,
     wire::Encoding,
 };
-use crate::limits;
+use crate::{client_address, limits};
 
 /// Path with its handlers. A path that ends with a slash also matches everything below it.
 pub(super) struct Route {
@@ -208,20 +205,12 @@ async fn handle(dialect: Arc<Dialect>, parts: &Parts, body: Body) -> HandlerResu
         headers: parts.headers.clone(),
         body,
         encoding,
-        peer: peer(&parts.extensions),
+        peer: client_address::of(&parts.extensions),
     };
     match upload {
         Some(upload) => snapshot::restore(call, upload).await,
         None => handler(call).await,
     }
-}
-
-fn peer(extensions: &Extensions) -> Option<Arc<str>> {
-    if let Some(ConnectInfo(address)) = extensions.get::<ConnectInfo<SocketAddr>>() {
-        return Some(address.to_string().into());
-    }
-    let ConnectInfo(name) = extensions.get::<ConnectInfo<&'static str>>()?;
-    Some((*name).into())
 }
 
 /// Finds the longest route that matches a path, and the rest of the path.
@@ -343,16 +332,6 @@ mod tests {
         assert_eq!(path_of("/v1/kvx"), None);
         assert_eq!(path_of("/v2/kv/a"), None);
         assert_eq!(path_of(""), None);
-    }
-
-    #[test]
-    fn a_peer_is_an_address_or_a_name() {
-        let mut extensions = Extensions::new();
-        assert_eq!(peer(&extensions), None);
-        extensions.insert(ConnectInfo("unix"));
-        assert_eq!(peer(&extensions).as_deref(), Some("unix"));
-        extensions.insert(ConnectInfo(SocketAddr::from(([10, 0, 0, 1], 80))));
-        assert_eq!(peer(&extensions).as_deref(), Some("10.0.0.1:80"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -71,7 +71,7 @@ impl PagePath {
         };
         Some(match parts {
             ["kv", rest @ ..] => return Self::of_keys(rest),
-            [] | [""] | ["services"] | ["services", ""] => Self::Services,
+            [] | ["" | "services"] | ["services", ""] => Self::Services,
             ["services", name, "instances", host, id, "deregister"] => {
                 Self::Deregister(service(name)?, instance(host, id)?)
             }

@@ -24,7 +24,7 @@ use http_body_util::BodyExt;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use spine_api::{
     AdminCommand, AdminOutcome, Context, Error, NodeStatus, Read, Registry, access::AccessControl, consul,
-    hub::Hub, limits, local::Local, ui,
+    hub::Hub, limits, local::Local,
 };
 use spine_core::{
     Applied, CheckDefinition, CheckId, CheckKind, Command, Delete, Dialect, ExistingChecks, Guard, Index,
@@ -66,7 +66,7 @@ fn router(registry: Arc<dyn Registry>) -> Router {
         version: "0".into(),
         host: Arc::new(TestHost),
     };
-    consul::router(registry.clone(), settings).merge(ui::router(registry))
+    consul::router(registry, settings)
 }
 
 struct Reply {
@@ -438,84 +438,4 @@ async fn filters_are_limited() {
         said.ends_with(&format!("Compiled regex exceeds size limit of {bound} bytes.")),
         "{said}"
     );
-}
-
-async fn register(local: &Local, service: &str, instance: &str, output: &str) {
-    let id = InstanceId::parse(instance).unwrap();
-    let service = Service {
-        id: id.clone(),
-        name: ServiceName::parse(service).unwrap(),
-        kind: "".into(),
-        tags: Vec::new(),
-        address: "10.0.0.1".into(),
-        tagged_addresses: [].into(),
-        port: 80,
-        socket_path: "".into(),
-        meta: [].into(),
-        weights: Weights::default(),
-        enable_tag_override: false,
-    };
-    let check = CheckDefinition {
-        id: CheckId::parse(&format!("service:{instance}")).unwrap(),
-        name: "alive".into(),
-        notes: "".into(),
-        service: Some(id),
-        status: Some(Status::Passing),
-        output: output.into(),
-        kind: CheckKind::External,
-        deregister_after: None,
-        thresholds: Thresholds::default(),
-    };
-    let register = Register {
-        node: NodeName::parse("n1").unwrap(),
-        node_update: Some(NodeDefinition {
-            address: "127.0.0.1".into(),
-            ..NodeDefinition::default()
-        }),
-        service: Some(service),
-        checks: vec![check],
-        existing: ExistingChecks::Overwrite,
-        heartbeat: None,
-    };
-    change(local, Command::Register(Box::new(register))).await;
-}
-
-/// Number of services and instances on the UI page.
-async fn shown(local: &Arc<Local>) -> (usize, usize) {
-    let page = get(&router(local.clone()), "/ui/services").await;
-    let count = |mark: &str| page.text().matches(mark).count();
-    (
-        count("<ul class=\"instances\">"),
-        count("<code>10.0.0.1:80</code>"),
-    )
-}
-
-#[tokio::test]
-async fn the_content_of_the_page_is_limited() {
-    let many = local();
-    for n in 0..=limits::UI_SERVICES_MAX {
-        register(&many, &format!("s{n:04}"), &format!("s{n:04}-1"), "").await;
-    }
-    assert_eq!(
-        shown(&many).await,
-        (limits::UI_SERVICES_MAX, limits::UI_SERVICES_MAX)
-    );
-
-    let large = local();
-    let output = "o".repeat(limits::UI_OUTPUT_BYTES_MAX);
-    for n in 0..=limits::UI_SERVICE_INSTANCES_MAX {
-        register(&large, "web", &format!("web-{n}"), &format!("{output}LEFT OUT")).await;
-    }
-    assert_eq!(shown(&large).await, (1, limits::UI_SERVICE_INSTANCES_MAX));
-    let page = get(&router(large), "/ui/services").await;
-    assert!(page.text().contains(&format!("{output}…")) && !page.text().contains("LEFT OUT"));
-
-    let wide = local();
-    let services = limits::UI_INSTANCES_MAX / limits::UI_SERVICE_INSTANCES_MAX + 2;
-    for service in 0..services {
-        for n in 0..limits::UI_SERVICE_INSTANCES_MAX {
-            register(&wide, &format!("s{service}"), &format!("s{service}-{n}"), "").await;
-        }
-    }
-    assert_eq!(shown(&wide).await, (services, limits::UI_INSTANCES_MAX));
 }

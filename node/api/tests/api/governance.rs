@@ -78,7 +78,7 @@ impl Governed {
     }
 
     /// Creates a token that may read the keys with this prefix.
-    async fn token(&self, name: &str, prefix: &str) {
+    pub(crate) async fn token(&self, name: &str, prefix: &str) {
         self.policy(name, prefix).await;
         self.link_token(name).await;
     }

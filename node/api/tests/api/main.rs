@@ -10,5 +10,6 @@ mod governance;
 mod grants;
 mod logins;
 mod native;
+mod ui;
 mod watchers;
 mod without_credential;
