@@ -34,6 +34,8 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["haproxy", "-v"], "haproxy"),
     (&["nginx", "-v"], "nginx-light"),
     (&["dnsmasq", "--version"], "dnsmasq-base"),
+    // Browser for the web page.
+    (&["chromium", "--version"], "chromium"),
     // Old registry of the mirror.
     (&["etcd", "--version"], "etcd-server"),
     (&["etcdctl", "version"], "etcd-client"),

@@ -98,6 +98,7 @@ fn clients(workspace: &Workspace) -> Stage {
             "envoy",
             "host_agent",
             "mirror",
+            "browser",
             "backups",
             "guide",
         ],
