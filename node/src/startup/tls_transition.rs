@@ -27,6 +27,11 @@ impl MemberTls {
         self.tls.is_required()
     }
 
+    /// Certificate that this server shows, followed by its chain towards a root.
+    pub fn chain(&self) -> Vec<rustls::pki_types::CertificateDer<'static>> {
+        self.tls.chain()
+    }
+
     /// Reads the certificates again, for new connections. The mode stays.
     ///
     /// # Errors

@@ -134,13 +134,11 @@ pub(super) async fn read_form(headers: &HeaderMap, body: Body) -> Result<Fields,
         )
         .into());
     }
-    match timeout(limits::BODY_TIME_MAX, to_bytes(body, limits::UI_FORM_BYTES_MAX)).await {
-        Ok(Ok(body)) => Ok(parse_fields(&body)),
-        Ok(Err(_)) | Err(_) => {
-            let text = "The form is too large, or didn't arrive in time. A value has at most 512 KiB. Nothing was changed.";
-            Err(Page::problem(StatusCode::PAYLOAD_TOO_LARGE, text).into())
-        }
-    }
+    let Ok(Ok(body)) = timeout(limits::BODY_TIME_MAX, to_bytes(body, limits::UI_FORM_BYTES_MAX)).await else {
+        let text = "The form is too large, or didn't arrive in time. A value has at most 512 KiB. Nothing was changed.";
+        return Err(Page::problem(StatusCode::PAYLOAD_TOO_LARGE, text).into());
+    };
+    Ok(parse_fields(&body))
 }
 
 /// Any site can make a browser send a form here. The browser then says so in one of two headers.

@@ -299,7 +299,7 @@ async fn the_wait_of_a_blocking_query_is_limited() {
 async fn the_wait_of_a_blocking_query_by_hash_is_limited() {
     let local = local();
     let router = router(local.clone());
-    register(&local, "web", "web-1", "").await;
+    register(&local, "web", "web-1").await;
     let path = "/v1/agent/service/web-1";
     let hash = get(&router, path).await.headers["x-consul-contenthash"].clone();
     let hash = hash.to_str().unwrap();
@@ -438,4 +438,44 @@ async fn filters_are_limited() {
         said.ends_with(&format!("Compiled regex exceeds size limit of {bound} bytes.")),
         "{said}"
     );
+}
+
+async fn register(local: &Local, service: &str, instance: &str) {
+    let id = InstanceId::parse(instance).unwrap();
+    let service = Service {
+        id: id.clone(),
+        name: ServiceName::parse(service).unwrap(),
+        kind: "".into(),
+        tags: Vec::new(),
+        address: "10.0.0.1".into(),
+        tagged_addresses: [].into(),
+        port: 80,
+        socket_path: "".into(),
+        meta: [].into(),
+        weights: Weights::default(),
+        enable_tag_override: false,
+    };
+    let check = CheckDefinition {
+        id: CheckId::parse(&format!("service:{instance}")).unwrap(),
+        name: "alive".into(),
+        notes: "".into(),
+        service: Some(id),
+        status: Some(Status::Passing),
+        output: "".into(),
+        kind: CheckKind::External,
+        deregister_after: None,
+        thresholds: Thresholds::default(),
+    };
+    let register = Register {
+        node: NodeName::parse("n1").unwrap(),
+        node_update: Some(NodeDefinition {
+            address: "127.0.0.1".into(),
+            ..NodeDefinition::default()
+        }),
+        service: Some(service),
+        checks: vec![check],
+        existing: ExistingChecks::Overwrite,
+        heartbeat: None,
+    };
+    change(local, Command::Register(Box::new(register))).await;
 }

@@ -48,7 +48,7 @@ async fn put(site: &Governed, key: &str, value: &str) -> Index {
         value,
         flags: 0,
         lease: None,
-        guard: Guard::None,
+        guard: Guard::Always,
         repeat: Repeat::Skip,
     }))
     .await
@@ -59,7 +59,7 @@ async fn value(site: &Governed, key: &str) -> String {
 }
 
 async fn open() -> Governed {
-    Governed::start(Mode::Off, false).await
+    Governed::start(Mode::Open, false).await
 }
 
 #[tokio::test]

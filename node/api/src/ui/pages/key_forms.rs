@@ -51,7 +51,7 @@ pub(super) fn edit(visit: &Visit, key: &Key) -> PageResult {
                 row.as_deref(),
                 vec![Field::new("value", "Value", Input::Lines, value)],
                 "Save",
-            ))
+            ));
         }
         None => page.paragraph(text(
             "A browser would change its bytes or line ends. Use \"spine kv put KEY --file FILE\".",
