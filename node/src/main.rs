@@ -82,6 +82,7 @@ impl JoinArgs {
 }
 
 fn main() -> ExitCode {
+    cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(Program::command());
     let line = habits::understood(&command, std::env::args_os());
     let program = command.try_get_matches_from(line);

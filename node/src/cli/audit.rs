@@ -109,7 +109,9 @@ impl Audit {
             match self.printing.output {
                 Format::Table => rows.extend(found),
                 // Printed page by page, because an export may be long.
-                Format::Json => found.into_iter().try_for_each(|row| json_line(streams, &row))?,
+                format => found
+                    .into_iter()
+                    .try_for_each(|row| print_record(streams, format, &row))?,
             }
             if !page.more {
                 break;
@@ -126,20 +128,20 @@ impl Audit {
         let mut records = client.audit.follow(self.wanted.filter(), from);
         loop {
             for row in records.next().await?.into_iter().map(RecordRow::from) {
-                match self.printing.output {
-                    Format::Table => print::line(streams, &row.cells())?,
-                    Format::Json => json_line(streams, &row)?,
-                }
+                print_record(streams, self.printing.output, &row)?;
             }
             streams.out.flush()?;
         }
     }
 }
 
-/// Prints a record as one line of JSON.
-fn json_line(streams: &mut Streams<'_>, row: &RecordRow) -> Result<(), Failure> {
-    serde_json::to_writer(&mut *streams.out, row).map_err(std::io::Error::from)?;
-    Ok(writeln!(streams.out)?)
+/// Prints one more record: a line of a table, a line of JSON, or an item of a list in YAML.
+fn print_record(streams: &mut Streams<'_>, format: Format, row: &RecordRow) -> std::io::Result<()> {
+    match format {
+        Format::Table => print::line(streams, &row.cells()),
+        Format::Json => writeln!(streams.out, "{}", serde_json::to_string(row)?),
+        Format::Yaml => print::data(streams, format, &[row]),
+    }
 }
 
 /// Parses a time, or a duration before now.

@@ -53,7 +53,9 @@ impl Ca {
         }
         let status = CaStatus::from(mesh.ca().await?);
         match (self.command, self.printing.output) {
-            (CaCommand::Roots, Format::Json) => print::json(streams, &status.roots)?,
+            (CaCommand::Roots, format @ (Format::Json | Format::Yaml)) => {
+                print::data(streams, format, &status.roots)?
+            }
             (CaCommand::Roots, Format::Table) => {
                 for root in status.roots {
                     write!(streams.out, "{}", root.certificate_pem)?;

@@ -76,8 +76,9 @@ impl Config {
             }
             ConfigCommand::Read(entry) => {
                 let found = mesh.get_config(&entry.kind, &entry.name).await?;
-                return Ok(print::json(
+                return Ok(print::data(
                     streams,
+                    self.printing.output,
                     &content(&found.ok_or_else(|| entry.missing())?),
                 )?);
             }
@@ -97,7 +98,7 @@ impl Config {
         };
         match self.printing.output {
             Format::Table => writeln!(streams.out, "{done} at index {index}")?,
-            Format::Json => print::json(streams, &json!({"index": index}))?,
+            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &json!({"index": index}))?,
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ pub(super) fn print_report<R: Report>(
     report: &R,
 ) -> Result<(), Failure> {
     match format {
-        Format::Json => print::json(streams, report)?,
+        Format::Json | Format::Yaml => print::data(streams, format, report)?,
         Format::Table => print::rows(streams, format, &report.facts())?,
     }
     Ok(())

@@ -260,7 +260,7 @@ async fn get(
         )));
     };
     match format {
-        Format::Json => print::json(streams, &KeyRow::from(kv))?,
+        Format::Json | Format::Yaml => print::data(streams, format, &KeyRow::from(kv))?,
         Format::Table => {
             streams.out.write_all(&kv.value)?;
             if streams.terminal {
@@ -290,9 +290,10 @@ async fn put(
     };
     let v1::PutResponse { index, revision, .. } = answer;
     match format {
-        Format::Json => {
-            print::json(
+        Format::Json | Format::Yaml => {
+            print::data(
                 streams,
+                format,
                 &json!({ "outcome": outcome, "index": index, "revision": revision }),
             )?;
         }
@@ -345,9 +346,10 @@ fn deleted(streams: &mut Streams<'_>, format: Format, answer: &v1::DeleteRespons
         ..
     } = answer;
     match format {
-        Format::Json => {
-            print::json(
+        Format::Json | Format::Yaml => {
+            print::data(
                 streams,
+                format,
                 &json!({ "deleted": deleted, "index": index, "revision": revision }),
             )?;
         }
@@ -364,7 +366,9 @@ async fn compact(
 ) -> Result<(), Failure> {
     let index = client.kv.compact(revision).await?;
     match format {
-        Format::Json => print::json(streams, &json!({ "revision": revision, "index": index }))?,
+        Format::Json | Format::Yaml => {
+            print::data(streams, format, &json!({ "revision": revision, "index": index }))?
+        }
         Format::Table => writeln!(streams.out, "history begins at revision {revision}")?,
     }
     Ok(())

@@ -96,7 +96,7 @@ impl Lease {
                     locks: found.locks.iter().map(|key| Key::from(&key[..])).collect(),
                 };
                 match format {
-                    Format::Json => print::json(streams, &details)?,
+                    Format::Json | Format::Yaml => print::data(streams, format, &details)?,
                     Format::Table => details.print(streams)?,
                 }
                 Ok(())
@@ -127,7 +127,7 @@ fn print_result<T: Serialize>(
     line: impl Fn(&T) -> String,
 ) -> Result<(), Failure> {
     match format {
-        Format::Json => print::json(streams, value)?,
+        Format::Json | Format::Yaml => print::data(streams, format, value)?,
         Format::Table => writeln!(streams.out, "{}", line(value))?,
     }
     Ok(())

@@ -18,6 +18,7 @@ use super::{
     exit::Failure,
     facts::{Fact, Report, print_report},
     print::{self, Row},
+    progress,
 };
 use crate::{
     config::{LogFormat, LogLevel},
@@ -229,7 +230,12 @@ async fn cut_over(
         KeyOwner::Spine => Side::Spine,
         KeyOwner::Old => Side::Old,
     });
-    let outcome = spine_mirror::cut_over(client, prefix.clone().into(), to).await?;
+    let outcome = progress::during(
+        streams,
+        "waiting for the mirror",
+        spine_mirror::cut_over(client, prefix.clone().into(), to),
+    )
+    .await?;
     for note in outcome.notes {
         print::line(streams, &[note])?;
     }
@@ -257,7 +263,7 @@ async fn compare(
     format: Format,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let comparison = spine_mirror::compare(client, old).await?;
+    let comparison = progress::during(streams, "comparing", spine_mirror::compare(client, old)).await?;
     let count = comparison.differences.len();
     if format == Format::Table {
         let findings = [comparison.differences, comparison.not_copied].concat();
@@ -270,7 +276,7 @@ async fn compare(
             comparison.keys, comparison.instances
         )?;
     } else {
-        print::json(streams, &comparison)?;
+        print::data(streams, format, &comparison)?;
     }
     if count > 0 {
         return Err(Failure::Other(

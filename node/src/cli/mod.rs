@@ -2,12 +2,13 @@
 //! cluster that no longer runs.
 //!
 //! Each command has three steps: it turns its arguments into one or two calls of `spine-client`, the response into
-//! rows, and the rows into a table or JSON ([`print`](mod@print)). An error is printed on one line, with its cause and
+//! rows, and the rows into a table, JSON or YAML ([`print`](mod@print)). An error is printed on one line, with its cause and
 //! remedy, and sets the exit code ([`exit`]).
 
 mod audit;
 mod authority;
 mod ca;
+pub mod completion;
 mod config;
 mod connect;
 mod debug;
@@ -277,6 +278,8 @@ pub enum Format {
     Table,
     /// JSON for programs
     Json,
+    /// YAML with the structure of the JSON
+    Yaml,
 }
 
 /// Argument for the output format.
@@ -305,7 +308,7 @@ pub struct Streams<'a> {
     pub progress: &'a (dyn Fn() -> ProgressDrawTarget + Send + Sync),
 }
 
-/// Runs a command. `program` is the definition of the whole command line, from which completion scripts are generated.
+/// Runs a command. `program` is the definition of the whole command line, for which completion scripts are printed.
 // Boxed, so that this crate contains the machine code. An async function is compiled where it is awaited.
 pub fn run<'a>(
     command: ClientCommand,
@@ -327,7 +330,7 @@ pub fn run<'a>(
 
 async fn dispatch(
     command: ClientCommand,
-    mut program: clap::Command,
+    program: clap::Command,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     match command {
@@ -360,16 +363,14 @@ async fn dispatch(
         ClientCommand::Logout(logout) => logout.run(streams).await,
         ClientCommand::Connect(connect) => connect.run(streams).await,
         ClientCommand::Gateway(gateway) => gateway.run(streams).await,
-        ClientCommand::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut program, "spine", &mut script);
-            Ok(streams.out.write_all(&script)?)
-        }
+        ClientCommand::Completion { shell } => completion::print_script(streams, shell, program.get_name()),
         ClientCommand::Version { output } => {
             let version = env!("CARGO_PKG_VERSION");
             match output {
                 Format::Table => writeln!(streams.out, "spine {version}")?,
-                Format::Json => print::json(streams, &serde_json::json!({ "version": version }))?,
+                format @ (Format::Json | Format::Yaml) => {
+                    print::data(streams, format, &serde_json::json!({ "version": version }))?
+                }
             }
             Ok(())
         }

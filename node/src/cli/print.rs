@@ -1,4 +1,4 @@
-//! Output of rows as a table or as JSON.
+//! Output of rows as a table, as JSON or as YAML.
 
 use std::{borrow::Cow, io};
 
@@ -26,10 +26,10 @@ pub(super) trait Row: Serialize {
     }
 }
 
-/// Prints rows: a table with aligned columns, or a JSON array.
+/// Prints rows: a table with aligned columns, or a list for programs.
 pub(super) fn rows<R: Row>(streams: &mut Streams<'_>, format: Format, rows: &[R]) -> io::Result<()> {
     match format {
-        Format::Json => json(streams, &rows),
+        Format::Json | Format::Yaml => data(streams, format, &rows),
         Format::Table => {
             let header = R::HEADER.iter().map(ToString::to_string).collect();
             let cells = rows
@@ -49,6 +49,20 @@ pub(super) fn rows<R: Row>(streams: &mut Streams<'_>, format: Format, rows: &[R]
 pub(super) fn line(streams: &mut Streams<'_>, cells: &[String]) -> io::Result<()> {
     let cells: Vec<_> = cells.iter().map(|cell| sanitize(cell)).collect();
     writeln!(streams.out, "{}", cells.join(BETWEEN))
+}
+
+/// Prints a value that is no table: as YAML if that is asked for, otherwise as JSON.
+pub(super) fn data<T: Serialize + ?Sized>(
+    streams: &mut Streams<'_>,
+    format: Format,
+    value: &T,
+) -> io::Result<()> {
+    if format != Format::Yaml {
+        return json(streams, value);
+    }
+    // The detour through JSON's values gives both formats the same structure.
+    let text = serde_saphyr::to_string(&serde_json::to_value(value)?).map_err(io::Error::other)?;
+    streams.out.write_all(text.as_bytes())
 }
 
 /// Prints a value as JSON, indented.

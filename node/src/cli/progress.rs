@@ -1,4 +1,6 @@
-//! Progress bar for commands that take a while.
+//! Progress bars for commands that take a while.
+
+use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
@@ -15,9 +17,7 @@ impl ByteProgress {
     /// Creates a bar that is full at `bytes`. It is drawn after the first call of [`set`](Self::set), and only on a
     /// terminal.
     pub(super) fn new(streams: &Streams<'_>, bytes: u64) -> Self {
-        let bar = ProgressBar::with_draw_target(Some(bytes), (streams.progress)());
-        let style = ProgressStyle::with_template(TEMPLATE).expect("its braces close");
-        Self(bar.with_style(style).with_finish(ProgressFinish::AndClear))
+        Self(styled(streams, Some(bytes), TEMPLATE))
     }
 
     /// Marks the total as an estimate.
@@ -36,4 +36,42 @@ impl ByteProgress {
         }
         self.0.set_position(bytes);
     }
+}
+
+/// Bar for a known number of steps. Like the others, it is drawn only on a terminal, until it is dropped.
+pub(super) fn steps(streams: &Streams<'_>, what: &'static str, count: usize) -> ProgressBar {
+    styled(
+        streams,
+        Some(count as u64),
+        "{prefix} [{wide_bar}] {human_pos} of {human_len} ({eta} left)",
+    )
+    .with_prefix(what)
+}
+
+/// Line that shows for how long some work of unknown size has run.
+pub(super) fn spinner(streams: &Streams<'_>, what: &'static str) -> ProgressBar {
+    let spinner = styled(streams, None, "{spinner} {prefix} ({elapsed})").with_prefix(what);
+    spinner.enable_steady_tick(Duration::from_millis(100));
+    spinner
+}
+
+/// Shows a [`spinner`] while some work runs.
+pub(super) fn during<F: Future>(
+    streams: &Streams<'_>,
+    what: &'static str,
+    work: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    let spinner = spinner(streams, what);
+    async move {
+        let output = work.await;
+        spinner.finish_and_clear();
+        output
+    }
+}
+
+fn styled(streams: &Streams<'_>, length: Option<u64>, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("its braces close");
+    ProgressBar::with_draw_target(length, (streams.progress)())
+        .with_style(style)
+        .with_finish(ProgressFinish::AndClear)
 }

@@ -44,8 +44,9 @@ impl Seal {
             SealCommand::Rotate => {
                 let done = secrets.rotate_seal().await?;
                 match self.printing.output {
-                    Format::Json => print::json(
+                    format @ (Format::Json | Format::Yaml) => print::data(
                         streams,
+                        format,
                         &serde_json::json!({ "key": done.key_id, "resealed": done.resealed }),
                     )?,
                     Format::Table => writeln!(

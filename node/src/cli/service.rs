@@ -214,9 +214,10 @@ async fn register(
         writeln!(streams.err, "note: {line}")?;
     }
     match format {
-        Format::Json => {
-            print::json(
+        Format::Json | Format::Yaml => {
+            print::data(
                 streams,
+                format,
                 &json!({ "id": id, "node": node, "changed": changed, "index": index }),
             )?;
         }
@@ -323,7 +324,7 @@ async fn deregister(
         )));
     }
     match format {
-        Format::Json => print::json(streams, &json!({ "id": id }))?,
+        Format::Json | Format::Yaml => print::data(streams, format, &json!({ "id": id }))?,
         Format::Table => writeln!(streams.out, "{id} deregistered")?,
     }
     Ok(())

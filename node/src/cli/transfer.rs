@@ -6,7 +6,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use spine_client::{Client, KeyRange, proto as v1};
 
-use super::{Streams, exit::Failure};
+use super::{Streams, exit::Failure, progress};
 
 /// Size limit of an import in bytes. No export is larger.
 const IMPORT_BYTES_MAX: u64 = 1 << 30;
@@ -27,7 +27,12 @@ pub(super) async fn export(
     streams: &mut Streams<'_>,
     prefix: String,
 ) -> Result<(), Failure> {
-    let found = client.kv.list(KeyRange::Prefix(prefix.into())).await?;
+    let found = progress::during(
+        streams,
+        "reading keys",
+        client.kv.list(KeyRange::Prefix(prefix.into())),
+    )
+    .await?;
     let exported = found.into_iter().map(|kv| {
         let key = String::from_utf8(kv.key.to_vec()).map_err(|error| {
             let key = String::from_utf8_lossy(error.as_bytes()).into_owned();
@@ -71,13 +76,17 @@ pub(super) async fn import(client: &Client, streams: &mut Streams<'_>, from: &st
     });
     let requests: Vec<_> = requests.collect::<Result<_, Failure>>()?;
     let count = requests.len();
+    let bar = progress::steps(streams, "importing", count);
     for (done, request) in requests.into_iter().enumerate() {
         let key = String::from_utf8_lossy(&request.key).into_owned();
         if let Err(error) = client.kv.put_with(request).await {
+            drop(bar);
             writeln!(streams.err, "{done} of {count} keys are imported; {key:?} is not")?;
             return Err(error.into());
         }
+        bar.inc(1);
     }
+    drop(bar);
     let keys = if count == 1 { "key" } else { "keys" };
     Ok(writeln!(streams.out, "{count} {keys} imported")?)
 }

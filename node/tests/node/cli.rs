@@ -71,7 +71,7 @@ fn every_command_is_well_formed_and_completes() {
     for shell in ["bash", "zsh", "fish"] {
         let (exit, out, _) = Script::default().spine(vec!["completion".into(), shell.into()]);
         assert_eq!(exit, Exit::Ok);
-        assert!(out.contains("register") && out.contains("spine"), "{shell}");
+        assert!(out.contains("SPINE_COMPLETE") && out.contains("spine"), "{shell}");
     }
 }
 
@@ -177,6 +177,25 @@ fn a_grant_in_the_wrong_place_is_not_shown() {
             "{err}"
         );
     }
+}
+
+#[test]
+fn a_terminal_is_told_how_many_keys_are_imported() {
+    let script = Script {
+        screen: Some(Screen::default()),
+        ..Script::default()
+    };
+    let (exit, out, err) = script.spine(
+        ["kv", "import", r#"[{"key": "a"}, {"key": "b"}]"#]
+            .map(str::to_owned)
+            .into(),
+    );
+    assert_eq!((exit, &*out, &*err), (Exit::Ok, "2 keys imported\n", ""));
+    let drawn = script.screen.as_ref().expect("it was given").drawn();
+    assert!(
+        drawn.contains("importing [") && drawn.contains("1 of 2"),
+        "{drawn}"
+    );
 }
 
 /// A progress bar appears on the terminal, and is cleared at the end. It is never part of the output or the errors.

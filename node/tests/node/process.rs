@@ -146,3 +146,45 @@ fn data_in_a_directory_named_tilde_is_gone_on_with() {
     line_with(&mut out, "ready");
     assert!(directory.path().join("~/data/checkpoint").exists());
 }
+
+#[test]
+fn bash_completes_commands_and_the_names_of_the_running_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start(directory.path(), &["dev"], &[]);
+    let mut out = BufReader::new(server.0.stdout.take().unwrap());
+    let grpc = line_with(&mut out, "native gRPC");
+    let address = grpc.split_whitespace().last().unwrap();
+    let script = r#"
+        source <(spine completion bash)
+        tab() {
+            COMP_WORDS=(spine "$@") COMP_CWORD=$#
+            _spine spine "${!#}"
+            echo "${COMPREPLY[*]}"
+        }
+        {
+            spine kv import "[$(printf '{"key": "app/many/%s"},' {1..1100}) {\"key\": \"app/title\"}]"
+            spine kv put 'app/$(reboot)' 1
+            spine service register photo --address 10.0.0.1 --port 80
+        } >/dev/null
+        tab service reg
+        tab service resolve ph
+        tab watch --service = ph
+        tab kv get a
+        tab kv put app/
+        port=${SPINE_ADDR#*:} SPINE_ADDR=127.0.0.1:1
+        tab kv get a
+        tab kv get --addr 127.0.0.1 : "$port" a
+    "#;
+    let output = Command::new("/bin/bash")
+        .args(["-c", script])
+        .env("PATH", Path::new(env!("CARGO_BIN_EXE_spine")).parent().unwrap())
+        .env("XDG_CACHE_HOME", directory.path())
+        .env("SPINE_ADDR", address)
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "register\nphoto\nphoto\napp/\napp/many/ app/title\n\napp/\n"
+    );
+}

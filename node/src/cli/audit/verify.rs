@@ -24,6 +24,7 @@ use crate::cli::{
     Connection, Format, Streams,
     exit::Failure,
     facts::{Fact, Report, print_report},
+    progress,
 };
 
 /// Options of `spine audit verify`.
@@ -84,9 +85,11 @@ impl Verify {
     ) -> Result<(), Failure> {
         let mut verification = Verification::default();
         if let Some(file) = &self.file {
+            let _spinner = progress::spinner(streams, "verifying");
             read(file, &mut verification)?;
         } else {
             let audit = connection.client(streams).await?.audit;
+            let _spinner = progress::spinner(streams, "verifying");
             let mut from = 0;
             loop {
                 let page = audit.page(v1::AuditFilter::default(), from).await?;
