@@ -7,6 +7,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use spine_tests::compat::{self, must, output};
+use spine_tests::spine_process;
 use spine_x::package;
 
 use crate::containers::{Container, Network, await_cluster};
@@ -15,6 +16,7 @@ use crate::{items, repository, run, sealed, strings, text, yaml};
 
 const HELM_VERSION: &str = "4.2.0";
 const SECURE: &str = "governance=all,tlsSecret=tls,sealKeySecret=seal,managementTokenSecret=management";
+const TOKEN: &str = "5f0c1d52-7b1e-4c57-9a55-0e6f3b8a2d41";
 
 /// Installs Helm from conda-forge. Without micromamba it is compiled, which takes some minutes.
 fn install_helm() -> PathBuf {
@@ -99,7 +101,9 @@ impl Release {
             if let Some(secret) = volume.and_then(|volume| volume.get("secret")) {
                 for key in fs::read_dir(self.secrets.join(text(&secret["secretName"]))).unwrap() {
                     let (key, mode) = (key.unwrap(), number(&secret["defaultMode"]) | 0o440);
-                    package::copy(&key.path(), &directory.join(key.file_name()), mode).unwrap();
+                    let file = directory.join(key.file_name());
+                    package::copy(&key.path(), &file, mode).unwrap();
+                    chown(file, Some(0), Some(group)).unwrap();
                 }
             }
         }
@@ -213,4 +217,41 @@ fn the_pods_form_a_cluster_that_others_join() {
         await_cluster(&pods);
         assert_eq!(pods[0].await_spine("kv get color").trim(), "blue");
     });
+}
+
+#[test]
+fn with_secrets_the_pods_use_tls_and_ask_for_a_token() {
+    install_helm();
+    sealed(
+        "chart::with_secrets_the_pods_use_tls_and_ask_for_a_token",
+        |place| {
+            let make_secrets = format!(
+                "mkdir secrets; cd secrets; mkdir tls seal management
+             \"$0\" tls init --dir . --server spine.shop.svc
+             mv ca.pem tls/ca.crt; mv spine.shop.svc.pem tls/tls.crt; mv spine.shop.svc.key tls/tls.key
+             head -c 32 /dev/urandom > seal/seal.key
+             printf {TOKEN} > management/token"
+            );
+            must(
+                Command::new("sh")
+                    .args(["-ec", &make_secrets])
+                    .arg(spine_process::binary())
+                    .current_dir(place),
+            );
+            let release = Release::render(place, SECURE);
+            let (image, network) = (Image::build(place), Network::new(place, &release.names()));
+            let mut pods = [0, 1, 2].map(|ordinal| release.create(&image, &network, ordinal));
+            release.start(&mut pods);
+
+            pods[0].await_spine(&format!("secret put db hunter2 --token {TOKEN}"));
+            assert_eq!(
+                pods[2]
+                    .await_spine(&format!("secret get db --token {TOKEN}"))
+                    .trim(),
+                "hunter2"
+            );
+            let refusal = pods[2].spine("kv put color blue").unwrap_err();
+            assert!(refusal.contains("has no credential"), "{refusal}");
+        },
+    );
 }
