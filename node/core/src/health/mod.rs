@@ -128,8 +128,8 @@ impl Stamped for Check {
 pub struct Health {
     pub(crate) checks: Table<CheckKey, Arc<Check>>,
     by_instance: Tree<(NodeName, Option<InstanceId>, CheckId), ()>,
-    /// Alias checks, by the node whose health they copy, or on which their instance is.
-    aliases: Tree<(NodeName, CheckKey), ()>,
+    /// Alias checks, by the node and the instance whose health they copy.
+    aliases: Tree<(NodeName, Option<InstanceId>, CheckKey), ()>,
 }
 
 impl Health {
@@ -143,17 +143,22 @@ impl Health {
         self.checks.iter().map(|(_, check)| check)
     }
 
-    /// Alias checks that copy the health of a node, or of an instance on it.
-    pub(crate) fn aliases_of(&self, node: &NodeName) -> impl Iterator<Item = &CheckKey> {
+    /// Alias checks that copy the health of an instance. Without one, those of the node and of all instances on it.
+    pub(crate) fn aliases_of(
+        &self,
+        node: &NodeName,
+        instance: Option<&InstanceId>,
+    ) -> impl Iterator<Item = &CheckKey> {
         let start = CheckKey {
             node: NodeName::least(),
             id: CheckId::least(),
         };
-        let node = node.clone();
         self.aliases
-            .range((node.clone(), start)..)
-            .take_while(move |((target, _), ())| *target == node)
-            .map(|((_, alias), ())| alias)
+            .range((node.clone(), instance.cloned(), start)..)
+            .take_while(move |((on, of, _), ())| {
+                on == node && (instance.is_none() || of.as_ref() == instance)
+            })
+            .map(|((.., alias), ())| alias)
     }
 
     /// All checks on a node: its own and those of its instances.

@@ -24,7 +24,8 @@ impl Health {
         if let Some(before) = &before {
             self.by_instance.remove(&index_key(before));
             if let Some(node) = before.aliased_node() {
-                self.aliases.remove(&(node.clone(), key.clone()));
+                self.aliases
+                    .remove(&(node.clone(), before.details.alias_service.clone(), key.clone()));
             }
         }
         let after = after.map(Arc::new);
@@ -47,7 +48,10 @@ impl Health {
     pub(crate) fn load(&mut self, check: Arc<Check>) {
         self.by_instance.insert(index_key(&check), ());
         if let Some(node) = check.aliased_node() {
-            self.aliases.insert((node.clone(), check.key()), ());
+            self.aliases.insert(
+                (node.clone(), check.details.alias_service.clone(), check.key()),
+                (),
+            );
         }
         self.checks.put(check.key(), check);
     }

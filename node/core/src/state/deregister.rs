@@ -131,16 +131,17 @@ impl State {
             self.liveness.remove(node);
         }
         let found = self.catalog.remove_node(w, node);
-        self.update_aliases(w, node);
+        self.update_aliases(w, node, None);
         found
     }
 
     pub(super) fn remove_instance(&mut self, w: &mut Writer, key: &InstanceKey) -> bool {
         for sidecar in self.dependent_sidecars(key) {
             self.drop_instance(w, &sidecar.key());
+            self.update_aliases(w, &key.node, Some(&sidecar.service.id));
         }
         let found = self.drop_instance(w, key);
-        self.update_aliases(w, &key.node);
+        self.update_aliases(w, &key.node, Some(&key.id));
         found
     }
 
@@ -159,8 +160,12 @@ impl State {
     }
 
     pub(super) fn remove_check(&mut self, w: &mut Writer, key: &CheckKey) -> bool {
+        let judged = self
+            .health
+            .check(key)
+            .and_then(|check| check.definition.service.clone());
         let found = self.drop_check(w, key);
-        self.update_aliases(w, &key.node);
+        self.update_aliases(w, &key.node, judged.as_ref());
         found
     }
 

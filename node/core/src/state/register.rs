@@ -38,6 +38,7 @@ impl State {
             heartbeat,
         } = register;
         let mut changed = false;
+        let is_new_node = self.catalog.node(node).is_none();
         if let Some(definition) = node_update {
             changed |= self.catalog.put_node(w, node, definition, &registration.node);
         }
@@ -79,7 +80,8 @@ impl State {
         } else {
             changed |= self.put_checks(w, registration, None);
         }
-        self.update_aliases(w, node);
+        let instance = service.as_ref().filter(|_| !is_new_node);
+        self.update_aliases(w, node, instance.map(|service| &service.id));
         Ok(Outcome::Registered { changed })
     }
 
@@ -215,10 +217,12 @@ impl State {
         self.deadlines.clear(&DeadlineKey::Output(key.clone()));
         let service = self.service_of(&check);
         let before = self.health.check(&key).cloned();
+        let mut affected = check.definition.service.clone();
         if let Some(before) = before.filter(|row| row.definition.service != check.definition.service) {
             // The check now judges another instance or the node. Watchers of the previous one must see it removed.
             let left = self.service_of(&before);
             self.health.write(w, &key, left, None);
+            affected = None;
         }
         let is_critical = check.status == Status::Critical;
         if is_critical {
@@ -228,7 +232,7 @@ impl State {
         if !is_critical {
             self.record_check_recovery(w, &key);
         }
-        self.update_aliases(w, &key.node);
+        self.update_aliases(w, &key.node, affected.as_ref());
     }
 
     /// Sets the deadlines of a check. A TTL check that isn't critical needs another report in time. A critical check

@@ -6,15 +6,21 @@ use std::sync::Arc;
 use crate::{
     command::Status,
     health::Check,
-    id::{InstanceKey, NodeName},
+    id::{InstanceId, InstanceKey, NodeName},
     state::State,
     writer::Writer,
 };
 
 impl State {
-    /// Updates the alias checks of a node and its instances.
-    pub(in crate::state) fn update_aliases(&mut self, w: &mut Writer, node: &NodeName) {
-        let aliases: Vec<_> = self.health.aliases_of(node).cloned().collect();
+    /// Updates the alias checks of an instance, or else those of a node and all its instances. Each sidecar has one, and
+    /// the node of a server may have thousands of sidecars.
+    pub(in crate::state) fn update_aliases(
+        &mut self,
+        w: &mut Writer,
+        node: &NodeName,
+        instance: Option<&InstanceId>,
+    ) {
+        let aliases: Vec<_> = self.health.aliases_of(node, instance).cloned().collect();
         for key in aliases {
             let Some(check) = self.health.check(&key).cloned() else {
                 continue;
