@@ -352,7 +352,11 @@ fn seal_keys() -> SealKeys {
 async fn listen(registry: &Arc<Local>) -> (String, AbortHandle) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let routes = services(registry.clone(), Settings::default());
+    let settings = Settings {
+        config_decoder: Some(spine_api::consul::decode_config_entry),
+        ..Settings::default()
+    };
+    let routes = services(registry.clone(), settings);
     let serving = Server::builder()
         .add_routes(routes)
         .serve_with_incoming(TcpListenerStream::new(listener));

@@ -96,6 +96,34 @@ fn a_hangup_reads_the_settings_again_and_ends_nothing() {
     assert!(server.0.wait().unwrap().success());
 }
 
+#[test]
+fn the_ca_of_a_development_server_works_without_options() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Server::start(directory.path(), &["dev"], &[]);
+    let mut out = BufReader::new(server.0.stdout.take().unwrap());
+    let grpc = line_with(&mut out, "gRPC");
+    let address = grpc
+        .split_whitespace()
+        .find(|word| word.contains("127.0.0.1:"))
+        .unwrap();
+    let ca = |words: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
+        let output = command
+            .args(["ca", "--addr", address])
+            .args(words)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let first = ca(&["roots"]);
+    assert!(ca(&["set", "--leaf-ttl", "1h"]).contains("leaf lifetime  1h\nsigning        works"));
+    assert!(ca(&["rotate"]).contains("retired within"));
+    let both = ca(&["roots"]);
+    assert!(!ca(&["retire"]).contains("old root"));
+    assert_eq!(both, ca(&["roots"]) + &first);
+}
+
 /// `systemctl enable --now` on the first of three hosts must return. Otherwise the second one is never started.
 #[test]
 fn a_server_that_waits_for_others_counts_as_started_and_names_them() {
