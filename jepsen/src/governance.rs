@@ -36,10 +36,14 @@ pub(crate) fn create_files(directory: &Path, binary: &Path) -> io::Result<()> {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("spine governance init: {said}")));
     }
+    write_secret(&directory.join(ROOT_TOKEN), ROOT_SECRET.as_bytes())
+}
+
+/// Writes a new file that only its owner may read.
+pub(crate) fn write_secret(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
-    let token = options.write(true).create_new(true).mode(0o600);
-    let mut token = token.open(directory.join(ROOT_TOKEN))?;
-    io::Write::write_all(&mut token, ROOT_SECRET.as_bytes())
+    let mut file = options.write(true).create_new(true).mode(0o600).open(path)?;
+    io::Write::write_all(&mut file, content)
 }
 
 /// Returns the arguments for a server of a governed cluster, without the mode.

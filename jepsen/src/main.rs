@@ -100,7 +100,7 @@ struct Matrix {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "register,set,watch,catalog,outage,append,lock,lease,backup,revocation"
+        default_value = "register,set,watch,catalog,outage,append,lock,lease,backup,revocation,mesh"
     )]
     workload: Vec<Workload>,
     /// Kinds of faults to run them with

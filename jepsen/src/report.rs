@@ -127,7 +127,12 @@ fn row(
         | Workload::Append
         | Workload::Backup
         | Workload::Revocation => true,
-        Workload::Catalog | Workload::Outage | Workload::Cluster | Workload::Lock | Workload::Lease => false,
+        Workload::Catalog
+        | Workload::Outage
+        | Workload::Cluster
+        | Workload::Lock
+        | Workload::Lease
+        | Workload::Mesh => false,
     };
     ReportRow {
         workload,

@@ -24,7 +24,7 @@ use crate::{
     net::Node,
     report::{self, ReportRow, RunConditions},
     schedule::{FaultKind, Schedule},
-    workload::{self, Context, RunningWorkload},
+    workload::{self, Context, RunningWorkload, Sidecars},
 };
 
 /// Time for which the clients continue after the last fault: the cluster must recover, and the history must show that.
@@ -198,6 +198,7 @@ fn spec(plan: &RunPlan) -> ClusterSpec {
         own_clocks: plan.faults.contains(&FaultKind::Clock),
         changes: plan.faults.contains(&FaultKind::Membership),
         governed: plan.workloads.contains(&Workload::Revocation),
+        sealed: plan.workloads.contains(&Workload::Mesh),
         without_flushes: plan.without_flushes,
         directory: plan.directory.clone(),
         seed: plan.seed,
@@ -213,9 +214,14 @@ fn run_workloads(
     endpoints: Endpoints,
 ) -> Result<Vec<String>, Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    // The sidecars must serve before the time of the faults begins.
+    let has_mesh = plan.workloads.contains(&Workload::Mesh);
+    let sidecars = has_mesh.then(|| runtime.block_on(Sidecars::start(&endpoints, &plan.directory)));
+    let sidecars = sidecars.transpose()?;
     let clock = Clock::start();
     let recorder = Recorder::create(&plan.directory.join("history.jsonl"), clock)?;
     let (context, stop) = Context::new(recorder.clone(), endpoints, plan.rate, plan.seed, &plan.directory);
+    let context = context.with_sidecars(sidecars);
     let workloads = plan.workloads.iter().copied().chain([Workload::Cluster]);
     let running: Vec<RunningWorkload> = {
         let _inside = runtime.enter();

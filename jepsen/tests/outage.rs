@@ -55,6 +55,7 @@ fn nobody_leaves_by_mistake() {
         own_clocks: false,
         changes: false,
         governed: false,
+        sealed: false,
         without_flushes: false,
         directory: directory.path().to_owned(),
         seed: 1,

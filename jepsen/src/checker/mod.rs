@@ -18,6 +18,7 @@
 //! * [`lease`]: a lease ends neither early nor late, and all its keys are deleted at once.
 //! * [`backup`]: a restored snapshot holds the state of its index.
 //! * [`revocation`]: a revoked credential writes nothing.
+//! * [`mesh`]: no request through sidecars fails that a direct call would have served.
 //! * [`cluster`]: terms and indexes never fall, and the cluster recovers from all faults.
 
 pub mod append;
@@ -30,6 +31,7 @@ pub mod lease;
 pub mod ledger;
 pub mod linearizable;
 pub mod lock;
+pub mod mesh;
 pub mod model;
 pub mod order;
 mod outage;
@@ -156,6 +158,7 @@ pub fn check(
             Workload::Lease => lease::check(history, context),
             Workload::Backup => backup::check(history),
             Workload::Revocation => revocation::check(history),
+            Workload::Mesh => mesh::check(history, context),
             Workload::Cluster => cluster::check(history, histories, context),
         };
         (*workload, findings)

@@ -17,7 +17,7 @@ pub use self::native::Native;
 pub(crate) use self::native::{row, text};
 use crate::{
     endpoint::Endpoint,
-    history::{Call, Dialect, Process, Recorder, Response, Workload},
+    history::{Call, Dialect, MeshAction, Process, Recorder, Response, Workload},
 };
 
 /// Deadline of a call. The servers' own deadline is 5 s, so the history records their response, and not a timeout of
@@ -114,6 +114,7 @@ impl Call {
             | Self::Alive { .. }
             | Self::Save { .. } => true,
             Self::Transact(transaction) => transaction.is_read(),
+            Self::Mesh { action } => matches!(action, MeshAction::Proxied | MeshAction::Direct),
             Self::Write { .. }
             | Self::Cas { .. }
             | Self::Delete { .. }

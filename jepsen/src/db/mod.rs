@@ -41,6 +41,8 @@ pub struct ClusterSpec {
     pub changes: bool,
     /// True if the cluster asks for credentials, see [`crate::governance`].
     pub governed: bool,
+    /// True if the servers have a sealing key, so that they can sign certificates.
+    pub sealed: bool,
     /// True if flushes do nothing, because strace responds in place of the kernel: a planted defect that power cuts
     /// must reveal.
     pub without_flushes: bool,
@@ -84,6 +86,9 @@ impl Cluster {
             ));
         }
         fs::create_dir_all(&spec.directory)?;
+        if spec.sealed {
+            governance::write_secret(&spec.directory.join(server::SEAL_KEY), &[7; 32])?;
+        }
         if spec.governed {
             governance::create_files(&spec.directory, &spec.binary)?;
         }

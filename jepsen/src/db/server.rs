@@ -36,6 +36,7 @@ pub struct Server {
     clock: Option<FakeClock>,
     /// Arguments of a governed cluster.
     governance: Option<[String; 5]>,
+    seal_key: Option<PathBuf>,
     without_flushes: bool,
     /// Bytes of the output that were already searched for panics.
     searched: usize,
@@ -49,6 +50,9 @@ pub(super) enum DataLocation {
     /// Directory on the machine's disk.
     Directory(PathBuf),
 }
+
+/// File with the sealing key, in the directory of the run.
+pub(super) const SEAL_KEY: &str = "seal.key";
 
 /// Ports. They are the same on each server, because each has its own IP address.
 const HTTP: u16 = 8500;
@@ -81,6 +85,7 @@ impl Server {
             governance: spec
                 .governed
                 .then(|| governance::server_arguments(&spec.directory)),
+            seal_key: spec.sealed.then(|| spec.directory.join(SEAL_KEY)),
             without_flushes: spec.without_flushes,
             searched: 0,
         }
@@ -180,6 +185,9 @@ impl Server {
             // The server has its own process group, so that it doesn't get the signals that a terminal sends to the
             // harness.
             .process_group(0);
+        if let Some(key) = &self.seal_key {
+            command.arg("--seal-key").arg(key);
+        }
         if self.is_open {
             command.args(["--peer-addr", &self.peer().to_string()]);
         }

@@ -38,6 +38,8 @@ pub enum Workload {
     Backup,
     /// Additions with credentials that are revoked while they are in use.
     Revocation,
+    /// Requests through sidecars, while splits and certificates change.
+    Mesh,
     /// Samples of every server. Runs beside all other workloads.
     Cluster,
 }
@@ -56,6 +58,7 @@ impl Workload {
             Self::Lease => "lease",
             Self::Backup => "backup",
             Self::Revocation => "revocation",
+            Self::Mesh => "mesh",
             Self::Cluster => "cluster",
         }
     }
@@ -305,6 +308,11 @@ pub enum Call {
         /// Accessor id of a token, or file of a grant.
         credential: String,
     },
+    /// Change or use the service mesh.
+    Mesh {
+        /// The action.
+        action: MeshAction,
+    },
     /// Save a snapshot of the whole state in a file.
     Save {
         /// The file.
@@ -312,6 +320,20 @@ pub enum Call {
         /// True for a stale snapshot: the server saves its local state, however old.
         stale: bool,
     },
+}
+
+/// Operation of the workload `mesh`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MeshAction {
+    /// Store the split with this number. Sidecars that use it put the number into their responses.
+    Split(u64),
+    /// Replace the root of the CA.
+    Rotate,
+    /// Call the service through a sidecar.
+    Proxied,
+    /// Call an instance of the service without any sidecar.
+    Direct,
 }
 
 /// Version of a key that a compare-and-set expects.
@@ -327,6 +349,11 @@ pub struct Expect {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
+    /// Response of a service.
+    Served {
+        /// Number of the split by which a sidecar routed the request.
+        split: Option<u64>,
+    },
     /// Response to a read.
     Row {
         /// The key's row; `None`: the key is absent.

@@ -16,8 +16,8 @@ mod write;
 pub(crate) use self::transaction::{list_of, list_text};
 pub use self::{
     line::{
-        Call, Dialect, Expect, InstanceState, KeyEvent, Line, Observation, Process, Response, Row,
-        StampedLine, Workload,
+        Call, Dialect, Expect, InstanceState, KeyEvent, Line, MeshAction, Observation, Process, Response,
+        Row, StampedLine, Workload,
     },
     read::{History, ObservationRecord, Operation, Outcome, ReadError},
     transaction::{ConflictCheck, Step, Transaction},

@@ -9,6 +9,7 @@ mod backup;
 mod good;
 mod lease;
 mod lock;
+mod mesh;
 mod outage;
 mod plant_cluster;
 mod plant_keys;
@@ -348,6 +349,15 @@ const CHECKER_TESTS: &[CheckerTest] = &[
             ("write accepted", revocation::write_accepted),
             ("late effect", revocation::late_effect),
             ("applied after it", revocation::applied_after),
+        ],
+    },
+    CheckerTest {
+        name: "mesh",
+        good: mesh::good,
+        check: |history| checker::mesh::check(history, CheckContext::faults(&[])),
+        errors: &[
+            ("request fails", mesh::request_fails),
+            ("sidecar stands still", mesh::sidecar_stands_still),
         ],
     },
     CheckerTest {

@@ -73,7 +73,7 @@ fn written(index: u64) -> Response {
 }
 
 /// Chooses an operation for which `holds` is true.
-fn pick<'a>(
+pub(super) fn pick<'a>(
     history: &'a mut History,
     rng: &mut StdRng,
     holds: fn(&Operation) -> bool,

@@ -81,6 +81,7 @@ impl Store {
             | Call::Acquire { .. }
             | Call::Release { .. }
             | Call::RevokeCredential { .. }
+            | Call::Mesh { .. }
             | Call::Save { .. } => unreachable!("made without the store"),
         }
     }

@@ -11,11 +11,13 @@ mod cluster;
 mod instance;
 mod lease;
 mod lock;
+mod mesh;
 mod outage;
 mod owned_lease;
 mod register;
 mod revocation;
 mod set;
+mod sidecars;
 mod watch;
 
 use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
@@ -32,6 +34,7 @@ use crate::{
 pub(crate) use self::append::transaction;
 pub use self::backup::BACKUPS;
 pub use self::cluster::{await_caught_up, await_same_content};
+pub use self::sidecars::Sidecars;
 
 /// Context that all clients of a run share.
 #[derive(Clone, Debug)]
@@ -46,6 +49,7 @@ pub struct Context {
     /// Directory for other files, such as snapshots.
     directory: Arc<Path>,
     stopped: channel::Receiver<bool>,
+    sidecars: Option<Arc<Sidecars>>,
 }
 
 /// Handle that stops all workloads.
@@ -76,8 +80,15 @@ impl Context {
             seed,
             directory: directory.into(),
             stopped,
+            sidecars: None,
         };
         (context, Stop(sender))
+    }
+
+    /// Adds the sidecars of the workload `mesh`.
+    pub fn with_sidecars(mut self, sidecars: Option<Sidecars>) -> Self {
+        self.sidecars = sidecars.map(Arc::new);
+        self
     }
 
     /// Creates clients for all servers, with their own connections.
@@ -178,6 +189,7 @@ pub fn start(workload: Workload, context: &Context) -> RunningWorkload {
         Workload::Lease => running.watch = Some(lease::start(context, workers)),
         Workload::Backup => backup::start(context, workers),
         Workload::Revocation => running.revocation = Some(revocation::start(context, workers)),
+        Workload::Mesh => mesh::start(context, workers),
         Workload::Cluster => cluster::start(context, workers),
     }
     running

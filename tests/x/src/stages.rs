@@ -165,15 +165,32 @@ fn jepsen(workspace: &Workspace, time: &str) -> Vec<Stage> {
         let arguments = ["run", "--workload", workload, "--time", time, "--fault", fault];
         stages.push(harness(&name, workspace, &arguments));
     }
+    stages.push(mesh_under_faults(workspace));
     stages
+}
+
+/// Traffic through real sidecars, while servers are killed, paused and cut off.
+fn mesh_under_faults(workspace: &Workspace) -> Stage {
+    let mut run = harness_command(workspace, &["run", "--workload", "mesh", "--time", "45s"]);
+    run.args(["--fault", "kill,pause,partition,route"]);
+    let environment = workspace.target.join("x/envoy");
+    let requirements = workspace.root.join("tests/compat/envoy/requirements.txt");
+    Stage::prepared("jepsen, mesh", move || {
+        run.env("SPINE_ENVOY_BINARY", install::envoy(&environment, &requirements)?);
+        Ok(run)
+    })
 }
 
 /// One command of the harness. The files that it leaves are in the target directory.
 fn harness(name: &str, workspace: &Workspace, arguments: &[&str]) -> Stage {
+    Stage::tool(name, harness_command(workspace, arguments))
+}
+
+fn harness_command(workspace: &Workspace, arguments: &[&str]) -> Command {
     let mut run = Command::new(workspace.target.join("debug/spine-jepsen"));
     run.args(arguments).current_dir(&workspace.target);
     run.env("SPINE_BIN", binary(&workspace.target));
-    Stage::tool(name, run)
+    run
 }
 
 /// Seeds to simulate.
@@ -240,6 +257,7 @@ fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
     vec![
         smoke("bench, for errors", &[]),
         smoke("bench --scale, for errors", &["--scale"]),
+        smoke("bench --mesh, for errors", &["--mesh"]),
     ]
 }
 
