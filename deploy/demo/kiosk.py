@@ -17,12 +17,12 @@ from fastapi import FastAPI
 from hms_spine import aio
 
 
-def kiosk(name: str, url: str) -> FastAPI:
+def kiosk(name: str, url: str, version: str | None = None) -> FastAPI:
     """Creates the service `name`, which other programs reach at `url`."""
 
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-        async with aio.Spine().serving(name, url, check=False):
+        async with aio.Spine().serving(name, url, id=version and f"{name}-{version}", version=version, check=False):
             yield
 
     app = FastAPI(title=name, lifespan=lifespan)
@@ -34,7 +34,8 @@ def kiosk(name: str, url: str) -> FastAPI:
     @app.post("/{request:path}")
     def take(request: str) -> dict[str, object]:
         # A real kiosk would send the mail or store the photo here.
-        return {"kiosk": name, "pid": os.getpid(), "request": request, "status": "queued"}
+        answer: dict[str, object] = {"kiosk": name, "pid": os.getpid(), "request": request, "status": "queued"}
+        return {**answer, "version": version} if version else answer
 
     return app
 
@@ -45,11 +46,12 @@ def main() -> None:
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, required=True)
     parser.add_argument("--url", help="URL at which other programs reach the kiosk; default: http://HOST:PORT")
+    parser.add_argument("--version", help="version of the kiosk; its ID is then NAME-VERSION")
     options = parser.parse_args()
     url = options.url or f"http://{options.host}:{options.port}"
     # The port is opened before the registration, so that an early request waits for the kiosk and isn't refused.
     with socket.create_server((options.host, options.port), backlog=128) as listener:
-        server = uvicorn.Server(uvicorn.Config(kiosk(options.name, url), log_level="info"))
+        server = uvicorn.Server(uvicorn.Config(kiosk(options.name, url, options.version), log_level="info"))
         server.run(sockets=[listener])
 
 

@@ -22,12 +22,15 @@ import sys
 import time
 import urllib.request
 import venv
+from collections.abc import Callable
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 PACKAGE = ROOT / "client" / "python"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
+
+PORTS = {"registry": 8500, "its gRPC": 8502, "email-svc": 5001, "photo-svc": 5002, "gateway": 8080}
 
 # Time limits in seconds for the start and the end of a program. Generous, for machines under load.
 READY_WITHIN = 180.0
@@ -43,7 +46,7 @@ class Trouble(Exception):
 
 
 class Program:
-    """One of the four programs: its command, and its process while it runs."""
+    """One program of the demo: its command, and its process while it runs."""
 
     def __init__(self, name: str, command: list[str], url: str, ready: str, log: Path, reg_url: str) -> None:
         """Creates a program without starting it. `ready`: path below `url` that returns 200 once it is ready."""
@@ -140,15 +143,15 @@ def registry_binary() -> Path:
     return binary
 
 
-def environment(directory: Path) -> Path:
-    """Returns the interpreter of a virtual environment with the pinned packages and `hms_spine`.
+def environment(directory: Path, *further: str) -> Path:
+    """Returns the interpreter of a virtual environment with the pinned packages, `further` ones and `hms_spine`.
 
     Creates the environment at the first start, and again when its packages or the version of Python change.
     """
     content_hash = hashlib.sha256()
     for part in (HERE / "requirements.txt", PACKAGE / "pyproject.toml"):
         content_hash.update(part.read_bytes())
-    content_hash.update(f"{PACKAGE} {sys.version}".encode())
+    content_hash.update(f"{PACKAGE} {sys.version} {further}".encode())
     hash_file = directory / "made-from"
     python = directory / "bin" / "python"
     if not hash_file.exists() or hash_file.read_text() != content_hash.hexdigest():
@@ -156,7 +159,7 @@ def environment(directory: Path) -> Path:
         shutil.rmtree(directory, ignore_errors=True)
         venv.create(directory, with_pip=True)
         pip = [str(python), "-m", "pip", "--quiet", "--disable-pip-version-check", "install", "--no-deps"]
-        must([*pip, "--requirement", str(HERE / "requirements.txt")])
+        must([*pip, "--requirement", str(HERE / "requirements.txt"), *further])
         must([*pip, "--no-build-isolation", "--editable", str(PACKAGE)])
         hash_file.write_text(content_hash.hexdigest())
     return python
@@ -189,6 +192,17 @@ def obey(line: str, by_name: dict[str, Program]) -> None:
         print(program.told(), flush=True)
 
 
+def take_commands(all_programs: list[Program]) -> None:
+    """Carries out commands until `quit` or the end of the input."""
+    print("ready: start|stop|kill NAME, status, quit", flush=True)
+    by_name = {program.name: program for program in all_programs}
+    for line in sys.stdin:
+        if line.strip() == "quit":
+            break
+        if line.strip():
+            obey(line, by_name)
+
+
 def demonstrate(all_programs: list[Program]) -> None:
     """Starts the programs, carries out commands until `quit` or the end of the input, and ends the programs."""
     registry, *others = all_programs
@@ -203,23 +217,23 @@ def demonstrate(all_programs: list[Program]) -> None:
                 print(program.told(), flush=True)
         print(f"watch:  {registry.url}/ui/", flush=True)
         print(f"try:    curl -X POST {gateway.url}/email/apply", flush=True)
-        print("ready: start|stop|kill NAME, status, quit", flush=True)
-        by_name = {program.name: program for program in all_programs}
-        for line in sys.stdin:
-            if line.strip() == "quit":
-                break
-            if line.strip():
-                obey(line, by_name)
+        take_commands(all_programs)
     finally:
         # The registry ends last, so that the kiosks can deregister themselves.
         for program in reversed(all_programs):
             program.stop()
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    ports = "8500,8502,5001,5002,8080"
-    parser.add_argument("--ports", default=ports, help=f"registry, its gRPC, email-svc, photo-svc, gateway [{ports}]")
+def with_resolver(ports: list[int], home: Path) -> None:
+    """Runs the form of the demo in which the gateway finds the kiosks itself."""
+    demonstrate(programs(ports, registry_binary(), environment(home / "python"), home / "logs"))
+
+
+def main(form: Callable[[list[int], Path], None], description: str | None, ports: dict[str, int]) -> int:
+    """Runs a form of the demo with the options of the command line. `ports` are its default ports by name."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    default = ",".join(map(str, ports.values()))
+    parser.add_argument("--ports", default=default, help=f"{', '.join(ports)} [{default}]")
     home = TARGET / "demo"
     parser.add_argument("--home", type=Path, default=home, help=f"directory of Python environment and logs [{home}]")
     options = parser.parse_args()
@@ -227,10 +241,11 @@ def main() -> int:
     try:
         if sys.version_info < PYTHON:
             raise Trouble(f"Python {sys.version.split()[0]} is too old: use {PYTHON[0]}.{PYTHON[1]} or newer")
-        logs = options.home.resolve() / "logs"
-        logs.mkdir(parents=True, exist_ok=True)
-        numbers = [int(port) for port in options.ports.split(",")]
-        demonstrate(programs(numbers, registry_binary(), environment(options.home.resolve() / "python"), logs))
+        numbers = options.ports.split(",")
+        if len(numbers) != len(ports) or not all(number.isdecimal() for number in numbers):
+            raise Trouble(f"--ports needs {len(ports)} numbers, such as {default}")
+        (options.home / "logs").mkdir(parents=True, exist_ok=True)
+        form([int(number) for number in numbers], options.home.resolve())
     except KeyboardInterrupt:
         pass
     except Trouble as trouble:
@@ -240,4 +255,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(with_resolver, __doc__, PORTS))

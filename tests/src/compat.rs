@@ -72,6 +72,20 @@ pub fn go_program(name: &str, client: &Path) -> PathBuf {
     directory.join("client")
 }
 
+/// Program of a package from conda-forge, in one version.
+pub fn conda_program(name: &str, version: &str) -> PathBuf {
+    let directory = installed(name, &[], version, |directory| {
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--channel", "conda-forge", "--prefix"]);
+        must(
+            create
+                .arg(directory.join("environment"))
+                .arg(format!("{name}={version}")),
+        );
+    });
+    directory.join("environment/bin").join(name)
+}
+
 /// Command that builds `source` (a package or a file) into `program`, with the installed Go toolchain.
 pub fn go_build(program: &Path, source: &Path) -> Command {
     let mut go = Command::new("go");

@@ -5,7 +5,9 @@
 //! The compose file describes the same with containers. Its commands are run without containers, in namespaces of their own
 //! (root).
 //!
-//! Both install Python packages by name. Run by `cargo x compat`.
+//! The second form releases a new version of a kiosk through Envoy, and Prometheus measures it.
+//!
+//! All install Python packages by name. Run by `cargo x compat`.
 
 #![expect(
     clippy::print_stderr,
@@ -21,6 +23,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use spine_testbed::process::Process;
 use spine_tests::spine_process::{self, free_address};
 use spine_tests::{compat, http, namespace, wait};
 
@@ -43,7 +46,7 @@ const REMOVED_WITHIN: Duration = Duration::from_mins(2);
 
 #[test]
 fn a_kiosk_goes_and_comes_back_and_the_other_never_notices() {
-    let mut demo = Demo::start();
+    let mut demo = Demo::start::<5>("run.py");
     let first = demo.email_becomes(200);
     assert_eq!(first["kiosk"], "email-svc");
     assert_eq!(demo.listed(), ["consul", "email-svc", "photo-svc"]);
@@ -79,7 +82,8 @@ fn a_kiosk_goes_and_comes_back_and_the_other_never_notices() {
     demo.say("start email-svc", "email-svc runs");
     demo.email_becomes(200);
 
-    demo.end();
+    // Four programs, and the kiosk twice more.
+    demo.end(6);
 }
 
 #[test]
@@ -131,6 +135,94 @@ fn the_commands_of_the_compose_file_bring_it_up() {
             });
         }
     });
+}
+
+#[test]
+fn a_release_through_the_mesh_fails_no_request_and_is_measured() {
+    let mut demo = Demo::start::<9>("mesh.py");
+    // Of 200 requests. A share of 20 % is within five standard deviations.
+    for (step, expected) in [
+        ("version 2 waits", 0..=0),
+        ("version 2 comes in", 12..=68),
+        ("version 2 takes over", 200..=200),
+        ("version 1 is gone", 200..=200),
+    ] {
+        let line = demo.said.iter().find(|line| line.starts_with(step)).expect(step);
+        let is_said = |new| line.contains(&format!("v1={} v2={new}; 0 of", 200 - new));
+        assert!(expected.into_iter().any(is_said), "{line}");
+    }
+
+    let prometheus = Prometheus::start(&demo.registry);
+    let dashboard = fs::read(directory().join("../grafana/mesh.json")).expect("the dashboard is there");
+    let dashboard: Value = serde_json::from_slice(&dashboard).expect("it is JSON");
+    let panels = dashboard["panels"].as_array().expect("it has panels");
+    let errors = panels
+        .iter()
+        .find(|panel| text(panel, "title").starts_with("Error rate"));
+    let errors = errors.expect("one of them shows errors");
+    for panel in panels {
+        prometheus.await_value(panel, |value| {
+            if panel == errors {
+                value == 0.0
+            } else {
+                value > 0.0
+            }
+        });
+    }
+    demo.say("kill kiosk-v2", "kiosk-v2 stopped");
+    prometheus.await_value(errors, |value| value > 0.0);
+    demo.end(6);
+}
+
+/// Prometheus with the job in `deploy/prometheus/mesh.yml`.
+struct Prometheus {
+    queries: String,
+    _process: Process,
+    _place: tempfile::TempDir,
+}
+
+impl Prometheus {
+    fn start(registry: &str) -> Self {
+        let (place, address) = (
+            tempfile::tempdir().expect("a temporary directory"),
+            free_address(),
+        );
+        let job = fs::read_to_string(directory().join("../prometheus/mesh.yml")).expect("the job is there");
+        let job = job.replace("127.0.0.1:8500", registry.trim_start_matches("http://"));
+        fs::write(place.path().join("job.yml"), job.replace("15s", "1s")).expect("it can be written");
+        // Debian builds Prometheus without Consul's service discovery.
+        let mut command = Command::new(compat::conda_program("prometheus", "2.34.0"));
+        command
+            .args(["--config.file=job.yml", "--storage.tsdb.path=data"])
+            .arg(format!("--web.listen-address={address}"))
+            .current_dir(&place);
+        let mut process = Process::new("prometheus", place.path().join("log"));
+        process.start(&mut command).expect("it starts");
+        Self {
+            queries: format!("http://{address}/api/v1/query"),
+            _process: process,
+            _place: place,
+        }
+    }
+
+    /// Waits until a panel shows a certain value for version 2 of the kiosk.
+    fn await_value(&self, panel: &Value, is_wanted: impl Fn(f64) -> bool) {
+        let query = text(&panel["targets"][0], "expr")
+            .replace("$service", "email-svc")
+            .replace("$__rate_interval", "1m");
+        let url = reqwest::Url::parse_with_params(&self.queries, [("query", query)]).expect("a URL");
+        let value = wait::until(text(panel, "title"), SOON, || {
+            let answer = http::get_json(url.as_str())?;
+            let mut series = answer["data"]["result"].as_array()?.iter();
+            let series = series.find(|series| series["metric"]["version"] == "v2")?;
+            series["value"][1]
+                .as_str()?
+                .parse()
+                .ok()
+                .filter(|value| is_wanted(*value))
+        });
+        eprintln!("{}: {value}", panel["title"]);
+    }
 }
 
 /// Starts a program, and lets it run on.
@@ -197,18 +289,24 @@ struct Demo {
     registry: String,
     gateway: String,
     pids: Vec<String>,
+    /// Lines that were heard so far.
+    said: Vec<String>,
 }
 
 impl Demo {
-    /// Starts the demo on free ports, and waits until it is ready.
-    fn start() -> Self {
-        let ports: [u16; 5] = std::array::from_fn(|_| free_address().port());
+    /// Starts a form of the demo on free ports, and waits until it is ready.
+    fn start<const PORTS: usize>(script: &str) -> Self {
+        let ports: [u16; PORTS] = std::array::from_fn(|_| free_address().port());
         let named = ports.map(|port| port.to_string()).join(",");
         let mut child = Command::new("python3")
             .arg("-B")
-            .arg(directory().join("run.py"))
+            .arg(directory().join(script))
             .args(["--ports", &named, "--home"])
-            .arg(PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("demo"))
+            .arg(
+                PathBuf::from(env!("CARGO_TARGET_TMPDIR"))
+                    .join("demo")
+                    .join(script),
+            )
             .env("SPINE_BIN", spine_process::binary())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -233,6 +331,7 @@ impl Demo {
             registry: format!("http://127.0.0.1:{}", ports[0]),
             gateway: format!("http://127.0.0.1:{}", ports[4]),
             pids: Vec::new(),
+            said: Vec::new(),
         };
         demo.hear("ready", STARTED_WITHIN);
         demo
@@ -257,6 +356,7 @@ impl Demo {
             if let Some((_, rest)) = line.split_once("pid ") {
                 self.pids.extend(rest.split(',').next().map(str::to_owned));
             }
+            self.said.push(line.clone());
             if line.starts_with(beginning) {
                 return;
             }
@@ -301,19 +401,14 @@ impl Demo {
     }
 
     /// Sends `quit`. Checks that the demo ends successfully, and that no process which it started is left.
-    fn end(mut self) {
+    fn end(mut self, started: usize) {
         let input = self.input.as_mut().expect("open until the end");
         writeln!(input, "quit").expect("the demo reads its input");
         let status = wait::until("the demo ends", SOON * 2, || {
             self.child.try_wait().expect("a child can be waited for")
         });
         assert!(status.success(), "{status}");
-        assert_eq!(
-            self.pids.len(),
-            6,
-            "four, and the kiosk twice more: {:?}",
-            self.pids
-        );
+        assert_eq!(self.pids.len(), started, "{:?}", self.pids);
         for pid in &self.pids {
             assert!(
                 !is_of_the_demo(pid),
@@ -340,5 +435,5 @@ impl Drop for Demo {
 fn is_of_the_demo(pid: &str) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let line = String::from_utf8_lossy(&line);
-    line.contains("deploy/demo/") || line.contains("--http-addr")
+    line.contains("deploy/demo/") || line.contains("--http-addr") || line.contains("python-mesh")
 }
