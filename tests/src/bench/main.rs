@@ -12,6 +12,7 @@
 //! | `--grants` | puts to three servers that use TLS, without credentials and with thousands of grants |
 //! | `--scale [--only keys\|install\|fanout]` | limits of three servers: see [`scale`] |
 //! | `--mirror` | first copy of a large registry, and the lag while clients move |
+//! | `--mesh` | one server: changes of single endpoints, while hundreds of proxies are connected |
 //! | `--embedded` | cost of a registry inside another program |
 //!
 //! `--quick` takes less time. `--smoke` only checks that everything works.
@@ -23,6 +24,7 @@ mod everyday;
 mod grants;
 mod http;
 mod load;
+mod mesh;
 mod mirror;
 mod puts;
 mod scale;
@@ -41,7 +43,7 @@ use self::{
 type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "[--everyday | --watchers | --puts | --grants | --scale [--only keys|install|fanout] | \
-                     --mirror | --embedded] [--quick | --smoke]";
+                     --mesh | --mirror | --embedded] [--quick | --smoke]";
 
 /// Size of the load, and number of runs.
 struct Plan {
@@ -115,6 +117,7 @@ fn main() -> BenchResult {
         "--puts",
         "--grants",
         "--scale",
+        "--mesh",
         "--embedded",
         "--mirror",
     ];
@@ -148,6 +151,10 @@ fn main() -> BenchResult {
         Some("--scale") => {
             use scale::Plan;
             scale::measure(&size.pick(Plan::WHOLE, Plan::QUICK, Plan::SMOKE), &parts)
+        }
+        Some("--mesh") => {
+            use mesh::Plan;
+            mesh::measure(&size.pick(Plan::WHOLE, Plan::QUICK, Plan::SMOKE), &binary()?)
         }
         Some("--embedded") => embedded::measure(),
         Some("--mirror") => {

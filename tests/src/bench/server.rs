@@ -1,6 +1,7 @@
 //! The measured server process.
 
 use std::{
+    ffi::OsStr,
     net::SocketAddr,
     path::Path,
     process::Stdio,
@@ -39,11 +40,17 @@ pub(crate) struct Usage {
 impl Server {
     /// Starts a server on a data directory, and waits until it is ready.
     pub(crate) async fn start(binary: &Path, data: &Path) -> BenchResult<Self> {
+        Self::start_with(binary, data, &[]).await
+    }
+
+    /// The same, with further arguments.
+    pub(crate) async fn start_with(binary: &Path, data: &Path, arguments: &[&OsStr]) -> BenchResult<Self> {
         let [http, grpc] = [free_address(), free_address()];
         let began = Instant::now();
         let child = Command::new(binary)
             .arg("serve")
             .args(server_arguments("open", "bench", data, http, grpc))
+            .args(arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .kill_on_drop(true)
