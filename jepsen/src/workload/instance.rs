@@ -18,7 +18,7 @@ use crate::history::InstanceState;
 
 /// Time for which a flapping service is healthy, and then unhealthy.
 const FLAP: Duration = Duration::from_millis(700);
-/// Longest time that a connection is kept open.
+/// Longest time that a connection is kept open without a request, or without an answer.
 const HELD: Duration = Duration::from_secs(30);
 /// Pause between attempts to bind a port that the system has not released yet.
 const REBIND_PAUSE: Duration = Duration::from_millis(20);
@@ -89,7 +89,7 @@ async fn serve(listener: TcpListener, address: SocketAddr, mut state: watch::Rec
             accepted = accepted => {
                 if let Ok((stream, _)) = accepted {
                     let state = *state.borrow();
-                    connections.spawn(timeout(HELD, answer(stream, state, born)));
+                    connections.spawn(answer(stream, state, born));
                 }
             }
             Some(_) = connections.join_next() => {}
@@ -101,7 +101,7 @@ async fn serve(listener: TcpListener, address: SocketAddr, mut state: watch::Rec
 async fn answer(mut stream: TcpStream, state: InstanceState, born: Instant) -> io::Result<()> {
     let mut request = Vec::new();
     loop {
-        if stream.read_buf(&mut request).await? == 0 {
+        if timeout(HELD, stream.read_buf(&mut request)).await?? == 0 {
             return Ok(());
         }
         if !request.ends_with(b"\r\n\r\n") {
