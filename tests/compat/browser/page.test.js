@@ -72,7 +72,6 @@ test("an edit doesn't overwrite another one, and an earlier value can be restore
 });
 
 test("the page and its forms follow the rights of a grant", async () => {
-  spine("governance", "mode", "writes");
   await logIn(grant);
   for (const [key, decision, result] of [["app/new", "allowed", "History"], ["other", "refused", "log in with a credential"]]) {
     await page.goto("/ui/dc1/access/check");

@@ -46,6 +46,7 @@ async function fill() {
   await put(`kv/${encodeURIComponent(MARKUP)}`, `earlier ${MARKUP}`);
   await put(`kv/${encodeURIComponent(MARKUP)}?acquire=${session.ID}`, MARKUP);
 
+  spine("governance", "mode", "writes");
   await put("acl/bootstrap", { BootstrapSecret: TOKEN });
   await put("acl/token", { Description: MARKUP });
   spine("governance", "init", "--out", "keys");
