@@ -155,7 +155,7 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
     page.table(
         visit,
         "checks",
-        ["State", "Check", "Of", "Kind", "Notes", "Output"],
+        ["State", "Check", "Instance", "Node", "Kind", "Notes", "Output"],
         &checks,
         |check| {
             let definition = &check.definition;
@@ -166,10 +166,8 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
                 } else {
                     &definition.name
                 }),
-                definition
-                    .service
-                    .as_ref()
-                    .map_or_else(|| quiet(format!("node {}", check.node)), text),
+                definition.service.as_ref().map_or_else(|| quiet("all"), text),
+                text(&check.node),
                 quiet(definition.kind.as_str()),
                 shown(&definition.notes),
                 shown(&check.output),

@@ -45,11 +45,12 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
     page.table(
         visit,
         "metadata",
-        ["Instance", "Metadata"],
+        ["Instance", "Node", "Metadata"],
         &described,
         |endpoint| {
             cells![
                 instance_link(endpoint),
+                text(&endpoint.node.name),
                 pairs(&endpoint.instance.service.meta).map(wrapped)
             ]
         },
