@@ -36,7 +36,7 @@ test("an empty registry shows a command that works", async () => {
   await page.goto("/ui/");
   spine(...(await page.locator("pre").textContent()).split(" ").slice(1));
   await link("photo").click();
-  await link(/^photo-/).click();
+  await link("photo@127.0.0.1:8001").click();
   await link("Deregister…").click();
   await press("Deregister");
   assert.deepEqual(JSON.parse(await call("GET", "catalog/service/photo")), []);
