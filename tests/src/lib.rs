@@ -11,6 +11,7 @@
 //!   registry.
 //! - [`local_api`] serves the native API in this process, on a registry in memory.
 //! - [`mirror`] runs `spine mirror`, and moves clients from one registry to another.
+//! - [`prometheus`] runs a Prometheus server.
 //! - [`rounds`] sets how long tests of faults take.
 //! - [`trace`] records the events of a simulation, so that two runs can be compared.
 
@@ -25,6 +26,7 @@ pub mod http;
 pub mod local_api;
 pub mod mirror;
 pub mod namespace;
+pub mod prometheus;
 pub mod release;
 pub mod rounds;
 pub mod server;

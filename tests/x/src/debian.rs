@@ -39,6 +39,10 @@ const NEEDED: &[(&[&str], &str)] = &[
     // Old registry of the mirror.
     (&["etcd", "--version"], "etcd-server"),
     (&["etcdctl", "version"], "etcd-client"),
+    // Alerts and dashboard. The package brings promtool.
+    (&["prometheus", "--version"], "prometheus"),
+    // Signs JWTs for logins.
+    (&["openssl", "version"], "openssl"),
     // Stops a disk.
     (&["fsfreeze", "--version"], "util-linux"),
 ];

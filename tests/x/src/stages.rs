@@ -101,6 +101,7 @@ fn clients(workspace: &Workspace) -> Stage {
             "browser",
             "backups",
             "guide",
+            "monitoring",
         ],
     )
 }
