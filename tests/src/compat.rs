@@ -9,6 +9,13 @@ use std::process::{Command, Output};
 
 use sha2::{Digest, Sha256};
 
+/// Folder with the lock files of a client, and with the program that tests it.
+pub fn client_folder(client: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("compat/clients")
+        .join(client)
+}
+
 /// Python environment with exactly the packages that `requirements` locks.
 pub fn python_environment(name: &str, requirements: &Path) -> PathBuf {
     installed(name, &[requirements], &version_of("python3"), |directory| {
@@ -55,6 +62,11 @@ pub fn node_modules(name: &str, client: &Path) -> PathBuf {
 
 /// Program of the Go module in `client`, built with exactly the versions that its `go.sum` locks.
 pub fn go_program(name: &str, client: &Path) -> PathBuf {
+    go_package(name, client, ".")
+}
+
+/// The same for any main package that the module in `client` requires, such as one of its tools.
+pub fn go_package(name: &str, client: &Path, package: &str) -> PathBuf {
     let mut files: Vec<PathBuf> = fs::read_dir(client)
         .expect("the client is there")
         .map(|entry| entry.expect("an entry").path())
@@ -64,7 +76,7 @@ pub fn go_program(name: &str, client: &Path) -> PathBuf {
     let version = output(Command::new("go").arg("version"));
     let directory = installed(name, &files, &version, |directory| {
         must(
-            go_build(&directory.join("client"), Path::new("."))
+            go_build(&directory.join("client"), Path::new(package))
                 .env("GOFLAGS", "-mod=readonly")
                 .current_dir(client),
         );

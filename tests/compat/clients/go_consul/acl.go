@@ -67,12 +67,7 @@ func aclPolicy(c *api.Client) {
 
 // as is a client that sends the secret of a token.
 func as(token *api.ACLToken) *api.Client {
-	config := api.DefaultConfig()
-	config.Address = address
-	config.Token = token.SecretID
-	client, err := api.NewClient(config)
-	must(err)
-	return client
+	return connect(&api.Config{Address: address, Token: token.SecretID})
 }
 
 func mayWrite(c *api.Client, key string) bool {
@@ -156,6 +151,7 @@ func aclRole(c *api.Client) {
 	named, _, err := c.ACL().RoleReadByName("apps", nil)
 	must(err)
 	equal(named, role)
+	equal(result(c.ACL().RoleRead(role.ID, nil)), role)
 	token, _, err := c.ACL().TokenCreate(&api.ACLToken{Roles: []*api.ACLTokenRoleLink{{ID: role.ID}}}, nil)
 	must(err)
 	equal(token.Roles[0].Name, "apps")
@@ -251,6 +247,76 @@ func aclLogin(c *api.Client) {
 	login.BearerToken = message + "." + encode([]byte("another signature"))
 	_, _, err = c.ACL().Login(login, nil)
 	refused(err, "Unexpected response code: 403 (Permission denied: the JWT isn't accepted")
-	_, err = c.ACL().AuthMethodDelete("ci", nil)
-	must(err)
+}
+
+// aclLoginRules changes and removes the auth method and the binding rule of aclLogin.
+func aclLoginRules(c *api.Client) {
+	acl := c.ACL()
+	method := result(acl.AuthMethodRead("ci", nil))
+	method.Description = "jobs"
+	result(acl.AuthMethodUpdate(method, nil))
+	equal(result(acl.AuthMethodList(nil))[0].Description, "jobs")
+	rule := result(acl.BindingRuleList("ci", nil))[0]
+	rule.BindName = "fixed"
+	result(acl.BindingRuleUpdate(rule, nil))
+	equal(result(acl.BindingRuleRead(rule.ID, nil)).BindName, "fixed")
+	value(acl.BindingRuleDelete(rule.ID, nil))
+	that("the rule is gone", result(acl.BindingRuleRead(rule.ID, nil)) == nil)
+	value(acl.AuthMethodDelete("ci", nil))
+	that("the method is gone", result(acl.AuthMethodRead("ci", nil)) == nil)
+}
+
+// appToken creates a token for the keys below app/. With a lifetime of 0, it doesn't expire.
+func appToken(c *api.Client, lifetime time.Duration) *api.ACLToken {
+	return result(c.ACL().TokenCreate(&api.ACLToken{Policies: []*api.ACLLink{{Name: "app"}}, ExpirationTTL: lifetime}, nil))
+}
+
+func aclFiltered(c *api.Client) {
+	app := as(appToken(c, 0))
+	all := metadata(app.KV().List("", nil))
+	equal(all.DefaultACLPolicy, "deny")
+	equal(all.ResultsFilteredByACLs, true)
+	equal(metadata(app.KV().List("app/", nil)).ResultsFilteredByACLs, false)
+}
+
+// aclQueryToken finds a service that only the token of the prepared query may read.
+func aclQueryToken(c *api.Client) {
+	app := as(appToken(c, 0))
+	for token, instances := range map[string]int{"": 0, management: 1} {
+		query := &api.PreparedQueryDefinition{Name: fmt.Sprint("photos-", instances), Token: token, Service: api.ServiceQuery{Service: "photo"}}
+		id := result(c.PreparedQuery().Create(query, nil))
+		equal(len(result(app.PreparedQuery().Execute(id, nil)).Nodes), instances)
+	}
+}
+
+func aclExpiry(c *api.Client) {
+	that("a token works until it expires", mayWrite(as(appToken(c, time.Hour)), "app/a"))
+	app := as(appToken(c, time.Second))
+	eventually("the token expires", func() bool { return put(app, "app/a") != nil })
+	refused(put(app, "app/a"), "403 (ACL not found")
+}
+
+func aclAnonymous(c *api.Client) {
+	nobody := connect(&api.Config{Address: address})
+	refused(put(nobody, "app/a"), "anonymous token lacks permission 'key:write'")
+	token := result(c.ACL().TokenRead("00000000-0000-0000-0000-000000000002", nil))
+	token.Policies = []*api.ACLLink{{Name: "app"}}
+	result(c.ACL().TokenUpdate(token, nil))
+	must(put(nobody, "app/a"))
+}
+
+// hostTokens replaces the tokens of an agent. The default one counts for clients that send none.
+func hostTokens(c *api.Client) {
+	secret := arguments[0]
+	agent := as(&api.ACLToken{SecretID: secret}).Agent()
+	refused(errorOf(c.Agent().UpdateDefaultACLToken(secret, nil)), "403 (")
+	value(agent.UpdateAgentACLToken(secret, nil))
+	value(agent.UpdateConfigFileRegistrationToken(secret, nil))
+	refused(put(c, "a"), "anonymous token lacks permission")
+	value(agent.UpdateDefaultACLToken(secret, nil))
+	must(put(c, "a"))
+	refused(errorOf(agent.UpdateAgentRecoveryACLToken(secret, nil)), "501 (not supported")
+	refused(errorOf(agent.UpdateAgentMasterACLToken(secret, nil)), "501 (not supported")
+	refused(errorOf(agent.UpdateReplicationACLToken(secret, nil)), "501 (not supported")
+	refused(errorOf(agent.UpdateDNSToken(secret, nil)), "501 (not supported")
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -57,16 +58,20 @@ func agentHost(c *api.Client) {
 // agentMonitor follows the log of the server while it reads its settings again.
 func agentMonitor(c *api.Client) {
 	stop := make(chan struct{})
-	lines, err := c.Agent().Monitor("debug", stop, nil)
-	must(err)
+	defer close(stop)
+	text, objects := value(c.Agent().Monitor("debug", stop, nil)), value(c.Agent().MonitorJSON("info", stop, nil))
 	must(c.Agent().Reload())
+	lineWith(text, "read again")
+	that("the line has its level", strings.Contains(lineWith(objects, "read again"), `"level":"INFO"`))
+}
+
+func lineWith(lines chan string, text string) string {
 	timeout := time.After(soon)
 	for {
 		select {
 		case line := <-lines:
-			if strings.Contains(line, "read again") {
-				close(stop)
-				return
+			if strings.Contains(line, text) {
+				return line
 			}
 		case <-timeout:
 			fail("no line within %v", soon)
@@ -127,4 +132,19 @@ func snapshot(c *api.Client) {
 	pairs, _, err := c.KV().List("saved/", nil)
 	must(err)
 	that("keys", len(pairs) == 1 && string(pairs[0].Value) == "1")
+}
+
+func agentVersion(c *api.Client) {
+	equal(value(c.Agent().Version())["HumanVersion"], value(c.Agent().Self())["Config"]["Version"])
+}
+
+func agentMetrics(c *api.Client) {
+	equal(gauge(c, "spine_raft_is_leader"), float32(1))
+	metrics := value(c.Agent().Metrics())
+	that("there are counters and samples", len(metrics.Counters) > 0 && len(metrics.Samples) > 0)
+}
+
+func gauge(c *api.Client, name string) float32 {
+	gauges := value(c.Agent().Metrics()).Gauges
+	return gauges[slices.IndexFunc(gauges, func(gauge api.GaugeValue) bool { return gauge.Name == name })].Value
 }

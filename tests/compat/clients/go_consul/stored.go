@@ -39,6 +39,7 @@ func preparedQuery(c *api.Client) {
 	read, _, err := c.PreparedQuery().Get(id, nil)
 	must(err)
 	equal(read[0].Service.ServiceMeta, definition.Service.ServiceMeta)
+	equal(result(c.PreparedQuery().List(nil)), read)
 
 	_, err = c.PreparedQuery().Delete(id, nil)
 	must(err)
@@ -197,4 +198,34 @@ func userEvents(c *api.Client) {
 	_, _, err = c.Event().Fire(&api.UserEvent{Name: "go-deploy", Payload: []byte("2")}, nil)
 	must(err)
 	equal(<-woken, "2")
+}
+
+func routerEntry(c *api.Client) {
+	router := &api.ServiceRouterConfigEntry{Kind: api.ServiceRouter, Name: "web-chain", Routes: []api.ServiceRoute{{
+		Match: &api.ServiceRouteMatch{HTTP: &api.ServiceRouteHTTPMatch{
+			PathPrefix: "/new", Methods: []string{"GET"}, Header: []api.ServiceRouteHTTPMatchHeader{{Name: "x-beta", Present: true}},
+		}},
+		Destination: &api.ServiceRouteDestination{ServiceSubset: "v2", PrefixRewrite: "/", NumRetries: 2, RequestTimeout: time.Second},
+	}}}
+	equal(stored(c, router).Routes, router.Routes)
+	chain := result(c.DiscoveryChain().Get("web-chain", nil, nil)).Chain
+	route := chain.Nodes[chain.StartNode].Routes[0]
+	equal(route.Definition.Match, router.Routes[0].Match)
+	equal(chain.Targets[chain.Nodes[route.NextNode].Resolver.Target].ServiceSubset, "v2")
+}
+
+// globalEntries writes the two entries that apply to all services.
+func globalEntries(c *api.Client) {
+	defaults := &api.ProxyConfigEntry{Kind: api.ProxyDefaults, Name: api.ProxyConfigGlobal, Config: map[string]any{"protocol": "grpc"}}
+	equal(stored(c, defaults).Config, defaults.Config)
+	equal(result(c.DiscoveryChain().Get("any", nil, nil)).Chain.Protocol, "grpc")
+	value(c.ConfigEntries().Delete(api.ProxyDefaults, api.ProxyConfigGlobal, nil))
+	mesh := &api.MeshConfigEntry{HTTP: &api.MeshHTTPConfig{SanitizeXForwardedClientCert: true}}
+	equal(stored(c, mesh).HTTP, mesh.HTTP)
+}
+
+// stored writes a config entry and reads it back.
+func stored[E api.ConfigEntry](c *api.Client, entry E) E {
+	that("the entry is written", result(c.ConfigEntries().Set(entry, nil)))
+	return result(c.ConfigEntries().Get(entry.GetKind(), entry.GetName(), nil)).(E)
 }

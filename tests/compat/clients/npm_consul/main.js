@@ -1,11 +1,13 @@
-// npm `consul`, unmodified, against the server at the address given as the only argument.
-// Prints `ok NAME` or `FAIL NAME why` for each check.
+// npm `consul`, unmodified, against the server at the address given as the first argument. The second one names the
+// suite: `open` or `acl`. Prints `ok NAME` or `FAIL NAME why` for each check, and then `unused NAME` for each call of the
+// client that wasn't made.
 "use strict";
 
 const { EventEmitter } = require("node:events");
 const assert = require("node:assert/strict");
 const http = require("node:http");
 const Consul = require("consul");
+const { trackCalls } = require("./calls");
 
 // Milliseconds in which a server under test has to do what it does at once; generous, for loaded machines.
 const SOON = 10_000;
@@ -14,6 +16,7 @@ const QUIET = 700;
 
 const [host, port] = process.argv[2].split(":");
 const consul = new Consul({ host, port: Number(port) });
+const unusedCalls = trackCalls(consul);
 
 const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
@@ -61,7 +64,7 @@ async function refuses(call, status, text) {
 
 const state = async (service) => (await consul.health.checks(service))[0].Status;
 
-const checks = {
+const openChecks = {
   async status() {
     const leader = await consul.status.leader();
     assert.ok(leader);
@@ -306,6 +309,64 @@ const checks = {
   },
 
   // The client's own loop of blocking queries: one event for each change of its key, none for others.
+  async "query/explain"() {
+    const { ID } = await consul.query.create({ name: "explained", service: { service: "web" } });
+    // The client expects a list, though Consul sends an object. So only the response has the result.
+    const ctx = Object.assign(new EventEmitter(), { includeResponse: true });
+    const [response] = await consul.query.explain({ query: "explained", ctx });
+    assert.equal(response.body.Query.ID, ID);
+  },
+
+  async "agent/control"() {
+    const [member] = await consul.agent.members();
+    await consul.agent.reload();
+    await consul.agent.join(member.Addr);
+    await consul.agent.forceLeave(member.Name);
+    assert.deepEqual(await consul.agent.members(), [member]);
+    await refuses(consul.agent.forceLeave("nobody"), 400, /No node found/);
+  },
+
+  async "catalog/external-node"() {
+    await consul.catalog.register({
+      node: "external",
+      address: "10.9.9.9",
+      service: { id: "db-1", service: "db", port: 5432 },
+      check: { checkid: "up", name: "up", serviceid: "db-1", status: "warning" },
+    });
+    assert.equal((await consul.catalog.node.services("external")).Services["db-1"].Port, 5432);
+    assert.equal(await state("db"), "warning");
+    await consul.catalog.deregister("external");
+    assert.deepEqual(await consul.catalog.service.nodes("db"), []);
+  },
+
+  async "connect/sidecar"() {
+    await consul.agent.service.register({ name: "meshed", port: 80, connect: { sidecarservice: {} } });
+    const [proxy] = await consul.catalog.connect.nodes("meshed");
+    assert.equal(proxy.ServiceProxy.DestinationServiceName, "meshed");
+    await consul.agent.service.deregister("meshed");
+  },
+
+  async session() {
+    const { ID } = await consul.session.create({ name: "holder", ttl: "10m", lockdelay: "0s" });
+    assert.equal(await consul.kv.set({ key: "held", value: "a", acquire: ID }), true);
+    assert.equal((await consul.kv.get("held")).Session, ID);
+    const session = await consul.session.info(ID);
+    assert.deepEqual([session.Name, session.LockDelay], ["holder", 0]);
+    assert.deepEqual(await consul.session.list(), [session]);
+    assert.deepEqual(await consul.session.node(session.Node), [session]);
+    assert.equal((await consul.session.renew(ID))[0].ID, ID);
+    await consul.session.destroy(ID);
+    assert.equal((await consul.kv.get("held")).Session, undefined);
+  },
+
+  async txn() {
+    const operation = (Verb, Value) => ({ KV: { Verb, Key: "in-txn", Value } });
+    const { Results } = await consul.transaction.create([operation("set", btoa("x")), operation("get")]);
+    assert.equal(atob(Results[1].KV.Value), "x");
+    await assert.rejects(consul.transaction.create([operation("delete"), operation("get")]), { statusCode: 409 });
+    assert.equal((await consul.kv.get("in-txn")).Value, "x");
+  },
+
   async watch() {
     await consul.kv.set("watch", "0");
     const watch = consul.watch({ method: consul.kv.get, options: { key: "watch", wait: "30s" } });
@@ -327,9 +388,25 @@ const checks = {
   },
 };
 
+// Checks against a server that requires a credential for everything, and has no token yet.
+const aclChecks = {
+  async "acl/bootstrap"() {
+    await refuses(consul.kv.set("a", "x"), 403, /anonymous token lacks permission/);
+    const token = (await consul.acl.bootstrap()).SecretID;
+    assert.equal(await consul.kv.set({ key: "a", value: "x", token }), true);
+    assert.equal((await consul.acl.replication()).Enabled, false);
+  },
+
+  async "acl/legacy"() {
+    for (const call of ["create", "update", "destroy", "info", "clone", "list"]) {
+      await refuses(consul.acl.legacy[call]({ id: "a" }), 410, /legacy ACL system was removed/);
+    }
+  },
+};
+
 async function main() {
   let failed = 0;
-  for (const [name, check] of Object.entries(checks)) {
+  for (const [name, check] of Object.entries({ open: openChecks, acl: aclChecks }[process.argv[3]])) {
     try {
       await check();
       console.log(`ok ${name}`);
@@ -339,6 +416,7 @@ async function main() {
       console.log(`FAIL ${name} ${String(error.message).replaceAll("\n", " ")} ${place.trim()}`);
     }
   }
+  for (const name of unusedCalls) console.log(`unused ${name}`);
   // Not by itself: a blocked query that should have ended keeps its connection open.
   process.exit(failed ? 1 : 0);
 }

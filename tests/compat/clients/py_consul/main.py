@@ -1,28 +1,45 @@
 """Tests the unmodified client `py-consul` with a server.
 
-The first argument is the server's address. With the second argument `acl`, the tests are those of access control.
+The arguments are the server's address and a suite: `open`, `acl`, `cluster` with four servers as PID@ADDRESS, or `host`
+with a management token. After the report, a line `unused NAME` names each call of the client that wasn't made.
 """
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Callable
 from functools import partial
 
-from consul import ACLPermissionDenied, Check, Consul, ConsulException
+from consul import Check, Consul, ConsulException
 
+import acl
 import both
+import calls
+import mesh
+import operate
 from report import Report, raises, wakes_only_for
 
 
-def main(address: str) -> int:
-    host, port = address.split(":")
+def main(address: str, suite: str, *arguments: str) -> int:
+    calls.record()
     report = Report()
+    if suite == "cluster":
+        operate.run_on_cluster(report, [client(server.split("@")[1]) for server in arguments])
+    elif suite == "host":
+        report.check("host/tokens", partial(acl.host_tokens, partial(client, address), *arguments))
+    else:
+        {"open": run, "acl": acl.run}[suite](report, partial(client, address))
+    for name in calls.unused():
+        print("unused", name)
+    return 1 if report.failed else 0
 
-    def connect() -> Consul:
-        return Consul(host, int(port))
 
+def client(address: str, token: str | None = None) -> Consul:
+    host, port = address.split(":")
+    return Consul(host, int(port), token=token)
+
+
+def run(report: Report, connect: Callable[[], Consul]) -> None:
     both.run(report, connect)
     c = connect()
     for name, check in {
@@ -33,76 +50,24 @@ def main(address: str) -> int:
         "filter/health": filter_health,
         "filter/agent": filter_agent,
         "filter/errors": filter_errors,
-        "connect/ca-roots": ca_roots,
+        "connect/ca-roots": mesh.ca_roots,
+        "connect/ca-leaf": mesh.ca_leaf,
+        "connect/ca-configuration": mesh.ca_configuration,
+        "connect/sidecar": mesh.sidecar,
+        "connect/intentions": mesh.intentions,
         "config": config,
         "discovery-chain": discovery_chain,
+        "session": session,
+        "txn": txn,
+        "agent/control": operate.agent_control,
+        "agent/metrics": operate.agent_metrics,
+        "operator/autopilot": operate.autopilot,
+        "coordinate": operate.coordinate,
+        "unsupported": operate.unsupported,
+        "snapshot": operate.snapshot,
     }.items():
         report.check(name, partial(check, c))
     report.check("filter/blocking", partial(filter_blocking, c, connect()))
-    return 1 if report.failed else 0
-
-
-def acl(address: str) -> int:
-    """Runs the tests of access control. The server is in the mode `all`, and has no token yet."""
-    host, port = address.split(":")
-    report = Report()
-    management = Consul(host, int(port))
-
-    def connect(token: str) -> Consul:
-        return Consul(host, int(port), token=token)
-
-    def bootstrap() -> None:
-        raises(ACLPermissionDenied, "anonymous token lacks permission 'key:read'", lambda: management.kv.get("x"))
-        token = management.acl.bootstrap()
-        assert token["Policies"][0]["Name"] == "global-management"
-        management.token = token["SecretID"]
-        assert management.acl.token.read_self()["AccessorID"] == token["AccessorID"]
-        raises(ACLPermissionDenied, "ACL bootstrap no longer allowed", management.acl.bootstrap)
-
-    report.check("acl/bootstrap", bootstrap)
-    report.check("acl/policy", partial(acl_policy, management))
-    report.check("acl/token", partial(acl_token, management, connect))
-    report.check("acl/role", partial(acl_role, management, connect))
-    return 1 if report.failed else 0
-
-
-def acl_policy(c: Consul) -> None:
-    rules = {"key_prefix": {"app/": {"policy": "write"}}, "acl": "read"}
-    policy = c.acl.policy.create("app", rules=rules, description="keys of the app")
-    assert json.loads(c.acl.policy.read(policy["ID"])["Rules"]) == rules
-    assert {row["Name"] for row in c.acl.policy.list()} == {"app", "global-management", "builtin/global-read-only"}
-    changed = c.acl.policy.update(policy["ID"], "app", rules={"key_prefix": {"app/": {"policy": "write"}}})
-    assert changed["ModifyIndex"] > policy["ModifyIndex"]
-    raises(ConsulException, "already exists", lambda: c.acl.policy.create("app"))
-    wrong = {"key": {"a": {"policy": "all"}}}
-    raises(ConsulException, "Failed to parse ACL rules", lambda: c.acl.policy.create("wrong", rules=wrong))
-    assert c.acl.policy.delete(c.acl.policy.create("short-lived")["ID"])
-
-
-def acl_token(c: Consul, connect: Callable[[str], Consul]) -> None:
-    token = c.acl.token.create(policies_name=["app"], description="the app", expiration_ttl="1h")
-    app = connect(token["SecretID"])
-    assert app.kv.put("app/a", "x")
-    raises(ACLPermissionDenied, "lacks permission 'key:write' on \"other\"", lambda: app.kv.put("other", "x"))
-    accessor = token["AccessorID"]
-    assert c.acl.token.read(accessor)["SecretID"] == "<hidden>"
-    c.acl.token.update(accessor, description="nothing any more")
-    raises(ACLPermissionDenied, "lacks permission", lambda: app.kv.put("app/a", "x"))
-    copy = c.acl.token.clone(accessor, description="a copy")
-    assert copy["Description"] == "a copy"
-    assert len(c.acl.token.list()) == 4
-    assert c.acl.token.delete(accessor)
-    raises(ACLPermissionDenied, "ACL not found", lambda: app.kv.get("app/a"))
-
-
-def acl_role(c: Consul, connect: Callable[[str], Consul]) -> None:
-    role = c.acl.role.create("apps", policies_name=["app"])
-    assert c.acl.role.read_by_name("apps") == role
-    token = c.acl.token.create(roles_name=["apps"])
-    assert connect(token["SecretID"]).kv.put("app/a", "x")
-    assert [row["ID"] for row in c.acl.role.list()] == [role["ID"]]
-    assert c.acl.role.delete(role["ID"])
-    assert c.acl.role.read(role["ID"]) is None
 
 
 def meta_and_weights(c: Consul) -> None:
@@ -197,15 +162,6 @@ def filter_errors(c: Consul) -> None:
     raises(ConsulException, text, lambda: c.agent.services(filter_expr="ID = x"))
 
 
-def ca_roots(c: Consul) -> None:
-    for roots in (c.connect.ca.roots(), c.agent.connect.ca.roots()):
-        active = roots["ActiveRootID"]
-        (root,) = [root for root in roots["Roots"] if root["ID"] == active]
-        assert root["Active"] is True
-        assert root["RootCert"].startswith("-----BEGIN CERTIFICATE-----")
-        assert roots["TrustDomain"].endswith(".consul")
-
-
 def config(c: Consul) -> None:
     assert c.config.set("service-defaults", "shop", {"protocol": "http", "Meta": {"Team_Name": "a"}})
     entry = c.config.get("service-defaults", "shop")
@@ -230,6 +186,29 @@ def discovery_chain(c: Consul) -> None:
     assert chain["Targets"]["plain.default.default.dc2"]["ConnectTimeout"] == "33s"
 
 
+def session(c: Consul) -> None:
+    holder, other = c.session.create("holder", ttl=600, lock_delay=0, behavior="delete"), c.session.create("other")
+    assert c.kv.put("held", "a", acquire=holder)
+    assert not c.kv.put("held", "b", acquire=other)
+    _, info = c.session.info(holder)
+    assert (info["Name"], info["Behavior"], info["LockDelay"], info["TTL"]) == ("holder", "delete", 0, "600s"), info
+    assert c.session.renew(holder)["ID"] == holder
+    for _, rows in (c.session.list(), c.session.node(info["Node"])):
+        assert {row["ID"] for row in rows} == {holder, other}
+    assert c.session.destroy(holder)
+    assert c.kv.get("held")[1] is None
+    raises(ConsulException, "not found", lambda: c.session.renew(holder))
+
+
+def txn(c: Consul) -> None:
+    def operation(verb: str, **fields: str) -> dict[str, object]:
+        return {"KV": {"Verb": verb, "Key": "in-txn", **fields}}
+
+    assert c.txn.put([operation("set", Value="eA=="), operation("get")])["Results"][1]["KV"]["Value"] == "eA=="
+    raises(ConsulException, "409", lambda: c.txn.put([operation("delete"), operation("get")]))
+    assert c.kv.get("in-txn")[1]["Value"] == b"x"
+
+
 def filter_blocking(c: Consul, other: Consul) -> None:
     c.agent.service.register("sieve", service_id="sieve-1", tags=["x"])
     rows = wakes_only_for(
@@ -241,5 +220,4 @@ def filter_blocking(c: Consul, other: Consul) -> None:
 
 
 if __name__ == "__main__":
-    run = acl if sys.argv[2:] == ["acl"] else main
-    sys.exit(run(sys.argv[1]))
+    sys.exit(main(*sys.argv[1:]))
