@@ -2,4 +2,7 @@
 //!
 //! The clients are installed by name, with the versions locked in `tests/compat/clients/`, or as packages of the system.
 
+mod consul_template;
+mod curl;
 mod libraries;
+mod prometheus;
