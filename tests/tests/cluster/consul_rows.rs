@@ -1,6 +1,7 @@
 //! `tests/compat/consul-rows.tsv`: all rows of the Consul dialect that this release covers, with their states and tests.
 //!
-//! A row is `done` only if it names a test, and each test that it names must exist. Tests have names of these forms:
+//! A row is `done` only if it names a test, and each test that it names must exist. A row that is marked `core` or
+//! `expected` must be `done`, and one of its tests must use a real client. Tests have names of these forms:
 //!
 //! | form | meaning |
 //! |---|---|
@@ -15,6 +16,17 @@ use std::path::{Path, PathBuf};
 
 const MARKS: [&str; 4] = ["core", "expected", "later", "never"];
 const STATES: [&str; 3] = ["done", "not-yet", "never"];
+/// Beginnings of the names of tests in which a real client talks to the binary.
+const WITH_REAL_CLIENT: [&str; 8] = [
+    "go_consul:",
+    "hms_spine:",
+    "npm_consul:",
+    "py_consul:",
+    "python_consul:",
+    "tutorial:",
+    "tests/tests/consul_compat/",
+    "tests/tests/dns.rs#",
+];
 
 #[test]
 fn every_row_is_whole_and_its_tests_are_there() {
@@ -36,6 +48,10 @@ fn every_row_is_whole_and_its_tests_are_there() {
         if !MARKS.contains(&mark) || !STATES.contains(&state) || (mark == "never") != (state == "never") {
             complain("has an unknown mark or state, or a state against its mark");
         }
+        if matches!(mark, "core" | "expected") && (state != "done" || !tests.split(' ').any(has_real_client))
+        {
+            complain("must be done, with a test that uses a real client");
+        }
         match tests {
             "-" if state == "done" => complain("is done without a test"),
             "-" => {}
@@ -45,6 +61,12 @@ fn every_row_is_whole_and_its_tests_are_there() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+fn has_real_client(test: &str) -> bool {
+    WITH_REAL_CLIENT
+        .iter()
+        .any(|beginning| test.starts_with(beginning))
 }
 
 fn exists(test: &str) -> bool {
@@ -76,17 +98,17 @@ fn has_function(file: &Path, name: &str) -> bool {
         .any(|form| text.contains(form))
 }
 
-/// Source files of a client's program: its own file, and the one that both Python clients share.
+/// Files of a client's program: its own, and the one that both of Consul's Python clients share.
 fn programs(client: &str) -> Vec<String> {
     let clients = root().join("tests/compat/clients");
-    let own = ["main.py", "main.js", "main.go"].map(|name| clients.join(client).join(name));
-    let shared = clients.join("python_common/both.py");
-    let is_python = own[0].is_file();
-    let files = own
-        .into_iter()
+    let own = fs::read_dir(clients.join(client)).into_iter().flatten().flatten();
+    let shared =
+        matches!(client, "py_consul" | "python_consul").then(|| clients.join("python_common/both.py"));
+    let files = own.map(|entry| entry.path()).chain(shared);
+    files
         .filter(|file| file.is_file())
-        .chain(is_python.then_some(shared));
-    files.map(|file| read(&file)).collect()
+        .map(|file| read(&file))
+        .collect()
 }
 
 fn read(file: &Path) -> String {
