@@ -76,6 +76,11 @@ impl Block {
 pub struct Blocks(Vec<Block>);
 
 impl Blocks {
+    /// Code blocks of any Markdown text.
+    pub fn of(text: &str) -> Self {
+        Self(fenced(text))
+    }
+
     /// Text of the file `name`.
     pub fn file(&self, name: &str) -> &str {
         self.one(name, |block| block.file_name() == Some(name))

@@ -4,5 +4,6 @@
 
 mod consul_template;
 mod curl;
+mod examples;
 mod libraries;
 mod prometheus;
