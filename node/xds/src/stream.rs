@@ -181,7 +181,7 @@ impl Stream {
             (Some(nonce), None) => subscription.acknowledge(nonce),
             (Some(nonce), Some(_)) => subscription.reject(nonce, is_complete),
         };
-        let resumes = trusts_versions && !subscription.is_open();
+        let is_first = !subscription.is_open();
         match names {
             RequestedNames::Changed {
                 added,
@@ -189,17 +189,25 @@ impl Stream {
                 versions,
             } => {
                 subscription.change(kind, &added, &removed);
-                if resumes {
+                if is_first {
+                    // The names count in any case, so that nothing is removed while it is in use.
+                    let parse = |text: &str| {
+                        if trusts_versions {
+                            Version::parse(text)
+                        } else {
+                            Version::default()
+                        }
+                    };
                     subscription.resume(
                         versions
                             .iter()
-                            .map(|(name, version)| (name.as_str().into(), Version::parse(version))),
+                            .map(|(name, version)| (name.as_str().into(), parse(version))),
                     );
                 }
             }
             RequestedNames::All { names, version } => {
                 subscription.replace(kind, &names);
-                if resumes {
+                if is_first && trusts_versions {
                     self.resume(kind, version);
                 }
             }

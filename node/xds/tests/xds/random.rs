@@ -7,6 +7,7 @@ use proptest::{
     collection::vec,
     prelude::*,
     sample::{select, subsequence},
+    test_runner::RngSeed,
 };
 use serde_json::{Value, json};
 use spine_xds::{Identity, ResourceType};
@@ -154,8 +155,25 @@ fn the_version_of_dropped_routes_does_not_count() {
     }
 }
 
+/// A stream breaks while a changed cluster waits for its endpoints, and the next server doesn't have that cluster any more.
+#[test]
+fn endpoints_in_use_are_not_removed() {
+    let timeout = json!({"Kind": "service-resolver", "Name": "api", "ConnectTimeout": "1s"});
+    play(vec![
+        (Step::Wait, 20),
+        (Step::Configure(timeout), 1),
+        (Step::Split("api", 20), 0),
+        (Step::Reconnect, 20),
+    ]);
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(128) })]
+    // `PROPTEST_RNG_SEED` and `PROPTEST_CASES` give other histories.
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(128)
+    })]
 
     #[test]
     fn all_histories_end_in_the_same_configuration(steps in vec((step(), 0..6_usize), 1..25)) {
