@@ -11,3 +11,4 @@ mod operations;
 mod quota;
 mod recover;
 mod traces;
+mod web_page;

@@ -53,7 +53,11 @@ fn add_authorities(page: &mut Page, visit: &Visit, tables: &Governance) {
             validity(visit, is_revoked(tables, &authority.name), None),
             text(&authority.name),
             authority.parent.as_ref().map(text),
-            text(authority.longest_lifetime),
+            if authority.longest_lifetime.0 == 0 {
+                quiet("no limit")
+            } else {
+                text(authority.longest_lifetime)
+            },
             first_tags(authority.ceiling.rules()),
         ]
     });
