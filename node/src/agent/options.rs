@@ -128,8 +128,9 @@ pub struct Settings {
 }
 
 /// Credential of the agent itself.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) enum AgentCredential {
+    #[default]
     None,
     Token(String),
     /// File with the token. It is read for each call, so that it can be replaced.

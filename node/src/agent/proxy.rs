@@ -284,9 +284,9 @@ mod tests {
     use crate::{
         agent::{
             host::Presence,
-            registrar::DefinitionFiles,
             servers::tests::{MockServer, OK},
         },
+        definitions::registrar::DefinitionFiles,
         world::net::OsNet,
     };
 
@@ -298,6 +298,7 @@ mod tests {
             node: spine_core::NodeName::parse("web7").unwrap(),
             servers: servers.clone(),
             files: DefinitionFiles::open(None).unwrap(),
+            tokens: Arc::default(),
             presence: Arc::new(watch::Sender::new(Presence::Registered)),
         };
         let proxy = Arc::new(Proxy::new(servers, Arc::new(control)));

@@ -32,6 +32,7 @@ impl TokenKind {
 }
 
 /// Tokens of an agent. They are kept in memory only.
+#[derive(Default)]
 pub(super) struct Tokens {
     /// Credential of the agent from its options.
     configured: AgentCredential,

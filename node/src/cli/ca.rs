@@ -54,7 +54,7 @@ impl Ca {
         let status = CaStatus::from(mesh.ca().await?);
         match (self.command, self.printing.output) {
             (CaCommand::Roots, format @ (Format::Json | Format::Yaml)) => {
-                print::data(streams, format, &status.roots)?
+                print::data(streams, format, &status.roots)?;
             }
             (CaCommand::Roots, Format::Table) => {
                 for root in status.roots {

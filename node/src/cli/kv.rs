@@ -367,7 +367,7 @@ async fn compact(
     let index = client.kv.compact(revision).await?;
     match format {
         Format::Json | Format::Yaml => {
-            print::data(streams, format, &json!({ "revision": revision, "index": index }))?
+            print::data(streams, format, &json!({ "revision": revision, "index": index }))?;
         }
         Format::Table => writeln!(streams.out, "history begins at revision {revision}")?,
     }

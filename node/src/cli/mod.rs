@@ -369,7 +369,7 @@ async fn dispatch(
             match output {
                 Format::Table => writeln!(streams.out, "spine {version}")?,
                 format @ (Format::Json | Format::Yaml) => {
-                    print::data(streams, format, &serde_json::json!({ "version": version }))?
+                    print::data(streams, format, &serde_json::json!({ "version": version }))?;
                 }
             }
             Ok(())

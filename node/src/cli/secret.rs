@@ -170,7 +170,7 @@ fn read_file(path: &Path, value: &mut Vec<u8>) -> std::io::Result<usize> {
 fn stored(streams: &mut Streams<'_>, format: Format, name: &str, version: u64) -> Result<(), Failure> {
     match format {
         Format::Json | Format::Yaml => {
-            print::data(streams, format, &json!({ "name": name, "version": version }))?
+            print::data(streams, format, &json!({ "name": name, "version": version }))?;
         }
         Format::Table => writeln!(streams.out, "stored: {name}, version {version}")?,
     }

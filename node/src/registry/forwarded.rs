@@ -26,7 +26,7 @@ impl NodeRegistry {
         };
         let submitted: Vec<_> = requests.into_iter().enumerate().map(submit).collect();
         self.answers(submitted, |position, applied| {
-            self.end_trace(traced.remove(&position), applied)
+            self.end_trace(traced.remove(&position), applied);
         })
         .await
     }

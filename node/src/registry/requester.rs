@@ -119,6 +119,7 @@ mod tests {
 
     fn requester(dialect: Dialect) -> Requester {
         Requester {
+            trace: None,
             credential: Some(Credential("s3cret".into())),
             address: Some("10.0.0.7:4711".into()),
             dialect,
