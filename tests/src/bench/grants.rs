@@ -1,5 +1,6 @@
 //! Puts to three servers in the mode `open`, and in the mode `writes` with thousands of grants in use. All connections use TLS
 //! in both modes. One cluster is switched between them, so that other load on the machine affects both.
+//! The turns are shorter than a checkpoint takes, because one that falls into a single turn would decide the comparison.
 
 use std::{
     collections::BTreeMap,
@@ -52,23 +53,19 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) const WHOLE: Self = Self {
-        runs: 7,
+        runs: 100,
         clients: 100,
         grants: 10_000,
-        warm_up: Duration::from_secs(5),
-        measured: Duration::from_secs(15),
+        warm_up: Duration::from_millis(200),
+        measured: Duration::from_millis(800),
     };
     pub(crate) const QUICK: Self = Self {
-        runs: 5,
-        warm_up: Duration::from_secs(3),
-        measured: Duration::from_secs(8),
+        runs: 50,
         ..Self::WHOLE
     };
     pub(crate) const SMOKE: Self = Self {
         runs: 1,
         grants: 100,
-        warm_up: Duration::from_millis(500),
-        measured: Duration::from_secs(1),
         ..Self::WHOLE
     };
 }
