@@ -25,6 +25,11 @@ const RULES: &[Rule] = &[
         never: &["openraft", "sled"],
     },
     Rule {
+        name: "spine-etcd-proto",
+        ours: &[],
+        never: &["openraft", "sled"],
+    },
+    Rule {
         name: "spine-grant",
         ours: &["spine-core"],
         never: &["tokio", "openraft", "sled", "axum"],
@@ -72,6 +77,7 @@ const RULES: &[Rule] = &[
             "spine-node",
             "spine-client",
             "spine-grant",
+            "spine-etcd-proto",
             "spine-testbed",
             "spine-x",
             "spine-xds",
@@ -93,7 +99,7 @@ const RULES: &[Rule] = &[
     // It sees only what a user of the cluster sees, so that its models don't depend on the code that they check.
     Rule {
         name: "spine-jepsen",
-        ours: &["spine-client", "spine-testbed"],
+        ours: &["spine-client", "spine-etcd-proto", "spine-testbed"],
         never: &["openraft", "sled", "turmoil"],
     },
 ];
