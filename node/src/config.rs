@@ -7,6 +7,7 @@
 mod backups;
 mod clients;
 mod dns;
+mod etcd;
 mod governance;
 mod options;
 mod shown;
@@ -32,6 +33,7 @@ pub use self::{
     backups::{BackupTo, Backups},
     clients::ClientLimits,
     dns::{DnsConfig, Recursor, ServiceTtl},
+    etcd::EtcdConfig,
     governance::{GovernanceConfig, Secret},
     options::{Founder, HostPort, Listen, LogFormat, LogLevel, Malformed, Options, OrAlways, OrOff, Span},
     tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls},
@@ -49,6 +51,8 @@ pub mod defaults {
     pub const HTTP_PORT: u16 = 8500;
     /// Consul's gRPC port, where the proxies of a service mesh will look for xDS.
     pub const GRPC_PORT: u16 = 8502;
+    /// etcd's port for clients.
+    pub const ETCD_PORT: u16 = 2379;
     /// Consul's port for DNS.
     pub const DNS_PORT: u16 = 8600;
     /// Consul's domain, which its users have in their configurations, and our own.
@@ -99,6 +103,8 @@ pub struct Config {
     pub grpc: Option<Endpoint>,
     /// TLS on that address. `None`: plain text only.
     pub grpc_tls: Option<GrpcTls>,
+    /// etcd's API.
+    pub etcd: EtcdConfig,
     /// DNS.
     pub dns: DnsConfig,
     /// Address for the other servers.
@@ -225,14 +231,13 @@ impl Config {
     /// Combines the flags with the environment, the file and the defaults, in this order of precedence.
     ///
     /// # Errors
-    /// The first invalid value, or the first option that this release doesn't support.
+    /// The first invalid value.
     pub fn resolve(mode: Mode, flags: Options, file: Option<&Path>) -> Result<Self, ConfigError> {
         let options = match file {
             Some(path) => flags.or(read_file(&at_home(path))?),
             None => flags,
         };
         let options = with_home(options);
-        refuse_unbuilt(&options)?;
         check_governance(mode, &options)?;
         let name = name(&options)?;
         let founders = founders(&name, options.initial_cluster.as_deref())?;
@@ -248,6 +253,7 @@ impl Config {
         let config = Self {
             mode,
             datacenter,
+            etcd: EtcdConfig::resolve(mode, &options, client_ports.etcd)?,
             data_dir: data_dir(mode, &options)?,
             log_engine: options.log_engine.unwrap_or_default(),
             http: endpoint(
@@ -325,6 +331,8 @@ fn with_home(options: Options) -> Options {
         tls_cert: at_home(options.tls_cert),
         tls_key: at_home(options.tls_key),
         tls_client_ca: at_home(options.tls_client_ca),
+        tls_crl: at_home(options.tls_crl),
+        peer_tls_crl: at_home(options.peer_tls_crl),
         peer_tls_cert: at_home(options.peer_tls_cert),
         peer_tls_key: at_home(options.peer_tls_key),
         peer_tls_ca: at_home(options.peer_tls_ca),
@@ -371,19 +379,6 @@ fn read_file(path: &Path) -> Result<Options, ConfigError> {
         path: path.to_owned(),
         problem: Box::new(problem),
     })
-}
-
-fn refuse_unbuilt(options: &Options) -> Result<(), ConfigError> {
-    let refuse = |option, what: &str| {
-        Err(ConfigError::NotBuilt {
-            option,
-            what: what.to_owned(),
-        })
-    };
-    if let Some(OrOff::On(_)) = options.etcd_addr {
-        return refuse("--etcd-addr", "etcd's API");
-    }
-    Ok(())
 }
 
 fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {

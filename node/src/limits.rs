@@ -26,6 +26,8 @@ pub const HEAD_BYTES_MAX: u32 = 64 << 10;
 pub const HEADERS_MAX: usize = 100;
 /// Concurrent calls on one gRPC connection.
 pub const STREAMS_MAX: u32 = 1_000;
+/// The same on the port of etcd's API, whose clients use one connection for everything.
+pub const ETCD_STREAMS_MAX: u32 = 10_000;
 /// Write requests in progress, in shares of 1 KiB: one limit covers their number and their bytes.
 pub const SUBMIT_SHARES: usize = 65_536;
 /// Bytes of one such share.

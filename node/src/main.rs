@@ -358,6 +358,9 @@ fn print_summary(config: &Config, server: &Server) {
     if let Some(grpc) = locations.grpc {
         println!("  native gRPC      {grpc}");
     }
+    if let Some(etcd) = locations.etcd {
+        println!("  etcd's API       {etcd}");
+    }
     if let Some(dns) = locations.dns {
         println!("  DNS              {dns}, for names such as web.service.consul");
     }
@@ -384,6 +387,7 @@ fn print_summary(config: &Config, server: &Server) {
         config.http.as_ref(),
         https,
         config.grpc.as_ref(),
+        config.etcd.endpoint.as_ref(),
         config.peer.as_ref(),
         config.dns.endpoint.as_ref(),
     ]

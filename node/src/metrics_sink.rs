@@ -47,6 +47,25 @@ pub trait NodeMetrics: Send + Sync + 'static {
 
     /// Reports that a peer's state differs from this node's.
     fn digest_differs(&self) {}
+
+    /// Reports an event of Raft.
+    fn raft(&self, _event: RaftEvent) {}
+}
+
+/// Event of Raft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RaftEvent {
+    /// This node has learnt of a leader in a new term.
+    NewLeader,
+    /// A heartbeat was answered after this time, or not at all.
+    Heartbeat(Option<Duration>),
+    /// A read has got its read index after this time, or none.
+    ReadIndex(Option<Duration>),
+    /// A message with entries was sent. Contains its size in bytes.
+    Sent(usize),
+    /// A message with entries was received. Contains its size in bytes.
+    Received(usize),
 }
 
 /// A write request that was answered.

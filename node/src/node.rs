@@ -236,7 +236,7 @@ pub struct Node {
     /// Background tasks. They are dropped first, so that none of them reports the end of the other parts as a failure.
     tasks: NodeTasks,
     shared: SharedHandles,
-    consensus: Arc<Consensus>,
+    pub(crate) consensus: Arc<Consensus>,
     /// Port on which peers are answered, if the node has one.
     port: Option<Port>,
     raft_runtime: RaftRuntime,

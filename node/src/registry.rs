@@ -69,7 +69,7 @@ use crate::{
     leader::Policy,
     limits::{CHECKPOINT_ASKS_MAX, SUBMIT_SHARE_BYTES, SUBMIT_SHARES},
     members::changes::Members,
-    metrics_sink::{Ended, NodeMetrics, Request as Counted},
+    metrics_sink::{Ended, NodeMetrics, RaftEvent, Request as Counted},
     raft::{Consensus, ReadError, checkpoint_writer::CheckpointRequest},
     startup::identity::Identity,
     tasks::Task,
@@ -473,9 +473,13 @@ impl Registry for NodeRegistry {
             Consistency::Stale => Ok(self.hub.newest()),
             Consistency::Linearizable => {
                 let late = |what: &str| Error::Deadline(what.into());
+                let began = Instant::now();
                 let index = timeout_at(cx.deadline, self.read_index())
                     .await
-                    .map_err(|_| Error::NoLeader)??;
+                    .unwrap_or(Err(Error::NoLeader));
+                self.metrics
+                    .raft(RaftEvent::ReadIndex(index.is_ok().then(|| began.elapsed())));
+                let index = index?;
                 let mut applied = self.consensus.applied();
                 let reached =
                     timeout_at(cx.deadline, applied.wait_for(|applied| applied.reaches(index))).await;

@@ -13,7 +13,9 @@
 
 mod clients;
 mod definitions;
+mod dialects;
 mod dns;
+mod etcd;
 mod host;
 mod listen;
 mod login;
@@ -33,10 +35,9 @@ use std::{
     time::Duration,
 };
 
-use axum::Router;
 use futures::{FutureExt, future::BoxFuture};
-use spine_api::{Registry, consul, native, ui};
-use spine_core::{Dialect, State, access::AccessSettings};
+use spine_api::Registry;
+use spine_core::{State, access::AccessSettings};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinHandle,
@@ -46,14 +47,13 @@ pub use self::socket::SocketError;
 pub use crate::tls::TlsError;
 
 use self::{
-    clients::{ClientConnections, ClientRequests},
+    clients::ClientConnections,
     dns::{ConnectionLimits, ReadyDns},
-    host::Host,
     listen::{ClientListener, Listeners},
     login::LoginClient,
     ops::Ops,
     port::{BoundPort, Protocol},
-    router::{PortRouters, ReadyRouters},
+    router::PortRouters,
     tls::Acceptor,
 };
 use crate::{
@@ -69,11 +69,10 @@ use crate::{
     seal::{self, SealKeyError},
     startup::{StartError, WaitStatus},
     telemetry::{
-        count::Count,
         metrics::Metrics,
         traces::{Collector, Tracer},
     },
-    tls::expiry,
+    tls::x509,
 };
 
 /// Interval between two checks of the reason why the node is not ready.
@@ -159,6 +158,7 @@ pub struct Server {
     stopping: watch::Sender<bool>,
     https_tls: Option<Acceptor>,
     grpc_tls: Option<Acceptor>,
+    etcd_tls: Option<Acceptor>,
     locations: ServerLocations,
     drain: Duration,
     definitions: DefinitionFiles,
@@ -180,6 +180,8 @@ pub struct ServerLocations {
     pub http_socket: Option<PathBuf>,
     /// Port for the native gRPC API.
     pub grpc: Option<SocketAddr>,
+    /// Port for etcd's API.
+    pub etcd: Option<SocketAddr>,
     /// Port for DNS.
     pub dns: Option<SocketAddr>,
     /// Port for the other servers.
@@ -223,6 +225,7 @@ impl Server {
         let (stopping, stop) = watch::channel(false);
         let https_tls = listeners.https.as_ref().and_then(ClientListener::acceptor);
         let grpc_tls = listeners.grpc.as_ref().and_then(ClientListener::acceptor);
+        let etcd_tls = listeners.etcd.as_ref().and_then(ClientListener::acceptor);
         let dns = ReadyDns::default();
         let ports = Ports {
             listeners,
@@ -246,13 +249,6 @@ impl Server {
         let probes = start_probes(&node, &config, &locations, &world, metrics.clone());
 
         let clock = world.clock.clone();
-        let host = Host::new(
-            &node,
-            &config,
-            locations.data_dir.clone(),
-            metrics.clone(),
-            clock.clone(),
-        );
         let process = ProcessControl::new(locations.data_dir.clone(), clock.clone());
         let ops = Ops {
             process: Arc::new(process),
@@ -271,12 +267,8 @@ impl Server {
             };
             schedule.start(stop).map_err(ServeError::Backups)?;
         }
-        let requests = ClientRequests::new(config.client_limits, &ops);
-        let http = http_router(&config, &ops, &requests);
-        routers.set_ready(ReadyRouters {
-            http: ops.traced(http.clone()),
-            grpc: ops.traced(grpc_router(&config, &ops, host, &requests)),
-        });
+        let (ready, http) = dialects::routers(&node, &config, &ops);
+        routers.set_ready(ready);
         let interface = dns::interface(&config.dns, &config.datacenter, registry);
         let is_first = dns.set(interface).is_ok();
         debug_assert!(is_first, "a server becomes ready once");
@@ -289,6 +281,7 @@ impl Server {
             stopping,
             https_tls,
             grpc_tls,
+            etcd_tls,
             locations,
             _exporting: exporting,
             _registering: definitions::keep_registered(definitions.clone(), http),
@@ -325,8 +318,9 @@ impl Server {
         };
         let https = reload(&self.https_tls, config.https.as_ref().map(|https| &https.tls));
         let grpc = reload(&self.grpc_tls, config.grpc_tls.as_ref().map(|grpc| &grpc.tls));
+        let etcd = reload(&self.etcd_tls, config.etcd.tls.as_ref().map(|etcd| &etcd.tls));
         self.report_certificates();
-        https.and(grpc).and(peers)
+        https.and(grpc).and(etcd).and(peers)
     }
 
     /// Reads the definition files again, and begins to register what has changed.
@@ -341,11 +335,9 @@ impl Server {
     fn report_certificates(&self) {
         let https = self.https_tls.as_ref().and_then(Acceptor::expiry);
         let grpc = self.grpc_tls.as_ref().and_then(Acceptor::expiry);
-        let peer = self
-            .node
-            .peer_tls()
-            .and_then(|tls| expiry::of_chain(&tls.chain()));
-        for (port, expiry) in [("https", https), ("grpc", grpc), ("peer", peer)] {
+        let etcd = self.etcd_tls.as_ref().and_then(Acceptor::expiry);
+        let peer = self.node.peer_tls().and_then(|tls| x509::expiry(&tls.chain()));
+        for (port, expiry) in [("https", https), ("grpc", grpc), ("etcd", etcd), ("peer", peer)] {
             if let Some(expiry) = expiry {
                 self.metrics.certificate_expires(port, expiry.unix_timestamp());
             }
@@ -451,6 +443,7 @@ impl Ports<'_> {
             ("https", listeners.https, Protocol::Http1, &http),
             ("unix", listeners.socket, Protocol::Http1, &http),
             ("grpc", listeners.grpc, Protocol::Http2, &grpc),
+            ("etcd", listeners.etcd, Protocol::Etcd, &routers.etcd()),
         ];
         let ports = ports
             .into_iter()
@@ -502,10 +495,16 @@ fn start_probes(
     world: &World,
     metrics: Arc<Metrics>,
 ) -> Probes {
-    let own_ports = [locations.http, locations.https, locations.grpc, locations.dns]
-        .into_iter()
-        .flatten()
-        .map(|address| address.port());
+    let own_ports = [
+        locations.http,
+        locations.https,
+        locations.grpc,
+        locations.etcd,
+        locations.dns,
+    ]
+    .into_iter()
+    .flatten()
+    .map(|address| address.port());
     let guard = Guard::new(config.probe_allow.clone(), own_ports);
     let prober = Arc::new(NetProber::new(world.net.clone(), guard));
     let peer_probes = node.peer_probes();
@@ -565,6 +564,10 @@ async fn wait_until_ready(
 
 /// Logs a difference between the mode that this server is configured with and that of its cluster.
 fn report_mode(configured: ConfiguredGovernance, state: &State) {
+    if state.index().0 == 0 {
+        // The first entry of a new cluster sets its mode, and isn't applied yet.
+        return;
+    }
     let in_force = &state.governance().settings().content;
     if let Some(objection) = configured.objection(state) {
         tracing::error!("writes of clients are refused: {objection}");
@@ -596,51 +599,6 @@ struct AbortOnDrop(JoinHandle<()>);
 impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
-    }
-}
-
-fn http_router(config: &Config, ops: &Ops, requests: &ClientRequests) -> Router {
-    let settings = consul::Settings {
-        datacenter: config.datacenter.as_str().into(),
-        node: config.name.clone(),
-        default_service_ttl: config.default_service_ttl,
-        version: env!("CARGO_PKG_VERSION").into(),
-        host: Arc::new(ops.clone()),
-    };
-    let page = ui::router_with_host(ops.registry.clone(), Some(Arc::new(ops.clone())));
-    let dialects = page.merge(consul::router(ops.registry.clone(), settings));
-    requests
-        .limit(ops.router().merge(dialects), Dialect::Consul)
-        .layer(Count::new(ops.metrics.clone(), http_dialect))
-}
-
-fn http_dialect(path: &str) -> &'static str {
-    match path.trim_start_matches('/').split('/').next() {
-        Some("ui") => "ui",
-        Some("metrics" | "livez" | "readyz") => "ops",
-        _ => "consul",
-    }
-}
-
-fn grpc_router(config: &Config, ops: &Ops, host: Host, requests: &ClientRequests) -> Router {
-    let settings = native::Settings {
-        default_service_ttl: config.default_service_ttl,
-        host: Some(Arc::new(host)),
-        config_decoder: Some(consul::decode_config_entry),
-        ..native::Settings::default()
-    };
-    let services = native::services(ops.registry.clone(), settings);
-    let services = spine_xds::add_services(services, ops.registry.clone(), ops.metrics.xds());
-    requests
-        .limit(services.into_axum_router(), Dialect::Native)
-        .layer(Count::new(ops.metrics.clone(), grpc_dialect))
-}
-
-fn grpc_dialect(path: &str) -> &'static str {
-    if path.starts_with("/envoy.") {
-        "xds"
-    } else {
-        "native"
     }
 }
 

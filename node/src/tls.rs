@@ -4,9 +4,9 @@
 
 #[cfg(feature = "server")]
 pub mod authority;
-#[cfg(feature = "server")]
-pub(crate) mod expiry;
 mod pem;
+#[cfg(feature = "server")]
+pub(crate) mod x509;
 
 use std::{
     fs, io,
@@ -16,11 +16,13 @@ use std::{
 
 use rustls::{
     RootCertStore,
+    client::WebPkiServerVerifier,
     crypto::{CryptoProvider, ring},
     pki_types::{
-        CertificateDer, PrivateKeyDer,
+        CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
         pem::{Error as PemError, PemObject},
     },
+    server::{ClientCertVerifierBuilder, WebPkiClientVerifier},
 };
 
 use self::pem::{is_encrypted, with_line_ends};
@@ -28,6 +30,7 @@ use crate::owner_only::{self, ReadableByOthers};
 
 const CERTIFICATE: &str = "certificate";
 const PRIVATE_KEY: &str = "private key";
+const REVOCATIONS: &str = "list of revoked certificates (of version 2)";
 
 /// Use of TLS on a port that can speak plain text as well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +134,49 @@ pub enum TlsError {
     },
 }
 
+/// CAs, and the certificates that they have revoked. A CA without a list has revoked none.
+pub(crate) struct Trust {
+    roots: Arc<RootCertStore>,
+    revoked: Vec<CertificateRevocationListDer<'static>>,
+}
+
+impl Trust {
+    /// Reads both files. The second one may also hold a single list in DER form.
+    pub(crate) fn read(authorities: &PemFile, revocations: Option<PemFile>) -> Result<Self, TlsError> {
+        let mut trust = Self {
+            roots: authorities.authorities()?,
+            revoked: Vec::new(),
+        };
+        let Some(file) = revocations else { return Ok(trust) };
+        let bytes = file.bytes()?;
+        let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).collect::<Result<_, _>>();
+        trust.revoked = lists.map_err(|_| file.malformed(REVOCATIONS))?;
+        if trust.revoked.is_empty() {
+            trust.revoked.push(bytes.into());
+        }
+        trust.clients().build().map_err(|_| file.missing(REVOCATIONS))?;
+        Ok(trust)
+    }
+
+    /// Builder of a verifier for the side that connects. Building it can't fail.
+    pub(crate) fn clients(&self) -> ClientCertVerifierBuilder {
+        WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
+            .with_crls(self.revoked.clone())
+            .allow_unknown_revocation_status()
+    }
+
+    /// Verifier for the side that accepts.
+    pub(crate) fn servers(&self) -> Arc<WebPkiServerVerifier> {
+        let builder = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), provider());
+        let builder = builder
+            .with_crls(self.revoked.clone())
+            .allow_unknown_revocation_status();
+        builder
+            .build()
+            .expect("CAs and lists were checked when they were read")
+    }
+}
+
 /// PEM file, and the option that names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PemFile {
@@ -212,12 +258,15 @@ impl PemFile {
 
     /// Text of the file. Invalid UTF-8 is replaced, because it can't be part of PEM data.
     fn text(&self) -> Result<String, TlsError> {
-        let bytes = fs::read(&self.path).map_err(|source| TlsError::Unreadable {
+        Ok(String::from_utf8_lossy(&self.bytes()?).into_owned())
+    }
+
+    fn bytes(&self) -> Result<Vec<u8>, TlsError> {
+        fs::read(&self.path).map_err(|source| TlsError::Unreadable {
             option: self.option,
             path: self.path.clone(),
             source,
-        })?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        })
     }
 
     fn missing(&self, wanted: &'static str) -> TlsError {

@@ -33,6 +33,24 @@ pub fn hash_secret(secret: &str) -> SecretHash {
     SecretHash(Sha256::digest(secret.as_bytes()).into())
 }
 
+/// Checks that a server may switch to a mode. `ports` are the options of its ports that other machines reach in plain text.
+///
+/// # Errors
+/// [`Error::Unsafe`] if credentials would cross the network in plain text.
+pub fn check_protection(mode: Mode, ports: &[String]) -> Result<(), Error> {
+    if mode == Mode::Open || ports.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Unsafe(
+        format!(
+            "other machines reach this server without TLS ({}), so credentials could be read on the network; \
+             set up TLS, or start the servers with --governance-without-tls",
+            ports.join(", ")
+        )
+        .into(),
+    ))
+}
+
 /// Receives the refusals, to count and log them. Methods must not wait.
 pub trait RefusalObserver: Send + Sync {
     /// Reports a refusal. In a dry run the request is executed all the same.

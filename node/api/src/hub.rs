@@ -8,9 +8,11 @@
 //! returns a [`Woken`], which wakes the waiters when it is dropped. In between, the publisher can respond to
 //! the writers.
 
+mod range_index;
+mod subscription;
+
 use std::{
     collections::BTreeMap,
-    ops::Bound,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -18,9 +20,11 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use spine_core::{Change, DeletedKeys, Event, Index, Key, KeyRange, ServiceName, State, Topic};
+use spine_core::{Change, Event, Index, Revision, ServiceName, State, Topic};
 use tokio::sync::Notify;
 
+use self::range_index::RangeIndex;
+pub use self::subscription::Subscription;
 use crate::{limits, registry::Error};
 
 /// Publishes states and wakes the tasks that wait for changes.
@@ -39,16 +43,19 @@ struct Waiters {
     /// Waiters for [`Topic::Endpoints`]. Finding the services that an event concerns requires look-ups in the
     /// state, so it is only done if there are such waiters.
     by_service: BTreeMap<ServiceName, BTreeMap<u64, Arc<Mark>>>,
-    by_range: Ranges,
+    by_range: RangeIndex<Arc<Mark>>,
     /// Waiters that no event concerns. They are woken when the hub is closed or its state is replaced.
     without_topic: BTreeMap<u64, Arc<Mark>>,
     closed: bool,
 }
 
 /// Mark that a publication sets for a ticket.
+#[derive(Default)]
 struct Mark {
     /// First index of the first publication that touched the ticket; 0 if there was none.
     first: AtomicU64,
+    /// Revision of the keys before that publication. Written and read under the lock of the waiters.
+    revision_before: AtomicU64,
     notify: Notify,
 }
 
@@ -63,24 +70,37 @@ impl Mark {
 }
 
 /// Waiters that a publication has marked. They are woken when this value is dropped.
-pub struct Woken(Vec<Arc<Mark>>);
+pub struct Woken {
+    marks: Vec<Arc<Mark>>,
+    /// Revision of the keys before the publication.
+    revision_before: Revision,
+}
 
 impl Woken {
+    fn after(before: &State) -> Self {
+        Self {
+            marks: Vec::new(),
+            revision_before: before.revision(),
+        }
+    }
+
     /// Returns true if there are no waiters to wake.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.marks.is_empty()
     }
 
     fn touch(&mut self, mark: &Arc<Mark>, index: Index) {
         if mark.touch(index) {
-            self.0.push(mark.clone());
+            mark.revision_before
+                .store(self.revision_before.0, Ordering::Relaxed);
+            self.marks.push(mark.clone());
         }
     }
 }
 
 impl Drop for Woken {
     fn drop(&mut self) {
-        for mark in &self.0 {
+        for mark in &self.marks {
             mark.notify.notify_one();
         }
     }
@@ -110,7 +130,7 @@ impl Hub {
     /// dropped.
     pub fn publish(&self, state: State, events: &[Event]) -> Woken {
         let state = Arc::new(state);
-        let mut woken = Woken(Vec::new());
+        let mut woken = Woken::after(&self.newest.read());
         let before = {
             // Locked until the marks are set; see `Ticket::quiet_through`.
             let waiters = self.waiters.lock();
@@ -135,7 +155,7 @@ impl Hub {
     /// learn that it doesn't go back far enough.
     pub fn replace(&self, state: State) {
         let state = Arc::new(state);
-        let mut woken = Woken(Vec::new());
+        let mut woken = Woken::after(&self.newest.read());
         let before = {
             let waiters = self.waiters.lock();
             let before = std::mem::replace(&mut *self.newest.write(), state);
@@ -161,10 +181,7 @@ impl Hub {
                 limit: self.waiting_max as u64,
             });
         }
-        let mark = Arc::new(Mark {
-            first: AtomicU64::new(0),
-            notify: Notify::new(),
-        });
+        let mark = Arc::<Mark>::default();
         let id = waiters.add(interest, &mark);
         Ok(Ticket {
             hub: self,
@@ -197,7 +214,7 @@ impl Waiters {
         let by_service = self.by_service.values().flat_map(BTreeMap::values);
         by_topic
             .chain(by_service)
-            .chain(self.by_range.all())
+            .chain(self.by_range.values())
             .chain(self.without_topic.values())
     }
 
@@ -210,7 +227,7 @@ impl Waiters {
         }
         for topic in interest {
             match topic.folded() {
-                Topic::Keys(range) => self.by_range.add(&range, id, mark),
+                Topic::Keys(range) => self.by_range.insert(&range, id, mark.clone()),
                 Topic::Endpoints(service) => add(&mut self.by_service, &service, id, mark),
                 other => add(&mut self.by_topic, &other, id, mark),
             }
@@ -258,7 +275,7 @@ impl Waiters {
                 self.by_range
                     .containing_any(keys, |mark| woken.touch(mark, first));
             } else if let Some(key) = event.change.key() {
-                self.by_range.containing(key, |mark| woken.touch(mark, first));
+                self.by_range.containing(key, |_, mark| woken.touch(mark, first));
             }
         }
     }
@@ -279,119 +296,6 @@ fn remove<K: Ord>(places: &mut BTreeMap<K, BTreeMap<u64, Arc<Mark>>>, at: &K, id
         if marks.is_empty() {
             places.remove(at);
         }
-    }
-}
-
-/// Waiters for ranges of keys. Nearly all of them wait for one key or for a prefix, and are found by the
-/// prefixes of the changed key. The others are checked one by one.
-#[derive(Default)]
-struct Ranges {
-    /// Waiters for one key, by that key.
-    exact: BTreeMap<Key, BTreeMap<u64, Arc<Mark>>>,
-    prefix: BTreeMap<Key, BTreeMap<u64, Arc<Mark>>>,
-    other: BTreeMap<u64, Vec<(KeyRange, Arc<Mark>)>>,
-}
-
-enum Shape {
-    Exact,
-    Prefix,
-    Other,
-}
-
-impl Ranges {
-    fn shape(range: &KeyRange) -> Shape {
-        if *range == KeyRange::one(range.start.clone()) {
-            Shape::Exact
-        } else if *range == KeyRange::prefix(range.start.clone()) {
-            Shape::Prefix
-        } else {
-            Shape::Other
-        }
-    }
-
-    fn add(&mut self, range: &KeyRange, id: u64, mark: &Arc<Mark>) {
-        let marks = match Self::shape(range) {
-            Shape::Exact => &mut self.exact,
-            Shape::Prefix => &mut self.prefix,
-            Shape::Other => {
-                self.other
-                    .entry(id)
-                    .or_default()
-                    .push((range.clone(), mark.clone()));
-                return;
-            }
-        };
-        add(marks, &range.start, id, mark);
-    }
-
-    fn remove(&mut self, range: &KeyRange, id: u64) {
-        let marks = match Self::shape(range) {
-            Shape::Exact => &mut self.exact,
-            Shape::Prefix => &mut self.prefix,
-            Shape::Other => {
-                self.other.remove(&id);
-                return;
-            }
-        };
-        remove(marks, &range.start, id);
-    }
-
-    fn containing(&self, key: &Key, mut found: impl FnMut(&Arc<Mark>)) {
-        let marks = |map: &BTreeMap<Key, BTreeMap<u64, Arc<Mark>>>,
-                     start: &[u8],
-                     found: &mut dyn FnMut(&Arc<Mark>)| {
-            for mark in map.get(start).into_iter().flat_map(BTreeMap::values) {
-                found(mark);
-            }
-        };
-        marks(&self.exact, key, &mut found);
-        // Only prefixes for which there are waiters are examined. Each step finds the longest such prefix
-        // that does not sort after the current part of the key.
-        let mut end = key.len();
-        loop {
-            let up_to = (Bound::Unbounded, Bound::Included(&key[..end]));
-            let Some((start, _)) = self.prefix.range::<[u8], _>(up_to).next_back() else {
-                break;
-            };
-            let common = start.iter().zip(&key[..end]).take_while(|(a, b)| a == b).count();
-            if common == start.len() {
-                marks(&self.prefix, start, &mut found);
-                if common == 0 {
-                    break;
-                }
-                end = common - 1;
-            } else {
-                end = common;
-            }
-        }
-        for (range, mark) in self.other.values().flatten() {
-            if range.contains(key) {
-                found(mark);
-            }
-        }
-    }
-
-    /// Finds the waiters for ranges that contain one of these keys. It iterates over the waiters, because
-    /// there are usually fewer of them than keys.
-    fn containing_any(&self, keys: &DeletedKeys, found: impl FnMut(&Arc<Mark>)) {
-        let exact = self.exact.range::<Key, _>(keys.span());
-        let exact = exact.filter(|(key, _)| keys.contains(key));
-        let prefix = self.prefix.range::<Key, _>(..=*keys.span().end());
-        let prefix = prefix.filter(|(start, _)| keys.any_in(&KeyRange::prefix((*start).clone())));
-        let by_start = exact.chain(prefix).flat_map(|(_, marks)| marks.values());
-        let other = self.other.values().flatten();
-        let other = other
-            .filter(|(range, _)| keys.any_in(range))
-            .map(|(_, mark)| mark);
-        by_start.chain(other).for_each(found);
-    }
-
-    fn all(&self) -> impl Iterator<Item = &Arc<Mark>> {
-        let exact = self.exact.values().flat_map(BTreeMap::values);
-        let prefix = self.prefix.values().flat_map(BTreeMap::values);
-        exact
-            .chain(prefix)
-            .chain(self.other.values().flatten().map(|(_, mark)| mark))
     }
 }
 
@@ -447,7 +351,8 @@ mod tests {
     };
 
     use spine_core::{
-        Command, Delete, Entry, Guard, LeaseId, Put, RULES_KNOWN, Repeat, Request, Time, WallTime,
+        Command, Delete, Entry, Guard, Key, KeyRange, LeaseId, Put, RULES_KNOWN, Repeat, Request, Time,
+        WallTime,
     };
 
     use super::*;

@@ -30,6 +30,8 @@ pub mod login;
 pub mod mesh;
 #[cfg(feature = "dialects")]
 pub mod native;
+#[cfg(feature = "dialects")]
+pub mod queue;
 pub mod read;
 pub mod registry;
 #[cfg(feature = "dialects")]

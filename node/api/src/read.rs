@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::{
     access::AccessControl,
-    hub::Hub,
+    hub::{Hub, Subscription},
     limits,
     registry::{Consistency, Context, Error, Registry},
     view::View,
@@ -72,6 +72,12 @@ pub trait Read {
 
     /// Creates a cursor over the events for `interest` after `from`, for the program that contains the registry.
     fn watch(&self, interest: Interest, from: Index) -> Cursor<'_>;
+
+    /// Creates a subscription to keys for the sender of a request.
+    ///
+    /// # Errors
+    /// As for [`Hub::enroll`].
+    fn subscribe(&self, cx: &Context) -> Result<Subscription<'_>, Error>;
 
     /// Waits until this server is cut off from its cluster and no longer ready. It then receives no changes, so waiting
     /// for one is pointless.
@@ -178,6 +184,10 @@ impl<R: Registry + ?Sized> Read for R {
 
     fn watch(&self, interest: Interest, from: Index) -> Cursor<'_> {
         self.events(&Context::new(Dialect::Internal), interest, from)
+    }
+
+    fn subscribe(&self, cx: &Context) -> Result<Subscription<'_>, Error> {
+        Subscription::new(self.hub(), self.access(), cx)
     }
 
     async fn cut_off(&self) {

@@ -8,9 +8,9 @@ use std::{
 
 use async_trait::async_trait;
 use spine_core::{
-    Applied, Command, Dialect, Index, NameError, NodeName, Rejection, Renewal, Renewed, RequestId, State,
-    Time, WallTime,
-    access::{Access, Need, Resource},
+    Applied, Command, Dialect, Index, NameError, NodeName, Outcome, Rejection, Renewal, Renewed, RequestId,
+    State, Time, WallTime,
+    access::{Access, Need, Resource, UserLogin},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -131,6 +131,25 @@ impl Context {
 #[derive(Clone)]
 pub struct Credential(pub Arc<str>);
 
+impl Credential {
+    /// Credential of a user whose token or certificate this server has verified. It counts only in etcd's API, where no
+    /// client can send it: credentials come in a header there, and this one contains a line break.
+    pub fn of_login(login: &UserLogin) -> Self {
+        let verified_at = login.verified_at.map(|at| at.to_string()).unwrap_or_default();
+        Self(format!("\n{verified_at}\n{}", login.user).into())
+    }
+
+    /// Login from which [`of_login`](Self::of_login) has made the credential of a request through `dialect`.
+    pub fn login(&self, dialect: Dialect) -> Option<UserLogin> {
+        let text = self.0.strip_prefix('\n').filter(|_| dialect == Dialect::Etcd)?;
+        let (verified_at, user) = text.split_once('\n')?;
+        Some(UserLogin {
+            user: user.into(),
+            verified_at: verified_at.parse().ok(),
+        })
+    }
+}
+
 impl std::fmt::Debug for Credential {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Credential(..)")
@@ -186,6 +205,13 @@ pub enum Error {
     /// This server doesn't have the sealing key that protects secrets. The text says how to set it.
     #[error("{0}")]
     NoSealKey(Arc<str>),
+}
+
+impl Error {
+    /// Error for an outcome that doesn't belong to the proposed command, or no longer has its details.
+    pub fn unexpected(outcome: &Outcome) -> Self {
+        Self::Unknown(format!("the registry answered with {outcome:?}").into())
+    }
 }
 
 impl From<NameError> for Error {

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A frame's checksum covers its kind, its number and its body. So a lost, duplicated or swapped frame is detected.
-//! Nothing follows the end frame. All numbers are little-endian.
+//! Nothing follows the end frame, except a [trailer for etcd's tools](Writer::finish_for_etcd). All numbers are little-endian.
 
 use std::io::{self, Read, Write};
 
@@ -29,6 +29,9 @@ const MAGIC: &[u8; 8] = b"SPINESNP";
 const FRAME_HEADER_BYTES: usize = 9;
 /// Length limit of a frame's body in bytes. Only chunks come near it.
 const BODY_BYTES_MAX: usize = CHUNK_BYTES;
+
+/// Size of the blocks to which etcd's tools expect a file to be padded.
+const ETCD_BLOCK_BYTES: u64 = 512;
 
 /// Origin of the state: the body of the first frame.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -103,6 +106,12 @@ fn checksum(kind: u8, number: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&header), body)
 }
 
+fn etcd_padding(file_bytes: u64) -> Vec<u8> {
+    (file_bytes..file_bytes.next_multiple_of(ETCD_BLOCK_BYTES))
+        .map(|_| 0)
+        .collect()
+}
+
 /// Writes a snapshot file.
 pub struct Writer<W> {
     out: W,
@@ -151,13 +160,28 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// An error of the output.
     pub fn finish(mut self) -> io::Result<(Totals, W)> {
+        self.end()?;
+        Ok((self.totals, self.out))
+    }
+
+    /// Writes the end frame, and zeros up to a multiple of 512 bytes. Returns the output and its SHA-256, which the caller
+    /// must append. etcd's tools refuse a file with another end.
+    ///
+    /// # Errors
+    /// An error of the output.
+    pub fn finish_for_etcd(mut self) -> io::Result<(W, [u8; 32])> {
+        self.end()?;
+        self.put(&etcd_padding(self.totals.file_bytes))?;
+        Ok((self.out, self.sha256.finalize().into()))
+    }
+
+    fn end(&mut self) -> io::Result<()> {
         self.totals.sha256 = self.sha256.clone().finalize().into();
         let mut end = Vec::new();
         end.put_u64_le(self.totals.chunks);
         end.put_u64_le(self.totals.state_bytes);
         end.put_slice(&self.totals.sha256);
-        self.frame(Kind::End, &end)?;
-        Ok((self.totals, self.out))
+        self.frame(Kind::End, &end)
     }
 
     fn frame(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {
@@ -284,13 +308,20 @@ impl<R: Read> Reader<R> {
         if body != expected {
             return Err(self.damaged("its end frame doesn't match the parts before it"));
         }
-        if self.input.read(&mut [0])? != 0 {
+        let mut trailer = etcd_padding(self.offset);
+        trailer.extend(self.sha256.clone().chain_update(&trailer).finalize());
+        let mut rest = Vec::new();
+        self.input
+            .by_ref()
+            .take(trailer.len() as u64 + 1)
+            .read_to_end(&mut rest)?;
+        if !rest.is_empty() && rest != trailer {
             return Err(self.damaged("there is data after its end"));
         }
         Ok(Next::End(Totals {
             chunks: self.chunks,
             state_bytes: self.state_bytes,
-            file_bytes: self.offset,
+            file_bytes: self.offset + rest.len() as u64,
             sha256,
         }))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Answer, Index, Query, Revision, State, Topic, WallTime,
-    access::{Decision, Need},
+    access::{Decision, Need, Secrecy},
 };
 
 use crate::{
@@ -64,6 +64,24 @@ impl View {
         Ok(self.access.require(&self.state, (&self.cx).into(), &[need])?)
     }
 
+    /// Checks that the sender has any valid credential, if reads need one.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden).
+    pub fn require_credential(&self) -> Result<(), Error> {
+        if self
+            .state
+            .governance()
+            .settings()
+            .content
+            .mode
+            .restricts(Secrecy::Governed)
+        {
+            self.access.require(&self.state, (&self.cx).into(), &[])?;
+        }
+        Ok(())
+    }
+
     /// Decides whether the sender's credential would allow an access if everything needed a right.
     pub(crate) fn explain(&self, need: &Need) -> Decision {
         self.access.explain(&self.state, (&self.cx).into(), need)
@@ -93,6 +111,11 @@ impl View {
     /// Revision of the key/value store.
     pub fn revision(&self) -> Revision {
         self.state.revision()
+    }
+
+    /// Governance revision. The sender's rights stay the same as long as it does, until the credential expires.
+    pub fn governance_revision(&self) -> Index {
+        self.state.governance().revision()
     }
 
     /// Oldest index from which events can be read.

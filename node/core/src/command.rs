@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     access::Authorization,
     audit::AuditRetention,
+    etcd::{EtcdUpdate, NestedTxn},
     id::{
         CheckId, CheckKey, Index, InstanceId, InstanceKey, Key, LeaseId, NodeName, Revision, ServiceName,
         SessionId,
@@ -204,6 +205,10 @@ pub enum Command {
     Ca(CaUpdate),
     /// Change the record of the mirror, or copy keys of the mirrored registry.
     Mirror(Box<MirrorUpdate>),
+    /// Execute a transaction on keys that may contain further ones.
+    NestedTxn(NestedTxn),
+    /// Change what only etcd's API knows: announced members, alarms, tokens of users.
+    Etcd(EtcdUpdate),
 }
 
 /// Store a value under a key.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    access::SecretHash,
     id::{CheckKey, Index, InstanceKey, Key, LeaseId, NodeName, SessionId},
     table::Table,
     time::Time,
@@ -36,6 +37,8 @@ pub enum DeadlineKey {
     Hold,
     /// End of the trust in a replaced CA root, by its id.
     CaRoot(Arc<str>),
+    /// The token of a user ends.
+    UserToken(SecretHash),
 }
 
 /// Time of a deadline, and its position in the queue, which may be earlier.

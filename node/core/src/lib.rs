@@ -47,6 +47,7 @@ pub mod command;
 pub mod deadline;
 pub mod dedup;
 mod detailed_row;
+pub mod etcd;
 pub mod event;
 pub mod health;
 pub mod id;

@@ -222,6 +222,28 @@ pub const USER_EVENT_BYTES_MAX: usize = bound(4 << 10, 128);
 pub const MIRROR_PREFIXES_MAX: usize = bound(256, 2);
 /// Greatest size of a request that changes the record of the mirror, in bytes.
 pub const MIRROR_UPDATE_BYTES_MAX: usize = bound(64 << 10, 64);
+/// Greatest size of a value that a nested transaction writes, in bytes. Limit of etcd for a whole request.
+pub const LARGE_VALUE_BYTES_MAX: usize = 1_536 << 10;
+/// Greatest number of operations that a nested transaction executes and of rows that it compares, sorts or returns.
+pub const NESTED_TXN_ROWS_MAX: usize = bound(50_000, 5);
+/// Greatest encoded size of the rows that a nested transaction returns, in bytes.
+pub const NESTED_TXN_ANSWER_BYTES_MAX: usize = bound(4 << 20, 64);
+/// The same as [`NESTED_TXN_ROWS_MAX`] for a transaction without writes.
+pub const READ_TXN_ROWS_MAX: usize = bound(1_000_000, 8);
+/// The same as [`NESTED_TXN_ANSWER_BYTES_MAX`] for a transaction without writes.
+pub const READ_TXN_ANSWER_BYTES_MAX: usize = bound(256 << 20, 128);
+/// Number of changes of keys after which a read of the history begins no further revision.
+pub const CHANGES_READ_MAX: usize = bound(256, 3);
+/// The same for the size of their keys and values, in bytes.
+pub const CHANGES_READ_BYTES_MAX: usize = bound(512 << 10, 64);
+/// The same for the number of all changes that it has looked at.
+pub const CHANGES_SCANNED_MAX: usize = bound(10_000, 4);
+/// Longest time to live of a lease of etcd's API. Limit of etcd.
+pub const LONG_LEASE_TTL_MAX: Ttl = Ttl::seconds(9_000_000_000);
+/// Greatest encoded size of an update of etcd's API, such as the addresses of a member, in bytes.
+pub const ETCD_UPDATE_BYTES_MAX: usize = bound(4 << 10, 64);
+/// Greatest number of alarms that operators have raised.
+pub const ALARMS_MAX: usize = bound(128, 2);
 
 /// Earlier name of [`SESSION_REPLACEABLE_AFTER`].
 #[deprecated(since = "0.4.0", note = "renamed to `SESSION_REPLACEABLE_AFTER`")]

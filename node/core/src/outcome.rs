@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub use self::txn::{CatalogDone, CatalogOpUnmet, CatalogUnmet, OpDone, OpUnmet, Unmet};
 use crate::{
     access::{Refusal, Stale},
+    etcd::{EtcdRejection, TxnResult},
     id::{CheckId, Index, InstanceId, Key, LeaseId, NameError, NodeName, Revision, SessionId},
     stored::StoredDone,
     time::Ttl,
@@ -167,6 +168,10 @@ pub enum Outcome {
     },
     /// The record of the mirror was changed.
     MirrorUpdated,
+    /// A nested transaction was executed.
+    NestedTxn(TxnResult),
+    /// An update of etcd's API was executed.
+    EtcdUpdated,
 }
 
 /// Result of a governance update.
@@ -387,6 +392,9 @@ pub enum Rejection {
     /// The request doesn't fit the record of the mirror.
     #[error("{0}")]
     MirrorConflict(Arc<str>),
+    /// A condition of etcd's API isn't met.
+    #[error(transparent)]
+    Etcd(#[from] EtcdRejection),
 }
 
 /// Row of the error table in the documentation: explains one kind of rejection.
@@ -556,6 +564,12 @@ impl Rejection {
                 "key_mirrored",
                 "the key belongs to the mirrored registry",
                 "write it there, or move its prefix here with `spine mirror cutover`",
+                false,
+            ),
+            Self::Etcd(_) => (
+                "etcd",
+                "a condition of etcd's API isn't met",
+                "correct what the message names",
                 false,
             ),
             Self::MirrorConflict(_) => (

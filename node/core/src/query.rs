@@ -10,6 +10,7 @@ mod audit;
 mod checks;
 mod cluster;
 mod config_entries;
+mod etcd;
 mod events;
 mod governance;
 mod keys;
@@ -37,6 +38,7 @@ pub use self::{
         StateSnapshot, WholeState,
     },
     config_entries::{ChainOf, ChainView, ConfigEntriesOfKind, OneConfigEntry},
+    etcd::{ChangesFrom, StoreStatus, StoreStatusView, TimedLease, TimedLeases, UserToken},
     events::{Compacted, EventBatch, EventsFrom},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},

@@ -10,6 +10,7 @@ mod ca;
 mod catalog_txn;
 mod client;
 mod deregister;
+mod etcd;
 mod expire;
 mod governance;
 mod hold;
@@ -17,6 +18,7 @@ mod late;
 mod lease;
 mod member;
 mod mirror;
+mod nested_txn;
 mod register;
 mod renew;
 mod report;
@@ -39,13 +41,14 @@ use self::late::LateScalars;
 pub(crate) use self::rows::HeaderBuilder;
 pub use self::{hold::Hold, restoration::Restoration};
 use crate::{
-    access::{Governance, needs},
+    access::{Governance, SecretHash, UserLogin, needs},
     audit::AuditTrail,
     catalog::{Catalog, Instance},
     change_log::ChangeLog,
     command::{CaRoot, Command, Dialect, Entry, Member, Put, Register, Registration, Request, RequestId},
     deadline::{DeadlineKey, Deadlines},
     dedup::Sessions,
+    etcd::ETCD_RULES,
     event::{Change, Delta, Event, Topic},
     health::{CheckFailures, Health},
     id::{Index, InstanceKey, LeaseId, NodeName, Revision, ServiceName, SessionId},
@@ -91,6 +94,7 @@ pub struct State {
     audit: AuditTrail,
     secrets: Secrets,
     stored: Stored,
+    user_tokens: Table<SecretHash, UserLogin>,
     changes: ChangeLog,
     touched: Touched,
     /// Not replicated. See [`State::outputs_changed`].
@@ -158,6 +162,7 @@ impl Default for State {
             audit: AuditTrail::default(),
             secrets: Secrets::default(),
             stored: Stored::default(),
+            user_tokens: Table::default(),
             changes: ChangeLog::default(),
             touched: Touched::default(),
             outputs_changed: 0,
@@ -180,7 +185,13 @@ impl State {
             batch.applied.push(applied);
             batch.events.extend(events);
         }
-        let changes = batch.events.len();
+        // An entry without requests keeps nobody waiting, so it drops as many versions as a full one.
+        let is_idle = entry.requests.is_empty() && self.rules >= ETCD_RULES;
+        let changes = if is_idle {
+            limits::ENTRY_REQUESTS_MAX
+        } else {
+            batch.events.len()
+        };
         let archived = self.kv.archive(self.sweep_budget(changes));
         self.kv.sweep(self.sweep_budget(changes + archived));
         self.prune_audit(entry.requests.len());
@@ -213,6 +224,7 @@ impl State {
         let was_governed = self.is_governed();
         let result = first_time.and_then(|()| self.dispatch(&mut w, request));
         self.replace_copies(&mut w);
+        self.follow_members(&w.events);
         let applied = Applied {
             index: self.index,
             result,
@@ -237,6 +249,7 @@ impl State {
         self.admits(command)?;
         self.check_authorization(&request.authorization, || needs(command, self))?;
         self.check_key_owners(command)?;
+        self.check_alarms(request)?;
         if command.grows(self.rules) {
             self.check_quota()?;
         }
@@ -278,6 +291,8 @@ impl State {
             Command::Mirror(update) => self.update_mirror(w, update),
             Command::KeysRestore(restore) => Ok(self.kv.restore(w, restore)),
             Command::Ca(update) => self.update_ca(w, update),
+            Command::NestedTxn(txn) => self.nested_txn(w, txn).map(Outcome::NestedTxn),
+            Command::Etcd(update) => self.update_etcd(w, update),
         }
     }
 
@@ -298,7 +313,7 @@ impl State {
 
     fn put(&mut self, w: &mut Writer, put: &Put) -> Result<Outcome, Rejection> {
         self.check_attaching(put)?;
-        Ok(self.kv.put(w, put))
+        Ok(self.kv.put(w, &mut OpenRevision::default(), put))
     }
 
     fn open_session(&mut self, w: &Writer, dialect: Dialect) -> Result<Outcome, Rejection> {

@@ -97,6 +97,8 @@ impl Command {
             Self::AutopilotSet(update) => check_autopilot(&update.settings),
             Self::Mirror(update) => check_mirror(update),
             Self::KeysRestore(restore) => check_keys_restore(restore),
+            Self::NestedTxn(txn) => txn.check(),
+            Self::Etcd(update) => update.check(),
             Self::Ca(update) => check_ca(update),
             Self::Compact(_)
             | Self::LeaseRevoke(_)
@@ -153,7 +155,11 @@ fn check_keys_restore(KeysRestore { range, keys }: &KeysRestore) -> Result<(), R
     check_count("keys of one restore step", keys.len(), limits::RESTORED_KEYS_MAX)?;
     for restored in keys {
         check_key(&restored.key)?;
-        check_size("value", restored.value.len() as u64, limits::VALUE_BYTES_MAX)?;
+        check_size(
+            "value",
+            restored.value.len() as u64,
+            limits::LARGE_VALUE_BYTES_MAX,
+        )?;
         if !range.contains(&restored.key) {
             return Err(Rejection::invalid("a restored key lies outside of its interval"));
         }
@@ -267,7 +273,7 @@ fn check_secret(update: &SecretUpdate) -> Result<(), Rejection> {
     }
 }
 
-fn check_key(key: &Key) -> Result<(), Rejection> {
+pub(crate) fn check_key(key: &Key) -> Result<(), Rejection> {
     if key.is_empty() {
         return Err(Rejection::invalid("key must not be empty"));
     }

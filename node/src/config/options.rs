@@ -52,6 +52,10 @@ pub struct Options {
     #[arg(long, env = "SPINE_TLS_CLIENT_CA", value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
 
+    /// With --tls-client-ca: lists of revoked certificates (CRLs), in PEM or DER form
+    #[arg(long, env = "SPINE_TLS_CRL", value_name = "FILE")]
+    pub tls_crl: Option<PathBuf>,
+
     /// With --tls-client-ca: whether clients without a certificate are refused [default: optional]
     #[arg(long, env = "SPINE_TLS_CLIENT_AUTH", value_name = "optional|require")]
     pub tls_client_auth: Option<ClientAuth>,
@@ -77,9 +81,30 @@ pub struct Options {
     #[arg(long, env = "SPINE_ADVERTISE_GRPC_ADDR", value_name = "HOST:PORT")]
     pub advertise_grpc_addr: Option<HostPort>,
 
-    /// Address for etcd's API [default: off; not built yet]
+    /// Address for etcd's API. If another process uses the default one, the server starts without it [default: dev
+    /// 127.0.0.1:2379, serve off]
     #[arg(long, env = "SPINE_ETCD_ADDR", value_name = "HOST:PORT|off")]
     pub etcd_addr: Option<Listen>,
+
+    /// Address that clients use for etcd's API, if it differs from the one bound
+    #[arg(long, env = "SPINE_ADVERTISE_ETCD_ADDR", value_name = "HOST:PORT")]
+    pub advertise_etcd_addr: Option<HostPort>,
+
+    /// TLS on the port of etcd's API, like --grpc-tls [default: off]
+    #[arg(long, env = "SPINE_ETCD_TLS", value_name = "off|prefer|require")]
+    pub etcd_tls: Option<OrOff<TlsMode>>,
+
+    /// Version of etcd that is reported to its clients [default: 3.6.0]
+    #[arg(long, env = "SPINE_ETCD_VERSION", value_name = "VERSION")]
+    pub etcd_version: Option<String>,
+
+    /// Interval between the progress notices of an idle watcher of etcd's API [default: 10m]
+    #[arg(long, env = "SPINE_ETCD_PROGRESS_INTERVAL", value_name = "DURATION")]
+    pub etcd_progress_interval: Option<Span>,
+
+    /// Tokens of etcd's users: `simple` or `jwt,priv-key=FILE,sign-method=ES256` [default: simple,ttl=5m]
+    #[arg(long, env = "SPINE_ETCD_AUTH_TOKEN", value_name = "KIND")]
+    pub etcd_auth_token: Option<String>,
 
     /// Address for DNS, over UDP and TCP. If another process uses the default one, the server starts without DNS
     /// [default: dev 127.0.0.1:8600, serve off]
@@ -161,6 +186,10 @@ pub struct Options {
     /// CAs in PEM form that sign the certificates of the servers
     #[arg(long, env = "SPINE_PEER_TLS_CA", value_name = "FILE")]
     pub peer_tls_ca: Option<PathBuf>,
+
+    /// Lists of the servers' certificates that these CAs have revoked (CRLs), in PEM or DER form
+    #[arg(long, env = "SPINE_PEER_TLS_CRL", value_name = "FILE")]
+    pub peer_tls_crl: Option<PathBuf>,
 
     /// DNS name that the certificates of all servers carry, and those of clients don't [default:
     /// server.DATACENTER.spine]
@@ -352,6 +381,13 @@ impl Options {
             grpc_tls: self.grpc_tls.or(other.grpc_tls),
             advertise_grpc_addr: self.advertise_grpc_addr.or(other.advertise_grpc_addr),
             etcd_addr: self.etcd_addr.or(other.etcd_addr),
+            advertise_etcd_addr: self.advertise_etcd_addr.or(other.advertise_etcd_addr),
+            etcd_tls: self.etcd_tls.or(other.etcd_tls),
+            etcd_version: self.etcd_version.or(other.etcd_version),
+            etcd_progress_interval: self.etcd_progress_interval.or(other.etcd_progress_interval),
+            etcd_auth_token: self.etcd_auth_token.or(other.etcd_auth_token),
+            tls_crl: self.tls_crl.or(other.tls_crl),
+            peer_tls_crl: self.peer_tls_crl.or(other.peer_tls_crl),
             dns_addr: self.dns_addr.or(other.dns_addr),
             advertise_dns_addr: self.advertise_dns_addr.or(other.advertise_dns_addr),
             dns_domain: self.dns_domain.or(other.dns_domain),

@@ -27,6 +27,7 @@ impl Config {
             http_socket,
             grpc,
             grpc_tls,
+            etcd,
             dns,
             peer,
             peer_tls,
@@ -58,7 +59,7 @@ impl Config {
         } = self;
         let https_endpoint = https.as_ref().map(|Https { endpoint, .. }| endpoint);
         let port_tls = https.as_ref().map(|https| &https.tls);
-        let port_tls = port_tls.or(grpc_tls.as_ref().map(|grpc| &grpc.tls));
+        let port_tls = port_tls.or(grpc_tls.as_ref().or(etcd.tls.as_ref()).map(|port| &port.tls));
         let rows = [
             ("mode", server_mode(*mode)),
             ("name", name.to_string()),
@@ -76,6 +77,8 @@ impl Config {
                 "tls-client-ca",
                 is_set(port_tls.is_some_and(|tls| tls.clients.is_some())),
             ),
+            ("etcd-addr", endpoint(etcd.endpoint.as_ref())),
+            ("etcd-tls", tls_mode(etcd.tls.as_ref().map(|tls| tls.mode))),
             ("peer-addr", endpoint(peer.as_ref())),
             ("peer-tls", tls_mode(peer_tls.as_ref().map(|tls| tls.mode))),
             ("peer-round-trip", format!("{:?}", timing.round_trip())),

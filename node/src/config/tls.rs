@@ -19,7 +19,7 @@ pub struct Https {
     pub tls: PortTls,
 }
 
-/// TLS on the gRPC port.
+/// TLS on the port of the native API, or on that of etcd's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrpcTls {
     /// Use of TLS.
@@ -44,6 +44,8 @@ pub struct PortTls {
 pub struct ClientCertificates {
     /// File with the CAs that sign them.
     pub ca: PathBuf,
+    /// File with the lists of revoked ones.
+    pub crl: Option<PathBuf>,
     /// Requirement on clients without a certificate.
     pub auth: ClientAuth,
 }
@@ -84,6 +86,11 @@ impl Config {
                 is_required(self.grpc_tls.as_ref().map(|grpc| grpc.mode)),
             ),
             (
+                "--etcd-addr",
+                &self.etcd.endpoint,
+                is_required(self.etcd.tls.as_ref().map(|etcd| etcd.mode)),
+            ),
+            (
                 "--peer-addr",
                 &self.peer,
                 is_required(self.peer_tls.as_ref().map(|peer| peer.mode)),
@@ -101,6 +108,7 @@ impl Config {
 pub(super) struct ClientPorts {
     pub(super) https: Option<Https>,
     pub(super) grpc: Option<GrpcTls>,
+    pub(super) etcd: Option<GrpcTls>,
 }
 
 pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError> {
@@ -113,6 +121,12 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
         return Err(invalid(
             "--grpc-tls",
             "the gRPC port is off, so there is nothing to encrypt",
+        ));
+    }
+    if options.tls_crl.is_some() && options.tls_client_ca.is_none() {
+        return Err(invalid(
+            "--tls-crl",
+            "it needs the CAs that sign the lists (--tls-client-ca)",
         ));
     }
     let tls = match (&options.tls_cert, &options.tls_key) {
@@ -140,8 +154,14 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
                 "--grpc-tls needs a certificate and its key (--tls-key)",
             ));
         }
+        (None, None) if matches!(options.etcd_tls, Some(OrOff::On(_))) => {
+            return Err(invalid(
+                "--tls-cert",
+                "--etcd-tls needs a certificate and its key (--tls-key)",
+            ));
+        }
         // A certificate that no port uses is probably a mistake. With `off` it is intended.
-        (Some(_), Some(_)) if https.is_none() && grpc.is_none() => {
+        (Some(_), Some(_)) if https.is_none() && grpc.or(options.etcd_tls).is_none() => {
             return Err(invalid(
                 "--https-addr",
                 "--tls-cert gives a certificate, but no address uses it; give an address, or `off`, or --grpc-tls",
@@ -164,17 +184,20 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
         }),
         (_, _) => None,
     };
-    let grpc = grpc
-        .and_then(OrOff::on)
-        .zip(tls)
-        .map(|(mode, tls)| GrpcTls { mode, tls });
-    Ok(ClientPorts { https, grpc })
+    let [grpc, etcd] = [grpc, options.etcd_tls].map(|mode| {
+        Some(GrpcTls {
+            mode: mode?.on()?,
+            tls: tls.clone()?,
+        })
+    });
+    Ok(ClientPorts { https, grpc, etcd })
 }
 
 fn client_certificates(options: &Options) -> Result<Option<ClientCertificates>, ConfigError> {
     match (&options.tls_client_ca, options.tls_client_auth) {
         (Some(ca), auth) => Ok(Some(ClientCertificates {
             ca: ca.clone(),
+            crl: options.tls_crl.clone(),
             auth: auth.unwrap_or_default(),
         })),
         (None, Some(ClientAuth::Require)) => Err(invalid(
@@ -198,6 +221,7 @@ pub(super) fn peers(options: &Options, datacenter: &str) -> Result<Option<PeerTl
             certificate: certificate.clone(),
             key: key.clone(),
             ca: ca.clone(),
+            crl: options.peer_tls_crl.clone(),
             name: options
                 .peer_tls_name
                 .clone()

@@ -1,9 +1,9 @@
 //! Decisions about members: join, promotion and removal. They follow from what the leader sees. Nothing here waits
 //! or sends requests.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use spine_core::Autopilot;
+use spine_core::{Autopilot, etcd::EtcdCluster};
 
 use super::health::{HealthHistory, Moment};
 use crate::{
@@ -182,6 +182,8 @@ pub struct Steward {
     committed: Option<u64>,
     /// Health of the members.
     pub(super) health: HealthHistory,
+    /// Announcements of etcd's API, which may withhold the vote of a learner.
+    pub(super) announced: Arc<EtcdCluster>,
 }
 
 impl Steward {
@@ -222,7 +224,7 @@ impl Steward {
             let free = !others.iter().any(|(id, member)| seen.hears(**id, member));
             // Earlier releases admitted more servers than may vote. These stay learners.
             let room = !others.is_empty() || seen.voters().count() < limits::VOTERS_MAX;
-            if !(there && free && room) {
+            if !(there && free && room) || self.announced.withholds_vote(*id, &learner.peer.address) {
                 return None;
             }
             let mut instead_of: BTreeSet<u64> = others.iter().map(|(id, _)| **id).collect();

@@ -47,6 +47,8 @@ pub struct PeerTlsSettings {
     pub key: PathBuf,
     /// File with the CAs that sign the certificates of servers.
     pub ca: PathBuf,
+    /// File with the lists of the certificates that they have revoked.
+    pub crl: Option<PathBuf>,
     /// DNS name that the certificates of all servers carry.
     pub name: String,
 }

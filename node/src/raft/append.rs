@@ -27,6 +27,7 @@ use openraft::{
     raft::{AppendEntriesRequest, StreamAppendResult},
 };
 use parking_lot::Mutex;
+use prost::Message;
 use spine_proto::internal::v1 as proto;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use tonic::Status;
@@ -36,7 +37,10 @@ use super::{
     rpc,
     types::Types,
 };
-use crate::peer::{Lane, Link};
+use crate::{
+    metrics_sink::RaftEvent,
+    peer::{Lane, Link},
+};
 
 /// Deadline for a response. A response normally takes as long as a flush of the follower's disk. The deadline is for a
 /// peer that responds to the pings of the connection, but to nothing else.
@@ -91,13 +95,15 @@ impl AppendSession {
         let unanswered = Arc::new(Mutex::new(VecDeque::new()));
         // No buffer, so that a forwarded request is being sent.
         let (to_peer, messages) = mpsc::channel(0);
-        let contact = peer_client.network.contact.clone();
+        let network = peer_client.network.clone();
         let mut header = Some(peer_client.header());
         let passed_on = unanswered.clone();
         let pump = requests
             .map(move |request| {
                 passed_on.lock().push_back(Instant::now());
-                Ok(rpc::append_message(request, header.take(), &contact))
+                let message = rpc::append_message(request, header.take(), &network.contact);
+                network.metrics.raft(RaftEvent::Sent(message.encoded_len()));
+                Ok(message)
             })
             .forward(to_peer);
         let (link, mut client) = peer_client.client(Lane::Raft);

@@ -15,18 +15,22 @@ use openraft::{Instant as _, ServerState, async_runtime::watch::WatchReceiver, m
 use parking_lot::Mutex;
 use spine_core::Time;
 use tokio::{
-    sync::watch,
+    sync::{Notify, watch},
     time::{Instant, timeout},
 };
 
 use super::{
-    Consensus, Gate,
+    Consensus, Gate, failover,
     roster::{Roster, Rosters},
     state_machine::StateMachine,
     timing::Timing,
     types::{Membership, Peer, StoredMembership, Types},
 };
-use crate::{peer::Links, startup::identity::ClusterId};
+use crate::{
+    metrics_sink::{NodeMetrics, RaftEvent},
+    peer::Links,
+    startup::identity::ClusterId,
+};
 
 /// Time limit of a leadership transfer, in election timeouts. It usually takes a few milliseconds.
 const TRANSFER_TIMEOUTS: u32 = 2;
@@ -54,6 +58,10 @@ pub(super) struct LeaderContact {
     /// Last term in which this node was leader, and its latest cluster time in that term, in milliseconds.
     own_time: Mutex<(u64, u64)>,
     last_contact: Mutex<Option<LastContact>>,
+    /// Notified when a leader's stream of entries ends.
+    pub(super) stream_ended: Notify,
+    /// True while this node has no vote.
+    is_learner: AtomicBool,
 }
 
 /// Last contact with the newest leader.
@@ -73,6 +81,8 @@ impl LeaderContact {
             heartbeats_paused: AtomicBool::new(false),
             own_time: Mutex::default(),
             last_contact: Mutex::default(),
+            stream_ended: Notify::new(),
+            is_learner: AtomicBool::new(false),
         }
     }
 
@@ -117,7 +127,7 @@ impl LeaderContact {
     }
 
     /// Time since the last message of a leader. `None` if there was none.
-    fn since_last_contact(&self) -> Option<Duration> {
+    pub(super) fn since_last_contact(&self) -> Option<Duration> {
         self.last_contact.lock().map(|heard| heard.at.elapsed())
     }
 
@@ -176,6 +186,11 @@ impl Consensus {
                 (*id, ago)
             })
             .collect()
+    }
+
+    /// Returns true if this node has no vote.
+    pub fn is_learner(&self) -> bool {
+        self.contact.is_learner.load(Ordering::Relaxed)
     }
 
     /// Node ids of the other members. Empty if this node isn't the leader.
@@ -305,6 +320,7 @@ pub(super) struct LeadershipPublisher {
     pub(super) cluster: ClusterId,
     pub(super) contact: Arc<LeaderContact>,
     pub(super) links: Arc<Links>,
+    pub(super) observer: Arc<dyn NodeMetrics>,
     /// Receives the members and the rules version in force.
     pub(super) gate: Arc<dyn Gate>,
     pub(super) applied: watch::Receiver<super::Applied>,
@@ -312,14 +328,25 @@ pub(super) struct LeadershipPublisher {
     pub(super) leader_sender: watch::Sender<Option<Leader>>,
 }
 
+/// Follows the leadership until Raft ends.
+pub(super) async fn follow(publisher: LeadershipPublisher) {
+    let (raft, contact) = (publisher.raft.clone(), publisher.contact.clone());
+    tokio::select! {
+        biased;
+        () = publish(publisher) => {}
+        () = failover::run(&raft, &contact, contact.timing) => {}
+    }
+}
+
 /// Publishes the leader, the members and the rules version until Raft ends. Runs after each change in Raft, and at
 /// least once per heartbeat interval, because a silent leader causes no change.
-pub(super) async fn publish(publisher: LeadershipPublisher) {
+async fn publish(publisher: LeadershipPublisher) {
     let LeadershipPublisher {
         raft,
         cluster,
         contact,
         links,
+        observer,
         gate,
         applied,
         leader_sender,
@@ -328,6 +355,7 @@ pub(super) async fn publish(publisher: LeadershipPublisher) {
     let mut members = None;
     let mut was_learner = false;
     let mut began = None;
+    let mut counted_term = None;
     loop {
         // A clone, because a borrow would block openraft.
         let seen = metrics.borrow_watched().clone();
@@ -335,6 +363,9 @@ pub(super) async fn publish(publisher: LeadershipPublisher) {
         contact
             .heartbeats_paused
             .store(!contact.timing.sends_heartbeats(unanswered), Ordering::Relaxed);
+        contact
+            .is_learner
+            .store(seen.state == ServerState::Learner, Ordering::Relaxed);
         let entries = (
             *seen.membership_config.log_id(),
             *seen.committed_membership_config.log_id(),
@@ -364,6 +395,12 @@ pub(super) async fn publish(publisher: LeadershipPublisher) {
                 term: seen.vote.leader_id.term,
             })
         });
+        if leader
+            .as_ref()
+            .is_some_and(|leader| counted_term.replace(leader.term) != Some(leader.term))
+        {
+            observer.raft(RaftEvent::NewLeader);
+        }
         leader_sender.send_if_modified(|known| {
             let changed = *known != leader;
             *known = leader;

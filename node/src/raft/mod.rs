@@ -14,6 +14,7 @@
 mod append;
 pub mod checkpoint;
 pub mod checkpoint_writer;
+mod failover;
 mod gate;
 mod leadership;
 mod log_store;
@@ -250,6 +251,7 @@ impl Consensus {
         let (raft_sender, raft) = oneshot::channel();
         let log = RaftLog::new(log, home);
         let peer_clients = PeerClientFactory(Arc::new(Network {
+            metrics: metrics.clone(),
             links: links.clone(),
             identity,
             boot_number,
@@ -259,8 +261,9 @@ impl Consensus {
         }));
         let publisher = {
             let (contact, links, gate) = (contact.clone(), links.clone(), gate.clone());
-            let applied = applied.clone();
+            let (applied, observer) = (applied.clone(), metrics.clone());
             move |raft| LeadershipPublisher {
+                observer,
                 raft,
                 cluster: identity.cluster,
                 contact,
@@ -275,7 +278,7 @@ impl Consensus {
             match started.await {
                 Ok(raft) => {
                     let _ = raft_sender.send(Ok(raft.clone()));
-                    leadership::publish(publisher(raft)).await;
+                    leadership::follow(publisher(raft)).await;
                 }
                 Err(error) => {
                     let _ = raft_sender.send(Err(error));
@@ -287,13 +290,14 @@ impl Consensus {
         let raft = raft
             .await
             .map_err(|_| StartError::Raft("it panicked".to_owned()))??;
-        let snapshot_receiver = Arc::new(SnapshotReceiver::new(received, metrics));
+        let snapshot_receiver = Arc::new(SnapshotReceiver::new(received, metrics.clone()));
         let service = server::service(server::ServiceContext {
             raft: raft.clone(),
             identity,
             gate,
             contact: contact.clone(),
             rng,
+            metrics,
             snapshot_receiver: snapshot_receiver.clone(),
             main: Handle::current(),
         });

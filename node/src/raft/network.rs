@@ -19,7 +19,11 @@ use openraft::{
     type_config::alias::SnapshotOf,
 };
 use spine_proto::internal::v1::{self as proto, raft_client::RaftClient};
-use tokio::{runtime::Handle, task::JoinSet, time::timeout};
+use tokio::{
+    runtime::Handle,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 use tonic::{Response, Status, transport::Channel};
 
 use super::{
@@ -32,6 +36,7 @@ use super::{
 };
 use crate::{
     limits::PEER_MESSAGE_BYTES_MAX,
+    metrics_sink::{NodeMetrics, RaftEvent},
     peer::{Lane, Link, Links},
     startup::identity::Identity,
 };
@@ -44,8 +49,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const HEARTBEAT_MARGIN: Duration = Duration::from_millis(5);
 
 /// State that the clients of all peers share.
-#[derive(Debug)]
 pub(super) struct Network {
+    pub(super) metrics: Arc<dyn NodeMetrics>,
     pub(super) links: Arc<Links>,
     pub(super) identity: Identity,
     pub(super) boot_number: u64,
@@ -80,7 +85,7 @@ impl RaftNetworkFactory<Types> for PeerClientFactory {
 }
 
 /// Raft client of one peer.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct PeerClient {
     pub(super) network: Arc<Network>,
     target: u64,
@@ -209,7 +214,10 @@ impl NetStreamAppend<Types> for PeerClient {
                 // Uses all available time. On a busy machine, a late response keeps a leader that would otherwise step
                 // down.
                 let within = option.hard_ttl().saturating_sub(HEARTBEAT_MARGIN);
+                let began = Instant::now();
                 let answer = self.heartbeat(heartbeat, within).await;
+                let took = answer.is_ok().then(|| began.elapsed());
+                self.network.metrics.raft(RaftEvent::Heartbeat(took));
                 let answer = answer.map_err(|failure| self.unreachable(failure))?;
                 Ok(Box::pin(stream::iter(iter::once(Ok(answer)))) as BoxStream<'s, _>)
             }),

@@ -17,12 +17,14 @@ use openraft::{
 };
 use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
+use prost::Message;
 use spine_proto::internal::v1::{self as proto, raft_server};
 use tokio::{runtime::Handle, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, codec::CompressionEncoding};
 
 use super::{
+    failover::OpenAppendStream,
     gate::{self, Gate},
     leadership::LeaderContact,
     rpc,
@@ -32,6 +34,7 @@ use super::{
     wire::Malformed,
 };
 use crate::{
+    metrics_sink::{NodeMetrics, RaftEvent},
     startup::identity::Identity,
     {limits::PEER_MESSAGE_BYTES_MAX, world::rng::Rng},
 };
@@ -49,6 +52,7 @@ pub(super) struct ServiceContext {
     pub(super) gate: Arc<dyn Gate>,
     pub(super) contact: Arc<LeaderContact>,
     pub(super) rng: Arc<dyn Rng>,
+    pub(super) metrics: Arc<dyn NodeMetrics>,
     /// Receiver of snapshots.
     pub(super) snapshot_receiver: Arc<SnapshotReceiver>,
     /// Main runtime of the node, on which snapshots are decoded.
@@ -122,12 +126,12 @@ impl RaftHandler {
                         .ok(),
                 )
             });
-        let (answered, contact) = (pending.clone(), self.0.contact.clone());
+        let (answered, open) = (pending.clone(), OpenAppendStream(self.0.contact.clone()));
         let answers = self.0.raft.stream_append(requests).map(move |answer| {
             let answer = answer.map_err(ended)?;
             let said = answered.times.lock().pop_front();
             if let (Ok(_), Some((term, time_ms))) = (&answer, said) {
-                contact.record_leader(term, time_ms);
+                open.contact().record_leader(term, time_ms);
             }
             Ok(rpc::appended_message(&answer))
         });
@@ -144,6 +148,7 @@ impl RaftHandler {
         message: Result<proto::AppendRequest, Status>,
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         let message = message?;
+        self.0.metrics.raft(RaftEvent::Received(message.encoded_len()));
         if first {
             self.admit(message.header.as_ref())?;
         }

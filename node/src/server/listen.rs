@@ -12,10 +12,10 @@ use tokio_rustls::TlsAcceptor;
 use super::{ServeError, ServerLocations, TlsError, dns::DnsListener, socket::SocketFile, tls::Acceptor};
 use crate::{
     World,
-    config::{Config, DnsConfig, Endpoint, HostPort},
+    config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort},
     limits::HANDSHAKE_TIME_MAX,
     preface::Prefaced,
-    tls::TlsMode,
+    tls::{TlsMode, x509},
     world::net::{Listener, Stream},
 };
 
@@ -29,6 +29,8 @@ pub(super) struct Listeners {
     pub(super) socket: Option<ClientListener>,
     /// The native gRPC API.
     pub(super) grpc: Option<ClientListener>,
+    /// etcd's API.
+    pub(super) etcd: Option<ClientListener>,
     /// DNS.
     pub(super) dns: Option<DnsListener>,
     /// Port for the other servers.
@@ -42,19 +44,24 @@ impl Listeners {
         let https_tls = config
             .https
             .as_ref()
-            .map(|https| Acceptor::new(&https.tls, "http/1.1"));
+            .map(|https| Acceptor::new(&https.tls, &["http/1.1"]));
         let https_tls = https_tls.transpose()?;
-        let grpc_tls = config.grpc_tls.as_ref().map(|grpc| {
-            let acceptor = Acceptor::new(&grpc.tls, "h2")?;
-            let plain = Some(grpc.mode);
-            Ok::<_, TlsError>(PortSecurity { acceptor, plain })
-        });
-        let grpc_tls = grpc_tls.transpose()?;
+        let grpc_tls = PortSecurity::of(config.grpc_tls.as_ref(), &["h2"])?;
+        let etcd_tls = PortSecurity::of(config.etcd.tls.as_ref(), &["h2", "http/1.1"])?;
         let http = bind(world, "--http-addr", config.http.as_ref()).await?;
         let https = config.https.as_ref().map(|https| &https.endpoint);
         let https = bind(world, "--https-addr", https).await?;
         let grpc = bind(world, "--grpc-addr", config.grpc.as_ref()).await?;
         let peer = bind(world, "--peer-addr", config.peer.as_ref()).await?;
+        let etcd = match bind(world, "--etcd-addr", config.etcd.endpoint.as_ref()).await {
+            Err(ServeError::InUse { address, .. }) if config.etcd.is_optional => {
+                tracing::warn!(
+                    "another process uses {address}, so etcd's API is off; choose another address with --etcd-addr"
+                );
+                None
+            }
+            bound => bound?,
+        };
         let dns = bind_dns(world, &config.dns).await?;
         let socket = match &config.http_socket {
             Some(path) => Some(SocketFile::bind(path).await?),
@@ -70,10 +77,8 @@ impl Listeners {
                 ClientListener::Tls(listener, security)
             }),
             socket: socket.map(ClientListener::Unix),
-            grpc: grpc.map(|listener| match grpc_tls {
-                Some(security) => ClientListener::Tls(listener, security),
-                None => ClientListener::Tcp(listener),
-            }),
+            grpc: grpc.map(|listener| ClientListener::new(listener, grpc_tls)),
+            etcd: etcd.map(|listener| ClientListener::new(listener, etcd_tls)),
             dns,
             peer,
         })
@@ -91,6 +96,7 @@ impl Listeners {
                 .and_then(ClientListener::path)
                 .map(Into::into),
             grpc: address(&self.grpc),
+            etcd: address(&self.etcd),
             dns: self.dns.as_ref().and_then(DnsListener::address),
             peer: self.peer.as_ref().and_then(|peer| peer.address().ok()),
             data_dir,
@@ -116,7 +122,24 @@ pub(super) struct PortSecurity {
     plain: Option<TlsMode>,
 }
 
+impl PortSecurity {
+    fn of(tls: Option<&GrpcTls>, protocols: &'static [&'static str]) -> Result<Option<Self>, TlsError> {
+        let Some(GrpcTls { mode, tls }) = tls else {
+            return Ok(None);
+        };
+        let (acceptor, plain) = (Acceptor::new(tls, protocols)?, Some(*mode));
+        Ok(Some(Self { acceptor, plain }))
+    }
+}
+
 impl ClientListener {
+    fn new(listener: Arc<dyn Listener>, security: Option<PortSecurity>) -> Self {
+        match security {
+            Some(security) => Self::Tls(listener, security),
+            None => Self::Tcp(listener),
+        }
+    }
+
     /// Address of a TCP port. `None` for a Unix socket.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         match self {
@@ -172,8 +195,8 @@ pub(super) struct AcceptedConnection {
 
 /// Stream of a client's requests.
 pub(super) enum ClientStream {
-    /// The requests are answered.
-    Accepted(Box<dyn Stream>),
+    /// The requests are answered. The text is the common name in the client's certificate.
+    Accepted(Box<dyn Stream>, Option<String>),
     /// The client speaks plain text, and the port accepts only TLS.
     TlsRequired(Box<dyn Stream>),
 }
@@ -183,7 +206,7 @@ impl AcceptedConnection {
     /// client, so call this in the connection's own task, where it counts against the limit of connections.
     pub(super) async fn stream(self) -> io::Result<ClientStream> {
         let Some((acceptor, plain)) = self.tls else {
-            return Ok(ClientStream::Accepted(self.stream));
+            return Ok(ClientStream::Accepted(self.stream, None));
         };
         tokio::time::timeout(HANDSHAKE_TIME_MAX, secure(self.stream, &acceptor, plain))
             .await
@@ -205,12 +228,15 @@ async fn secure(
             let stream = Box::new(begun);
             match mode {
                 _ if begins_tls => stream,
-                TlsMode::Prefer => return Ok(ClientStream::Accepted(stream)),
+                TlsMode::Prefer => return Ok(ClientStream::Accepted(stream, None)),
                 TlsMode::Require => return Ok(ClientStream::TlsRequired(stream)),
             }
         }
     };
-    Ok(ClientStream::Accepted(Box::new(acceptor.accept(stream).await?)))
+    let stream = acceptor.accept(stream).await?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let common_name = chain.first().and_then(x509::common_name);
+    Ok(ClientStream::Accepted(Box::new(stream), common_name))
 }
 
 /// Address of a client.

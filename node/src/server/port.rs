@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{
     limits::{
-        BODY_PAUSE_MAX, HEAD_BYTES_MAX, HEAD_TIME_MAX, HEADERS_MAX, PING_ANSWER_TIME_MAX, PING_EVERY,
-        PREFACE_TIME_MAX, STREAMS_MAX,
+        BODY_PAUSE_MAX, ETCD_STREAMS_MAX, HEAD_BYTES_MAX, HEAD_TIME_MAX, HEADERS_MAX, PING_ANSWER_TIME_MAX,
+        PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX,
     },
     preface::Prefaced,
     telemetry::metrics::{Metrics, OpenConnection},
@@ -42,6 +42,8 @@ pub(super) enum Protocol {
     Http1,
     /// HTTP/2, as gRPC uses it.
     Http2,
+    /// Both, as etcd's API uses them.
+    Etcd,
 }
 
 /// A bound port that doesn't accept connections yet.
@@ -136,13 +138,17 @@ impl BoundPort {
         server
             .http2()
             .timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS_MAX)
+            .max_concurrent_streams(match self.protocol {
+                Protocol::Http1 | Protocol::Http2 => STREAMS_MAX,
+                Protocol::Etcd => ETCD_STREAMS_MAX,
+            })
             .max_header_list_size(HEAD_BYTES_MAX)
             .keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_ANSWER_TIME_MAX);
         match self.protocol {
             Protocol::Http1 => server.http1_only(),
             Protocol::Http2 => server.http2_only(),
+            Protocol::Etcd => server,
         }
     }
 }
@@ -168,9 +174,9 @@ async fn connection(
         // During the handshake there is no request to answer.
         () = stopped(&mut stop) => return,
     };
-    let (stream, refusal) = match stream {
-        Ok(ClientStream::Accepted(stream)) => (stream, None),
-        Ok(ClientStream::TlsRequired(stream)) => (stream, Some(tls_required())),
+    let (stream, common_name, refusal) = match stream {
+        Ok(ClientStream::Accepted(stream, common_name)) => (stream, common_name, None),
+        Ok(ClientStream::TlsRequired(stream)) => (stream, None, Some(tls_required(protocol))),
         Err(error) => {
             tracing::debug!(%peer, %error, "a handshake failed");
             return;
@@ -179,10 +185,16 @@ async fn connection(
     let stream: Box<dyn Stream> = match protocol {
         // For HTTP/1.1, the timeout for the request's head starts with the connection.
         Protocol::Http1 => stream,
-        Protocol::Http2 => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
+        Protocol::Http2 | Protocol::Etcd => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
     };
-    let service =
-        service_fn(move |request| answer(refusal.clone().unwrap_or_else(|| router.current()), request, peer));
+    let etcd = (protocol == Protocol::Etcd).then(|| spine_etcd::ClientConnection {
+        address: Some(peer.to_string().into()),
+        common_name: common_name.map(Into::into),
+    });
+    let service = service_fn(move |request| {
+        let router = refusal.clone().unwrap_or_else(|| router.current());
+        answer(router, request, peer, etcd.clone())
+    });
     let connection = server.serve_connection(TokioIo::new(stream), service);
     if let Err(error) = watcher.watch(connection).await {
         // Clients often disconnect during a request. That is no problem of the server.
@@ -194,16 +206,20 @@ async fn answer(
     mut router: Router,
     mut request: Request<Incoming>,
     peer: ClientAddress,
+    etcd: Option<spine_etcd::ClientConnection>,
 ) -> Result<Response, Infallible> {
-    // The HTTP and the gRPC dialects read the client's address from different extensions.
+    // The dialects read the client's address from different extensions.
     let extensions = request.extensions_mut();
     match peer {
         ClientAddress::Address(address) => {
             extensions.insert(ConnectInfo(address));
-            extensions.insert(TcpConnectInfo {
-                local_addr: None,
-                remote_addr: Some(address),
-            });
+            match etcd {
+                Some(connection) => drop(extensions.insert(connection)),
+                None => drop(extensions.insert(TcpConnectInfo {
+                    local_addr: None,
+                    remote_addr: Some(address),
+                })),
+            }
         }
         ClientAddress::Unix => {
             extensions.insert(ConnectInfo(ClientAddress::UNIX));

@@ -11,12 +11,14 @@ use axum::{
 };
 use spine_api::native;
 
+use super::port::Protocol;
 use crate::startup::WaitStatus;
 
 /// Routers of a server that is ready.
 pub(super) struct ReadyRouters {
     pub(super) http: Router,
     pub(super) grpc: Router,
+    pub(super) etcd: Router,
 }
 
 /// Routers of the client ports. All ports become ready at the same moment: a client that sees one port ready may use the
@@ -33,6 +35,12 @@ impl PortRouters {
     /// Router of the gRPC port.
     pub(super) fn grpc(&self, wait_status: &WaitStatus) -> PortRouter {
         self.port(NotReady(wait_status.clone()).grpc(), |ready| &ready.grpc)
+    }
+
+    /// Router of the port for etcd's API.
+    pub(super) fn etcd(&self) -> PortRouter {
+        let starting = Router::new().fallback(async |request: Request| spine_etcd::not_ready(&request));
+        self.port(starting, |ready| &ready.etcd)
     }
 
     fn port(&self, starting: Router, choose: fn(&ReadyRouters) -> &Router) -> PortRouter {
@@ -65,8 +73,11 @@ impl PortRouter {
     }
 }
 
-/// Router for a client that connects to the gRPC port without TLS, although the port requires it.
-pub(super) fn tls_required() -> Router {
+/// Router for a client that connects without TLS, although the port requires it.
+pub(super) fn tls_required(protocol: Protocol) -> Router {
+    if protocol == Protocol::Etcd {
+        return Router::new().fallback(async |request: Request| spine_etcd::tls_required(&request));
+    }
     Router::new().fallback(async || -> Response { native::tls_required().into_http() })
 }
 

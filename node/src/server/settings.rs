@@ -37,6 +37,18 @@ pub(super) fn of_node(
     let https = config.https.as_ref().map(|https| &https.endpoint);
     let https = advertised(https, locations.https);
     let dns = advertised(config.dns.endpoint.as_ref(), locations.dns);
+    let scheme = if config.etcd.tls.is_some() {
+        "https"
+    } else {
+        "http"
+    };
+    let etcd = advertised(config.etcd.endpoint.as_ref(), locations.etcd);
+    let etcd = etcd.map(|address| {
+        (
+            spine_etcd::ADDRESS_NAME.into(),
+            format!("{scheme}://{address}").into(),
+        )
+    });
     let peer = advertised(config.peer.as_ref(), locations.peer);
     let host = [&http, &https, &grpc]
         .into_iter()
@@ -51,6 +63,7 @@ pub(super) fn of_node(
         addresses: [("https", &https), ("dns", &dns)]
             .into_iter()
             .filter_map(|(name, address)| Some((name.into(), address.as_ref()?.to_string().into())))
+            .chain(etcd)
             .collect(),
         // A single server has no port for peers. Clients still tell servers apart by the address that it would have.
         peer_address: match (config.founders.address(config.name.as_str()), peer) {

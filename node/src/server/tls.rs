@@ -13,15 +13,15 @@ use tokio_rustls::TlsAcceptor;
 use crate::{
     config::{ClientAuth, ClientCertificates, PortTls},
     owner_only::ReadableByOthers,
-    tls::{PemFile, TlsError, expiry, provider},
+    tls::{PemFile, TlsError, Trust, provider, x509},
 };
 
 /// TLS acceptor with the newest certificates that were read. Clones share it.
 #[derive(Clone)]
 pub(super) struct Acceptor {
     current: Arc<RwLock<LoadedCertificates>>,
-    /// Protocol within TLS. A client that offers only others fails in the handshake.
-    protocol: &'static str,
+    /// Protocols within TLS. A client that offers only others fails in the handshake.
+    protocols: &'static [&'static str],
 }
 
 /// Certificates of a port, ready for handshakes.
@@ -31,17 +31,17 @@ struct LoadedCertificates {
 }
 
 impl Acceptor {
-    /// Reads the certificates for a port that speaks `protocol`.
-    pub(super) fn new(tls: &PortTls, protocol: &'static str) -> Result<Self, TlsError> {
+    /// Reads the certificates for a port that speaks `protocols`.
+    pub(super) fn new(tls: &PortTls, protocols: &'static [&'static str]) -> Result<Self, TlsError> {
         Ok(Self {
-            current: Arc::new(RwLock::new(load(tls, protocol)?)),
-            protocol,
+            current: Arc::new(RwLock::new(load(tls, protocols)?)),
+            protocols,
         })
     }
 
     /// Reads them again. If they are unusable, the old ones stay. Open connections aren't affected.
     pub(super) fn reload(&self, tls: &PortTls) -> Result<(), TlsError> {
-        *self.current.write() = load(tls, self.protocol)?;
+        *self.current.write() = load(tls, self.protocols)?;
         Ok(())
     }
 
@@ -56,11 +56,11 @@ impl Acceptor {
     }
 }
 
-fn load(tls: &PortTls, protocol: &str) -> Result<LoadedCertificates, TlsError> {
+fn load(tls: &PortTls, protocols: &[&str]) -> Result<LoadedCertificates, TlsError> {
     let certificate = PemFile::new("--tls-cert", &tls.certificate);
     let key = PemFile::new("--tls-key", &tls.key);
     let chain = certificate.certificates()?;
-    let expiry = expiry::of_chain(&chain);
+    let expiry = x509::expiry(&chain);
     let secret = key.private_key()?;
     warn_of_readers(&key);
     let clients = match &tls.clients {
@@ -78,14 +78,14 @@ fn load(tls: &PortTls, protocol: &str) -> Result<LoadedCertificates, TlsError> {
             key,
             source: Box::new(source),
         })?;
-    config.alpn_protocols = vec![protocol.into()];
+    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().into()).collect();
     let acceptor = TlsAcceptor::from(Arc::new(config));
     Ok(LoadedCertificates { acceptor, expiry })
 }
 
 fn client_verifier(clients: &ClientCertificates) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let authorities = PemFile::new("--tls-client-ca", &clients.ca).authorities()?;
-    let builder = WebPkiClientVerifier::builder_with_provider(authorities, provider());
+    let revocations = clients.crl.as_ref().map(|path| PemFile::new("--tls-crl", path));
+    let builder = Trust::read(&PemFile::new("--tls-client-ca", &clients.ca), revocations)?.clients();
     let builder = match clients.auth {
         ClientAuth::Optional => builder.allow_unauthenticated(),
         ClientAuth::Require => builder,

@@ -4,6 +4,7 @@
 //! The number of label values is bounded: dialects, outcomes, commands and statuses, but never a key, a name or a
 //! token.
 
+mod etcd;
 mod labelled;
 mod process;
 mod registration;
@@ -26,10 +27,10 @@ use spine_api::{NodeStatus, Role, consul::Metric};
 use spine_core::{Hold, RULES_KNOWN, Status, access::Reason};
 
 pub use self::series::{Row, SERIES};
-use self::{labelled::Labelled, registration::RegisteredMetrics, xds::XdsMetrics};
+use self::{etcd::EtcdMetrics, labelled::Labelled, registration::RegisteredMetrics, xds::XdsMetrics};
 use crate::{
     leader::Quota,
-    metrics_sink::{NodeMetrics, Request},
+    metrics_sink::{NodeMetrics, RaftEvent, Request},
     probe::ProbeMetrics,
     telemetry::traces::Tracer,
     trace::{AppliedBatch, TracedWrite},
@@ -98,6 +99,7 @@ pub struct Metrics {
     probe_delay: Histogram,
     probe_contradictions: Counter,
     xds: Arc<XdsMetrics>,
+    etcd: EtcdMetrics,
     memory: Position,
     cpu: Counter<f64, AtomicU64>,
     open_fds: Position,
@@ -160,6 +162,7 @@ impl Metrics {
             probe_delay: histogram(REQUEST_BUCKETS),
             probe_contradictions: Counter::default(),
             xds: XdsMetrics::new().into(),
+            etcd: EtcdMetrics::new(),
             memory: Gauge::default(),
             cpu: Counter::default(),
             open_fds: Gauge::default(),
@@ -355,7 +358,12 @@ impl NodeMetrics for Metrics {
         }
     }
 
+    fn raft(&self, event: RaftEvent) {
+        self.etcd.raft(event);
+    }
+
     fn published(&self, batch: AppliedBatch) {
+        self.etcd.applied(batch.applying.end - batch.applying.start);
         if let Some(tracer) = &self.tracer {
             tracer.add_batch(batch);
         }

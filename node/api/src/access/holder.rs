@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use spine_core::{
     Index, State,
-    access::{Governance, Principal, Reason, SecretHash},
+    access::{Governance, Principal, Reason, SecretHash, UserLogin},
 };
 use spine_grant::{Grant, GrantCache};
 
@@ -35,8 +35,15 @@ pub(super) struct Holders {
 struct KnownPrincipals {
     /// Governance revision at which the principals were made.
     revision: Index,
-    /// Principals by the hash of the secret. `None` is for requests without a credential.
-    by_secret: HashMap<Option<SecretHash>, Arc<Principal>>,
+    by_identity: HashMap<Identity, Arc<Principal>>,
+}
+
+/// Sender whose principal follows from the governance tables alone.
+#[derive(PartialEq, Eq, Hash)]
+enum Identity {
+    Anonymous,
+    Token(SecretHash),
+    User(UserLogin),
 }
 
 /// Holder of a credential. Whether it is valid at this time is judged by the authorizer.
@@ -59,7 +66,18 @@ impl Holders {
     /// Holder of a request's credential. A request without one has the rights of the anonymous token.
     pub(super) fn find(&self, state: &State, sender: Sender<'_>) -> Result<Holder, Reason> {
         let governance = state.governance();
-        let token = self.token(governance, sender.credential);
+        if let Some(login) = sender
+            .credential
+            .and_then(|credential| credential.login(sender.dialect))
+        {
+            let principal = self.principal(governance, Identity::User(login))?;
+            return Ok(Holder {
+                principal,
+                grant: None,
+            });
+        }
+        let hash = sender.credential.map(|Credential(secret)| hash_secret(secret));
+        let token = self.principal(governance, hash.map_or(Identity::Anonymous, Identity::Token));
         match (token, sender.credential) {
             // The parts of a JWT are separated by dots, which neither tokens nor grants contain.
             (Err(Reason::UnknownCredential), Some(Credential(text))) if text.contains('.') => {
@@ -86,34 +104,30 @@ impl Holders {
         }
     }
 
-    fn token(
-        &self,
-        governance: &Governance,
-        credential: Option<&Credential>,
-    ) -> Result<Arc<Principal>, Reason> {
-        let hash = credential.map(|Credential(secret)| hash_secret(secret));
+    fn principal(&self, governance: &Governance, identity: Identity) -> Result<Arc<Principal>, Reason> {
         let revision = governance.revision();
         {
             let mut known = self.known.lock();
             if known.revision < revision {
-                (known.revision, known.by_secret) = (revision, HashMap::new());
+                (known.revision, known.by_identity) = (revision, HashMap::new());
             }
             if known.revision == revision
-                && let Some(principal) = known.by_secret.get(&hash)
+                && let Some(principal) = known.by_identity.get(&identity)
             {
                 return Ok(principal.clone());
             }
         }
-        let principal = Arc::new(match &hash {
-            None => governance.anonymous(&self.datacenter)?,
-            Some(hash) => governance.token(hash, &self.datacenter)?,
+        let principal = Arc::new(match &identity {
+            Identity::User(login) => governance.login(login)?,
+            Identity::Anonymous => governance.anonymous(&self.datacenter)?,
+            Identity::Token(hash) => governance.token(hash, &self.datacenter)?,
         });
         let mut known = self.known.lock();
         if known.revision == revision {
-            if known.by_secret.len() >= PRINCIPALS_CACHED_MAX {
-                known.by_secret.clear();
+            if known.by_identity.len() >= PRINCIPALS_CACHED_MAX {
+                known.by_identity.clear();
             }
-            known.by_secret.insert(hash, principal.clone());
+            known.by_identity.insert(identity, principal.clone());
         }
         Ok(principal)
     }

@@ -11,7 +11,7 @@ use spine_proto::v1::{self, audit_server::Audit};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{Api, consistency, page, unexpected, unless_cut_off};
+use super::{Api, consistency, page, unless_cut_off};
 use crate::{
     limits,
     read::Read,
@@ -85,7 +85,7 @@ impl Audit for Api {
             let command = Command::AuditKeep(retention);
             match self.propose(&cx, command).await? {
                 (_, Outcome::AuditKept) => {}
-                (_, other) => return Err(unexpected(&other).into()),
+                (_, other) => return Err(Error::unexpected(&other).into()),
             }
         }
         Ok(Response::new(v1::KeepAuditRecordsResponse {

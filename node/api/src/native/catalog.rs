@@ -7,8 +7,8 @@ use spine_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, consistency, decode, encode, page, unexpected};
-use crate::limits;
+use super::{Api, consistency, decode, encode, page};
+use crate::{Error, limits};
 
 #[tonic::async_trait]
 impl Catalog for Api {
@@ -24,7 +24,7 @@ impl Catalog for Api {
         let changed = match outcome {
             Outcome::Registered { changed } => changed,
             Outcome::Renewed(_) => false,
-            other => return Err(unexpected(&other).into()),
+            other => return Err(Error::unexpected(&other).into()),
         };
         Ok(Response::new(v1::RegisterResponse {
             index: index.0,
@@ -44,7 +44,7 @@ impl Catalog for Api {
                 index: index.0,
                 found,
             })),
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 

@@ -12,7 +12,7 @@ use spine_grant::PublicKey;
 use spine_proto::v1::{self, governance_server::Governance};
 use tonic::{Request, Response, Status};
 
-use super::{Api, decode, unexpected};
+use super::{Api, decode};
 use crate::{
     read::Read,
     registry::{Context, Error},
@@ -199,7 +199,7 @@ impl Api {
     ) -> Result<(Index, GovernanceDone), Error> {
         match self.propose(cx, Command::Governance(Box::new(update))).await? {
             (index, Outcome::Governance(done)) => Ok((index, done)),
-            (_, other) => Err(unexpected(&other)),
+            (_, other) => Err(Error::unexpected(&other)),
         }
     }
 
@@ -207,16 +207,6 @@ impl Api {
     fn check_protection(&self, mode: Mode) -> Result<(), Error> {
         let host = self.settings.host.as_deref();
         let ports = host.map_or_else(Vec::new, super::Host::unprotected_ports);
-        if mode == Mode::Open || ports.is_empty() {
-            return Ok(());
-        }
-        Err(Error::Unsafe(
-            format!(
-                "other machines reach this server without TLS ({}), so credentials could be read on the network; \
-                 set up TLS, or start the servers with --governance-without-tls",
-                ports.join(", ")
-            )
-            .into(),
-        ))
+        crate::access::check_protection(mode, &ports)
     }
 }

@@ -4,7 +4,8 @@ use spine_core::{AllChecks, CheckView, Command, MassFailure, NodeChecks, Outcome
 use spine_proto::v1::{self, health_server::Health, list_checks_request::Of};
 use tonic::{Request, Response, Status};
 
-use super::{Api, consistency, decode, encode, page, unexpected};
+use super::{Api, consistency, decode, encode, page};
+use crate::Error;
 
 #[tonic::async_trait]
 impl Health for Api {
@@ -18,7 +19,7 @@ impl Health for Api {
             (index, Outcome::CheckUpdated { .. } | Outcome::Renewed(_)) => {
                 Ok(Response::new(v1::UpdateCheckResponse { index: index.0 }))
             }
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 
@@ -80,7 +81,7 @@ impl Health for Api {
                 index: index.0,
                 suspects,
             })),
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 
@@ -94,7 +95,7 @@ impl Health for Api {
             (index, Outcome::HoldLimitSet(_)) => {
                 Ok(Response::new(v1::SetHoldLimitResponse { index: index.0 }))
             }
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 }

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, consistency, decode, encode, page,
     scan::{Pages, Scan},
-    txn, unexpected,
+    txn,
 };
 use crate::registry::Error;
 
@@ -100,7 +100,7 @@ impl Kv for Api {
                 written: false,
             } => (v1::PutOutcome::Unchanged, revision),
             Outcome::GuardFailed { revision } => (v1::PutOutcome::GuardFailed, revision),
-            other => return Err(unexpected(&other).into()),
+            other => return Err(Error::unexpected(&other).into()),
         };
         Ok(Response::new(v1::PutResponse {
             index: index.0,
@@ -122,7 +122,7 @@ impl Kv for Api {
         let (deleted, guard_failed, revision) = match outcome {
             Outcome::Deleted { count, revision } => (count, false, revision),
             Outcome::GuardFailed { revision } => (0, true, revision),
-            other => return Err(unexpected(&other).into()),
+            other => return Err(Error::unexpected(&other).into()),
         };
         Ok(Response::new(v1::DeleteResponse {
             index: index.0,
@@ -140,7 +140,7 @@ impl Kv for Api {
         let command = Command::Compact(Revision(request.revision));
         match self.propose(&cx, command).await? {
             (index, Outcome::Compacted) => Ok(Response::new(v1::CompactResponse { index: index.0 })),
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 

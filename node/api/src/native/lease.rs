@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, consistency,
     decode::{self, Decoded},
-    encode, page, unexpected,
+    encode, page,
 };
 use crate::{draw::LEASE_ID_ATTEMPTS, limits, read::Read, registry::Error};
 
@@ -36,7 +36,7 @@ impl Lease for Api {
                         ttl_ms: ttl.0,
                     }));
                 }
-                Ok((_, other)) => return Err(unexpected(&other).into()),
+                Ok((_, other)) => return Err(Error::unexpected(&other).into()),
                 Err(Error::Refused(Rejection::LeaseExists(_)))
                     if own.is_none() && draws < LEASE_ID_ATTEMPTS => {}
                 Err(error) => return Err(error.into()),
@@ -72,7 +72,7 @@ impl Lease for Api {
                 index: index.0,
                 deleted: keys,
             })),
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Locks and elections. Both are queues of places, see [`super::queue`].
+//! Locks and elections. Both are queues of places, see [`crate::queue`].
 
 use std::{pin::Pin, time::Duration};
 
@@ -12,13 +12,10 @@ use spine_proto::v1::{self, election_server::Election, lock_server::Lock};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, consistency, decode, encode,
-    queue::{PlaceAttempt, PlaceSelector, Queue},
-    unexpected, unless_cut_off,
-};
+use super::{Api, consistency, decode, encode, unless_cut_off};
 use crate::{
     limits,
+    queue::{PlaceAttempt, PlaceSelector, Queue},
     read::Read,
     registry::{Consistency, Context, Error},
     view::View,
@@ -53,7 +50,7 @@ impl Lock for Api {
         let (cx, request) = self.open(request);
         let lease = decode::lease(&request.lease)?;
         let (index, found) = Queue::new(&request.name)?
-            .leave(self, &cx, lease, PlaceSelector::fenced(request.fence))
+            .leave(&self.registry, &cx, lease, PlaceSelector::fenced(request.fence))
             .await?;
         Ok(Response::new(v1::LockReleaseResponse { index, found }))
     }
@@ -65,7 +62,7 @@ impl Lock for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let queue = Queue::new(&request.name)?;
-        let (front, header) = queue.front(self, &cx).await?;
+        let (front, header) = self.front(&cx, &queue).await?;
         Ok(Response::new(v1::LockHolderResponse {
             header: Some(header),
             holder: front.first.as_ref().map(encode::place),
@@ -104,7 +101,7 @@ impl Election for Api {
         let queue = Queue::new(&request.name)?;
         let lease = decode::lease(&request.lease)?;
         let key = queue.key(lease);
-        let (front, header) = queue.front(self, &cx).await?;
+        let (front, header) = self.front(&cx, &queue).await?;
         let leads = |place: QueuePlace| place.key == key && place.row.create_revision.0 == request.fence;
         if !front.first.is_some_and(leads) {
             return Ok(Response::new(v1::ProclaimResponse {
@@ -134,7 +131,7 @@ impl Election for Api {
                 index: index.0,
                 leads: held,
             })),
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 
@@ -145,7 +142,7 @@ impl Election for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let queue = Queue::new(&request.name)?;
-        let (front, header) = queue.front(self, &cx).await?;
+        let (front, header) = self.front(&cx, &queue).await?;
         Ok(Response::new(v1::LeaderResponse {
             header: Some(header),
             leader: front.first.as_ref().map(encode::place),
@@ -173,9 +170,17 @@ impl Election for Api {
         let (cx, request) = self.open(request);
         let lease = decode::lease(&request.lease)?;
         let (index, found) = Queue::new(&request.name)?
-            .leave(self, &cx, lease, PlaceSelector::fenced(request.fence))
+            .leave(&self.registry, &cx, lease, PlaceSelector::fenced(request.fence))
             .await?;
         Ok(Response::new(v1::ResignResponse { index, found }))
+    }
+}
+
+impl Api {
+    /// Reads the first place of a queue, and the number of places behind it.
+    async fn front(&self, cx: &Context, queue: &Queue) -> Result<(QueueFront, v1::ReadHeader), Error> {
+        let (front, header) = self.ask(cx, &FirstInQueue(queue.places())).await?;
+        Ok((front?, header))
     }
 }
 
@@ -193,7 +198,7 @@ impl PlaceRequest {
     async fn execute(self, api: &Api, cx: &Context) -> Result<Option<QueuePosition>, Error> {
         let until = Instant::now() + self.wait.min(limits::LOCK_WAIT_MAX);
         let entry = (&self.queue, self.lease);
-        let mut attempt = PlaceAttempt::begin(api, cx, entry, self.value, self.keep).await?;
+        let mut attempt = PlaceAttempt::begin(&api.registry, cx, entry, self.value, self.keep).await?;
         let waited = attempt.wait(until).await?;
         match &waited {
             Some(position) if position.is_first() || self.keep => attempt.stay(),

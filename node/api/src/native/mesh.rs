@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, consistency,
     decode::{self, Decoded, invalid},
-    page, unexpected,
+    page,
 };
 use crate::{
     mesh::{self, ca},
@@ -192,7 +192,7 @@ impl Api {
             Outcome::Stored(StoredDone::Needed(reason)) => {
                 invalid(format!("other config entries need this one: {reason}"))
             }
-            other => Err(unexpected(&other)),
+            other => Err(Error::unexpected(&other)),
         }
     }
 }

@@ -12,9 +12,9 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, consistency,
     decode::{self, Decoded},
-    txn, unexpected,
+    txn,
 };
-use crate::read::Read;
+use crate::{Error, read::Read};
 
 #[tonic::async_trait]
 impl Mirror for Api {
@@ -42,7 +42,7 @@ impl Mirror for Api {
             (index, Outcome::MirrorUpdated | Outcome::Txn { .. }) => {
                 Ok(Response::new(v1::UpdateMirrorResponse { index: index.0 }))
             }
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 }

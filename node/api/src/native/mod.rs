@@ -21,7 +21,6 @@ mod members;
 mod mesh;
 mod mirror;
 mod page;
-mod queue;
 mod readiness;
 mod scan;
 mod secrets;
@@ -223,11 +222,6 @@ async fn unless_cut_off<T>(
         }
         next = next => next,
     }
-}
-
-/// Error for an outcome that doesn't belong to the command, which is a bug.
-fn unexpected(outcome: &Outcome) -> Error {
-    Error::Unknown(format!("the registry answered with {outcome:?}").into())
 }
 
 fn consistency(wire: i32) -> Consistency {

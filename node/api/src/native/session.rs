@@ -4,7 +4,8 @@ use spine_core::{Command, Outcome, RequestId, SessionId};
 use spine_proto::v1::{self, sessions_server::Sessions};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use super::{Api, unexpected};
+use super::Api;
+use crate::Error;
 
 const REQUEST: &str = "spine-request";
 
@@ -19,7 +20,7 @@ impl Sessions for Api {
             (_, Outcome::SessionOpened(SessionId(session))) => {
                 Ok(Response::new(v1::OpenSessionResponse { session }))
             }
-            (_, other) => Err(unexpected(&other).into()),
+            (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
 }

@@ -264,6 +264,7 @@ fn code_of_rejection(rejection: &Rejection) -> Code {
         | Rejection::CheckCritical(_)
         | Rejection::KeyMirrored(_)
         | Rejection::MirrorConflict(_)
+        | Rejection::Etcd(_)
         | Rejection::UnknownSession(_)
         | Rejection::AnsweredBefore { .. }
         | Rejection::RulesUnsupported { .. }

@@ -11,7 +11,7 @@ use spine_proto::v1::{
 
 use super::{
     decode::{self, Decoded},
-    encode, unexpected,
+    encode,
 };
 use crate::registry::Error;
 
@@ -51,7 +51,7 @@ pub(super) fn encode(index: u64, outcome: Outcome) -> Result<v1::TxnResponse, Er
             unmet: all.into_iter().map(unmet).collect(),
             revision: revision.0,
         }),
-        other => Err(unexpected(&other)),
+        other => Err(Error::unexpected(&other)),
     }
 }
 

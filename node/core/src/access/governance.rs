@@ -3,6 +3,7 @@
 //! The *governance revision* is the index of the last change of these tables, and each row has the index of its own
 //! last change. So whoever knows the revision of a decision can see whether a row has changed since.
 
+mod auth;
 mod authorities;
 mod logins;
 mod root;
@@ -79,6 +80,10 @@ pub struct Governance {
     by_method: Tree<(Arc<str>, Index, Arc<str>), ()>,
     /// Removed auth methods whose tokens aren't all dropped yet.
     removed_methods: Vec<(Arc<str>, Index)>,
+    /// Number of changes through etcd's API.
+    auth_changes: u64,
+    /// Auth revision before which all logins of users are void.
+    logins_from: u64,
 }
 
 tagged_fields! {
@@ -96,6 +101,10 @@ tagged_fields! {
         bootstrapped: Option<Index> => Bootstrapped,
         /// Removed auth methods whose tokens aren't all dropped yet: name and index of the creation.
         removed_methods: Vec<(Arc<str>, Index)> => RemovedMethods,
+        /// Number of changes through etcd's API.
+        auth_changes: u64 => AuthChanges,
+        /// Auth revision before which all logins of users are void.
+        logins_from: u64 => LoginsFrom,
     }
 }
 
@@ -156,6 +165,8 @@ impl Governance {
             forgotten_before: self.forgotten_before,
             bootstrapped: self.bootstrapped,
             removed_methods: self.removed_methods.clone(),
+            auth_changes: self.auth_changes,
+            logins_from: self.logins_from,
         }
     }
 
@@ -166,6 +177,8 @@ impl Governance {
         self.forgotten_before = scalars.forgotten_before;
         self.bootstrapped = scalars.bootstrapped;
         self.removed_methods = scalars.removed_methods;
+        self.auth_changes = scalars.auth_changes;
+        self.logins_from = scalars.logins_from;
     }
 
     /// Time up to which expired credentials are forgotten. A credential that expires at this time or earlier is refused

@@ -45,7 +45,7 @@ pub use self::{
         ServiceIdentity, Token, read_only_rules,
     },
     decision::{Decision, Reason, Refusal},
-    etcd::{Permission, PermissionKind, ROOT, User, UserRole},
+    etcd::{AuthChange, Permission, PermissionKind, ROOT, RoleChange, User, UserChange, UserLogin, UserRole},
     governance::{Governance, GovernanceRow, GovernanceTable},
     login::{
         AuthMethod, AuthMethodKind, BindingKind, BindingRule, BoundIdentity, Login, LoginSecret, TokenOrigin,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, NamePattern, Resource};
+use crate::kv::KeyRange;
 
 /// Access that a request needs. A need for several names is met if the access to every one of them is allowed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -31,6 +32,15 @@ impl Need {
     /// Need for access to one item that has a name in text.
     pub fn named(access: Access, resource: Resource, name: &str) -> Self {
         Self::one(access, resource, Bytes::copy_from_slice(name.as_bytes()))
+    }
+
+    /// Need for access to every key of an interval.
+    pub fn keys(access: Access, range: &KeyRange) -> Self {
+        Self {
+            resource: Resource::Key,
+            names: NamePattern::of(range.clone()),
+            access,
+        }
     }
 
     /// Need for access to all items of a resource.

@@ -9,12 +9,15 @@
 
 mod catalog;
 
-use super::{Access, NamePattern, Need, Resource};
+use std::collections::BTreeSet;
+
+use super::{Access, Need, Resource};
 use crate::{
     command::{
         CatalogOp, CatalogTxn, Command, Delete, GovernanceChange, LeaseEnd, LeaseOpen, Locking, NodeDetails,
-        PreparedQueryUpdate, Put, ReadKeys, Renewal, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
+        PreparedQueryUpdate, ReadKeys, Renewal, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
     },
+    etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
     id::{Key, LeaseId},
     kv::KeyRange,
     mirror::MirrorUpdate,
@@ -27,9 +30,11 @@ use crate::{
 pub fn needs(command: &Command, state: &State) -> Vec<Need> {
     let mut needs = Collector::new(state);
     match command {
-        Command::Put(put) => needs.add_put(put),
+        Command::Put(put) => needs.add_put(&put.key, put.lease),
         Command::Delete(delete) => needs.add_keys(Access::Write, &delete.range),
         Command::Txn(txn) => needs.add_txn(txn),
+        Command::NestedTxn(txn) => needs.add_nested_txn(txn),
+        Command::Etcd(update) => needs.found.extend(etcd_need(update)),
         Command::CatalogTxn(txn) => needs.add_catalog_txn(txn),
         Command::Register(register) => needs.add_registration(register, &NodeDetails::default()),
         Command::Registration(registration) => needs.add_detailed_registration(registration),
@@ -103,10 +108,26 @@ fn secret_need(update: &SecretUpdate) -> Need {
     }
 }
 
+fn etcd_need(update: &EtcdUpdate) -> Option<Need> {
+    let resource = match update {
+        EtcdUpdate::GrantLongLease(_) => return None,
+        EtcdUpdate::KeepToken { .. } => Resource::Governance,
+        EtcdUpdate::AnnounceMember { .. }
+        | EtcdUpdate::MoveMember { .. }
+        | EtcdUpdate::PromoteMember(_)
+        | EtcdUpdate::WithdrawMember(_)
+        | EtcdUpdate::RaiseAlarm(_)
+        | EtcdUpdate::DisarmAlarm(_) => Resource::Operator,
+    };
+    Some(Need::unnamed(Access::Write, resource))
+}
+
 /// Needs found so far.
 struct Collector<'a> {
     state: &'a State,
     found: Vec<Need>,
+    /// Leases whose keys were added. A transaction may attach thousands of keys to one.
+    leases: BTreeSet<LeaseId>,
 }
 
 impl<'a> Collector<'a> {
@@ -114,6 +135,7 @@ impl<'a> Collector<'a> {
         Self {
             state,
             found: Vec::new(),
+            leases: BTreeSet::new(),
         }
     }
 
@@ -129,18 +151,14 @@ impl<'a> Collector<'a> {
     }
 
     fn add_keys(&mut self, access: Access, range: &KeyRange) {
-        self.add(Need {
-            resource: Resource::Key,
-            names: NamePattern::of(range.clone()),
-            access,
-        });
+        self.add(Need::keys(access, range));
     }
 
     /// Adds the needs of a put. The key ends with its lease, so whoever attaches it must be allowed to write the keys
     /// that end with the lease already, as in etcd.
-    fn add_put(&mut self, put: &Put) {
-        self.add_key(Access::Write, &put.key);
-        if let Some(lease) = put.lease {
+    fn add_put(&mut self, key: &Key, lease: Option<LeaseId>) {
+        self.add_key(Access::Write, key);
+        if let Some(lease) = lease.filter(|lease| self.leases.insert(*lease)) {
             for key in self.state.kv().of_lease(lease) {
                 self.add_key(Access::Write, key);
             }
@@ -155,11 +173,38 @@ impl<'a> Collector<'a> {
         txn.ops().for_each(|op| self.add_op(op));
     }
 
+    fn add_nested_txn(&mut self, txn: &NestedTxn) {
+        for compare in &txn.when {
+            self.add_keys(Access::Read, &compare.range);
+        }
+        for op in txn.ops() {
+            match op {
+                KeyOp::Read(read) => self.add_keys(Access::Read, &read.range),
+                KeyOp::Put(put) => {
+                    match put.lease {
+                        LeaseChoice::Set(lease) => self.add_put(&put.key, lease),
+                        LeaseChoice::Keep => self.add_key(Access::Write, &put.key),
+                    }
+                    if put.returns_previous {
+                        self.add_key(Access::Read, &put.key);
+                    }
+                }
+                KeyOp::Delete(delete) => {
+                    self.add_keys(Access::Write, &delete.range);
+                    if delete.returns_previous {
+                        self.add_keys(Access::Read, &delete.range);
+                    }
+                }
+                KeyOp::Txn(inner) => self.add_nested_txn(inner),
+            }
+        }
+    }
+
     fn add_op(&mut self, op: &TxnOp) {
         match op {
             TxnOp::Read(ReadKeys { range, .. }) => self.add_keys(Access::Read, range),
             TxnOp::Check(compare) => self.add_keys(Access::Read, &compare.range),
-            TxnOp::Put(put) => self.add_put(put),
+            TxnOp::Put(put) => self.add_put(&put.key, put.lease),
             TxnOp::Delete(Delete { range, .. }) => self.add_keys(Access::Write, range),
             TxnOp::Lock(Locking { key, .. }) | TxnOp::Unlock(Locking { key, .. }) => {
                 self.add_key(Access::Write, key);

@@ -25,7 +25,7 @@ impl NamePattern {
 
     /// Shortest pattern for the names of an interval.
     pub fn of(range: KeyRange) -> Self {
-        if range == KeyRange::one(range.start.clone()) {
+        if range.single_key().is_some() {
             Self::Exact(range.start)
         } else if range == KeyRange::prefix(range.start.clone()) {
             Self::Prefix(range.start)

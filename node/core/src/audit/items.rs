@@ -53,6 +53,7 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         Command::AutopilotSet(_) => Some("autopilot"),
         Command::Ca(_) => Some("ca"),
         Command::Mirror(update) if update.changes_ownership() => Some("mirror"),
+        Command::Etcd(update) => update.setting(),
         Command::AuditKeep(_) => Some("audit"),
         _ => None,
     }

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::Guard;
 use crate::{
     access::{
-        AccessSettings, AuthMethod, Authority, BindingRule, Login, Policy, Role, SecretHash, Token, User,
-        UserRole,
+        AccessSettings, AuthChange, AuthMethod, Authority, BindingRule, Login, Policy, Role, RoleChange,
+        SecretHash, Token, User, UserChange, UserRole,
     },
+    etcd::ETCD_RULES,
     id::Index,
     time::WallTime,
 };
@@ -81,6 +82,8 @@ pub enum GovernanceChange {
     LogIn(Box<Login>),
     /// End the login with this secret. Whoever has the secret may do this.
     LogOut(SecretHash),
+    /// Change users, their roles or the mode, with the conditions of etcd's API.
+    Auth(AuthChange),
 }
 
 /// Revocation of grants.
@@ -169,14 +172,16 @@ impl GovernanceChange {
         use GovernanceRowId as Row;
 
         Some(match self {
-            Self::SetSettings(_) => Row::Settings,
+            Self::SetSettings(_) | Self::Auth(AuthChange::Enable | AuthChange::Disable) => Row::Settings,
             Self::SetPolicy(Policy { id, .. }) | Self::RemovePolicy(id) => Row::Policy(id.clone()),
             Self::SetRole(Role { id, .. }) | Self::RemoveRole(id) => Row::Role(id.clone()),
             Self::SetToken(Token { accessor: id, .. }) | Self::RemoveToken(id) => Row::Token(id.clone()),
-            Self::SetUser(User { name, .. }) | Self::RemoveUser(name) => Row::User(name.clone()),
-            Self::SetUserRole(UserRole { name, .. }) | Self::RemoveUserRole(name) => {
-                Row::UserRole(name.clone())
-            }
+            Self::SetUser(User { name, .. })
+            | Self::RemoveUser(name)
+            | Self::Auth(AuthChange::User(name, _)) => Row::User(name.clone()),
+            Self::SetUserRole(UserRole { name, .. })
+            | Self::RemoveUserRole(name)
+            | Self::Auth(AuthChange::Role(name, _)) => Row::UserRole(name.clone()),
             Self::SetAuthority(Authority { name, .. }) | Self::RevokeAuthority(name) => {
                 Row::Authority(name.clone())
             }
@@ -194,6 +199,15 @@ impl GovernanceChange {
         })
     }
 
+    /// First rules that support the change.
+    pub(crate) fn rules(&self) -> u32 {
+        if matches!(self, Self::Auth(_)) {
+            ETCD_RULES
+        } else {
+            4
+        }
+    }
+
     /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and revocations
     /// are always allowed.
     pub(crate) fn grows(&self) -> bool {
@@ -206,7 +220,11 @@ impl GovernanceChange {
             | Self::SetAuthority(_)
             | Self::SetAuthMethod(_)
             | Self::SetBindingRule(_)
-            | Self::LogIn(_) => true,
+            | Self::LogIn(_)
+            | Self::Auth(
+                AuthChange::User(_, UserChange::Add(_))
+                | AuthChange::Role(_, RoleChange::Add | RoleChange::Grant(_)),
+            ) => true,
             Self::SetSettings(_)
             | Self::RemovePolicy(_)
             | Self::RemoveRole(_)
@@ -219,7 +237,8 @@ impl GovernanceChange {
             | Self::Bootstrap(_)
             | Self::RemoveAuthMethod(_)
             | Self::RemoveBindingRule(_)
-            | Self::LogOut(_) => false,
+            | Self::LogOut(_)
+            | Self::Auth(_) => false,
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{id::Key, kv::KeyRange};
+use crate::{etcd::ETCD_RULES, id::Key, kv::KeyRange, limits};
 
 /// Replace all keys of an interval by those of a snapshot. Afterwards none of them is locked or ends with a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,4 +26,15 @@ pub struct RestoredKey {
     /// Number of times that its lock had been acquired. The restored key has at least this number, and at least the one
     /// that it had before.
     pub lock_index: u64,
+}
+
+impl KeysRestore {
+    /// First rules that support all its values.
+    pub(crate) fn rules(&self) -> u32 {
+        let has_large = self
+            .keys
+            .iter()
+            .any(|key| key.value.len() > limits::VALUE_BYTES_MAX);
+        if has_large { ETCD_RULES } else { 5 }
+    }
 }

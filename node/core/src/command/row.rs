@@ -1,7 +1,11 @@
 //! Table of commands: one row for each command, with its properties.
 
 use super::{CheckUpdate, Command, Register, Registration};
-use crate::{mesh::MESH_RULES, rules::SESSIONS_EXEMPT_FROM_QUOTA};
+use crate::{
+    etcd::{ETCD_RULES, EtcdUpdate},
+    mesh::MESH_RULES,
+    rules::SESSIONS_EXEMPT_FROM_QUOTA,
+};
 
 /// Row of the table of commands.
 pub(crate) struct CommandRow<'a> {
@@ -73,7 +77,12 @@ impl Command {
             Self::HoldLimitSet(_) => ("hold_limit_set", 3, Never, None),
             Self::HoldRelease => ("hold_release", 3, Never, None),
             Self::MemberAddresses(_) => ("member_addresses", 3, Never, None),
-            Self::Governance(update) => ("governance", 4, Growth::of(update.change.grows()), None),
+            Self::Governance(update) => (
+                "governance",
+                update.change.rules(),
+                Growth::of(update.change.grows()),
+                None,
+            ),
             Self::AuditKeep(_) => ("audit_keep", 4, Never, None),
             Self::Secret(update) => ("secret", 4, Growth::of(update.grows()), None),
             Self::PreparedQuery(update) => ("prepared_query", 5, Growth::of(update.query().is_some()), None),
@@ -86,10 +95,14 @@ impl Command {
             // The number of events has a small bound.
             Self::EventFire(_) => ("event_fire", 5, Never, None),
             Self::AutopilotSet(_) => ("autopilot_set", 5, Never, None),
-            Self::KeysRestore(_) => ("keys_restore", 5, Always, None),
+            Self::KeysRestore(restore) => ("keys_restore", restore.rules(), Always, None),
             // A root whose key was stolen must be replaceable in a full cluster, too.
             Self::Ca(_) => ("ca", MESH_RULES, Never, None),
             Self::Mirror(update) => ("mirror", 6, Growth::of(update.grows()), None),
+            Self::NestedTxn(txn) => ("nested_txn", ETCD_RULES, Growth::of(txn.grows()), None),
+            Self::Etcd(EtcdUpdate::GrantLongLease(_)) => ("lease_grant", ETCD_RULES, Always, None),
+            // Operators must be able to log in to a full cluster, and to administer it.
+            Self::Etcd(_) => ("etcd", ETCD_RULES, Never, None),
         };
         CommandRow {
             name,

@@ -1,19 +1,23 @@
 //! Key/value store: rows, revisions, history, compaction, locks, transactions.
 
+mod changes;
 mod deletion;
 mod mvcc;
 mod past;
 mod range;
 mod restored;
+mod selection;
 mod txn;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    changes::{KeyChange, KeyChanges},
     deletion::DeletedKeys,
     mvcc::{Kv, Page},
     range::KeyRange,
+    selection::{RangeRead, ReadContent, Selection, SortField, SortOrder},
     txn::{Compare, Locking, Operand, ReadKeys, Relation, Txn, TxnOp},
 };
 pub(crate) use self::{
@@ -50,6 +54,15 @@ pub struct KvRow {
     pub create_index: Index,
     /// Index of the last change.
     pub modify_index: Index,
+}
+
+impl KvRow {
+    fn without_value(&self) -> Self {
+        Self {
+            value: Bytes::new(),
+            ..*self
+        }
+    }
 }
 
 impl Stamped for KvRow {

@@ -233,7 +233,7 @@ impl Kv {
         self.history.bytes()
     }
 
-    pub(crate) fn put(&mut self, w: &mut Writer, put: &Put) -> Outcome {
+    pub(crate) fn put(&mut self, w: &mut Writer, open_revision: &mut OpenRevision, put: &Put) -> Outcome {
         let before = self.rows.get(&put.key);
         if !put.guard.holds(before.map(|row| &**row)) {
             return Outcome::GuardFailed {
@@ -246,7 +246,7 @@ impl Kv {
             lease: put.lease,
             lock: before.and_then(|row| row.lock),
         };
-        let written = self.store(w, &mut OpenRevision::default(), &put.key, content, put.repeat);
+        let written = self.store(w, open_revision, &put.key, content, put.repeat);
         Outcome::Put {
             revision: self.revision,
             written,
@@ -318,7 +318,7 @@ impl Kv {
         })
     }
 
-    pub(super) fn remove_range(
+    pub(crate) fn remove_range(
         &mut self,
         w: &mut Writer,
         open_revision: &mut OpenRevision,

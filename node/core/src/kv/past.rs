@@ -45,7 +45,7 @@ impl Kv {
         for (key, row) in self.merged(range, at) {
             page.count += 1;
             if limit.is_none_or(|limit| page.rows.len() < limit) {
-                page.rows.push((key, row));
+                page.rows.push((key.clone(), row.clone()));
             }
         }
         page.more = page.count > page.rows.len() as u64;
@@ -60,7 +60,8 @@ impl Kv {
         limit: usize,
     ) -> Result<Vec<(Key, Arc<KvRow>)>, Rejection> {
         self.check_readable(at)?;
-        Ok(self.merged(range, at).take(limit).collect())
+        let rows = self.merged(range, at).take(limit);
+        Ok(rows.map(|(key, row)| (key.clone(), row.clone())).collect())
     }
 
     /// Versions of a key that a read at some revision returns, the newest first.
@@ -78,7 +79,50 @@ impl Kv {
         newer.into_iter().rev().chain(versions.pop_last()).collect()
     }
 
-    fn check_readable(&self, at: Revision) -> Result<(), Rejection> {
+    /// Row of a key at a readable revision.
+    pub(super) fn row_at(&self, key: &Key, at: Revision) -> Option<&Arc<KvRow>> {
+        let present = self.rows.get(key);
+        if at == self.revision || present.is_some_and(|row| row.mod_revision <= at) {
+            return present;
+        }
+        // The same sources in the same order as in `versions`.
+        let next = (at.next(), 0);
+        let deleted = self
+            .deletions
+            .range(..next)
+            .filter(|(_, deletion)| deletion.rows.contains_key(key));
+        let tombstones = deleted.map(|((revision, _), _)| (*revision, None));
+        let archived = self
+            .history
+            .range((key.clone(), Revision(0))..=(key.clone(), at))
+            .next_back();
+        let archived = archived.map(|((_, revision), version)| (*revision, version.0.as_ref()));
+        let deleted_later = self
+            .deletions
+            .range(next..)
+            .filter_map(|(_, deletion)| deletion.rows.get(key));
+        tombstones
+            .chain(archived)
+            .chain(deleted_later.map(|row| (row.mod_revision, Some(row))))
+            .filter(|(revision, _)| *revision <= at)
+            .max_by_key(|(revision, _)| *revision)?
+            .1
+    }
+
+    /// Rows of an interval at a readable revision.
+    pub(super) fn rows_at(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+    ) -> Box<dyn Iterator<Item = (&Key, &Arc<KvRow>)> + '_> {
+        if at == self.revision {
+            Box::new(self.rows(range))
+        } else {
+            Box::new(self.merged(range, at))
+        }
+    }
+
+    pub(super) fn check_readable(&self, at: Revision) -> Result<(), Rejection> {
         if at > self.revision {
             return Err(Rejection::FutureRevision {
                 asked: at,
@@ -95,7 +139,7 @@ impl Kv {
     }
 
     /// Keys with their rows as they were at a revision: merges the sources and takes the newest version of each key.
-    fn merged(&self, range: &KeyRange, at: Revision) -> impl Iterator<Item = (Key, Arc<KvRow>)> {
+    fn merged(&self, range: &KeyRange, at: Revision) -> impl Iterator<Item = (&Key, &Arc<KvRow>)> + use<'_> {
         let mut sources = self.versions(range, at);
         std::iter::from_fn(move || {
             loop {
@@ -110,7 +154,7 @@ impl Kv {
                     }
                 }
                 if let Some(row) = newest.and_then(|newest| newest.row) {
-                    return Some((key.clone(), row.clone()));
+                    return Some((key, row));
                 }
             }
         })

@@ -46,6 +46,12 @@ impl KeyRange {
         Self { start: prefix, end }
     }
 
+    /// The only key of an interval that was made by [`one`](Self::one).
+    pub fn single_key(&self) -> Option<&Key> {
+        let rest = self.end.as_ref()?.strip_prefix(&self.start[..]);
+        (rest == Some(b"\0")).then_some(&self.start)
+    }
+
     /// True if the interval contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])

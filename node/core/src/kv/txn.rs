@@ -194,37 +194,49 @@ impl TxnOp {
     }
 }
 
-/// Remaining limits of a transaction: rows that it may access, and bytes that it may return.
+/// Rows that a transaction has accessed and bytes that it returns, with their limits.
 pub(crate) struct TxnBudget {
     rows: usize,
+    rows_max: usize,
     bytes: u64,
+    bytes_max: u64,
 }
 
 impl Default for TxnBudget {
     fn default() -> Self {
-        Self {
-            rows: limits::TXN_ROWS_MAX,
-            bytes: limits::TXN_ANSWER_BYTES_MAX as u64,
-        }
+        Self::new(limits::TXN_ROWS_MAX, limits::TXN_ANSWER_BYTES_MAX)
     }
 }
 
 impl TxnBudget {
+    pub(crate) fn new(rows_max: usize, bytes_max: usize) -> Self {
+        Self {
+            rows: 0,
+            rows_max,
+            bytes: 0,
+            bytes_max: bytes_max as u64,
+        }
+    }
+
+    /// Counts rows that are accessed.
     pub(crate) fn rows(&mut self, count: usize) -> Result<(), Rejection> {
-        self.rows = self
-            .rows
-            .checked_sub(count)
-            .ok_or_else(|| Rejection::too_many("rows of one transaction", limits::TXN_ROWS_MAX))?;
+        if count > self.rows_max - self.rows {
+            return Err(Rejection::too_many("rows of one transaction", self.rows_max));
+        }
+        self.rows += count;
         Ok(())
     }
 
-    /// Subtracts bytes of the response.
+    /// Counts bytes of the response.
     pub(crate) fn answer(&mut self, size: u64) -> Result<(), Rejection> {
-        self.bytes = self.bytes.checked_sub(size).ok_or_else(|| Rejection::TooLarge {
-            what: "answer of the transaction".into(),
-            size: limits::TXN_ANSWER_BYTES_MAX as u64 - self.bytes + size,
-            limit: limits::TXN_ANSWER_BYTES_MAX as u64,
-        })?;
+        if size > self.bytes_max - self.bytes {
+            return Err(Rejection::TooLarge {
+                what: "answer of the transaction".into(),
+                size: self.bytes + size,
+                limit: self.bytes_max,
+            });
+        }
+        self.bytes += size;
         Ok(())
     }
 }
@@ -363,7 +375,7 @@ impl Kv {
     ) -> Result<Result<OpDone, Unmet>, Rejection> {
         let row = self.rows.range(compare.range.bounds()).next();
         if self.holds(compare, budget)? {
-            let row = row.map(|(_, row)| without_value(row));
+            let row = row.map(|(_, row)| Arc::new(row.without_value()));
             return Ok(Ok(OpDone::Checked { row }));
         }
         Ok(Err(match compare.operand {
@@ -379,18 +391,11 @@ impl Kv {
     fn put_result(&self, key: &Key, written: bool) -> OpDone {
         let row = self.rows.get(key).expect("it was just stored");
         OpDone::Put {
-            row: without_value(row),
+            row: Arc::new(row.without_value()),
             written,
             fence: self.fence(key),
         }
     }
-}
-
-fn without_value(row: &KvRow) -> Arc<KvRow> {
-    Arc::new(KvRow {
-        value: Bytes::new(),
-        ..row.clone()
-    })
 }
 
 impl RowContent {

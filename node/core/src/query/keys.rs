@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Answer, LARGE_ROWS, Query, has_long_values};
 use crate::{
-    access::{Access, NamePattern, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource},
     event::Topic,
     id::{Key, Revision},
     kv::{KeyRange, KvRow, Page},
@@ -82,7 +82,7 @@ impl Query for ListKeys {
 
     fn restrict(&self, page: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         if self.limit.is_some() {
-            reader.require(list_of(&self.range))?;
+            reader.require(Need::keys(Access::Read, &self.range))?;
             return Ok(page);
         }
         Ok(readable(page, reader))
@@ -110,7 +110,7 @@ impl Query for ListKeysAt {
 
     fn restrict(&self, page: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         if self.limit.is_some() {
-            reader.require(list_of(&self.range))?;
+            reader.require(Need::keys(Access::Read, &self.range))?;
             return Ok(page);
         }
         Ok(page.map(|page| readable(page, reader)))
@@ -137,7 +137,7 @@ impl Query for FirstKeysAt {
     }
 
     fn restrict(&self, rows: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(list_of(&self.range))?;
+        reader.require(Need::keys(Access::Read, &self.range))?;
         Ok(rows)
     }
 }
@@ -158,7 +158,7 @@ impl Query for CountKeys {
     }
 
     fn restrict(&self, count: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        reader.require(list_of(&self.0))?;
+        reader.require(Need::keys(Access::Read, &self.0))?;
         Ok(count)
     }
 }
@@ -194,15 +194,6 @@ impl Query for KeyNames {
     fn restrict(&self, mut names: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         names.retain(|name| reader.sees(reader.may_read_key(name)));
         Ok(names)
-    }
-}
-
-/// Need for a list of all keys of an interval.
-fn list_of(range: &KeyRange) -> Need {
-    Need {
-        resource: Resource::Key,
-        names: NamePattern::of(range.clone()),
-        access: Access::Read,
     }
 }
 

@@ -29,6 +29,8 @@ pub struct KeyQueue {
     /// Greatest number of places that a query reads. It fails if there are more, because a result from only some of them
     /// could name a second holder of a lock.
     pub places_max: usize,
+    /// True if keys with further slashes are places of this queue, too, as in etcd.
+    pub includes_deeper: bool,
 }
 
 /// Place in a queue.
@@ -61,9 +63,9 @@ impl KeyQueue {
         vec![Topic::Keys(KeyRange::prefix(self.prefix.clone()))]
     }
 
-    /// Rows of all places. Deeper keys are skipped.
+    /// Rows of all places.
     fn rows<'a>(&self, state: &'a State) -> impl Iterator<Item = (&'a Key, &'a Arc<KvRow>)> {
-        let name = self.prefix.len();
+        let (name, includes_deeper) = (self.prefix.len(), self.includes_deeper);
         let KeyRange { start, end } = KeyRange::prefix(self.prefix.clone());
         let rows_from = move |start| {
             state.kv().rows(&KeyRange {
@@ -75,7 +77,8 @@ impl KeyQueue {
         std::iter::from_fn(move || {
             loop {
                 let (key, row) = rest.next()?;
-                let Some(slash) = key[name..].iter().position(|&byte| byte == b'/') else {
+                let slash = key[name..].iter().position(|&byte| byte == b'/');
+                let Some(slash) = slash.filter(|_| !includes_deeper) else {
                     return Some((key, row));
                 };
                 let behind = [&key[..name + slash], &[b'/' + 1]].concat();

@@ -2,10 +2,9 @@
 
 use super::{Answer, Query};
 use crate::{
-    access::{Access, NamePattern, Need, Reader, Resource},
+    access::{Access, Need, Reader, Resource},
     command::{CatalogKey, CatalogOp, CatalogTxn, Txn},
     event::Topic,
-    kv::KeyRange,
     outcome::{CatalogDone, Outcome, Rejection},
     state::State,
 };
@@ -25,7 +24,7 @@ impl Query for ReadTxn {
     fn restrict(&self, outcome: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         self.0
             .ranges()
-            .try_for_each(|range| require_keys(reader, range))?;
+            .try_for_each(|range| reader.require(Need::keys(Access::Read, &range)))?;
         Ok(outcome)
     }
 }
@@ -56,7 +55,7 @@ impl Query for ReadCatalogTxn {
     fn restrict(&self, outcome: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         for op in &self.0.ops {
             if let CatalogOp::Keys(op) = op {
-                require_keys(reader, op.range())?;
+                reader.require(Need::keys(Access::Read, &op.range()))?;
             }
         }
         if let Ok(Outcome::CatalogTxn { done, .. }) = &outcome {
@@ -64,14 +63,6 @@ impl Query for ReadCatalogTxn {
         }
         Ok(outcome)
     }
-}
-
-fn require_keys(reader: &Reader<'_>, range: KeyRange) -> Result<(), Need> {
-    reader.require(Need {
-        resource: Resource::Key,
-        names: NamePattern::of(range),
-        access: Access::Read,
-    })
 }
 
 /// Checks the right to a row of the catalog that was read.

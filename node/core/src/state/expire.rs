@@ -52,6 +52,7 @@ impl State {
             DeadlineKey::Output(check) => self.publish_output(w, &check),
             DeadlineKey::Hold => self.end_hold(w),
             DeadlineKey::CaRoot(id) => self.retire_ca_root(w, &id),
+            DeadlineKey::UserToken(secret) => drop(self.user_tokens.remove(&secret)),
         }
     }
 

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     command::{Addresses, StoredAutopilot},
+    etcd::EtcdCluster,
     id::{Index, NodeName},
     mesh::CaState,
     mirror::Mirror,
@@ -28,5 +29,7 @@ tagged_fields! {
         ca: CaState => Ca,
         /// Record of the mirror, while another registry is mirrored.
         mirror: Option<Arc<Mirror>> => Mirror,
+        /// Announced members and alarms of etcd's API.
+        etcd: Arc<EtcdCluster> => Etcd,
     }
 }

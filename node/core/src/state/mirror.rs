@@ -151,7 +151,11 @@ impl State {
     pub(super) fn check_key_owners(&self, command: &Command) -> Result<(), Rejection> {
         let names_keys = matches!(
             command,
-            Command::Put(_) | Command::Delete(_) | Command::Txn(_) | Command::CatalogTxn(_)
+            Command::Put(_)
+                | Command::Delete(_)
+                | Command::Txn(_)
+                | Command::CatalogTxn(_)
+                | Command::NestedTxn(_)
         );
         let Some(mirror) = self.mirror().filter(|_| names_keys) else {
             return Ok(());

@@ -81,6 +81,7 @@ impl State {
             | DeadlineKey::LockDelay(_)
             | DeadlineKey::Output(_)
             | DeadlineKey::CaRoot(_)
+            | DeadlineKey::UserToken(_)
             | DeadlineKey::Hold => None,
         }
     }

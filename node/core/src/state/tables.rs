@@ -156,4 +156,5 @@ tables! { state:
         |id, row| state.stored.queries.load(id, row);
     ConfigEntries = 41, Some(27), Some("config entries"), state.stored.config.rows;
     UserEvents = 42, Some(28), Some("user events"), state.stored.events.rows;
+    UserTokens = 43, Some(29), Some("tokens of users"), state.user_tokens;
 }

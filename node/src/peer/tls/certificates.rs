@@ -3,17 +3,17 @@
 use std::{io, sync::Arc};
 
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, Error, RootCertStore, ServerConfig,
+    AlertDescription, CertificateError, ClientConfig, Error, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier, verify_server_name},
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{NoServerSessionStorage, ParsedCertificate, danger::ClientCertVerifier},
     version::TLS13,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use super::PeerTlsSettings;
 use crate::{
-    tls::{PemFile, TlsError, provider},
+    tls::{PemFile, TlsError, Trust, provider},
     world::net::Stream,
 };
 
@@ -39,7 +39,11 @@ impl Certificates {
         let key = PemFile::new("--peer-tls-key", &settings.key);
         let chain = certificate.certificates()?;
         let secret = key.guarded_key()?;
-        let roots = PemFile::new("--peer-tls-ca", &settings.ca).authorities()?;
+        let revocations = settings
+            .crl
+            .as_ref()
+            .map(|path| PemFile::new("--peer-tls-crl", path));
+        let trust = Trust::read(&PemFile::new("--peer-tls-ca", &settings.ca), revocations)?;
         let refused = |problem| TlsError::NoServer {
             option: CERTIFICATE,
             path: settings.certificate.clone(),
@@ -52,9 +56,9 @@ impl Certificates {
                 settings.name
             ))
         })?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build();
+        let clients = trust.clients().build();
         let clients = clients.map_err(|error| refused(error.to_string()))?;
-        check_own(&chain, &roots, &*clients, &name).map_err(refused)?;
+        check_own(&chain, &trust.servers(), &*clients, &name).map_err(refused)?;
         let unusable = |source| TlsError::Unusable {
             certificate: certificate.clone(),
             key: key.clone(),
@@ -73,7 +77,7 @@ impl Certificates {
         let mut client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .expect("ring has the ciphers of TLS 1.3")
-            .with_root_certificates(roots)
+            .with_webpki_verifier(trust.servers())
             .with_client_auth_cert(chain.clone(), secret)
             .map_err(unusable)?;
         client.alpn_protocols = vec![PROTOCOL.to_vec()];
@@ -101,15 +105,13 @@ impl Certificates {
 /// it for ever. A wrong time is only logged, because a clock may still be corrected.
 fn check_own(
     chain: &[CertificateDer<'static>],
-    roots: &Arc<RootCertStore>,
+    servers: &WebPkiServerVerifier,
     clients: &dyn ClientCertVerifier,
     name: &ServerName<'_>,
 ) -> Result<(), String> {
     let (own, between) = chain.split_first().expect("there is at least one certificate");
     // The TLS library reads the machine's clock for each handshake, so this does as well.
     let now = UnixTime::now();
-    let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build();
-    let servers = servers.map_err(|error| error.to_string())?;
     let accepted = clients.verify_client_cert(own, between, now).map(drop);
     let accepted = accepted.and_then(|()| servers.verify_server_cert(own, between, name, &[], now).map(drop));
     match accepted {
@@ -145,6 +147,7 @@ fn describe_certificate(problem: &CertificateError) -> String {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "it isn't valid yet; check the clocks of the machines".to_owned()
         }
+CertificateError::Revoked => "it is revoked (--peer-tls-crl); replace it by a new one".to_owned(),
         CertificateError::UnknownIssuer => {
             "no CA in --peer-tls-ca has signed it; give all servers the same CAs".to_owned()
         }

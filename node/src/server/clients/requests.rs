@@ -21,7 +21,7 @@ use crate::{config::ClientLimits, server::ops::Ops};
 
 /// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as heartbeats, renewals
 /// of leases and sessions, and what monitoring asks.
-const EXEMPT: [&str; 13] = [
+const EXEMPT: [&str; 16] = [
     "/v1/agent/service/register",
     "/v1/agent/check/pass/",
     "/v1/agent/check/warn/",
@@ -31,6 +31,9 @@ const EXEMPT: [&str; 13] = [
     "/spine.v1.Catalog/Register",
     "/spine.v1.Health/UpdateCheck",
     "/spine.v1.Lease/Renew",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/v3/lease/keepalive",
+    "/health",
     "/grpc.health.v1.Health/",
     "/livez",
     "/readyz",
@@ -102,11 +105,12 @@ impl LimitedDialect {
         }))
     }
 
-    fn refuse(&self, excess: &Excess) -> Response {
+    fn refuse(&self, request: &Request, excess: &Excess) -> Response {
         self.requests.ops.metrics.client_refused(excess.name);
         match self.dialect {
             Dialect::Native => native::client_limit(excess).into_http(),
-            Dialect::Internal | Dialect::Consul | Dialect::Etcd | Dialect::Probe => excess.http_response(),
+            Dialect::Etcd => spine_etcd::too_many_requests(request),
+            Dialect::Internal | Dialect::Consul | Dialect::Probe => excess.http_response(),
         }
     }
 }
@@ -114,7 +118,7 @@ impl LimitedDialect {
 async fn answer(State(limited): State<LimitedDialect>, request: Request, next: Next) -> Response {
     let open = match limited.begin(&request) {
         Ok(open) => open,
-        Err(excess) => return limited.refuse(&excess),
+        Err(excess) => return limited.refuse(&request, &excess),
     };
     let response = next.run(request).await;
     // A watch lasts as long as its body.
@@ -125,7 +129,8 @@ async fn answer(State(limited): State<LimitedDialect>, request: Request, next: N
 fn client(registry: &dyn Registry, dialect: Dialect, request: &Request) -> Client {
     let credential = match dialect {
         Dialect::Native => native::credential_of(request.headers()),
-        Dialect::Internal | Dialect::Consul | Dialect::Etcd | Dialect::Probe => {
+        Dialect::Etcd => spine_etcd::token_of(request.headers()),
+        Dialect::Internal | Dialect::Consul | Dialect::Probe => {
             consul::credential_of(request.uri(), request.headers())
         }
     };

@@ -73,6 +73,7 @@ impl Certificates {
 
     pub fn peers_with(&self, mode: TlsMode, files: KeyFiles) -> PeerTlsSettings {
         PeerTlsSettings {
+            crl: None,
             mode,
             certificate: files.certificate,
             key: files.key,

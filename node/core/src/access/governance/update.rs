@@ -92,6 +92,7 @@ impl Governance {
                 return Ok(GovernanceDone::Forgotten { more });
             }
             GovernanceChange::Bootstrap(bootstrap) => return stored(self.bootstrap(index, bootstrap)),
+            GovernanceChange::Auth(change) => return stored(self.change_auth(index, change)),
             GovernanceChange::RemovePolicy(id) => self.remove_policy(index, id),
             GovernanceChange::RemoveRole(id) => self.remove_role(index, id),
             GovernanceChange::RemoveToken(accessor) => self.remove_token(index, accessor)?,

@@ -16,7 +16,7 @@ impl Governance {
         &self.users
     }
 
-    /// Roles of users by name, without the built-in role `root`.
+    /// Roles of users by name. The built-in role `root` needn't be among them.
     pub fn user_roles(&self) -> &GovernanceTable<UserRole> {
         &self.user_roles
     }
@@ -56,10 +56,14 @@ impl Governance {
     /// # Errors
     /// A limit is exceeded, an interval of keys is empty, or the role is the built-in one.
     pub fn set_user_role(&mut self, index: Index, role: UserRole) -> Result<(), Rejection> {
-        check_name("role name", &role.name)?;
         if *role.name == *ROOT {
             return Err(Rejection::invalid("the built-in role can't be changed"));
         }
+        self.store_user_role(index, role)
+    }
+
+    pub(super) fn store_user_role(&mut self, index: Index, role: UserRole) -> Result<(), Rejection> {
+        check_name("role name", &role.name)?;
         if role.permissions.len() > limits::RULES_MAX {
             return Err(Rejection::too_many("permissions of one role", limits::RULES_MAX));
         }

@@ -37,38 +37,36 @@
 //! In doubt, a place is kept although no call waits for it. The next call finds it, `Release` removes it, and
 //! it ends with its lease. The opposite error would be two holders of one lock.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use spine_core::{
-    Command, Compare, Delete, FirstInQueue, GetKey, Guard, Interest, Key, KeyQueue, KeyRange, KvRow, LeaseId,
-    OneLease, OpDone, Operand, Outcome, PlaceInQueue, Put, QueueFront, QueuePlace, QueuePosition, ReadKeys,
-    Rejection, Relation, Repeat, Revision, RoomInQueue, Topic, Txn, TxnOp,
+    Applied, Command, Compare, Delete, GetKey, Guard, Interest, Key, KeyQueue, KeyRange, KvRow, LeaseId,
+    OneLease, OpDone, Operand, Outcome, PlaceInQueue, Put, QueuePlace, QueuePosition, ReadKeys, Rejection,
+    Relation, Repeat, Revision, RoomInQueue, Topic, Txn, TxnOp,
 };
-use spine_proto::v1;
 use tokio::{task::JoinHandle, time::Instant};
 
-use super::{
-    Api,
-    decode::{self, Decoded},
-    unexpected,
-};
 use crate::{
     limits,
     read::Read,
-    registry::{Context, Error},
+    registry::{Context, Error, Registry},
     view::View,
 };
 
 /// Queue of one lock or election.
 #[derive(Clone, Debug)]
-pub(super) struct Queue {
+pub struct Queue {
     /// Name of the queue and a slash: the prefix of the keys of its places.
     prefix: Key,
+    includes_deeper: bool,
 }
 
 impl Queue {
-    pub(super) fn new(name: &[u8]) -> Decoded<Self> {
+    /// Creates the queue with this name.
+    pub fn new(name: &[u8]) -> Result<Self, Error> {
         if name.is_empty() {
-            return decode::invalid("a lock needs a name");
+            return Err(Rejection::Invalid("a lock needs a name".into()).into());
         }
         if name.len() > limits::LOCK_NAME_BYTES_MAX {
             return Err(Error::from(Rejection::TooLarge {
@@ -79,15 +77,26 @@ impl Queue {
         }
         Ok(Self {
             prefix: [name, b"/"].concat().into(),
+            includes_deeper: false,
         })
     }
 
-    pub(super) fn key(&self, lease: LeaseId) -> Key {
+    /// Returns the same queue, with all keys below its name as places, however many slashes they have.
+    #[must_use]
+    pub fn with_deeper_keys(self) -> Self {
+        Self {
+            includes_deeper: true,
+            ..self
+        }
+    }
+
+    /// Key of a lease's place.
+    pub fn key(&self, lease: LeaseId) -> Key {
         [&self.prefix[..], lease.to_string().as_bytes()].concat().into()
     }
 
     /// All places, up to the read limit.
-    pub(super) fn places(&self) -> KeyQueue {
+    pub fn places(&self) -> KeyQueue {
         self.places_up_to(limits::LOCK_PLACES_READ_MAX)
     }
 
@@ -95,27 +104,22 @@ impl Queue {
         KeyQueue {
             prefix: self.prefix.clone(),
             places_max,
+            includes_deeper: self.includes_deeper,
         }
-    }
-
-    /// Reads the first place, and the number of places behind it.
-    pub(super) async fn front(&self, api: &Api, cx: &Context) -> Result<(QueueFront, v1::ReadHeader), Error> {
-        let (front, header) = api.ask(cx, &FirstInQueue(self.places())).await?;
-        Ok((front?, header))
     }
 
     /// Takes a place for a lease. If the lease has one already, its row is written again, with `value` if one
     /// is given.
     async fn enter(
         &self,
-        api: &Api,
+        registry: &Arc<dyn Registry>,
         cx: &Context,
         lease: LeaseId,
         value: Option<Bytes>,
     ) -> Result<QueuePlace, Error> {
         let key = self.key(lease);
         while Instant::now() < cx.deadline {
-            let view = api.registry.newest_view(cx);
+            let view = registry.newest_view(cx);
             let seen = view.ask(&GetKey(key.clone()))?.value;
             if seen.is_none() {
                 let places = self.places_up_to(limits::LOCK_PLACES_MAX);
@@ -124,7 +128,7 @@ impl Queue {
             drop(view);
             // If another attempt was faster, this server has applied its write by now.
             let touched = touch(&key, lease, value.as_ref(), seen.as_deref());
-            if let Some(place) = self.write(api, cx, touched).await? {
+            if let Some(place) = self.write(registry, cx, touched).await? {
                 return Ok(place);
             }
         }
@@ -132,8 +136,13 @@ impl Queue {
     }
 
     /// Writes the row of a place; `None` if it has changed since it was read.
-    async fn write(&self, api: &Api, cx: &Context, touched: Txn) -> Result<Option<QueuePlace>, Error> {
-        let outcome = api.propose(cx, Command::Txn(touched)).await?.1;
+    async fn write(
+        &self,
+        registry: &Arc<dyn Registry>,
+        cx: &Context,
+        touched: Txn,
+    ) -> Result<Option<QueuePlace>, Error> {
+        let outcome = registry.propose(cx, Command::Txn(touched)).await?.result?;
         match outcome {
             Outcome::Txn { held: false, .. } => Ok(None),
             Outcome::Txn { mut done, .. } => match done.pop() {
@@ -145,7 +154,7 @@ impl Queue {
                     format!("the registry answered with {other:?}").into(),
                 )),
             },
-            other => Err(unexpected(&other)),
+            other => Err(Error::unexpected(&other)),
         }
     }
 
@@ -157,7 +166,7 @@ impl Queue {
     /// place has become the first.
     async fn wait(
         &self,
-        api: &Api,
+        registry: &Arc<dyn Registry>,
         cx: &Context,
         (place, lease): (&QueuePlace, LeaseId),
         until: Instant,
@@ -180,7 +189,6 @@ impl Queue {
             let of = |key: &Key| Topic::Keys(KeyRange::one(key.clone()));
             Ok(before.map(|before| vec![of(&before), of(&place.key)]))
         };
-        let registry = &api.registry;
         let reached = registry
             .view_when(registry.newest_view(cx), until, is_behind)
             .await?;
@@ -195,9 +203,9 @@ impl Queue {
     }
 
     /// Releases the place of a lease, if it is the selected one.
-    pub(super) async fn leave(
+    pub async fn leave(
         &self,
-        api: &Api,
+        registry: &Arc<dyn Registry>,
         cx: &Context,
         lease: LeaseId,
         which: PlaceSelector,
@@ -220,18 +228,19 @@ impl Queue {
                 otherwise: Vec::new(),
             }),
         };
-        match api.propose(cx, command).await? {
-            (index, Outcome::Deleted { count, .. }) => Ok((index.0, count > 0)),
-            (index, Outcome::GuardFailed { .. }) => Ok((index.0, false)),
-            (index, Outcome::Txn { held, .. }) => Ok((index.0, held)),
-            (_, other) => Err(unexpected(&other)),
+        let Applied { index, result } = registry.propose(cx, command).await?;
+        match result? {
+            Outcome::Deleted { count, .. } => Ok((index.0, count > 0)),
+            Outcome::GuardFailed { .. } => Ok((index.0, false)),
+            Outcome::Txn { held, .. } => Ok((index.0, held)),
+            other => Err(Error::unexpected(&other)),
         }
     }
 }
 
 /// Condition on the place of a lease for its release.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum PlaceSelector {
+pub enum PlaceSelector {
     /// Any place.
     Any,
     /// The place with this fencing number.
@@ -242,7 +251,7 @@ pub(super) enum PlaceSelector {
 
 impl PlaceSelector {
     /// Selector for a client's request: a fencing number, or 0 for any place.
-    pub(super) fn fenced(fence: u64) -> Self {
+    pub fn fenced(fence: u64) -> Self {
         if fence == 0 {
             Self::Any
         } else {
@@ -282,8 +291,8 @@ fn touch(key: &Key, lease: LeaseId, value: Option<&Bytes>, seen: Option<&KvRow>)
 
 /// Attempt of one call to take a place. Contains the place as this call wrote it, and releases it when the
 /// call ends, unless it must be kept; see the module documentation.
-pub(super) struct PlaceAttempt {
-    api: Api,
+pub struct PlaceAttempt {
+    registry: Arc<dyn Registry>,
     cx: Context,
     queue: Queue,
     lease: LeaseId,
@@ -295,21 +304,21 @@ pub(super) struct PlaceAttempt {
 impl PlaceAttempt {
     /// Enters a queue. This continues after the client cancels the call, because only its result shows which
     /// place to release.
-    pub(super) async fn begin(
-        api: &Api,
+    pub async fn begin(
+        registry: &Arc<dyn Registry>,
         cx: &Context,
         (queue, lease): (&Queue, LeaseId),
         value: Option<Bytes>,
         keep: bool,
     ) -> Result<Self, Error> {
-        let (api, cx, queue) = (api.clone(), cx.clone(), queue.clone());
+        let (registry, cx, queue) = (registry.clone(), cx.clone(), queue.clone());
         // One task per call, which ends at the call's deadline. A result that nothing receives is dropped and
         // releases the place.
         let entering = tokio::spawn(async move {
-            let place = queue.enter(&api, &cx, lease, value).await?;
+            let place = queue.enter(&registry, &cx, lease, value).await?;
             let is_made = place.row.create_revision == place.row.mod_revision;
             Ok(Self {
-                api,
+                registry,
                 cx,
                 queue,
                 lease,
@@ -328,10 +337,10 @@ impl PlaceAttempt {
 
     /// Waits until the place is the first, or until the timeout. `None` if the place was released in the
     /// meantime.
-    pub(super) async fn wait(&mut self, until: Instant) -> Result<Option<QueuePosition>, Error> {
+    pub async fn wait(&mut self, until: Instant) -> Result<Option<QueuePosition>, Error> {
         loop {
             let entry = (&self.place, self.lease);
-            let waited = self.queue.wait(&self.api, &self.cx, entry, until).await?;
+            let waited = self.queue.wait(&self.registry, &self.cx, entry, until).await?;
             let Some(position) = waited else {
                 return Ok(None);
             };
@@ -343,7 +352,7 @@ impl PlaceAttempt {
             let claim = touch(&self.place.key, self.lease, None, Some(seen));
             if let Some(place) = self
                 .queue
-                .write(&self.api, &self.cx.with_default_deadline(), claim)
+                .write(&self.registry, &self.cx.with_default_deadline(), claim)
                 .await?
             {
                 self.place = place.clone();
@@ -353,12 +362,12 @@ impl PlaceAttempt {
     }
 
     /// Keeps the place.
-    pub(super) fn stay(mut self) {
+    pub fn stay(mut self) {
         self.leaves = false;
     }
 
     /// Releases the place, even if another call created it, unless another call has entered it since.
-    pub(super) async fn leave(mut self) {
+    pub async fn leave(mut self) {
         self.leaves = false;
         // If it fails, the place ends with the lease.
         let _ = self.leaving().await;
@@ -366,15 +375,15 @@ impl PlaceAttempt {
 
     /// Starts the release in a task. There is at most one for each call that waited.
     fn leaving(&self) -> JoinHandle<()> {
-        let (api, cx, queue) = (
-            self.api.clone(),
+        let (registry, cx, queue) = (
+            self.registry.clone(),
             self.cx.with_default_deadline(),
             self.queue.clone(),
         );
         let (lease, touched) = (self.lease, PlaceSelector::Touched(self.place.row.mod_revision));
         tokio::spawn(async move {
             // If it fails, the place ends with the lease.
-            let _ = queue.leave(&api, &cx, lease, touched).await;
+            let _ = queue.leave(&registry, &cx, lease, touched).await;
         })
     }
 }

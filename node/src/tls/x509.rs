@@ -1,11 +1,11 @@
-//! Expiry of certificates. The TLS library checks it, but doesn't report it.
+//! Fields of certificates that the TLS library doesn't report: the expiry and the common name.
 
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 use yasna::{ASN1Result, BERReader, tags::TAG_UTCTIME};
 
 /// Earliest time at which a certificate of a chain expires. `None` if none of them can be read.
-pub(crate) fn of_chain(chain: &[CertificateDer<'_>]) -> Option<OffsetDateTime> {
+pub(crate) fn expiry(chain: &[CertificateDer<'_>]) -> Option<OffsetDateTime> {
     chain.iter().filter_map(not_after).min()
 }
 
@@ -15,6 +15,27 @@ fn not_after(certificate: &CertificateDer<'_>) -> Option<OffsetDateTime> {
     // The fields before it are version, serial number, signature algorithm and issuer.
     let validity = field(&signed, 4)?;
     yasna::parse_der(&field(&validity, 1)?, read_time).ok()
+}
+
+/// Last common name (CN) in the subject of a certificate.
+pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+    let mut name = None;
+    let mut read_attribute = |attribute: BERReader<'_, '_>| {
+        let (kind, value) = attribute
+            .read_sequence(|parts| Ok((parts.next().read_oid()?, parts.next().read_tagged_der()?)))?;
+        if *kind.components() == COMMON_NAME {
+            name = value.as_str().map(str::to_owned);
+        }
+        Ok(())
+    };
+    // The subject follows the validity.
+    let subject = field(&field(certificate, 0)?, 5)?;
+    yasna::parse_der(&subject, |reader| {
+        reader.read_sequence_of(|set| set.read_set_of(&mut read_attribute))
+    })
+    .ok()?;
+    name.filter(|name| !name.is_empty())
 }
 
 /// Encoded field of a DER sequence.
@@ -53,13 +74,13 @@ mod tests {
     #[test]
     fn a_chain_expires_with_its_earliest_certificate() {
         let (early, late) = (date_time_ymd(2049, 12, 31), date_time_ymd(2050, 1, 1));
-        assert_eq!(of_chain(&[valid_until(late)]), Some(late));
-        assert_eq!(of_chain(&[valid_until(late), valid_until(early)]), Some(early));
+        assert_eq!(expiry(&[valid_until(late)]), Some(late));
+        assert_eq!(expiry(&[valid_until(late), valid_until(early)]), Some(early));
     }
 
     #[test]
     fn a_damaged_certificate_has_no_expiry() {
         let whole = valid_until(date_time_ymd(2030, 1, 1));
-        assert_eq!(of_chain(&[whole[..whole.len() - 1].into()]), None);
+        assert_eq!(expiry(&[whole[..whole.len() - 1].into()]), None);
     }
 }

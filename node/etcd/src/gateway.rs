@@ -1,0 +1,194 @@
+//! Calls in JSON over HTTP. Messages are converted by their definitions, so no method has code of its own here.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, LazyLock},
+};
+
+use axum::{
+    body::{Body, BodyDataStream},
+    extract::Request,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::{StatusCode, header};
+use prost::Message;
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
+};
+use serde_json::{Value, json};
+use spine_core::etcd::EtcdRejection;
+use tonic::{Code, Status};
+
+use crate::{
+    ClientConnection,
+    call::Api,
+    limits,
+    messages::{Deframer, Requests},
+    methods::{MethodId, Shape},
+    status::{CallError, Result},
+};
+
+static DEFINITIONS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(spine_etcd_proto::DESCRIPTORS).expect("the build has made them"));
+
+/// Method with this path. Older clients use the prefixes of etcd 3.2 and 3.3.
+pub(crate) fn method_of(path: &str) -> Option<MethodId> {
+    let mut prefixes = ["/v3/", "/v3beta/", "/v3alpha/"].into_iter();
+    let path = prefixes.find_map(|prefix| path.strip_prefix(prefix))?;
+    MethodId::find(|method| method.gateway.contains(&path))
+}
+
+pub(crate) async fn answer(api: Arc<Api>, method: MethodId, request: Request) -> Response {
+    if request.method() != http::Method::POST {
+        return error(&Status::unimplemented("Method Not Allowed"));
+    }
+    match call(api, method, request).await {
+        Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
+        Err(CallError(status)) => error(&status),
+    }
+}
+
+async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
+    let (service, name) = id.method().names();
+    let service = DEFINITIONS
+        .get_service_by_name(service)
+        .expect("the table names defined services");
+    let definition = service.methods().find(|method| method.name() == name);
+    let definition = definition.expect("the table names defined methods");
+    let (input, output, shape) = (definition.input(), definition.output(), id.method().shape);
+    let (mut head, body) = request.into_parts();
+    let reader = JsonReader {
+        body: body.into_data_stream(),
+        buffer: Vec::new(),
+    };
+    let values = match shape {
+        Shape::Bidirectional => stream::try_unfold(reader, JsonReader::next).boxed(),
+        Shape::Unary | Shape::ServerStream => stream::once(reader.only()).boxed(),
+    };
+    let requests = Requests(values.map(move |value| from_json(&input, value?)).fuse().boxed());
+    // A browser shows its certificate for any page's request, so a certificate makes nobody a user here.
+    let connection = ClientConnection {
+        common_name: None,
+        ..head.extensions.remove().unwrap_or_default()
+    };
+    let responses = id.call(api, &head.headers, &connection, requests).await?;
+    let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX);
+    let texts = messages.map(move |message| to_json(&output, message?));
+    if shape == Shape::Unary {
+        return Ok(texts.try_concat().await?.into());
+    }
+    let lines = stream::unfold(Some(texts), async |texts| {
+        let mut texts = texts?;
+        Some(match texts.next().await? {
+            Ok(text) => ([b"{\"result\":", &text[..], b"}\n"].concat(), Some(texts)),
+            Err(CallError(status)) => (stream_error(&status).into_bytes(), None),
+        })
+    });
+    Ok(Body::from_stream(lines.map(Ok::<_, Infallible>)))
+}
+
+/// Reads JSON values from a body.
+struct JsonReader {
+    body: BodyDataStream,
+    buffer: Vec<u8>,
+}
+
+impl JsonReader {
+    /// Reads a whole body. An empty one is an empty message.
+    async fn only(mut self) -> Result<Value> {
+        while self.read_on(limits::JSON_BYTES_MAX).await? {}
+        let text = self
+            .buffer
+            .strip_prefix("\u{feff}".as_bytes())
+            .unwrap_or(&self.buffer);
+        if text.trim_ascii().is_empty() {
+            return Ok(json!({}));
+        }
+        serde_json::from_slice(text).map_err(malformed)
+    }
+
+    /// Reads the next of several values.
+    async fn next(mut self) -> Result<Option<(Value, Self)>> {
+        loop {
+            let mut values = serde_json::Deserializer::from_slice(&self.buffer).into_iter();
+            let (value, length) = (values.next(), values.byte_offset());
+            self.buffer.drain(..length);
+            let incomplete = match value {
+                Some(Ok(value)) => return Ok(Some((value, self))),
+                Some(Err(error)) if !error.is_eof() => return Err(malformed(error)),
+                Some(Err(error)) => Err(malformed(error)),
+                None => Ok(None),
+            };
+            if !self.read_on(limits::JSON_STREAMED_BYTES_MAX).await? {
+                return incomplete;
+            }
+        }
+    }
+
+    /// Appends the next piece of the body, unless the buffer exceeds its limit already. Returns false at the end.
+    async fn read_on(&mut self, bytes_max: usize) -> Result<bool> {
+        if self.buffer.len() > bytes_max {
+            return Err(EtcdRejection::RequestTooLarge.into());
+        }
+        let piece = self.body.try_next().await.map_err(malformed)?;
+        self.buffer
+            .extend_from_slice(piece.as_deref().unwrap_or_default());
+        Ok(piece.is_some())
+    }
+}
+
+fn malformed(error: impl std::fmt::Display) -> CallError {
+    Status::invalid_argument(format!("the request can't be read: {error}")).into()
+}
+
+fn from_json(definition: &MessageDescriptor, value: Value) -> Result<Bytes> {
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let message = DynamicMessage::deserialize_with_options(definition.clone(), value, &options);
+    Ok(message.map_err(malformed)?.encode_to_vec().into())
+}
+
+fn to_json(definition: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
+    // The response to a transaction that is nested very deeply may be too deep.
+    let message = DynamicMessage::decode(definition.clone(), message)
+        .map_err(|error| Status::internal(error.to_string()))?;
+    let mut serializer = serde_json::Serializer::new(Vec::new());
+    let written = message.serialize_with_options(
+        &mut serializer,
+        &SerializeOptions::new().use_proto_field_name(true),
+    );
+    written.expect("a vector takes every message");
+    Ok(serializer.into_inner())
+}
+
+/// Response with an error. Clients for etcd 3.5 and older read the field `error`.
+pub(crate) fn error(status: &Status) -> Response {
+    let (code, text) = (status.code(), status.message());
+    let body = json!({"code": code as i32, "message": text, "error": text, "details": []});
+    (http_status(code), axum::Json(body)).into_response()
+}
+
+/// Last line of a stream that has failed. Clients for etcd 3.5 and older read `grpc_code` and `http_code`.
+fn stream_error(status: &Status) -> String {
+    let (code, http) = (status.code() as i32, http_status(status.code()).as_u16());
+    let error = json!({"code": code, "message": status.message(), "grpc_code": code, "http_code": http});
+    format!("{}\n", json!({"error": error}))
+}
+
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+    }
+}

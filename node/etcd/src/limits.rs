@@ -1,0 +1,24 @@
+//! Limits on what a client of etcd's API can make a server hold or wait for. A test reaches each of them.
+
+use std::time::Duration;
+
+/// Size of a request, in bytes. Default of etcd.
+pub const REQUEST_BYTES_MAX: usize = spine_core::limits::LARGE_VALUE_BYTES_MAX;
+/// Size of a message that is read at all, and of a watch's response if the client accepts fragments. Default of etcd.
+pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
+/// Size of a request in JSON, in bytes.
+pub const JSON_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
+/// Size of one of the requests of a stream in JSON, in bytes.
+pub const JSON_STREAMED_BYTES_MAX: usize = 16 << 10;
+/// Size of a response that the gateway converts to JSON, in bytes. It is in memory several times for that.
+pub const JSON_RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Time for the only request of a call to arrive.
+pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
+/// Time for which a client may read nothing of a range or a snapshot. These keep old data in memory.
+pub const READ_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Watchers of a server. One with long keys counts once more for every 256 bytes.
+pub const WATCHERS_MAX: usize = 1_000_000;
+/// Renewals of one stream that are in progress. Further ones aren't read until then.
+pub const RENEWALS_PENDING_MAX: usize = 4_096;
+/// Passwords that wait to be hashed. A server hashes one at a time, which takes 19 MiB.
+pub const PASSWORDS_WAITING_MAX: usize = 256;
