@@ -64,6 +64,10 @@ pub const LOG_LINES_KEPT_MAX: usize = 1_000;
 pub const LOG_BYTES_KEPT_MAX: usize = 256 << 10;
 /// Bytes of one such line. Longer lines are cut.
 pub const LOG_LINE_BYTES_MAX: usize = 2 << 10;
+/// Time for which a log line waits to be written. After that none waits until standard error is read again.
+pub const LOG_WAIT_MAX: Duration = Duration::from_millis(50);
+/// Bytes of the lines that are kept until then.
+pub const LOG_BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// Clients that may follow the log at the same time. Each one costs time for every line.
 pub const LOG_FOLLOWERS_MAX: usize = 16;
 /// Lines that wait for such a client. Further ones are lost.

@@ -11,7 +11,9 @@
 //! [`Server::stop`] takes no new connections, answers the requests in flight, ends blocking queries and watches with an
 //! error, and writes a checkpoint.
 
+mod authority;
 mod clients;
+mod corked;
 mod definitions;
 mod dialects;
 mod dns;

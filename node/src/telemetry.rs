@@ -8,6 +8,7 @@ pub mod count;
 pub mod metrics;
 mod monitor;
 pub mod recent;
+mod sink;
 pub(crate) mod traces;
 
 use std::{
@@ -20,7 +21,7 @@ use tracing_subscriber::{
 };
 
 pub use self::monitor::{LineFormat, LogLines};
-use self::{monitor::Followers, recent::Recent};
+use self::{monitor::Followers, recent::Recent, sink::LogSink};
 use crate::config::{LogFormat, LogLevel};
 
 /// Newest log lines of this process. They are global, like the log itself.
@@ -91,7 +92,7 @@ pub fn follow(level: tracing::Level, format: LineFormat) -> Option<LogLines> {
 pub fn init_logging(level: LogLevel, format: LogFormat) -> Result<(), InvalidFilter> {
     let (own_filter, own) = reload::Layer::new(filter(level)?);
     let (followed_filter, followed) = reload::Layer::new(EnvFilter::new("off"));
-    let layer = fmt::layer::<Registry>().with_writer(io::stderr);
+    let layer = fmt::layer::<Registry>().with_writer(LogSink::start(io::stderr()));
     let recent = fmt::layer::<Registry>()
         .with_ansi(false)
         .with_writer(RECENT.get_or_init(Recent::default).clone());

@@ -45,7 +45,7 @@ async fn change(call: &Call, change: AuthChange) -> Result<Option<pb::ResponseHe
 
 /// Reads the tables to show one row. A user needs no right if `is_own` says that the row belongs to it.
 async fn tables(call: &Call, is_own: impl FnOnce(&User) -> bool) -> Result<Governance> {
-    let view = call.view().await?;
+    let view = call.consistent_view().await?;
     let tables = call.api.own(&GovernanceTables);
     let login = call
         .cx
@@ -73,7 +73,7 @@ pub(crate) async fn disable(call: Call, _: pb::AuthDisableRequest) -> Result<pb:
 }
 
 pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
-    call.view().await?;
+    call.consistent_view().await?;
     Ok(pb::AuthStatusResponse {
         header: call.header(),
         enabled: is_enabled(&call.api),
@@ -85,7 +85,7 @@ pub(crate) async fn authenticate(
     call: Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
-    call.view().await?;
+    call.consistent_view().await?;
     let (api, user) = (&call.api, Arc::from(request.name));
     if !is_enabled(api) {
         return Err(status::unmet("authentication is not enabled"));

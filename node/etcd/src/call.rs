@@ -152,7 +152,7 @@ impl Call {
     }
 
     /// View with the call's consistency.
-    pub(crate) async fn view(&self) -> Result<View> {
+    pub(crate) async fn consistent_view(&self) -> Result<View> {
         Ok(self.api.registry.consistent_view(&self.cx).await?)
     }
 
@@ -163,7 +163,7 @@ impl Call {
 
     /// Answers a query, on another thread if that takes long. Returns the revision of the store as well.
     pub(crate) async fn read<Q: Query + 'static>(&self, query: Q) -> Result<(Q::Value, Revision)> {
-        let view = self.view().await?;
+        let view = self.consistent_view().await?;
         let revision = view.revision();
         let answer = if view.is_large(&query) {
             let asking = tokio::task::spawn_blocking(move || view.ask(&query));

@@ -68,7 +68,7 @@ fn listing(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>) {
 
 /// Finds a member for an operator.
 async fn find(call: &Call, id: u64) -> Result<Option<ListedMember>> {
-    call.view().await?;
+    call.consistent_view().await?;
     call.require_operator()?;
     Ok(listed(&call.api).into_iter().find(|(member, _)| member.id == id))
 }
@@ -99,7 +99,7 @@ fn peer_urls(urls: &[String]) -> Result<Vec<Arc<str>>> {
 
 pub(crate) async fn list(call: Call, request: pb::MemberListRequest) -> Result<pb::MemberListResponse> {
     let view = if request.linearizable {
-        call.view().await?
+        call.consistent_view().await?
     } else {
         call.newest()
     };

@@ -163,7 +163,7 @@ pub(crate) async fn observe(call: Call, request: pb::LeaderRequest, mut out: Out
     let mut read = leader_of(&request.name);
     let mut subscription = call.api.registry.subscribe(&call.cx)?;
     subscription.add(0, &read.range);
-    let (mut at, mut sent) = (call.view().await?.revision(), None);
+    let (mut at, mut sent) = (call.consistent_view().await?.revision(), None);
     loop {
         let (view, _) = subscription.newest();
         // An election that was quiet for long continues at the oldest revision that is left.

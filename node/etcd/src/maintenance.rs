@@ -41,7 +41,7 @@ pub(crate) fn alarms(api: &Api) -> Vec<pb::AlarmMember> {
 }
 
 pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
-    call.view().await?.require_credential()?;
+    call.consistent_view().await?.require_credential()?;
     let kind = match request.alarm() {
         AlarmType::None => None,
         AlarmType::Nospace => Some(AlarmKind::NoSpace),

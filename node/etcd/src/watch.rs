@@ -67,7 +67,7 @@ struct WatchStream<'a> {
 pub(crate) async fn watch(call: Call, mut requests: Requests, out: Outbox) -> Result<()> {
     // A server that has just restarted has no revision to start from yet.
     let call = call.serializable(true);
-    call.view().await?;
+    call.consistent_view().await?;
     let mut stream = WatchStream::new(&call, out)?;
     let interval = call.api.settings.progress_interval;
     let mut notices = interval_at(Instant::now() + interval, interval);

@@ -1,6 +1,6 @@
 //! Accepts the connections of a port and passes their requests to a router, within limits.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body, extract::ConnectInfo, response::Response};
 use http::{Request, Version};
@@ -19,6 +19,7 @@ use tower_http::timeout::TimeoutBody;
 
 use super::{
     clients::{ClientConnection, ClientConnections},
+corked::Corked,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     router::{PortRouter, tls_required},
 };
@@ -170,7 +171,7 @@ async fn connection(
     let peer = accepted.peer;
     let stream = tokio::select! {
         biased;
-        stream = accepted.stream() => stream,
+        stream = stream_of(accepted, protocol, &router) => stream,
         // During the handshake there is no request to answer.
         () = stopped(&mut stop) => return,
     };
@@ -187,6 +188,10 @@ async fn connection(
         Protocol::Http1 => stream,
         Protocol::Http2 | Protocol::Etcd => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
     };
+let (stream, corked): (Box<dyn Stream>, _) = match protocol {
+Protocol::Http1 | Protocol::Http2 => (stream, None),
+Protocol::Etcd => { let corked = Corked::new(stream); (Box::new(corked.clone()), Some(corked)) }
+};
     let etcd = (protocol == Protocol::Etcd).then(|| spine_etcd::ClientConnection {
         address: Some(peer.to_string().into()),
         common_name: common_name.map(Into::into),
@@ -195,10 +200,31 @@ async fn connection(
         let router = refusal.clone().unwrap_or_else(|| router.current());
         answer(router, request, peer, etcd.clone())
     });
-    let connection = server.serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = watcher.watch(connection).await {
+    let connection = watcher.watch(server.serve_connection(TokioIo::new(stream), service));
+let served = match corked { Some(corked) => corked.drive(connection).await, None => connection.await };
+    if let Err(error) = served {
         // Clients often disconnect during a request. That is no problem of the server.
         tracing::debug!(%peer, error = &*error, "a connection ended");
+    }
+}
+
+/// Stream of a connection's requests.
+///
+/// etcd's clients send calls to every server that has greeted them, and repeat no write. So a server that is starting
+/// greets none of them, and answers only the probes of monitoring.
+async fn stream_of(accepted: AcceptedConnection, protocol: Protocol, router: &PortRouter) -> io::Result<ClientStream> {
+    match accepted.stream().await? {
+        ClientStream::Accepted(stream, common_name) if protocol == Protocol::Etcd => {
+            let greeted = async {
+                let begun = Prefaced::begun(stream).await?;
+                if !begun.begins_get() {
+                    router.ready().await;
+                }
+                Ok(ClientStream::Accepted(Box::new(begun), common_name))
+            };
+            tokio::time::timeout(PREFACE_TIME_MAX, greeted).await?
+        }
+        other => Ok(other),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Routers of the client ports: they answer "not ready" while the server starts, and all requests afterwards.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -10,6 +10,7 @@ use axum::{
     routing::get,
 };
 use spine_api::native;
+use tokio::sync::SetOnce;
 
 use super::port::Protocol;
 use crate::startup::WaitStatus;
@@ -24,7 +25,7 @@ pub(super) struct ReadyRouters {
 /// Routers of the client ports. All ports become ready at the same moment: a client that sees one port ready may use the
 /// others.
 #[derive(Clone, Default)]
-pub(super) struct PortRouters(Arc<OnceLock<ReadyRouters>>);
+pub(super) struct PortRouters(Arc<SetOnce<ReadyRouters>>);
 
 impl PortRouters {
     /// Router of the HTTP ports.
@@ -62,11 +63,14 @@ impl PortRouters {
 #[derive(Clone)]
 pub(super) struct PortRouter {
     starting: Router,
-    ready: Arc<OnceLock<ReadyRouters>>,
+    ready: Arc<SetOnce<ReadyRouters>>,
     choose: fn(&ReadyRouters) -> &Router,
 }
 
 impl PortRouter {
+    /// Waits until the server is ready.
+    pub(super) async fn ready(&self) { self.ready.wait().await; }
+
     /// Router for a request that arrives now.
     pub(super) fn current(&self) -> Router {
         self.ready.get().map_or(&self.starting, self.choose).clone()

@@ -73,11 +73,23 @@ fn serve_says_who_may_write_and_where_its_data_is() {
 }
 
 #[test]
-fn what_is_not_built_is_refused_by_name() {
-    let refused = dev("--etcd-addr 127.0.0.1:2379").expect_err("etcd's API isn't built");
-    assert!(matches!(refused, ConfigError::NotBuilt { .. }), "{refused}");
-    assert!(refused.to_string().starts_with("--etcd-addr: "), "{refused}");
-    // `off` is always accepted for these options.
+fn options_of_etcds_api_are_checked() {
+    let etcd = dev("--etcd-version v3.7").unwrap().etcd;
+    assert!(etcd.is_optional);
+    assert_eq!(etcd.endpoint.unwrap().bind.port, 2379);
+    assert_eq!(etcd.settings.version.to_string(), "3.7.0");
+    assert_eq!(dev("--etcd-addr 0.0.0.0:2379").unwrap().plain_ports(), ["--etcd-addr"]);
+    for (line, option) in [
+        ("--etcd-version 2.3", "--etcd-version"),
+        ("--etcd-progress-interval 1ms", "--etcd-progress-interval"),
+        ("--etcd-auth-token jwt", "--etcd-auth-token"),
+        ("--etcd-tls require", "--tls-cert"),
+        ("--etcd-addr off --etcd-version 3.7", "--etcd-addr"),
+        ("--tls-crl revoked.pem", "--tls-crl"),
+    ] {
+        let refused = dev(line).unwrap_err().to_string();
+        assert!(refused.starts_with(option), "{refused}");
+    }
     assert!(dev("--etcd-addr off --dns-addr off --peer-addr off").is_ok());
 }
 

@@ -34,6 +34,7 @@ async fn server() -> Server {
         name: Some("n1".into()),
         http_addr: Some(OrOff::Off),
         grpc_addr: Some(OrOff::On(HostPort::new("127.0.0.1", 0))),
+etcd_addr: Some(OrOff::On(HostPort::new("127.0.0.1", 0))),
         ..Options::default()
     };
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
@@ -162,5 +163,21 @@ async fn a_call_whose_message_does_not_come_is_given_up() {
         assert_eq!(said("spine-outcome"), "not-applied", "{method}");
     }
     drop((clock, client));
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn etcds_port_limits_its_streams_and_gives_a_silent_client_up() {
+    const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+    let server = server().await;
+    let address = server.locations().etcd.unwrap();
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(PREFACE).await.unwrap();
+    let settings = next(&mut stream, SETTINGS, false).await.unwrap().payload;
+    let limit = settings.chunks(6).find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS));
+    assert_eq!(limit.unwrap(), limits::ETCD_STREAMS_MAX.to_be_bytes());
+    stream = TcpStream::connect(address).await.unwrap();
+    let (took, ()) = ManualClock::start().took(ended(&mut stream)).await;
+    as_long(took, limits::PREFACE_TIME_MAX);
     server.stop().await.unwrap();
 }

@@ -39,6 +39,7 @@ const RULES: &[Rule] = &[
         ours: &["spine-core", "spine-grant", "spine-proto"],
         never: &["openraft", "openraft-rt-tokio", "sled", "turmoil"],
     },
+Rule { name: "spine-etcd", ours: &["spine-core", "spine-api", "spine-etcd-proto"], never: &["openraft", "sled", "turmoil"] },
     Rule {
         name: "spine-xds",
         ours: &["spine-core", "spine-proto", "spine-api"],
@@ -47,6 +48,7 @@ const RULES: &[Rule] = &[
     Rule {
         name: "spine-node",
         ours: &[
+"spine-etcd",
             "spine-xds",
             "spine-core",
             "spine-grant",

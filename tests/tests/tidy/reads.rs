@@ -23,7 +23,8 @@ pub(crate) fn violations(source: &Source) -> Vec<String> {
     let is_dialect = module
         .first()
         .is_some_and(|name| DIALECTS.contains(&name.as_str()));
-    if !source.path.starts_with("node/api/src/") || !is_dialect {
+    let is_dialect = is_dialect && source.path.starts_with("node/api/src/");
+if !is_dialect && !source.path.starts_with("node/etcd/src/") {
         return Vec::new();
     }
     let found = |line: usize, what: &str, instead: &str| {

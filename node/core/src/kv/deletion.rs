@@ -255,6 +255,7 @@ mod tests {
     use super::*;
     use crate::{
         command::{Command, Delete, Entry, Guard, Put, Repeat, Request},
+kv::RangeRead,
         rules::RULES_KNOWN,
         state::State,
         time::{Time, WallTime},
@@ -462,6 +463,27 @@ mod tests {
             }
         }
 
+        /// Checks that a watcher from each revision on reaches the present rows, and that a selection equals the list.
+        fn check_history(&self) {
+            let (kv, all) = (&self.kv, KeyRange::all());
+            for at in (kv.compacted().0..=kv.revision().0).map(Revision) {
+                let mut rows = BTreeMap::from_iter(kv.list_at(&all, at, None).unwrap().rows);
+                let read = RangeRead { revision: Some(at), ..RangeRead::of(all.clone()) };
+                assert_eq!(kv.select(&read).unwrap().count, rows.len() as u64);
+                let mut through = at;
+                while through < kv.revision() {
+                    let batch = kv.changes_from(through.next(), &|_| true).unwrap();
+                    assert!(batch.changes.is_sorted_by_key(|change| change.revision));
+                    for change in batch.changes {
+                        assert_eq!(change.before, rows.remove(&change.key));
+                        rows.extend(change.after.map(|row| (change.key, row)));
+                    }
+                    through = batch.through;
+                    assert!(rows.clone().into_iter().eq(kv.list_at(&all, through, None).unwrap().rows));
+                }
+            }
+        }
+
         /// Checks that each key's newest index is that of its last change, or the floor of the tombstones.
         fn check_newest(&self, changed: &BTreeMap<Key, Index>) {
             for (key, index) in changed {
@@ -540,6 +562,7 @@ mod tests {
                 }
             }
             for store in [&mut later, &mut at_once] {
+                store.check_history();
                 store.take(&Step::CleanUp(usize::MAX, usize::MAX));
                 assert!(store.kv.is_swept());
             }

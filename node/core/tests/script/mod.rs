@@ -9,6 +9,7 @@ pub(crate) mod access;
 mod audit;
 mod catalog_txn;
 mod config_entry;
+mod etcd;
 mod governance;
 mod mesh;
 mod mirror;
@@ -344,6 +345,9 @@ impl Script {
                 };
                 show::answer(&query.ask(state), show::usage)
             }
+"changes" => etcd::changes(state, args)?,
+"read_nested" => etcd::read(state, args)?,
+"etcd-cluster" => format!("{:?}", state.etcd_cluster()),
             "queue" => queue::front(state, args, limit)?,
             "place" => queue::position(state, args, limit)?,
             "terms" => {

@@ -156,6 +156,8 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "prepared_query" => Command::PreparedQuery(Box::new(super::stored::query_update(args)?)),
         "ca" => Command::Ca(super::mesh::ca_update(args)?),
         "mirror" => Command::Mirror(Box::new(super::mirror::update(args)?)),
+"nested_txn" => Command::NestedTxn(super::etcd::nested_txn(args)?),
+"etcd" => Command::Etcd(super::etcd::update(args)?),
         "quota_set" => Command::QuotaSet(pos(args)?.parse()?),
         "keys_restore" => Command::KeysRestore(keys_restore(args)?),
         "autopilot_set" => Command::AutopilotSet(autopilot(args)?),

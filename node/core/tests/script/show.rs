@@ -65,6 +65,8 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
         Outcome::Secret(done) => super::secret::done(*done),
         Outcome::Stored(done) => super::stored::done(done),
         Outcome::AutopilotSet { written: true } => "autopilot set".into(),
+Outcome::NestedTxn(result) => super::etcd::show_result(result),
+Outcome::EtcdUpdated => "updated".into(),
         Outcome::MirrorUpdated => "mirror updated".into(),
         Outcome::KeysRestored { written, removed } => format!("{written} keys restored, {removed} removed"),
         Outcome::AutopilotSet { written: false } => "autopilot unchanged: the guard failed".into(),

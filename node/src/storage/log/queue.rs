@@ -70,6 +70,8 @@ pub(in crate::storage) struct LogView<F> {
     /// Flushed part of the log, for finding entries that the tail doesn't have.
     pub(in crate::storage) flushed: F,
     phase: LogPhase,
+    /// True if the last wait of the log's thread has a timeout. It then finds a commit position without being woken.
+    awaits_idle_time: bool,
     room_waiters: Vec<Box<dyn FnOnce() + Send>>,
 }
 
@@ -83,6 +85,7 @@ impl<F: FlushedLog> LogView<F> {
             committed: None,
             flushed,
             phase: LogPhase::Open,
+awaits_idle_time: false,
             room_waiters: Vec::new(),
         }
     }
@@ -236,7 +239,7 @@ impl<F: FlushedLog> LogQueue<F> {
             Write::Truncate { after } => vec![Record::Truncate(after)],
             Write::Purge { up_to } => vec![Record::Purge(up_to)],
             Write::Committed(position) => {
-                if view.commit(position) {
+                if view.commit(position) && !view.awaits_idle_time {
                     drop(view);
                     self.signal();
                 }
@@ -346,7 +349,8 @@ impl<F: FlushedLog> LogQueue<F> {
             if matches!(view.phase, LogPhase::Closing) {
                 return LogTask::Close;
             }
-            if !has_idle_work && view.committed.is_none() {
+view.awaits_idle_time = has_idle_work || view.committed.is_some();
+            if !view.awaits_idle_time {
                 self.work.wait(&mut view);
             } else if self.work.wait_for(&mut view, idle_after).timed_out() && view.queue.is_empty() {
                 return LogTask::Idle;

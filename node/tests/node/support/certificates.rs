@@ -6,11 +6,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rcgen::KeyPair;
 use spine_core::WallTime;
 use spine_node::{
     peer::PeerTlsSettings,
     tls::{
-        TlsMode,
+PemFile, TlsMode,
         authority::{Authority, IssuedCertificate},
         server_name,
     },
@@ -80,6 +81,33 @@ impl Certificates {
             ca: self.ca(),
             name: server_name("dc1"),
         }
+    }
+
+    /// Writes a list that revokes one certificate.
+    pub fn revoke(&self, files: &KeyFiles) -> PathBuf {
+        let key = KeyPair::from_pem(&self.authority.own().unwrap().key).unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        let name = format!("Spine development CA {}", hex::encode(&params.key_identifier(&key)[..4]));
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        // The serial number follows two sequence heads, the version, and its own tag and length.
+        let der = &PemFile::new("", &files.certificate).certificates().unwrap()[0];
+        let revoked = rcgen::RevokedCertParams {
+            serial_number: der[15..][..der[14].into()].to_vec().into(),
+            revocation_time: params.not_before,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: params.not_before,
+            next_update: params.not_after,
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let path = self.directory().join("revoked.crl");
+        fs::write(&path, list.signed_by(&rcgen::Issuer::new(params, key)).unwrap().der()).unwrap();
+        path
     }
 
     fn save(&self, name: &str, issued: &IssuedCertificate) -> KeyFiles {

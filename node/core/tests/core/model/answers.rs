@@ -116,7 +116,7 @@ impl AnswerRecorder<'_> {
             }
         }
         for prefix in ["a/", "b/", ""] {
-            let queue = KeyQueue {
+            let queue = KeyQueue {includes_deeper: false,
                 prefix: prefix.into(),
                 places_max: 2,
             };

@@ -202,6 +202,7 @@ impl Model {
             | Command::AutopilotSet(_)
             | Command::Ca(_)
             | Command::Mirror(_)
+| Command::NestedTxn(_) | Command::Etcd(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }

@@ -1,0 +1,10 @@
+//! Tests of etcd's API on a registry in memory.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod limits;
+mod ranges;
+mod scripts;
+mod server;
+mod tokens;
+mod watches;
