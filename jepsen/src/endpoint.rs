@@ -22,4 +22,6 @@ pub struct Endpoint {
     pub http: SocketAddr,
     /// Address of the native gRPC API.
     pub grpc: SocketAddr,
+    /// Address of etcd's API, if the server offers it.
+    pub etcd: Option<SocketAddr>,
 }

@@ -17,7 +17,7 @@ use clap::{Args, Parser, Subcommand};
 use spine_jepsen::{
     db, doctor,
     endpoint::{Endpoint, Endpoints},
-    history::Workload,
+    history::{Dialect, Workload},
     matrix::MatrixRun,
     report,
     run::{self, RunPlan},
@@ -68,8 +68,8 @@ struct Run {
     /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Use a running cluster instead of starting one: NAME=HTTP/GRPC,… with an IP:PORT for each address. Excludes
-    /// faults
+    /// Use a running cluster instead of starting one: NAME=HTTP/GRPC/ETCD,… with an IP:PORT for each address. The
+    /// last is needed only for the dialect `etcd`. Excludes faults
     #[arg(long, value_delimiter = ',', value_parser = endpoint)]
     attach: Vec<Endpoint>,
     /// Plant a defect: flushes of the servers do nothing. Power cuts must reveal it
@@ -80,6 +80,9 @@ struct Run {
 /// Options of a single run and of a matrix.
 #[derive(Debug, Args)]
 struct RunOptions {
+    /// Dialects of the workloads on keys. Their clients share each key
+    #[arg(long, value_delimiter = ',', default_value = "native,consul,etcd")]
+    dialect: Vec<Dialect>,
     /// Number of servers
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
@@ -152,6 +155,12 @@ fn conclude(rows: Result<Vec<report::ReportRow>, Box<dyn Error>>) -> ExitCode {
 impl Run {
     fn run(self) -> Result<Vec<report::ReportRow>, Box<dyn Error>> {
         let faults = kinds(&self.fault)?;
+        if self.options.dialect.contains(&Dialect::Etcd) && self.attach.iter().any(|node| node.etcd.is_none())
+        {
+            return Err(
+                "--attach lacks an address of etcd's API: add it, or use --dialect native,consul".into(),
+            );
+        }
         let attached = attached(self.attach);
         if attached.is_some() && !faults.is_empty() {
             return Err("--fault can't be used with --attach: leave one of them out".into());
@@ -177,6 +186,7 @@ impl Run {
             .and_then(|cluster| u8::try_from(cluster.nodes.len()).ok());
         let plan = RunPlan {
             workloads: self.workload.into_iter().collect(),
+            dialects: self.options.dialect,
             faults,
             nodes: nodes.unwrap_or(self.options.nodes),
             time: self.options.time,
@@ -209,16 +219,18 @@ impl Matrix {
         } else {
             workloads
         };
+        let dialects = Dialect::list(&self.options.dialect);
         let mut rows = Vec::new();
         for fault in &faults {
             for workload in &workloads {
                 let matrix_run = MatrixRun {
                     directory: self
                         .resume
-                        .join(format!("{fault}-{}", workload.replace(',', "+"))),
+                        .join(format!("{fault}-{workload}-{dialects}").replace(',', "+")),
                     arguments: vec![
                         format!("--workload={workload}"),
                         format!("--fault={fault}"),
+                        format!("--dialect={dialects}"),
                         format!("--nodes={}", self.options.nodes),
                         format!("--time={}", humantime::format_duration(self.options.time)),
                         format!("--rate={}", self.options.rate),
@@ -245,15 +257,16 @@ fn attached(nodes: Vec<Endpoint>) -> Option<Endpoints> {
 fn endpoint(text: &str) -> Result<Endpoint, String> {
     let parse = || {
         let (name, addresses) = text.split_once('=')?;
-        let (http, grpc) = addresses.split_once('/')?;
+        let mut addresses = addresses.splitn(3, '/').map(str::parse);
         Some(Endpoint {
             name: name.to_owned(),
-            http: http.parse().ok()?,
-            grpc: grpc.parse().ok()?,
+            http: addresses.next()?.ok()?,
+            grpc: addresses.next()?.ok()?,
+            etcd: addresses.next().transpose().ok()?,
         })
     };
     parse().ok_or_else(|| {
-        format!("{text:?} is not NAME=HTTP/GRPC: write for example n1=127.0.0.1:8500/127.0.0.1:8502")
+        format!("{text:?} is not NAME=HTTP/GRPC[/ETCD]: write for example n1=127.0.0.1:8500/127.0.0.1:8502")
     })
 }
 

@@ -18,7 +18,7 @@ use crate::{
     db::{Cluster, ClusterSpec},
     endpoint::Endpoints,
     fault::Fault,
-    history::{History, Observation, ReadError, Recorder, Workload},
+    history::{Dialect, History, Observation, ReadError, Recorder, Workload},
     load::LoadSampler,
     nemesis::{Nemesis, Stop as StopFaults},
     net::Node,
@@ -40,6 +40,8 @@ const OVERLOAD_FACTOR: u32 = 2;
 pub struct RunPlan {
     /// Workloads, which all run at the same time.
     pub workloads: BTreeSet<Workload>,
+    /// Dialects of the workloads on keys; at least one.
+    pub dialects: Vec<Dialect>,
     /// Kinds of faults to inject.
     pub faults: Vec<FaultKind>,
     /// Number of servers.
@@ -68,6 +70,9 @@ pub struct RunRecord {
     pub asked: RunConditions,
     /// The workloads.
     pub workloads: Vec<Workload>,
+    /// Dialects of the workloads on keys.
+    #[serde(default)]
+    pub dialects: Vec<Dialect>,
     /// Number of servers.
     pub nodes: u8,
     /// Time in which faults were injected, in seconds.
@@ -120,6 +125,7 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
             noise: None,
         },
         workloads: plan.workloads.iter().copied().collect(),
+        dialects: plan.dialects.clone(),
         nodes: plan.nodes,
         time_s: plan.time.as_secs_f64(),
         rate: plan.rate,
@@ -220,7 +226,14 @@ fn run_workloads(
     let sidecars = sidecars.transpose()?;
     let clock = Clock::start();
     let recorder = Recorder::create(&plan.directory.join("history.jsonl"), clock)?;
-    let (context, stop) = Context::new(recorder.clone(), endpoints, plan.rate, plan.seed, &plan.directory);
+    let (context, stop) = Context::new(
+        recorder.clone(),
+        endpoints,
+        &plan.dialects,
+        plan.rate,
+        plan.seed,
+        &plan.directory,
+    );
     let context = context.with_sidecars(sidecars);
     let workloads = plan.workloads.iter().copied().chain([Workload::Cluster]);
     let running: Vec<RunningWorkload> = {
@@ -289,8 +302,12 @@ fn check_records(directory: &Path, mut record: RunRecord) -> Result<Vec<ReportRo
 
 fn notes(record: &RunRecord) -> Vec<String> {
     let mut notes = vec![format!(
-        "{} nodes, {} s, {} operations a second; binary {}",
-        record.nodes, record.time_s, record.rate, record.binary
+        "{} nodes, {} s, {} operations a second, dialects {}; binary {}",
+        record.nodes,
+        record.time_s,
+        record.rate,
+        Dialect::list(&record.dialects),
+        record.binary
     )];
     notes.extend(record.asked.noise.iter().map(|noise| format!("noisy: {noise}")));
     notes

@@ -284,7 +284,7 @@ impl<'a> Ledger<'a> {
 
     fn collect_unindexed(&mut self) {
         for operation in &self.history.operations {
-            if operation.failed() {
+            if operation.failed() || deleted_count(operation) == Some(0) {
                 continue;
             }
             match &operation.call {

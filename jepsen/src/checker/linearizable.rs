@@ -161,6 +161,10 @@ impl<'a, M: Model> Search<'a, M> {
         let Some(next) = self.model.step(&self.state, input, output.as_ref()) else {
             return false;
         };
+        // An operation of unknown outcome that changes nothing here explains nothing.
+        if output.is_none() && next == self.state {
+            return false;
+        }
         self.done.flip(operation);
         if !self.seen.insert((self.done.clone(), next.clone())) {
             self.done.flip(operation);

@@ -9,6 +9,8 @@
 //!
 //! The other checkers:
 //!
+//! * [`counters`]: etcd's revisions are checked like indexes, and both give the same order.
+//! * [`coverage`]: every dialect had responses, so that the other checkers have something to judge.
 //! * [`set`]: no added member is lost.
 //! * [`watch`]: a watch reports every change, once and in order.
 //! * [`blocking`]: a blocking query returns on a change, and on nothing else before its timeout.
@@ -26,6 +28,8 @@ pub mod backup;
 pub mod blocking;
 pub mod catalog;
 pub mod cluster;
+pub mod counters;
+pub mod coverage;
 pub mod graph;
 pub mod lease;
 pub mod ledger;
@@ -148,7 +152,7 @@ pub fn check(
     context: CheckContext<'_>,
 ) -> BTreeMap<Workload, Findings> {
     let check = |(workload, history): (&Workload, &History)| {
-        let findings = match workload {
+        let mut findings = match workload {
             Workload::Register => register::check(history),
             Workload::Set => set::check(history),
             Workload::Watch => watch::check_all(history, context),
@@ -161,6 +165,9 @@ pub fn check(
             Workload::Mesh => mesh::check(history, context),
             Workload::Cluster => cluster::check(history, histories, context),
         };
+        if workload.has_all_dialects() {
+            findings.add(coverage::check_calls(history));
+        }
         (*workload, findings)
     };
     histories.iter().map(check).collect()

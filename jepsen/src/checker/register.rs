@@ -9,8 +9,7 @@ use std::{
 };
 
 use super::{
-    Findings,
-    ledger::{self, Ledger},
+    Findings, counters, ledger,
     linearizable::{self, Interval, Linearizability},
     model::{Input, Output, Register, Value},
     order,
@@ -22,11 +21,16 @@ pub const LIMIT: Duration = Duration::from_secs(10);
 
 /// Checks all keys with both methods.
 pub fn check(history: &History) -> Findings {
-    let mut findings = Findings::default();
-    let ledger = Ledger::of(history, &mut findings);
-    order::check(history, &ledger, &mut findings);
+    let mut findings = by_order(history);
     findings.add(black_box(history, LIMIT));
     findings
+}
+
+/// Checks all keys against the orders that indexes and revisions claim.
+pub fn by_order(history: &History) -> Findings {
+    counters::check(history, |_, part, ledger, findings| {
+        order::check(part, ledger, findings);
+    })
 }
 
 /// Searches for an order of effects that explains all responses, for several keys in parallel.

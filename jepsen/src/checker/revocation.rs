@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Findings, set};
 use crate::{
     clock::Micros,
-    history::{Call, History, Operation, Response},
+    history::{Call, Counter, History, Operation, Response},
 };
 
 /// Checks the sets of all credentials. They must also satisfy the promises of [`set`].
@@ -31,6 +31,7 @@ pub fn check(history: &History) -> Findings {
                 index: Some(written), ..
             }),
         ) = (index, operation.response())
+            && operation.dialect.counter() == Counter::Index
             && written > index
         {
             let detail = format!(

@@ -2,24 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckContext, Findings, blocking, ledger::Ledger, order};
+use super::{CheckContext, Findings, blocking, counters, coverage, ledger::Ledger, order};
 use crate::{
     clock::Micros,
-    history::{History, KeyEvent, Observation, Row},
+    history::{Call, Counter, History, KeyEvent, Observation, Operation, Row},
 };
 
 /// Checks the watch workload: streams, blocking queries, and its reads and writes in the claimed order.
 pub fn check_all(history: &History, context: CheckContext<'_>) -> Findings {
-    let mut findings = Findings::default();
-    let ledger = Ledger::of(history, &mut findings);
-    order::check(history, &ledger, &mut findings);
-    check(history, &ledger, &mut findings);
-    blocking::check(history, &ledger, context, &mut findings);
-    findings
+    counters::check(history, |counter, part, ledger, findings| {
+        order::check(part, ledger, findings);
+        check(part, ledger, findings);
+        match counter {
+            Counter::Index => blocking::check(part, ledger, context, findings),
+            Counter::Revision => coverage::check_etcd_streams(part, findings),
+        }
+    })
 }
 
 /// Checks all streams.
 pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
+    let unindexed: Vec<&Operation> = history
+        .operations
+        .iter()
+        .filter(|one| matches!(one.call, Call::Write { .. }) && one.response().is_some())
+        .filter(|one| ledger.index_of(one).is_none())
+        .collect();
     let mut open: BTreeMap<u64, Stream<'_>> = BTreeMap::new();
     for record in &history.observations {
         match &record.observation {
@@ -27,20 +35,24 @@ pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
                 watcher,
                 prefix,
                 from,
+                resumed,
                 ..
             } => {
+                let previous = open.get(watcher).filter(|_| *resumed);
                 let stream = Stream {
                     watcher: *watcher,
                     node: &record.node,
                     prefix,
                     from: *from,
+                    origin: previous.map_or(*from, |previous| previous.origin),
+                    opened: record.at,
                     told: *from,
                     seen: BTreeSet::new(),
                     newest: *from,
                     last: record.at,
                 };
                 if let Some(before) = open.insert(*watcher, stream) {
-                    before.check_complete(ledger, findings);
+                    before.check_complete(&unindexed, ledger, findings);
                 }
             }
             Observation::WatchBatch {
@@ -56,7 +68,7 @@ pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
         }
     }
     for stream in open.values() {
-        stream.check_complete(ledger, findings);
+        stream.check_complete(&unindexed, ledger, findings);
         stream.check_arrived(history, ledger, findings);
     }
 }
@@ -67,6 +79,9 @@ struct Stream<'a> {
     node: &'a str,
     prefix: &'a str,
     from: u64,
+    /// Index after which this stream and those that it resumes have covered all changes.
+    origin: u64,
+    opened: Micros,
     /// Index up to which the stream claims to have sent all events.
     told: u64,
     seen: BTreeSet<(u64, &'a str)>,
@@ -124,6 +139,12 @@ impl<'a> Stream<'a> {
         if self.seen.contains(&(*index, key)) {
             return Some(("event sent twice", String::new()));
         }
+        if *index == self.told && *index == self.newest && *index > self.from {
+            return Some((
+                "request split",
+                "an earlier batch had a part of its events".to_owned(),
+            ));
+        }
         if *index <= self.told {
             let detail = format!("all up to index {} had been sent", self.told);
             return Some(("event behind progress", detail));
@@ -142,7 +163,8 @@ impl<'a> Stream<'a> {
         let told = before
             .as_ref()
             .map(|Row { value, modify, .. }| (*modify, value.as_str()));
-        (told != expected).then(|| {
+        let is_excused = told.is_none() && self.may_have_missed_deletion(key, *index, ledger);
+        (told != expected && !is_excused).then(|| {
             (
                 "wrong row before",
                 format!("the event has {told:?}, and the key was {expected:?}"),
@@ -150,11 +172,25 @@ impl<'a> Stream<'a> {
         })
     }
 
-    /// The stream must have sent every change up to the index that it claims.
-    fn check_complete(&self, ledger: &Ledger<'_>, findings: &mut Findings) {
+    /// Returns whether the value that a key had before an index may have been deleted before the watcher began, by a
+    /// request without a known index.
+    fn may_have_missed_deletion(&self, key: &str, index: u64, ledger: &Ledger<'_>) -> bool {
+        ledger.at(key, index - 1).is_some_and(|(since, change)| {
+            since < self.origin && ledger.may_be_deleted(key, Some(change), self.opened)
+        })
+    }
+
+    /// The stream must have sent every change up to the index that it claims. `unindexed` are the acknowledged writes
+    /// that no stream has sent: only the clock places them.
+    fn check_complete(&self, unindexed: &[&Operation], ledger: &Ledger<'_>, findings: &mut Findings) {
+        let mut reached = self.opened;
         for ((index, key), change) in ledger.between(self.prefix, self.from, self.told) {
-            if !self.seen.contains(&(index, key)) {
-                let by = ledger.operation(change).map(crate::history::Operation::describe);
+            reached = ledger
+                .operation(change)
+                .map_or(reached, |by| by.start.max(reached));
+            let is_excused = change.after.is_none() && self.may_have_missed_deletion(key, index, ledger);
+            if !self.seen.contains(&(index, key)) && !is_excused {
+                let by = ledger.operation(change).map(Operation::describe);
                 let detail = format!(
                     "{key} at index {index} ({}) was not sent; {}, sent up to {}",
                     by.unwrap_or_default(),
@@ -162,6 +198,15 @@ impl<'a> Stream<'a> {
                     self.told
                 );
                 findings.violation("gap", detail);
+            }
+        }
+        for write in unindexed {
+            let is_watched = matches!(&write.call, Call::Write { key, .. } if key.starts_with(self.prefix));
+            if is_watched && self.opened < write.start && write.end < reached {
+                findings.violation(
+                    "write without an event",
+                    format!("{}; {}", write.describe(), self.name()),
+                );
             }
         }
     }

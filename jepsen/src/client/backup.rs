@@ -76,6 +76,7 @@ impl RestoredServer {
             name: "restored".to_owned(),
             http: SocketAddr::new(on, HTTP),
             grpc: SocketAddr::new(on, GRPC),
+            etcd: None,
         };
         let mut process = Process::new(&endpoint.name, file.with_extension("log"));
         let mut command = process::Command::new(db::binary().map_err(said)?);

@@ -37,7 +37,7 @@ impl Credential {
     ) -> Result<Self, Failure> {
         match dialect {
             Dialect::Consul => node.consul.create_token(set).await,
-            Dialect::Native => issue_grant(set, directory).await,
+            Dialect::Native | Dialect::Etcd => issue_grant(set, directory).await,
         }
     }
 }

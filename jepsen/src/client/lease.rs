@@ -1,6 +1,6 @@
-//! Leases and locks through both APIs.
+//! Leases and locks through the native API and Consul's.
 //!
-//! Every lease belongs to a catalog node that is not a server ([`LEASE_NODE`]). So each lease is also a session: both APIs
+//! Their leases belong to a catalog node that is not a server ([`LEASE_NODE`]). So each lease is also a session: both APIs
 //! can renew it and lock keys with it, and it doesn't end with a server.
 
 use std::time::Duration;
@@ -286,9 +286,7 @@ impl Consul {
         if !taken {
             return Ok(not_acquired());
         }
-        let doubt = |failure| match failure {
-            Failure::Fail(error) | Failure::Unknown(error) => Failure::Unknown(error),
-        };
+        let doubt = |failure: Failure| Failure::Unknown(failure.into_text());
         let request = self.request(Method::GET, &format!("/kv/{lock}?consistent"));
         let (status, _, body) = send(request).await.map_err(doubt)?;
         let rows: Vec<LockedRow> = decode(status, &body).map_err(doubt)?;
@@ -303,11 +301,11 @@ impl Consul {
     }
 }
 
-fn written(done: bool, index: Option<u64>) -> Response {
+pub(super) fn written(done: bool, index: Option<u64>) -> Response {
     Response::Written { done, index }
 }
 
-fn not_acquired() -> Response {
+pub(super) fn not_acquired() -> Response {
     Response::Acquired {
         fence: None,
         index: None,
@@ -341,14 +339,18 @@ fn within<T>(message: T, wait: Duration) -> Request<T> {
 
 /// Converts the gRPC status of a request that did not use the client library.
 fn failure(status: &Status) -> Failure {
-    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| (*cause).source());
-    let was_not_sent = causes.any(<dyn std::error::Error>::is::<ConnectError>);
     let error = format!("{:?}: {}", status.code(), status.message());
-    if was_not_sent || said(status, "spine-outcome") == Some("not-applied") {
+    if was_not_sent(status) || said(status, "spine-outcome") == Some("not-applied") {
         Failure::Fail(error)
     } else {
         Failure::Unknown(error)
     }
+}
+
+/// Returns whether a request failed because there was no connection.
+pub(super) fn was_not_sent(status: &Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| (*cause).source());
+    causes.any(<dyn std::error::Error>::is::<ConnectError>)
 }
 
 fn said<'a>(status: &'a Status, key: &str) -> Option<&'a str> {

@@ -3,6 +3,7 @@
 mod backup;
 mod consul;
 mod credential;
+mod etcd;
 mod lease;
 mod native;
 mod transact;
@@ -12,6 +13,7 @@ use std::time::Duration;
 pub(crate) use self::backup::{RESTORED_WITHIN, RestoredServer};
 pub use self::consul::Consul;
 pub(crate) use self::credential::Credential;
+pub(crate) use self::etcd::{Etcd, EtcdWatch, WatchMessage};
 pub(crate) use self::lease::uuid;
 pub use self::native::Native;
 pub(crate) use self::native::{row, text};
@@ -33,6 +35,14 @@ pub enum Failure {
     Unknown(String),
 }
 
+impl Failure {
+    /// Returns the text of the error.
+    pub(crate) fn into_text(self) -> String {
+        let (Self::Fail(text) | Self::Unknown(text)) = self;
+        text
+    }
+}
+
 /// Clients of one server.
 #[derive(Clone, Debug)]
 pub struct NodeClient {
@@ -42,6 +52,8 @@ pub struct NodeClient {
     pub native: Native,
     /// Client of Consul's HTTP API.
     pub consul: Consul,
+    /// Client of etcd's API, if the server offers it.
+    pub(crate) etcd: Option<Etcd>,
 }
 
 impl NodeClient {
@@ -56,6 +68,7 @@ impl NodeClient {
             node: endpoint.name.clone(),
             native: Native::new(endpoint.grpc, DEADLINE, secret),
             consul: Consul::new(endpoint.http, DEADLINE, secret),
+            etcd: endpoint.etcd.map(|address| Etcd::new(address, secret)),
         }
     }
 
@@ -64,6 +77,13 @@ impl NodeClient {
         let result = match dialect {
             Dialect::Native => self.native.perform(call).await,
             Dialect::Consul => self.consul.perform(call).await,
+            Dialect::Etcd => match &self.etcd {
+                Some(etcd) => etcd.perform(call).await,
+                None => Err(Failure::Fail(format!(
+                    "{} has no address of etcd's API",
+                    self.node
+                ))),
+            },
         };
         result.map_err(|failure| match failure {
             // The outcome of a read is never in doubt, because it changes nothing.

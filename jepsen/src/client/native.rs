@@ -13,7 +13,7 @@ use super::{Failure, member_key, members};
 use crate::history::{Call, Expect, Response, Row};
 
 /// Time limit for a connection.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
 /// gRPC client of one server.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Transactions on lists through both APIs.
+//! Transactions on lists through the native API and Consul's.
 //!
 //! To append to a list, the client reads it first. The transaction then stores the longer list if the list is still the
 //! same. All other reads are steps of the transaction.
@@ -144,9 +144,7 @@ impl Consul {
             let reads = appended.iter().map(|key| get(key)).collect();
             let rows = self.txn(reads, appended.len()).await;
             // An error of this read leaves everything unchanged.
-            let rows = rows.map_err(|failure| match failure {
-                Failure::Unknown(error) | Failure::Fail(error) => Failure::Fail(error),
-            })?;
+            let rows = rows.map_err(|failure| Failure::Fail(failure.into_text()))?;
             for (key, row) in appended.iter().zip(rows) {
                 before.insert(*key, (row.modify_index, row.list()?));
             }

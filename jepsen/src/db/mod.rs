@@ -122,6 +122,7 @@ impl Cluster {
             name: server.node().to_string(),
             http: server.http(),
             grpc: server.grpc(),
+            etcd: Some(server.etcd()),
         });
         Endpoints {
             nodes: nodes.collect(),

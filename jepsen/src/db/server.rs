@@ -57,6 +57,7 @@ pub(super) const SEAL_KEY: &str = "seal.key";
 /// Ports. They are the same on each server, because each has its own IP address.
 const HTTP: u16 = 8500;
 const GRPC: u16 = 8502;
+const ETCD: u16 = 2379;
 const PEER: u16 = 8300;
 
 /// Time limit for a response from a healthy server.
@@ -104,6 +105,11 @@ impl Server {
     /// Returns the address of the native gRPC API.
     pub fn grpc(&self) -> SocketAddr {
         address(self.node, GRPC)
+    }
+
+    /// Returns the address of etcd's API.
+    pub fn etcd(&self) -> SocketAddr {
+        address(self.node, ETCD)
     }
 
     /// Returns the address for its peers.
@@ -181,6 +187,7 @@ impl Server {
         command
             .arg("serve")
             .args(server_arguments(mode, &name, &data, self.http(), self.grpc()))
+            .args(["--etcd-addr", &self.etcd().to_string()])
             .args(self.governance.iter().flatten())
             // The server has its own process group, so that it doesn't get the signals that a terminal sends to the
             // harness.

@@ -1,10 +1,12 @@
 //! Line format of a history.
+//!
+//! In the operations and streams of etcd's dialect, every field for an index holds a revision.
 
 use std::{fmt, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::transaction::Transaction;
+use super::{dialect::Dialect, transaction::Transaction};
 use crate::clock::Micros;
 
 /// Number of a client process: a sequence of operations that don't overlap.
@@ -45,6 +47,21 @@ pub enum Workload {
 }
 
 impl Workload {
+    /// Returns whether the workload runs through the dialects that a run selects. The others always use the native API
+    /// and Consul's.
+    pub fn has_all_dialects(self) -> bool {
+        match self {
+            Self::Register
+            | Self::Set
+            | Self::Watch
+            | Self::Append
+            | Self::Lock
+            | Self::Lease
+            | Self::Revocation => true,
+            Self::Catalog | Self::Outage | Self::Backup | Self::Mesh | Self::Cluster => false,
+        }
+    }
+
     /// Returns the name for the command line and the report.
     pub fn name(self) -> &'static str {
         match self {
@@ -68,16 +85,6 @@ impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
-}
-
-/// API that carries a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Dialect {
-    /// The native gRPC API, through the client library.
-    Native,
-    /// Consul's HTTP API.
-    Consul,
 }
 
 /// Line of a history: an event and its time.
@@ -462,6 +469,9 @@ pub enum Observation {
     WatchStart {
         /// The watcher.
         watcher: u64,
+        /// API of all streams of this watcher.
+        #[serde(default)]
+        dialect: Dialect,
         /// The keys watched.
         prefix: String,
         /// Index after which the stream starts: it sends only later changes.

@@ -8,6 +8,7 @@
 //! A client process runs one operation at a time, so its lines pair up. After an unknown outcome the client continues
 //! under a new process number, because its last operation may still be in progress.
 
+mod dialect;
 mod line;
 mod read;
 mod transaction;
@@ -15,9 +16,10 @@ mod write;
 
 pub(crate) use self::transaction::{list_of, list_text};
 pub use self::{
+    dialect::{Counter, Dialect},
     line::{
-        Call, Dialect, Expect, InstanceState, KeyEvent, Line, MeshAction, Observation, Process, Response,
-        Row, StampedLine, Workload,
+        Call, Expect, InstanceState, KeyEvent, Line, MeshAction, Observation, Process, Response, Row,
+        StampedLine, Workload,
     },
     read::{History, ObservationRecord, Operation, Outcome, ReadError},
     transaction::{ConflictCheck, Step, Transaction},

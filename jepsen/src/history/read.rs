@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use super::line::{Call, Dialect, Line, Observation, Process, Response, StampedLine, Workload};
+use super::{Call, Dialect, Line, Observation, Process, Response, StampedLine, Workload};
 use crate::clock::Micros;
 
 /// Error while reading a history.
@@ -183,11 +183,12 @@ impl Operation {
         matches!(self.outcome, Outcome::Unknown(_))
     }
 
-    /// Describes the operation for a report: process, server, time, call and outcome.
+    /// Describes the operation for a report: process, server, dialect, time, call and outcome.
     pub fn describe(&self) -> String {
         let Self {
             process,
             node,
+            dialect,
             call,
             start,
             ..
@@ -197,7 +198,11 @@ impl Operation {
             Outcome::Fail(error) => format!("failed at {}: {error}", self.end),
             Outcome::Unknown(error) => format!("unknown: {error}"),
         };
-        format!("p{} at {start} on {node}: {}; {outcome}", process.0, json(call))
+        format!(
+            "p{} at {start} on {node} ({dialect}): {}; {outcome}",
+            process.0,
+            json(call)
+        )
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::line::{Call, Dialect, Line, Observation, Process, Response, StampedLine, Workload};
+use super::{Call, Dialect, Line, Observation, Process, Response, StampedLine, Workload};
 use crate::{
     client::Failure,
     clock::{Clock, Micros},

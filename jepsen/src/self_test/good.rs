@@ -18,7 +18,7 @@ use crate::{
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Creates operations on single keys through both APIs. Some responses are lost.
+/// Creates operations on single keys through the native API and Consul's. Some responses are lost.
 pub(crate) fn register(seed: u64) -> History {
     keys(seed, 20, false)
 }
@@ -184,12 +184,14 @@ fn stream(simulation: &mut Simulation, watcher: u64, node: &str, history: &mut H
     let mut saw = |at, observation| history.saw(at, node, observation);
     let start = |from, resumed| Observation::WatchStart {
         watcher,
+        dialect: Dialect::Native,
         prefix: "w/".to_owned(),
         from,
         resumed,
     };
     saw(Micros(0), start(0, false));
     let half = log.len() / 2;
+    let mut has_resumed = false;
     let (mut events, mut last) = (Vec::<KeyEvent>::new(), Micros(0));
     for (at, event) in log.iter().enumerate() {
         events.push(event.clone());
@@ -208,7 +210,8 @@ fn stream(simulation: &mut Simulation, watcher: u64, node: &str, history: &mut H
                     events,
                 },
             );
-            if at >= half && !is_last && rng.random_bool(0.1) {
+            if at >= half && !is_last && (!has_resumed || rng.random_bool(0.1)) {
+                has_resumed = true;
                 let error = "left".to_owned();
                 saw(last, Observation::WatchEnd { watcher, error });
                 saw(last, start(index, true));

@@ -6,6 +6,7 @@
 
 mod append;
 mod backup;
+mod etcd;
 mod good;
 mod lease;
 mod lock;
@@ -27,7 +28,7 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 
 use crate::{
-    checker::{self, CheckContext, Findings, ledger::Ledger},
+    checker::{self, CheckContext, Findings, register::by_order},
     clock::Micros,
     fault::Fault,
     history::{History, Workload},
@@ -78,6 +79,7 @@ impl Trial {
 pub fn run(seed: u64) -> Vec<Trial> {
     CHECKER_TESTS
         .iter()
+        .chain(etcd::CHECKER_TESTS)
         .flat_map(|subject| subject.trials(seed))
         .collect()
 }
@@ -374,13 +376,6 @@ const CHECKER_TESTS: &[CheckerTest] = &[
         ],
     },
 ];
-
-fn by_order(history: &History) -> Findings {
-    let mut findings = Findings::default();
-    let ledger = Ledger::of(history, &mut findings);
-    checker::order::check(history, &ledger, &mut findings);
-    findings
-}
 
 fn black_box(history: &History) -> Findings {
     checker::register::black_box(history, checker::register::LIMIT)

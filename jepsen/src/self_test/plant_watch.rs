@@ -7,7 +7,11 @@ use rand::{RngExt, rngs::StdRng};
 use crate::history::{Call, History, KeyEvent, Observation, Operation, Outcome, Response};
 
 /// Chooses a batch for which `holds` is true. Returns its position among the observations.
-fn pick(rng: &mut StdRng, history: &History, holds: impl Fn(&[KeyEvent]) -> bool) -> Option<usize> {
+pub(super) fn pick(
+    rng: &mut StdRng,
+    history: &History,
+    holds: impl Fn(&[KeyEvent]) -> bool,
+) -> Option<usize> {
     let observations = history.observations.iter().enumerate();
     let found: Vec<usize> = observations
         .filter(
@@ -18,7 +22,7 @@ fn pick(rng: &mut StdRng, history: &History, holds: impl Fn(&[KeyEvent]) -> bool
     (!found.is_empty()).then(|| found[rng.random_range(0..found.len())])
 }
 
-fn batch_mut(history: &mut History, at: usize) -> Option<(&mut u64, &mut Vec<KeyEvent>)> {
+pub(super) fn batch_mut(history: &mut History, at: usize) -> Option<(&mut u64, &mut Vec<KeyEvent>)> {
     match &mut history.observations[at].observation {
         Observation::WatchBatch { index, events, .. } => Some((index, events)),
         _ => None,

@@ -1,4 +1,4 @@
-//! Transactions of one to four steps on a few lists, through both APIs. At the end all lists are read.
+//! Transactions of one to four steps on a few lists, through all dialects. At the end all lists are read.
 //!
 //! Each append stores the whole list again. So a long list is abandoned, and a new key takes its place.
 
@@ -16,7 +16,7 @@ use tokio::{task::JoinSet, time::sleep};
 use super::{Context, Worker};
 use crate::{
     client::RecordingClient,
-    history::{Call, ConflictCheck, Dialect, Response, Step, Transaction, Workload},
+    history::{Call, ConflictCheck, Response, Step, Transaction, Workload},
 };
 
 const CLIENTS: u32 = 6;
@@ -137,7 +137,11 @@ pub(super) async fn finish(context: &Context, lists: &Lists) {
         for attempt in 0..LAST_READS {
             let node = &nodes[(round + attempt) % nodes.len()];
             let call = Call::Transact(transaction.clone());
-            if client.call(node, Dialect::Native, call).await.is_some() {
+            if client
+                .call(node, context.dialect_in_turn(round), call)
+                .await
+                .is_some()
+            {
                 break;
             }
             sleep(PAUSE).await;

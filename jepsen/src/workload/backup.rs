@@ -49,7 +49,7 @@ async fn write(mut worker: Worker, number: u32) {
             _ => {
                 written += 1;
                 let value = format!("{number}.{written}");
-                (worker.mostly_native(), Call::Write { key, value })
+                (worker.seldom_consul(), Call::Write { key, value })
             }
         };
         worker.call(dialect, call).await;

@@ -11,7 +11,7 @@ use super::{
     owned_lease::{OwnedLease, register_lease_node},
     watch::{self, WatchProgress},
 };
-use crate::history::{Call, Response, Workload};
+use crate::history::{Call, Dialect, Response, Workload};
 
 const PREFIX: &str = "l/";
 const CLIENTS: u64 = 8;
@@ -36,10 +36,10 @@ async fn work(mut worker: Worker) {
         return;
     }
     while context.rest(pause(&mut worker, 0..500)).await {
-        let Some(owned) = worker.grant_lease(0, true).await else {
+        let Some(owned) = worker.grant_lease(&Dialect::ALL, 0, true).await else {
             continue;
         };
-        let (lease, dialect) = (owned.lease.clone(), worker.any_dialect());
+        let (lease, dialect) = (owned.lease.clone(), worker.one_of(&owned.dialects));
         let keys = (0..KEYS).map(|key| format!("{}{key}", below(&lease))).collect();
         worker.call(dialect, Call::Attach { lease, keys }).await;
         if !live(&mut worker, owned).await {
@@ -67,7 +67,7 @@ async fn live(worker: &mut Worker, mut owned: OwnedLease) -> bool {
     }
     if worker.rng.random_bool(0.15) {
         let lease = owned.lease.clone();
-        let dialect = worker.any_dialect();
+        let dialect = worker.one_of(&owned.dialects);
         worker.call(dialect, Call::Revoke { lease }).await;
     }
     let until = owned.confirmed + owned.ttl + READ_AFTER_TTL;
@@ -85,7 +85,7 @@ async fn live(worker: &mut Worker, mut owned: OwnedLease) -> bool {
 
 /// Reads a lease, or its keys. Returns true if the lease itself was read and has ended.
 async fn read_lease(worker: &mut Worker, owned: &OwnedLease) -> bool {
-    let dialect = worker.any_dialect();
+    let dialect = worker.one_of(&owned.dialects);
     let call = match worker.rng.random_range(0..10) {
         0..5 => Call::Alive {
             lease: owned.lease.clone(),

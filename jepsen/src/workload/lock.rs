@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    Context, Worker,
+    Context, NATIVE_AND_CONSUL, NATIVE_AND_ETCD, Worker,
     owned_lease::{OwnedLease, register_lease_node},
 };
 use crate::history::{Call, Dialect, Observation, Recorder, Response, Workload};
@@ -77,6 +77,25 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
     }
 }
 
+/// Returns the dialects that have locks with a queue, or locks of keys.
+fn dialects(queue: bool) -> &'static [Dialect] {
+    if queue { NATIVE_AND_ETCD } else { NATIVE_AND_CONSUL }
+}
+
+/// Returns the locks that the dialects of the run can take.
+fn locks(context: &Context) -> Vec<(&'static str, bool)> {
+    let mut locks = LOCKS.to_vec();
+    locks.retain(|(_, queue)| !context.used_of(dialects(*queue)).is_empty());
+    locks
+}
+
+/// Draws a dialect that has this kind of lock, and can name the lease.
+fn dialect_for(worker: &mut Worker, queue: bool, owned: &OwnedLease) -> Dialect {
+    let mut able = owned.dialects.clone();
+    able.retain(|dialect| dialects(queue).contains(dialect));
+    worker.one_of(&able)
+}
+
 struct Holder {
     worker: Worker,
     guarded: Arc<GuardedResources>,
@@ -88,10 +107,11 @@ impl Holder {
         if !register_lease_node(&context).await {
             return;
         }
+        let locks = locks(&context);
         while context.rest(self.pause()).await {
-            let (lock, queue) = LOCKS[self.worker.rng.random_range(0..LOCKS.len())];
+            let (lock, queue) = locks[self.worker.rng.random_range(0..locks.len())];
             let delay = self.worker.rng.random_range(DELAY_MS);
-            let Some(mut owned) = self.worker.grant_lease(delay, false).await else {
+            let Some(mut owned) = self.worker.grant_lease(dialects(queue), delay, false).await else {
                 continue;
             };
             if let Some(fence) = self.acquire(lock, queue, &mut owned).await {
@@ -111,11 +131,7 @@ impl Holder {
         let context = self.worker.context.clone();
         let attempts = if queue { 1 } else { ATTEMPTS };
         for _ in 0..attempts {
-            let dialect = if queue {
-                Dialect::Native
-            } else {
-                self.worker.any_dialect()
-            };
+            let dialect = dialect_for(&mut self.worker, queue, owned);
             let call = Call::Acquire {
                 lock: lock.to_owned(),
                 lease: owned.lease.clone(),
@@ -167,11 +183,7 @@ impl Holder {
     }
 
     async fn release(&mut self, lock: &str, queue: bool, owned: &OwnedLease) {
-        let dialect = if queue {
-            Dialect::Native
-        } else {
-            self.worker.any_dialect()
-        };
+        let dialect = dialect_for(&mut self.worker, queue, owned);
         let call = Call::Release {
             lock: lock.to_owned(),
             lease: owned.lease.clone(),
@@ -188,12 +200,12 @@ impl Holder {
 /// Takes every lock once more: none may still be held by a client that is gone.
 pub(super) async fn finish(context: &Context) {
     let mut worker = Worker::new(context, Workload::Lock, CLIENTS);
-    for (lock, queue) in LOCKS {
+    for (lock, queue) in locks(context) {
         let until = Instant::now() + FREE_WITHIN;
         let mut owned: Option<OwnedLease> = None;
         while Instant::now() < until {
             let Some(held) = &mut owned else {
-                owned = worker.grant_lease(0, false).await;
+                owned = worker.grant_lease(dialects(queue), 0, false).await;
                 if owned.is_none() {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -209,8 +221,8 @@ pub(super) async fn finish(context: &Context) {
                 queue,
                 wait_ms: if queue { 500 } else { 0 },
             };
-            if let Some(Response::Acquired { fence: Some(_), .. }) = worker.call(Dialect::Native, call).await
-            {
+            let dialect = dialect_for(&mut worker, queue, held);
+            if let Some(Response::Acquired { fence: Some(_), .. }) = worker.call(dialect, call).await {
                 break;
             }
             sleep(RETRY_PAUSE).await;

@@ -22,7 +22,7 @@ mod watch;
 
 use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 
-use rand::{RngExt, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::{sync::watch as channel, task::JoinSet, time::sleep};
 
 use crate::{
@@ -36,6 +36,11 @@ pub use self::backup::BACKUPS;
 pub use self::cluster::{await_caught_up, await_same_content};
 pub use self::sidecars::Sidecars;
 
+/// Dialects with watch streams and queues for locks. Their responses tell the full result of a request.
+const NATIVE_AND_ETCD: &[Dialect] = &[Dialect::Native, Dialect::Etcd];
+/// Dialects with the catalog, locks of keys, and credentials that the harness can revoke.
+const NATIVE_AND_CONSUL: &[Dialect] = &[Dialect::Native, Dialect::Consul];
+
 /// Context that all clients of a run share.
 #[derive(Clone, Debug)]
 pub struct Context {
@@ -43,6 +48,8 @@ pub struct Context {
     pub recorder: Recorder,
     /// Addresses of the servers. Each worker has its own connections.
     endpoints: Arc<Endpoints>,
+    /// Dialects that the clients use; at least one.
+    dialects: Arc<[Dialect]>,
     /// Operations per second of one workload, over all its clients.
     rate: u32,
     seed: u64,
@@ -68,6 +75,7 @@ impl Context {
     pub fn new(
         recorder: Recorder,
         endpoints: Endpoints,
+        dialects: &[Dialect],
         rate: u32,
         seed: u64,
         directory: &Path,
@@ -76,6 +84,7 @@ impl Context {
         let context = Self {
             recorder,
             endpoints: Arc::new(endpoints),
+            dialects: dialects.into(),
             rate: rate.max(1),
             seed,
             directory: directory.into(),
@@ -113,6 +122,20 @@ impl Context {
     /// Returns an address of this process that the servers can reach.
     fn harness(&self) -> IpAddr {
         self.endpoints.harness
+    }
+
+    fn uses(&self, dialect: Dialect) -> bool {
+        self.dialects.contains(&dialect)
+    }
+
+    /// Returns those of some dialects that the clients use.
+    fn used_of(&self, dialects: &[Dialect]) -> Vec<Dialect> {
+        dialects.iter().copied().filter(|one| self.uses(*one)).collect()
+    }
+
+    /// Returns one dialect after another for rising numbers.
+    fn dialect_in_turn(&self, turn: usize) -> Dialect {
+        self.dialects[turn % self.dialects.len()]
     }
 
     fn nodes(&self) -> usize {
@@ -168,6 +191,11 @@ pub struct RunningWorkload {
 
 /// Starts a workload.
 pub fn start(workload: Workload, context: &Context) -> RunningWorkload {
+    let mut context = context.clone();
+    if !workload.has_all_dialects() {
+        context.dialects = NATIVE_AND_CONSUL.into();
+    }
+    let context = &context;
     let mut running = RunningWorkload {
         workload,
         workers: JoinSet::new(),
@@ -260,20 +288,24 @@ impl Worker {
         self.client.call(&self.nodes[self.current], dialect, call).await
     }
 
-    fn any_dialect(&mut self) -> Dialect {
-        if self.rng.random_bool(0.5) {
-            Dialect::Native
-        } else {
-            Dialect::Consul
-        }
+    /// Draws one of some dialects. There must be at least one.
+    fn one_of(&mut self, dialects: &[Dialect]) -> Dialect {
+        *dialects
+            .choose(&mut self.rng)
+            .expect("the caller names a dialect")
     }
 
-    /// Returns the native API in most cases, because its responses tell the full result of a request.
-    fn mostly_native(&mut self) -> Dialect {
-        if self.rng.random_bool(0.9) {
-            Dialect::Native
+    fn any_dialect(&mut self) -> Dialect {
+        self.one_of(&Arc::clone(&self.context.dialects))
+    }
+
+    /// Draws a dialect, but seldom Consul's, whose responses don't tell the full result of a request.
+    fn seldom_consul(&mut self) -> Dialect {
+        let others = self.context.used_of(NATIVE_AND_ETCD);
+        if others.is_empty() || self.rng.random_bool(0.2) {
+            self.any_dialect()
         } else {
-            Dialect::Consul
+            self.one_of(&others)
         }
     }
 }

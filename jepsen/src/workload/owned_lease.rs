@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
-use super::{Context, Worker};
+use super::{Context, NATIVE_AND_CONSUL, NATIVE_AND_ETCD, Worker};
 use crate::{
     client::uuid,
     history::{Call, Dialect, Response},
@@ -13,7 +13,7 @@ use crate::{
 
 /// Shortest time to live of Consul's sessions, in milliseconds.
 const SESSION_TTL_MS: u64 = 10_000;
-/// Time to live of leases from the native API, in milliseconds. It is short, so that many leases end in a run.
+/// Time to live of other leases, in milliseconds. It is short, so that many leases end in a run.
 const TTL_MS: std::ops::Range<u64> = 2_000..4_000;
 /// Pause after a failed attempt.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -23,12 +23,17 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct OwnedLease {
     pub(super) lease: String,
     pub(super) ttl: Duration,
+    /// Dialects of the run that can name the lease.
+    pub(super) dialects: Vec<Dialect>,
     /// Time at which the last acknowledged renewal was sent.
     pub(super) confirmed: Instant,
 }
 
-/// Registers the catalog node that all leases belong to. Returns false if the workload must stop.
+/// Registers the catalog node that sessions and native leases belong to. Returns false if the workload must stop.
 pub(super) async fn register_lease_node(context: &Context) -> bool {
+    if context.used_of(NATIVE_AND_CONSUL).is_empty() {
+        return true;
+    }
     for node in context.clients().iter().cycle() {
         if node.consul.register_node().await.is_ok() {
             return true;
@@ -41,14 +46,31 @@ pub(super) async fn register_lease_node(context: &Context) -> bool {
 }
 
 impl Worker {
-    /// Creates a lease through the native API, or now and then a session through Consul's API.
-    pub(super) async fn grant_lease(&mut self, lock_delay_ms: u64, deletes: bool) -> Option<OwnedLease> {
-        let is_session = self.rng.random_bool(0.15);
-        let (dialect, lease, ttl_ms) = if is_session {
-            (Dialect::Consul, String::new(), SESSION_TTL_MS)
+    /// Creates a lease that one of the dialects `users` can use. The run must have one of them.
+    pub(super) async fn grant_lease(
+        &mut self,
+        users: &[Dialect],
+        lock_delay_ms: u64,
+        deletes: bool,
+    ) -> Option<OwnedLease> {
+        let mut granters = self.context.used_of(users);
+        let can_use_session = self.context.uses(Dialect::Consul) && granters != [Dialect::Etcd];
+        granters.retain(|dialect| *dialect != Dialect::Consul);
+        let is_session = granters.is_empty() || (can_use_session && self.rng.random_bool(0.15));
+        let dialect = if is_session {
+            Dialect::Consul
         } else {
-            let id: [u8; 16] = self.rng.random();
-            (Dialect::Native, uuid(&id), self.rng.random_range(TTL_MS))
+            self.one_of(&granters)
+        };
+        let ttl_ms = self.rng.random_range(TTL_MS);
+        // etcd's API names only leases with short ids, and Consul's only those that belong to a node.
+        let (lease, ttl_ms, dialects) = match dialect {
+            Dialect::Native => {
+                let id = i128::from(self.rng.random_range(1..i64::MAX));
+                (uuid(&id.to_be_bytes()), ttl_ms, &Dialect::ALL[..])
+            }
+            Dialect::Consul => (String::new(), SESSION_TTL_MS, NATIVE_AND_CONSUL),
+            Dialect::Etcd => (String::new(), ttl_ms, NATIVE_AND_ETCD),
         };
         let sent = Instant::now();
         let call = Call::Grant {
@@ -61,6 +83,7 @@ impl Worker {
             Response::Granted { lease, ttl_ms } => Some(OwnedLease {
                 lease,
                 ttl: Duration::from_millis(ttl_ms),
+                dialects: self.context.used_of(dialects),
                 confirmed: sent,
             }),
             _ => None,
@@ -69,7 +92,7 @@ impl Worker {
 
     /// Renews a lease through any server and API. Returns false if the lease has ended.
     pub(super) async fn renew(&mut self, owned: &mut OwnedLease) -> bool {
-        let dialect = self.any_dialect();
+        let dialect = self.one_of(&owned.dialects);
         let lease = owned.lease.clone();
         let sent = Instant::now();
         match self.call(dialect, Call::Renew { lease }).await {
@@ -83,7 +106,7 @@ impl Worker {
 
     /// Revokes a lease.
     pub(super) async fn revoke(&mut self, owned: OwnedLease) {
-        let dialect = self.any_dialect();
+        let dialect = self.one_of(&owned.dialects);
         let OwnedLease { lease, .. } = owned;
         self.call(dialect, Call::Revoke { lease }).await;
     }

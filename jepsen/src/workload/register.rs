@@ -1,4 +1,4 @@
-//! Reads, writes, deletions and compare-and-set of single keys, by several clients at once and through both APIs.
+//! Reads, writes, deletions and compare-and-set of single keys, by several clients at once and through all dialects.
 //!
 //! The search for a linearization is short where few operations overlap. So only a few clients share a key, and a key
 //! is abandoned after some hundreds of operations.
@@ -47,8 +47,8 @@ struct Client {
     worker: Worker,
     number: u64,
     written: u64,
-    /// Result of its last read of the current key.
-    known: Option<Expect>,
+    /// Dialect and result of its last read of the current key.
+    known: Option<(Dialect, Expect)>,
 }
 
 impl Client {
@@ -71,10 +71,11 @@ impl Client {
             }
             let (dialect, call) = self.next(key.to_owned());
             if let Some(Response::Row { row, .. }) = self.worker.call(dialect, call).await {
-                self.known = Some(Expect {
+                let expect = Expect {
                     index: row.as_ref().map_or(0, |row| row.modify),
                     value: row.map(|row| row.value),
-                });
+                };
+                self.known = Some((dialect, expect));
             }
         }
     }
@@ -85,9 +86,12 @@ impl Client {
             0..35 => (dialect, Call::Read { key, stale: false }),
             35..40 => (dialect, Call::Read { key, stale: true }),
             // Consul's API tells neither whether a deletion found a key nor its index. So few deletions use it.
-            40..44 => (self.worker.mostly_native(), Call::Delete { key }),
+            40..44 => (self.worker.seldom_consul(), Call::Delete { key }),
             44..72 => match self.known.take() {
-                Some(expect) => {
+                Some((reader, expect)) => {
+                    // The condition needs a dialect that numbers changes as the read did.
+                    let is_alike = dialect.counter() == reader.counter();
+                    let dialect = if is_alike { dialect } else { reader };
                     let value = self.value();
                     (dialect, Call::Cas { key, expect, value })
                 }

@@ -16,7 +16,7 @@ use std::{
 use rand::RngExt;
 use tokio::{sync::watch as channel, task::JoinSet};
 
-use super::{Context, Worker, set};
+use super::{Context, NATIVE_AND_CONSUL, Worker, set};
 use crate::{
     client::{Credential, NodeClient},
     history::{Call, Dialect, Workload},
@@ -92,7 +92,8 @@ async fn revoke_repeatedly(mut worker: Worker, sender: channel::Sender<Newest>, 
     while !context.is_stopped() {
         let set = set_of(rounds.0.fetch_add(1, Ordering::Relaxed));
         let node = worker.rng.random_range(0..worker.nodes.len());
-        let dialect = worker.any_dialect();
+        // Tokens and grants are valid in every dialect, whichever the writers use.
+        let dialect = worker.one_of(NATIVE_AND_CONSUL);
         let Ok(credential) = Credential::create(&worker.nodes[node], dialect, &set, &context.directory).await
         else {
             context.rest(PAUSE).await;
@@ -116,7 +117,8 @@ async fn revoke_repeatedly(mut worker: Worker, sender: channel::Sender<Newest>, 
             stale: false,
             last: false,
         };
-        worker.call(Dialect::Native, call).await;
+        let reader = worker.any_dialect();
+        worker.call(reader, call).await;
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::{task::JoinSet, time::sleep};
 use super::{Context, Worker};
 use crate::{
     client::RecordingClient,
-    history::{Call, Dialect, Workload},
+    history::{Call, Workload},
 };
 
 const CLIENTS: u32 = 6;
@@ -74,6 +74,7 @@ pub(super) async fn finish(context: &Context, added_members: &AddedMembers) {
 /// Reads sets through every server for the last time.
 pub(super) async fn read_last(context: &Context, workload: Workload, sets: &[String]) {
     let mut client = RecordingClient::new(&context.recorder, workload);
+    let mut turn = 0;
     for node in context.clients() {
         for set in sets {
             for stale in [false, true] {
@@ -82,8 +83,10 @@ pub(super) async fn read_last(context: &Context, workload: Workload, sets: &[Str
                     stale,
                     last: true,
                 };
+                let dialect = context.dialect_in_turn(turn);
+                turn += 1;
                 for _ in 0..LAST_READS {
-                    let answer = client.call(&node, Dialect::Native, call.clone()).await;
+                    let answer = client.call(&node, dialect, call.clone()).await;
                     if answer.is_some() {
                         break;
                     }

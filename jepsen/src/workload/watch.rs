@@ -1,6 +1,8 @@
 //! Key changes, and clients that watch them: streams that stay at one server, streams that move from server to server
 //! and resume, and Consul's blocking queries.
 
+mod etcd;
+
 use std::{
     sync::{
         Arc,
@@ -16,10 +18,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Context, Worker};
+use super::{Context, NATIVE_AND_ETCD, Worker};
 use crate::{
     client::{NodeClient, RecordingClient, row, text},
-    history::{Call, Dialect, KeyEvent, Observation, Recorder, Response, Workload},
+    history::{Call, Counter, Dialect, KeyEvent, Observation, Recorder, Response, Workload},
 };
 
 const PREFIX: &str = "w/";
@@ -36,12 +38,13 @@ const STAY_MS: std::ops::Range<u64> = 1_000..6_000;
 const WAIT_MS: std::ops::Range<u64> = 1_000..8_000;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Watched prefix, and the index that the watchers must reach before they may end; 0 until it is known.
+/// Watched prefix, and the last change, which the watchers must reach before they may end; 0 until it is known.
 #[derive(Debug)]
 pub(super) struct WatchProgress {
     workload: Workload,
     prefix: &'static str,
-    target: AtomicU64,
+    last_index: AtomicU64,
+    last_revision: AtomicU64,
 }
 
 impl WatchProgress {
@@ -49,12 +52,30 @@ impl WatchProgress {
         Arc::new(Self {
             workload,
             prefix,
-            target: AtomicU64::new(0),
+            last_index: AtomicU64::new(0),
+            last_revision: AtomicU64::new(0),
         })
+    }
+
+    fn target(&self, counter: Counter) -> &AtomicU64 {
+        match counter {
+            Counter::Index => &self.last_index,
+            Counter::Revision => &self.last_revision,
+        }
+    }
+
+    /// Returns whether a watcher has reached the last change, or has waited long enough for it.
+    fn may_end(&self, counter: Counter, position: Option<u64>, deadline: &mut Option<Instant>) -> bool {
+        let target = self.target(counter).load(Ordering::Relaxed);
+        if target == 0 {
+            return false;
+        }
+        let until = *deadline.get_or_insert_with(|| Instant::now() + ARRIVED_WITHIN);
+        position.is_some_and(|position| position >= target) || Instant::now() > until
     }
 }
 
-/// Watches a prefix for another workload, with a stream at each server.
+/// Watches a prefix for another workload, with streams at each server.
 pub(super) fn follow(
     context: &Context,
     workers: &mut JoinSet<()>,
@@ -62,17 +83,7 @@ pub(super) fn follow(
     prefix: &'static str,
 ) -> Arc<WatchProgress> {
     let progress = WatchProgress::new(workload, prefix);
-    for (number, node) in (1..).zip(context.clients()) {
-        let watcher = Watcher {
-            number,
-            servers: vec![(node.node.clone(), node.native.client().clone())],
-            moves: false,
-            recorder: context.recorder.clone(),
-            rng: context.rng(workload, 100 + number),
-            progress: Arc::clone(&progress),
-        };
-        workers.spawn(watcher.run());
-    }
+    start_streams(context, workers, &progress, 0);
     progress
 }
 
@@ -82,29 +93,9 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) -> Arc<WatchPr
         let worker = Worker::new(context, Workload::Watch, writer.into());
         workers.spawn(write(worker, u64::from(writer)));
     }
-    let mut number = 0;
-    let mut watcher = |servers, moves| {
-        number += 1;
-        let watcher = Watcher {
-            number,
-            servers,
-            moves,
-            recorder: context.recorder.clone(),
-            rng: context.rng(Workload::Watch, 100 + number),
-            progress: Arc::clone(&progress),
-        };
-        workers.spawn(watcher.run());
-    };
-    for node in context.clients() {
-        watcher(vec![(node.node.clone(), node.native.client().clone())], false);
-    }
-    for _ in 0..context.nodes() {
-        let servers = context.clients().into_iter();
-        let servers = servers.map(|node| (node.node.clone(), node.native.client().clone()));
-        watcher(servers.collect(), true);
-    }
-    if let Ok(client) = Client::connect(&context.grpc_addresses()) {
-        watcher(vec![("any".to_owned(), client)], false);
+    start_streams(context, workers, &progress, context.nodes());
+    if !context.uses(Dialect::Consul) {
+        return progress;
     }
     let mut number = 1_000;
     for node in context.clients() {
@@ -122,6 +113,42 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) -> Arc<WatchPr
     progress
 }
 
+/// Starts the watchers of each dialect that has streams: one at each server, and `moving` that change their server.
+fn start_streams(context: &Context, workers: &mut JoinSet<()>, progress: &Arc<WatchProgress>, moving: usize) {
+    if context.uses(Dialect::Etcd) {
+        etcd::start(context, workers, progress, moving);
+    }
+    if !context.uses(Dialect::Native) {
+        return;
+    }
+    let mut number = 0;
+    let mut watcher = |servers, moves| {
+        number += 1;
+        let watcher = Watcher {
+            number,
+            servers,
+            moves,
+            recorder: context.recorder.clone(),
+            rng: context.rng(progress.workload, 100 + number),
+            progress: Arc::clone(progress),
+        };
+        workers.spawn(watcher.run());
+    };
+    let server = |node: NodeClient| (node.node, node.native.client().clone());
+    for node in context.clients() {
+        watcher(vec![server(node)], false);
+    }
+    for _ in 0..moving {
+        watcher(context.clients().into_iter().map(server).collect(), true);
+    }
+    // The client library moves this one.
+    if moving > 0
+        && let Ok(client) = Client::connect(&context.grpc_addresses())
+    {
+        watcher(vec![("any".to_owned(), client)], false);
+    }
+}
+
 /// Changes keys.
 async fn write(mut worker: Worker, number: u64) {
     let context = worker.context.clone();
@@ -130,10 +157,10 @@ async fn write(mut worker: Worker, number: u64) {
         let half = if worker.rng.random_bool(0.5) { 'a' } else { 'b' };
         let key = format!("{PREFIX}{half}{}", worker.rng.random_range(1..=KEYS));
         let (dialect, call) = match worker.rng.random_range(0..100) {
-            0..12 => (worker.mostly_native(), Call::Delete { key }),
+            0..12 => (worker.seldom_consul(), Call::Delete { key }),
             12..15 => {
                 let prefix = format!("{PREFIX}{half}");
-                (worker.mostly_native(), Call::DeletePrefix { prefix })
+                (worker.seldom_consul(), Call::DeletePrefix { prefix })
             }
             15..22 => {
                 let (prefix, stale) = (PREFIX.to_owned(), worker.rng.random_bool(0.3));
@@ -149,34 +176,58 @@ async fn write(mut worker: Worker, number: u64) {
     }
 }
 
-/// Makes a last change, and tells the watchers to end at its index.
+/// Makes a last change, reads its index and its revision, and tells the watchers to end there.
 pub(super) async fn finish(context: &Context, progress: &WatchProgress) {
-    let mut client = RecordingClient::new(&context.recorder, progress.workload);
-    let nodes = context.clients();
+    let key = format!("{}end", progress.prefix);
     let until = Instant::now() + ARRIVED_WITHIN;
-    for attempt in 0.. {
-        let node = &nodes[attempt % nodes.len()];
-        let call = Call::Write {
-            key: format!("{}end", progress.prefix),
-            value: attempt.to_string(),
+    let write = |attempt: usize| Call::Write {
+        key: key.clone(),
+        value: attempt.to_string(),
+    };
+    repeat(
+        context,
+        progress.workload,
+        context.dialect_in_turn(0),
+        until,
+        write,
+    )
+    .await;
+    for dialect in context.used_of(NATIVE_AND_ETCD) {
+        let read = |_| Call::Read {
+            key: key.clone(),
+            stale: false,
         };
-        if let Some(Response::Written {
-            index: Some(index), ..
-        }) = client.call(node, Dialect::Native, call).await
-        {
-            progress.target.store(index, Ordering::Relaxed);
-            return;
-        }
-        if Instant::now() > until {
+        let target = match repeat(context, progress.workload, dialect, until, read).await {
+            Some(Response::Row { row: Some(row), .. }) => row.modify.max(1),
             // No server accepts a write, which the checker of the cluster reports. The watchers may end.
-            progress.target.store(1, Ordering::Relaxed);
-            return;
-        }
-        sleep(PAUSE).await;
+            _ => 1,
+        };
+        progress
+            .target(dialect.counter())
+            .store(target, Ordering::Relaxed);
     }
 }
 
-/// Watcher with one stream, or with one stream after another.
+/// Calls one server after another until one responds. `call` gets the number of the attempt.
+async fn repeat(
+    context: &Context,
+    workload: Workload,
+    dialect: Dialect,
+    until: Instant,
+    call: impl Fn(usize) -> Call,
+) -> Option<Response> {
+    let mut client = RecordingClient::new(&context.recorder, workload);
+    for (attempt, node) in context.clients().iter().cycle().enumerate() {
+        let answer = client.call(node, dialect, call(attempt)).await;
+        if answer.is_some() || Instant::now() > until {
+            return answer;
+        }
+        sleep(PAUSE).await;
+    }
+    None
+}
+
+/// Watcher of the native API with one stream, or with one stream after another.
 struct Watcher {
     number: u64,
     /// The servers by name. Each stream uses one of them.
@@ -209,6 +260,7 @@ impl Watcher {
                         &name,
                         Observation::WatchStart {
                             watcher: self.number,
+                            dialect: Dialect::Native,
                             prefix: self.progress.prefix.to_owned(),
                             from,
                             resumed: position.is_some(),
@@ -221,7 +273,7 @@ impl Watcher {
                 Err(Error::Compacted { .. }) => position = None,
                 Err(_) => sleep(PAUSE).await,
             }
-            if self.may_end(position, &mut deadline) {
+            if self.progress.may_end(Counter::Index, position, &mut deadline) {
                 return;
             }
         }
@@ -244,7 +296,7 @@ impl Watcher {
             };
         *position = Some(stream.index());
         loop {
-            if self.may_end(*position, deadline) {
+            if self.progress.may_end(Counter::Index, *position, deadline) {
                 return true;
             }
             let next = tokio::select! {
@@ -271,16 +323,6 @@ impl Watcher {
         }
         self.end(name, "it moves on");
         false
-    }
-
-    /// Returns whether the watcher has reached the target index, or has waited long enough for it.
-    fn may_end(&self, position: Option<u64>, deadline: &mut Option<Instant>) -> bool {
-        let target = self.progress.target.load(Ordering::Relaxed);
-        if target == 0 {
-            return false;
-        }
-        let until = *deadline.get_or_insert_with(|| Instant::now() + ARRIVED_WITHIN);
-        position.is_some_and(|position| position >= target) || Instant::now() > until
     }
 
     fn tell(&self, name: &str, batch: Batch) {
