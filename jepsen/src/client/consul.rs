@@ -34,6 +34,8 @@ impl Consul {
             .default_headers(headers.into_iter().collect())
             .connect_timeout(Duration::from_secs(1))
             .no_proxy()
+            // A run creates hundreds of clients. Each would read all certificates of the system, and delay the faults.
+            .tls_certs_only([])
             .build()
             .expect("a client without special settings can be built");
         Self {
