@@ -141,7 +141,7 @@ async fn register(server: SocketAddr, plan: &Plan) -> BenchResult<Figures> {
 }
 
 /// Registration of an instance. A hundred instances belong to one service.
-fn instance(number: usize) -> String {
+pub(crate) fn instance(number: usize) -> String {
     format!(
         r#"{{"ID":"web-{number}","Name":"web-{}","Address":"10.0.0.1","Port":8080,"Tags":["v1"],"Check":{{"TTL":"60s","Status":"passing"}}}}"#,
         number / 100

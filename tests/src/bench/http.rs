@@ -18,12 +18,14 @@ pub(crate) struct Connection {
     line: String,
 }
 
-/// Status and index of a response. The body is read to its end and dropped.
+/// Status, index and length of a response. The body is read to its end and dropped.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     /// `X-Consul-Index`; 0 if there is none.
     pub(crate) index: u64,
+    /// Length of the body.
+    pub(crate) length: u64,
 }
 
 impl Connection {
@@ -48,8 +50,8 @@ impl Connection {
             "{method} {path} HTTP/1.1\r\nHost: {server}\r\nContent-Length: {length}\r\n\r\n{body}"
         )?;
         self.stream.write_all(&self.request).await?;
-        let (answer, length) = self.head().await?;
-        copy(&mut (&mut self.stream).take(length), &mut sink()).await?;
+        let answer = self.head().await?;
+        copy(&mut (&mut self.stream).take(answer.length), &mut sink()).await?;
         Ok(answer)
     }
 
@@ -63,9 +65,9 @@ impl Connection {
         }
     }
 
-    /// Head of a response, and the length of its body.
-    async fn head(&mut self) -> io::Result<(HttpResponse, u64)> {
-        let (mut answer, mut length) = (HttpResponse::default(), 0);
+    /// Reads the head of a response.
+    async fn head(&mut self) -> io::Result<HttpResponse> {
+        let mut answer = HttpResponse::default();
         loop {
             self.line.clear();
             if self.stream.read_line(&mut self.line).await? == 0 {
@@ -73,7 +75,7 @@ impl Connection {
             }
             let line = self.line.trim_end();
             if line.is_empty() {
-                return Ok((answer, length));
+                return Ok(answer);
             }
             if let Some(status) = line.strip_prefix("HTTP/1.1 ") {
                 let status = status.split(' ').next().unwrap_or_default();
@@ -81,7 +83,7 @@ impl Connection {
             } else if let Some((name, value)) = line.split_once(": ") {
                 let number = || value.parse().map_err(io::Error::other);
                 match name {
-                    "content-length" => length = number()?,
+                    "content-length" => answer.length = number()?,
                     "x-consul-index" => answer.index = number()?,
                     _ => {}
                 }

@@ -14,12 +14,14 @@
 //! | `--mirror` | first copy of a large registry, and the lag while clients move |
 //! | `--mesh` | one server: changes of single endpoints, while hundreds of proxies are connected |
 //! | `--embedded` | cost of a registry inside another program |
+//! | `--etcd` | Spine and etcd side by side, with targets and further options: see [`etcd`] |
 //!
 //! `--quick` takes less time. `--smoke` only checks that everything works.
 
 #![expect(clippy::print_stdout, reason = "its figures are its output")]
 
 mod embedded;
+mod etcd;
 mod everyday;
 mod grants;
 mod http;
@@ -43,7 +45,7 @@ use self::{
 type BenchResult<T = ()> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "[--everyday | --watchers | --puts | --grants | --scale [--only keys|install|fanout] | \
-                     --mesh | --mirror | --embedded] [--quick | --smoke]";
+                     --mesh | --mirror | --embedded | --etcd] [--quick | --smoke]";
 
 /// Size of the load, and number of runs.
 struct Plan {
@@ -110,6 +112,12 @@ fn main() -> BenchResult {
     let mut arguments = arguments.iter().map(String::as_str).peekable();
     if arguments.next_if_eq(&everyday::READER).is_some() {
         return everyday::read_only(arguments.next().ok_or("the address to listen on is missing")?);
+    }
+    if arguments.next_if_eq(&etcd::do_nothing::ARGUMENT).is_some() {
+        return etcd::do_nothing::serve(arguments.next().ok_or("the address to listen on is missing")?);
+    }
+    if arguments.next_if_eq(&"--etcd").is_some() {
+        return etcd::measure(arguments);
     }
     let parts_of_it = [
         "--everyday",

@@ -21,6 +21,7 @@ use spine_client::Client;
 use spine_tests::cluster::{Cluster, SERVERS};
 use tokio::runtime::Runtime;
 
+pub(crate) use self::said::checkpoint_times;
 use self::{
     callers::{CallRate, Callers},
     said::ServerLog,

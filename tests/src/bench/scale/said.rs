@@ -1,6 +1,9 @@
 //! Checkpoints and installed snapshots, read from the servers' logs.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    ops::Range,
+    time::{Duration, Instant, SystemTime},
+};
 
 use spine_tests::cluster::{Cluster, SERVERS};
 
@@ -31,6 +34,15 @@ struct Clock {
     here: Instant,
 }
 
+impl Clock {
+    fn now() -> Self {
+        Self {
+            wall: SystemTime::now(),
+            here: Instant::now(),
+        }
+    }
+}
+
 /// Events in the log of a server, over all its runs.
 #[derive(Debug, Default)]
 pub(super) struct ServerLog {
@@ -41,10 +53,7 @@ pub(super) struct ServerLog {
 impl ServerLog {
     /// Events in the log of each server.
     pub(super) fn of_all(cluster: &Cluster) -> Vec<Self> {
-        let clock = Clock {
-            wall: SystemTime::now(),
-            here: Instant::now(),
-        };
+        let clock = Clock::now();
         (0..SERVERS)
             .map(|at| Self::read(&cluster.output(at), clock))
             .collect()
@@ -66,6 +75,12 @@ impl ServerLog {
         }
         said
     }
+}
+
+/// Start and end of each checkpoint in the output of servers.
+pub(crate) fn checkpoint_times(output: &str) -> Vec<Range<Instant>> {
+    let checkpoints = ServerLog::read(output, Clock::now()).checkpoints;
+    checkpoints.iter().map(|it| it.began..it.ended()).collect()
 }
 
 /// Time at which a line was written, from its first word.

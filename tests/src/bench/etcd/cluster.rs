@@ -1,0 +1,303 @@
+//! Three servers of Spine or of etcd, behind the same interface.
+
+use std::{
+    net::SocketAddr,
+    ops::Range,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+use spine_etcd_proto::etcdserverpb::StatusResponse;
+use spine_testbed::process::server_arguments;
+use spine_tests::{cluster::SERVERS, spine_process::free_address};
+
+use super::{
+    calls::KeySet,
+    credentials::{Credentials, User, enable_auth},
+    ensure,
+    grpc::Channel,
+    options::{Options, Program},
+    processes::Processes,
+    turn::{self, Calls, within},
+};
+use crate::BenchResult;
+
+/// Options that give etcd the heartbeat interval and the election timeout that Spine has by default.
+pub(super) const SPINE_ELECTION: &[&str] = &["--heartbeat-interval", "100", "--election-timeout", "600"];
+/// Keys of the requests that check whether a server is ready.
+const READY: KeySet = KeySet("ready");
+/// Number of connections that are opened at the same time.
+pub(super) const OPENED_AT_ONCE: usize = 32;
+
+/// Configuration of both sides.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Column {
+    Open,
+    /// TLS for clients and peers. Spine checks grants and keeps its audit trail; etcd has authentication.
+    Production,
+}
+
+impl Column {
+    pub(super) const ALL: [Self; 2] = [Self::Open, Self::Production];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Production => "production",
+        }
+    }
+}
+
+/// Servers that speak etcd's API.
+pub(super) struct Cluster {
+    pub(super) processes: Processes,
+    pub(super) is_etcd: bool,
+    credentials: Option<Credentials>,
+}
+
+impl Cluster {
+    /// Starts three servers, and waits until each has taken a write.
+    pub(super) async fn start(
+        options: &Options,
+        program: &Program,
+        column: Column,
+        etcd_options: &[&str],
+    ) -> BenchResult<Self> {
+        let mut cluster = Self::from(Processes::new(&options.plan)?);
+        cluster.is_etcd = program.is_etcd();
+        if column == Column::Production {
+            let credentials = Credentials::new(&options.spine, cluster.processes.directory())?;
+            if !cluster.is_etcd {
+                credentials.issue_grant(program)?;
+            }
+            cluster.credentials = Some(credentials);
+        }
+        let peers = [(); SERVERS].map(|()| free_address());
+        for at in 0..SERVERS {
+            let (address, data) = (free_address(), cluster.processes.data(at));
+            let member = Member {
+                at,
+                peers: &peers,
+                data: &data,
+                credentials: cluster.credentials.as_ref(),
+            };
+            let mut command = program.command();
+            if cluster.is_etcd {
+                member.configure_etcd(&mut command, address);
+                command.args(etcd_options);
+            } else {
+                member.configure_spine(&mut command, free_address());
+                command.args(["--etcd-addr", &address.to_string()]);
+            }
+            cluster.processes.add(command, address)?;
+        }
+        for at in 0..SERVERS {
+            let put = async || cluster.channel(at, User::Client).await?.put(&READY.put(0)).await;
+            cluster.processes.retry(at, put).await?;
+        }
+        cluster.require_tokens().await?;
+        let ids: Vec<_> = cluster.processes.ids().map(|id| id.to_string()).collect();
+        println!(
+            "  {}: processes {}",
+            if cluster.is_etcd { "etcd" } else { "Spine" },
+            ids.join(",")
+        );
+        Ok(cluster)
+    }
+
+    /// In the production column, makes sure that a write needs a token.
+    async fn require_tokens(&self) -> BenchResult {
+        let Some(credentials) = &self.credentials else {
+            return Ok(());
+        };
+        let anonymous = self.open(0, None).await?;
+        if self.is_etcd {
+            enable_auth(&anonymous).await?;
+            credentials.log_in(&anonymous).await?;
+        }
+        let refused = anonymous.put(&READY.put(0)).await.is_err();
+        ensure(refused, || "a put without a token was accepted".into())
+    }
+
+    async fn open(&self, at: usize, token: Option<http::HeaderValue>) -> BenchResult<Channel> {
+        let tls = self.credentials.as_ref().map(|credentials| &credentials.tls);
+        Channel::open(self.processes.address(at), tls, token).await
+    }
+
+    /// Opens a connection to the server `at`, modulo the number of servers.
+    pub(super) async fn channel(&self, at: usize, user: User) -> BenchResult<Channel> {
+        self.open(
+            at,
+            self.credentials
+                .as_ref()
+                .and_then(|credentials| credentials.token(user)),
+        )
+        .await
+    }
+
+    /// Opens a client's connection to each of these servers, and uses it once. A range spreads them over all servers.
+    pub(super) async fn channels(&self, servers: impl Iterator<Item = usize>) -> BenchResult<Vec<Channel>> {
+        let channels = stream::iter(servers).map(async |at| {
+            let channel = self.channel(at, User::Client).await?;
+            channel.put(&READY.put(0)).await?;
+            Ok(channel)
+        });
+        channels.buffered(OPENED_AT_ONCE).try_collect().await
+    }
+
+    /// Puts the keys with these numbers, and waits until each server has applied them.
+    pub(super) async fn fill(
+        &self,
+        clients: usize,
+        keys: KeySet,
+        numbers: Range<usize>,
+    ) -> BenchResult<Calls> {
+        let channels = self.channels(0..clients).await?;
+        let put = async |channel: &Channel, number| channel.put(&keys.put(number)).await.map(drop);
+        let calls = turn::each_once(&channels, numbers.clone(), put).await?;
+        for at in 0..SERVERS {
+            self.channel(at, User::Client)
+                .await?
+                .get(keys, numbers.end - 1, false)
+                .await?;
+        }
+        Ok(calls)
+    }
+
+    /// Member id of a server, and that of its leader.
+    pub(super) async fn member_ids(&self, at: usize) -> BenchResult<MemberIds> {
+        let channel = self.channel(at, User::Root).await?;
+        let status: StatusResponse = channel.call("/etcdserverpb.Maintenance/Status", &()).await?;
+        Ok(MemberIds {
+            own: status.header.ok_or("a status has no header")?.member_id,
+            leader: status.leader,
+        })
+    }
+
+    /// Waits until all servers name the same leader, and returns its index.
+    pub(super) async fn leader(&self) -> BenchResult<usize> {
+        let find = async || {
+            let all = futures::future::try_join_all((0..SERVERS).map(|at| self.member_ids(at))).await?;
+            let leader = all
+                .iter()
+                .position(|one| all.iter().all(|other| other.leader == one.own));
+            Ok(leader.ok_or("the servers don't agree on a leader")?)
+        };
+        self.processes.retry(0, find).await
+    }
+
+    /// Starts a stopped server, and returns the time until it answers a linearizable read.
+    pub(super) async fn restart(&mut self, at: usize) -> BenchResult<Duration> {
+        let began = Instant::now();
+        self.processes.start(at)?;
+        let etcd_credentials = self.credentials.as_ref().filter(|_| self.is_etcd);
+        let read = async || {
+            let channel = self.channel(at, User::Client).await?;
+            // A read that arrives before the server knows its leader may wait for seconds. Another one needn't.
+            let patience = Duration::from_millis(100).max(began.elapsed() / 10);
+            match within(patience, "a read", channel.get(READY, 0, false)).await {
+                // etcd checks the token after it has the read index. The time for a new token isn't held against it.
+                Err(error)
+                    if etcd_credentials.is_some() && error.to_string().contains("invalid auth token") =>
+                {
+                    Ok(())
+                }
+                outcome => outcome,
+            }
+        };
+        self.processes.retry(at, read).await?;
+        let took = began.elapsed();
+        if let Some(credentials) = etcd_credentials {
+            self.processes
+                .retry(at, async || credentials.log_in(&self.open(at, None).await?).await)
+                .await?;
+        }
+        Ok(took)
+    }
+}
+
+impl From<Processes> for Cluster {
+    fn from(processes: Processes) -> Self {
+        Self {
+            processes,
+            is_etcd: false,
+            credentials: None,
+        }
+    }
+}
+
+/// Member ids that a server reports.
+pub(super) struct MemberIds {
+    pub(super) own: u64,
+    leader: u64,
+}
+
+/// Settings of one server of a new cluster.
+pub(super) struct Member<'a> {
+    pub(super) at: usize,
+    /// Peer addresses of all servers.
+    pub(super) peers: &'a [SocketAddr],
+    pub(super) data: &'a Path,
+    pub(super) credentials: Option<&'a Credentials>,
+}
+
+impl Member<'_> {
+    pub(super) fn configure_spine(&self, command: &mut Command, http: SocketAddr) {
+        let mode = if self.credentials.is_some() {
+            "writes"
+        } else {
+            "open"
+        };
+        let name = format!("n{}", self.at);
+        command
+            .arg("serve")
+            .args(server_arguments(mode, &name, self.data, http, free_address()))
+            .args(["--peer-addr", &self.peers[self.at].to_string()])
+            .args(["--initial-cluster", &self.founders("")]);
+        if let Some(credentials) = self.credentials {
+            credentials.configure_spine(command);
+        }
+    }
+
+    fn configure_etcd(&self, command: &mut Command, client: SocketAddr) {
+        let scheme = if self.credentials.is_some() {
+            "https://"
+        } else {
+            "http://"
+        };
+        let [client, peer] = [client, self.peers[self.at]].map(|address| format!("{scheme}{address}"));
+        command
+            .args(["--name", &format!("n{}", self.at), "--data-dir"])
+            .arg(self.data)
+            .args([
+                "--listen-client-urls",
+                &client,
+                "--advertise-client-urls",
+                &client,
+            ])
+            .args([
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ])
+            .args(["--initial-cluster", &self.founders(scheme)])
+            // Spine's default. Large values would fill etcd's own default on a fast disk.
+            .args(["--quota-backend-bytes", "4294967296"]);
+        if let Some(credentials) = self.credentials {
+            credentials.configure_etcd(command);
+        }
+    }
+
+    fn founders(&self, scheme: &str) -> String {
+        let founders = self
+            .peers
+            .iter()
+            .enumerate()
+            .map(|(at, peer)| format!("n{at}={scheme}{peer}"));
+        founders.collect::<Vec<_>>().join(",")
+    }
+}

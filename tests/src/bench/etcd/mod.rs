@@ -1,0 +1,128 @@
+//! `cargo x bench --etcd`: Spine and etcd side by side, under one load generator. `docs/benchmark.md` has the method and the
+//! options.
+//!
+//! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: etcd, rnacos, or a do-nothing server.
+//! A *step* is a [part](parts) in one column, or a single pair of a part that needs new clusters for each. The figures are
+//! saved after each step, so that a run can be resumed.
+
+mod calls;
+mod cluster;
+mod credentials;
+pub(crate) mod do_nothing;
+mod figure;
+mod grpc;
+mod options;
+mod parts;
+mod plan;
+mod plot;
+mod processes;
+mod report;
+mod turn;
+
+use std::{fs, num::NonZero, time::Instant};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::{options::Options, parts::Step, report::Report};
+use crate::{BenchResult, scale::raise_open_files};
+
+/// File in the output directory with the figures of all finished steps.
+const PROGRESS: &str = "progress.json";
+
+/// Runs the benchmark with the arguments after `--etcd`.
+pub(crate) fn measure<'a>(arguments: impl Iterator<Item = &'a str>) -> BenchResult {
+    let options = Options::parse(arguments)?;
+    raise_open_files();
+    fs::create_dir_all(&options.out)?;
+    let conditions = conditions(&options)?;
+    println!("{conditions}");
+    let mut report = if options.resume {
+        Report::resume(&options.out.join(PROGRESS), &conditions)?
+    } else {
+        Report::new(conditions)
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let outcome = runtime.block_on(async {
+        let mut terminated = signal(SignalKind::terminate())?;
+        // Dropping a step ends its servers and removes their data.
+        tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => Err("interrupted; continue with --resume".into()),
+            _ = terminated.recv() => Err("terminated; continue with --resume".into()),
+            // All clients are futures of this task. With tokio's budget for a task, most of their polls would be in vain.
+            outcome = tokio::task::unconstrained(Box::pin(run_steps(&options, &mut report))) => outcome,
+        }
+    });
+    println!("\n{report}");
+    fs::write(options.out.join("table.md"), report.to_string())?;
+    if let Some(file) = &options.json {
+        fs::write(file, format!("{:#}\n", report.to_json()))?;
+    }
+    plot::write_all(&report, &options.out)?;
+    println!("The table and the plots are in {}", options.out.display());
+    outcome
+}
+
+/// Runs the steps that the report lacks. A step that fails adds no figures, and doesn't stop the others.
+async fn run_steps(options: &Options, report: &mut Report) -> BenchResult {
+    let mut failed = Vec::new();
+    for &part in &options.parts {
+        for column in options.columns_of(part) {
+            for number in 1..=part.steps(&options.plan) {
+                let name = format!("{}, {}, step {number}", part.name(), column.name());
+                if report.has_step(&name) {
+                    continue;
+                }
+                println!("{name}");
+                let (began, mut step) = (Instant::now(), Step::new(options, column));
+                match part.measure(&mut step).await {
+                    Ok(()) => {
+                        report.add_step(name, step.into_rows());
+                        report.save(&options.out.join(PROGRESS))?;
+                        println!("  took {:.1?}", began.elapsed());
+                    }
+                    Err(error) => {
+                        println!("  FAILED: {error}");
+                        failed.push(name);
+                    }
+                }
+            }
+        }
+    }
+    ensure(failed.is_empty(), || {
+        format!("steps failed: {}", failed.join("; "))
+    })
+}
+
+/// Describes the programs, the size and the machine. A run is resumed only under the same conditions.
+fn conditions(options: &Options) -> BenchResult<String> {
+    let processors = fs::read_to_string("/proc/cpuinfo")?;
+    let mut models = processors.lines().filter(|line| line.starts_with("model name"));
+    let model = models.find_map(|line| line.split_once(": "));
+    Ok(format!(
+        "- Spine: {}\n- etcd: {}\n- rnacos: {}\n- size: {}\n- machine: {} cores ({}), Linux {}, data in {}",
+        options.spine,
+        options.etcd,
+        options.rnacos.as_ref().map_or(
+            "not measured; name its binary in RNACOS_BIN".into(),
+            ToString::to_string
+        ),
+        options.plan.name,
+        std::thread::available_parallelism().map_or(1, NonZero::get),
+        model.map_or(std::env::consts::ARCH, |(_, model)| model),
+        rustix::system::uname().release().to_string_lossy(),
+        std::env::temp_dir().display(),
+    ))
+}
+
+/// Fails with the message unless the condition holds.
+fn ensure(condition: bool, message: impl FnOnce() -> String) -> BenchResult {
+    if condition { Ok(()) } else { Err(message().into()) }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
+fn float(count: usize) -> f64 {
+    count as f64
+}

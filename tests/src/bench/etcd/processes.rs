@@ -1,0 +1,216 @@
+//! The server processes of one side, and what they use according to `/proc`.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use spine_testbed::process::{Process, Signal};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use super::{ensure, float, plan::Plan, turn::within};
+use crate::{BenchResult, server::Usage};
+
+/// Time limit for a start or a stop, also with a million keys.
+const READY_WITHIN: Duration = Duration::from_mins(2);
+/// Servers are idle if together they use less than a tenth of a core for this time. It is longer than the 100 ms after which
+/// etcd commits to its database.
+const IDLE_FOR: Duration = Duration::from_millis(110);
+/// Time limit for the work that follows a turn, such as a checkpoint.
+const IDLE_WITHIN: Duration = Duration::from_secs(20);
+
+/// Servers of one side. Dropping it kills them, and removes their directory.
+pub(super) struct Processes {
+    servers: Vec<Server>,
+    directory: TempDir,
+    awaits_idle: bool,
+}
+
+struct Server {
+    process: Process,
+    command: Command,
+    address: SocketAddr,
+}
+
+impl Processes {
+    pub(super) fn new(plan: &Plan) -> BenchResult<Self> {
+        Ok(Self {
+            servers: Vec::new(),
+            directory: TempDir::with_prefix("spine-bench-")?,
+            awaits_idle: plan.is_measurement,
+        })
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Data directory of a server.
+    pub(super) fn data(&self, at: usize) -> PathBuf {
+        self.directory().join(format!("n{at}"))
+    }
+
+    /// Starts another server, which clients will reach at `address`.
+    pub(super) fn add(&mut self, command: Command, address: SocketAddr) -> BenchResult {
+        let at = self.servers.len();
+        let process = Process::new(&format!("n{at}"), self.data(at).with_extension("log"));
+        self.servers.push(Server {
+            process,
+            command,
+            address,
+        });
+        self.start(at)
+    }
+
+    /// Address for the client with this number. Clients are spread evenly over the servers.
+    pub(super) fn address(&self, client: usize) -> SocketAddr {
+        self.servers[client % self.servers.len()].address
+    }
+
+    pub(super) fn start(&mut self, at: usize) -> BenchResult {
+        let server = &mut self.servers[at];
+        Ok(server.process.start(&mut server.command)?)
+    }
+
+    /// Sends a signal to a server, and waits for its end.
+    pub(super) async fn stop(&mut self, at: usize, signal: Signal) -> BenchResult {
+        let process = &mut self.servers[at].process;
+        process.signal(signal)?;
+        within(READY_WITHIN, "the end of a server", async {
+            while process.await_end(Duration::ZERO)?.is_none() {
+                sleep(Duration::from_millis(2)).await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Repeats a request to a server until it succeeds. The error has the end of the server's output.
+    pub(super) async fn retry<T>(
+        &self,
+        at: usize,
+        mut request: impl AsyncFnMut() -> BenchResult<T>,
+    ) -> BenchResult<T> {
+        let began = Instant::now();
+        loop {
+            let error = match within(Duration::from_secs(10), "a response", request()).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            // A process that has ended has no memory.
+            ensure(self.usage(at).is_ok() && began.elapsed() < READY_WITHIN, || {
+                format!(
+                    "server {at} doesn't serve: {error}\n{}",
+                    self.servers[at].process.last_output()
+                )
+            })?;
+            sleep(Duration::from_millis(5).max(began.elapsed() / 100)).await;
+        }
+    }
+
+    /// Output of all servers.
+    pub(super) fn output(&self) -> String {
+        self.servers
+            .iter()
+            .map(|server| server.process.output())
+            .collect()
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
+        self.servers.iter().filter_map(|server| server.process.id())
+    }
+
+    pub(super) fn usage(&self, at: usize) -> BenchResult<Usage> {
+        Usage::of(self.servers[at].process.id().ok_or("the server has ended")?)
+    }
+
+    /// Processor time of all servers together.
+    pub(super) fn cpu_seconds(&self) -> BenchResult<f64> {
+        self.ids().map(|id| Ok(Usage::of(id)?.cpu_seconds)).sum()
+    }
+
+    /// Resident memory of all servers together.
+    pub(super) fn memory_mib(&self) -> BenchResult<f64> {
+        self.ids().map(|id| Ok(Usage::of(id)?.rss_mib)).sum()
+    }
+
+    /// Sets the peak memory of each server to its present memory.
+    pub(super) fn reset_peaks(&self) -> BenchResult {
+        Ok(self
+            .ids()
+            .try_for_each(|id| fs::write(format!("/proc/{id}/clear_refs"), "5"))?)
+    }
+
+    /// Bytes that all servers together have sent to the disk.
+    pub(super) fn written_bytes(&self) -> BenchResult<f64> {
+        let of_process = |id| {
+            let counters = fs::read_to_string(format!("/proc/{id}/io"))?;
+            let bytes = counters
+                .lines()
+                .find_map(|line| line.strip_prefix("write_bytes: "));
+            Ok(bytes
+                .ok_or("the kernel doesn't count written bytes")?
+                .parse::<f64>()?)
+        };
+        self.ids().map(of_process).sum()
+    }
+
+    /// Bytes that the data directories of all servers occupy.
+    pub(super) fn stored_bytes(&self) -> BenchResult<f64> {
+        let blocks: u64 = (0..self.servers.len()).map(|at| blocks(&self.data(at))).sum();
+        Ok(float(blocks.try_into()?) * 512.0)
+    }
+
+    /// Waits until the servers have finished the work that a turn left, so that it doesn't fall into the other side's turn.
+    pub(super) async fn await_idle(&self) {
+        if !self.awaits_idle {
+            return;
+        }
+        let began = Instant::now();
+        loop {
+            let before = self.thread_time();
+            sleep(IDLE_FOR).await;
+            if self.thread_time().abs_diff(before) < IDLE_FOR / 10 {
+                return;
+            }
+            if began.elapsed() > IDLE_WITHIN {
+                return println!("  the servers are still busy {IDLE_WITHIN:?} after their turn");
+            }
+        }
+    }
+
+    /// Processor time of the threads that exist now. Unlike that of a process, it isn't rounded to clock ticks.
+    fn thread_time(&self) -> Duration {
+        let processes = self
+            .ids()
+            .filter_map(|id| fs::read_dir(format!("/proc/{id}/task")).ok());
+        let times = processes.flatten().filter_map(|thread| {
+            let times = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
+            times.split(' ').next()?.parse().ok()
+        });
+        times.map(Duration::from_nanos).sum()
+    }
+}
+
+/// Blocks of a file or a directory with its content. A file that is removed meanwhile counts as empty.
+fn blocks(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| blocks(&entry.path())).sum(),
+        Err(_) => fs::metadata(path).map_or(0, |file| file.blocks()),
+    }
+}
+
+/// Runs a program that must succeed, and returns its output.
+pub(super) fn output_of(command: &mut Command) -> BenchResult<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().map_err(|error| format!("{program}: {error}"))?;
+    ensure(output.status.success(), || {
+        format!("{program}: {}", String::from_utf8_lossy(&output.stderr))
+    })?;
+    Ok(String::from_utf8(output.stdout)?)
+}
