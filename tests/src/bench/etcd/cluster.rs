@@ -94,10 +94,7 @@ impl Cluster {
             }
             cluster.processes.add(command, address)?;
         }
-        for at in 0..SERVERS {
-            let put = async || cluster.channel(at, User::Client).await?.put(&READY.put(0)).await;
-            cluster.processes.retry(at, put).await?;
-        }
+        cluster.await_writes().await?;
         cluster.require_tokens().await?;
         let ids: Vec<_> = cluster.processes.ids().map(|id| id.to_string()).collect();
         println!(
@@ -106,6 +103,14 @@ impl Cluster {
             ids.join(",")
         );
         Ok(cluster)
+    }
+
+    async fn await_writes(&self) -> BenchResult {
+        for at in 0..SERVERS {
+            let put = async || self.channel(at, User::Client).await?.put(&READY.put(0)).await;
+            self.processes.retry(at, put).await?;
+        }
+        Ok(())
     }
 
     /// In the production column, makes sure that a write needs a token.
@@ -117,6 +122,8 @@ impl Cluster {
         if self.is_etcd {
             enable_auth(&anonymous).await?;
             credentials.log_in(&anonymous).await?;
+            // A server that lags behind these changes refuses the new tokens.
+            self.await_writes().await?;
         }
         let refused = anonymous.put(&READY.put(0)).await.is_err();
         ensure(refused, || "a put without a token was accepted".into())

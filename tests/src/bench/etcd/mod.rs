@@ -93,6 +93,9 @@ async fn run_steps(options: &Options, report: &mut Report) -> BenchResult {
     }
     ensure(failed.is_empty(), || {
         format!("steps failed: {}", failed.join("; "))
+    })?;
+    ensure(!report.is_empty(), || {
+        "nothing was measured; check --only, --column and --load".into()
     })
 }
 
@@ -102,7 +105,7 @@ fn conditions(options: &Options) -> BenchResult<String> {
     let mut models = processors.lines().filter(|line| line.starts_with("model name"));
     let model = models.find_map(|line| line.split_once(": "));
     Ok(format!(
-        "- Spine: {}\n- etcd: {}\n- rnacos: {}\n- size: {}\n- machine: {} cores ({}), Linux {}, data in {}",
+        "- Spine: {}\n- etcd: {}\n- rnacos: {}\n- size: {}{}\n- machine: {} cores ({}), Linux {}, data in {}",
         options.spine,
         options.etcd,
         options.rnacos.as_ref().map_or(
@@ -110,6 +113,11 @@ fn conditions(options: &Options) -> BenchResult<String> {
             ToString::to_string
         ),
         options.plan.name,
+        if options.load.is_empty() {
+            String::new()
+        } else {
+            format!(", only loads with {:?}", options.load)
+        },
         std::thread::available_parallelism().map_or(1, NonZero::get),
         model.map_or(std::env::consts::ARCH, |(_, model)| model),
         rustix::system::uname().release().to_string_lossy(),

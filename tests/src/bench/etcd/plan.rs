@@ -82,7 +82,7 @@ impl Plan {
         turn: Duration::from_millis(40),
         client_divisor: 50,
         watched_puts: 5,
-        keys: 500,
+        keys: 200,
         instances: 100,
         many_leases: 200,
         expiring_leases: 20,

@@ -50,6 +50,10 @@ impl Report {
         Ok(fs::rename(new, file)?)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
     pub(super) fn has_step(&self, name: &str) -> bool {
         self.steps.iter().any(|step| step == name)
     }

@@ -190,6 +190,8 @@ pub(super) async fn idle(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<
         cluster.channels(0..plan.clients(CONNECTIONS)).await?,
         idle_count(plan),
     );
+    // The first watchers of a new server also cause growth that happens only once.
+    let _first = Watchers::spread(&channels, count / 6, 1).await?;
     cluster.processes.await_idle().await;
     let before = cluster.processes.memory_mib()?;
     let _watchers = Watchers::spread(&channels, count, count).await?;
