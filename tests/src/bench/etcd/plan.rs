@@ -22,6 +22,8 @@ pub(super) struct Plan {
     client_divisor: usize,
     /// Puts to a watched key in one turn.
     pub(super) watched_puts: usize,
+    /// Keys with a watcher each.
+    pub(super) watched_keys: usize,
     pub(super) keys: usize,
     pub(super) instances: usize,
     pub(super) many_leases: usize,
@@ -52,6 +54,7 @@ impl Plan {
         turn: Duration::from_secs(1),
         client_divisor: 1,
         watched_puts: 200,
+        watched_keys: 10_000,
         keys: 1_000_000,
         instances: 10_000,
         many_leases: 200_000,
@@ -82,10 +85,11 @@ impl Plan {
         turn: Duration::from_millis(40),
         client_divisor: 50,
         watched_puts: 5,
-        keys: 200,
-        instances: 100,
-        many_leases: 200,
-        expiring_leases: 20,
+        watched_keys: 10,
+        keys: 40,
+        instances: 10,
+        many_leases: 20,
+        expiring_leases: 8,
         kept_alive: Duration::from_millis(200),
         ..Self::QUICK
     };

@@ -1,4 +1,4 @@
-//! The server processes of one side, and what they use according to `/proc`.
+//! The server processes of one side, and what they use.
 
 use std::{
     fs,
@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustix::fs::{major, minor, syncfs};
 use spine_testbed::process::{Process, Signal};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -28,7 +29,7 @@ const IDLE_WITHIN: Duration = Duration::from_secs(20);
 pub(super) struct Processes {
     servers: Vec<Server>,
     directory: TempDir,
-    awaits_idle: bool,
+    is_measured: bool,
 }
 
 struct Server {
@@ -42,7 +43,7 @@ impl Processes {
         Ok(Self {
             servers: Vec::new(),
             directory: TempDir::with_prefix("spine-bench-")?,
-            awaits_idle: plan.is_measurement,
+            is_measured: plan.is_measurement,
         })
     }
 
@@ -146,18 +147,25 @@ impl Processes {
             .try_for_each(|id| fs::write(format!("/proc/{id}/clear_refs"), "5"))?)
     }
 
-    /// Bytes that all servers together have sent to the disk.
+    /// Bytes that any process has written to the servers' disk. NaN if their directory isn't on a block device.
+    ///
+    /// `write_bytes` in `/proc` is too high: it counts a large folio of the page cache whole, even if one block is written.
     pub(super) fn written_bytes(&self) -> BenchResult<f64> {
-        let of_process = |id| {
-            let counters = fs::read_to_string(format!("/proc/{id}/io"))?;
-            let bytes = counters
-                .lines()
-                .find_map(|line| line.strip_prefix("write_bytes: "));
-            Ok(bytes
-                .ok_or("the kernel doesn't count written bytes")?
-                .parse::<f64>()?)
+        let directory = fs::File::open(self.directory())?;
+        if self.is_measured {
+            syncfs(&directory)?;
+        }
+        let device = directory.metadata()?.dev();
+        let Ok(counters) =
+            fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)))
+        else {
+            return Ok(f64::NAN);
         };
-        self.ids().map(of_process).sum()
+        let sectors = counters
+            .split_whitespace()
+            .nth(6)
+            .ok_or("the disk has no count of written sectors")?;
+        Ok(sectors.parse::<f64>()? * 512.0)
     }
 
     /// Bytes that the data directories of all servers occupy.
@@ -168,7 +176,7 @@ impl Processes {
 
     /// Waits until the servers have finished the work that a turn left, so that it doesn't fall into the other side's turn.
     pub(super) async fn await_idle(&self) {
-        if !self.awaits_idle {
+        if !self.is_measured {
             return;
         }
         let began = Instant::now();

@@ -51,8 +51,6 @@ async fn load(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     processes.await_idle().await;
     let cpu = (processes.cpu_seconds()? - cpu) * 1e6 / float(plan.keys);
     let written = (processes.written_bytes()? - written) / servers / float(plan.keys);
-    // A file system in memory counts no writes.
-    let written = if written > 0.0 { written } else { f64::NAN };
     let payload = float(KEYS.key(0).len() + VALUE_BYTES);
     Ok(vec![
         Figure::cost("load by 100 clients", "s", seconds),
@@ -118,7 +116,7 @@ async fn ranges(cluster: &Cluster, keys: usize) -> BenchResult<Vec<Figure>> {
         counted.push(Some(millis(began.elapsed())));
         ensure(count == keys, || format!("{count} keys of {keys} were counted"))?;
     }
-    let (mut pages, mut paging) = (Pages::new(&channel, keys, PAGE), Duration::ZERO);
+    let (mut pages, mut paging) = (Pages::new(&channel, keys, PAGE.min(keys / 4)), Duration::ZERO);
     while pages.read < keys {
         paging += pages.next().await?;
     }

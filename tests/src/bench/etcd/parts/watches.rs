@@ -57,8 +57,8 @@ pub(super) async fn events(step: &mut Step<'_>) -> BenchResult {
         ..single
     };
     let distinct = Load {
-        watchers: plan.clients(10_000),
-        keys: plan.clients(10_000),
+        watchers: plan.watched_keys,
+        keys: plan.watched_keys,
         rounds: 1,
         writers: plan.clients(100),
         ..single
