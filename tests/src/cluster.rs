@@ -42,6 +42,8 @@ pub struct Cluster {
 #[derive(Debug)]
 struct Member {
     server: Server,
+    /// Address of etcd's API, if the server has one.
+    etcd: Option<SocketAddr>,
     others: PeersOption,
     /// Further command-line options of this server alone.
     options: Vec<String>,
@@ -86,22 +88,42 @@ impl Cluster {
 
     /// Starts a cluster of one server below `place`, and waits until it serves. Other servers can join it.
     pub fn alone(place: &Path) -> Self {
-        let mut cluster = Self {
-            members: vec![Member::new(0, place)],
-            flags: Vec::new(),
-            place: place.to_owned(),
-        };
+        let mut cluster = Self::single(place);
         cluster.start_all();
         cluster
     }
 
+    /// Creates a cluster of one server below `place`, and doesn't start it.
+    pub fn single(place: &Path) -> Self {
+        Self {
+            members: vec![Member::new(0, place)],
+            flags: Vec::new(),
+            place: place.to_owned(),
+        }
+    }
+
+    /// Makes all servers, and those that join, serve etcd's API from their next start on, with these further options.
+    pub fn serve_etcd(&mut self, flags: &[&str]) {
+        self.flags.extend(flags.iter().map(ToString::to_string));
+        for member in &mut self.members {
+            member.etcd = Some(spine_process::free_address());
+        }
+    }
+
     /// Starts another server, which joins the running ones. Returns its index, and doesn't wait for it.
     pub fn join(&mut self) -> usize {
+        let at = self.add();
+        self.spawn(at);
+        at
+    }
+
+    /// Creates another server, which joins the running ones once it is started. Returns its index.
+    pub fn add(&mut self) -> usize {
         let at = self.members.len();
         let mut member = Member::new(at, &self.place);
         member.others = PeersOption::Seeds(self.seeds());
+        member.etcd = self.members[0].etcd.map(|_| spine_process::free_address());
         self.members.push(member);
-        self.spawn(at);
         at
     }
 
@@ -198,7 +220,9 @@ impl Cluster {
     pub fn spawn(&mut self, at: usize) {
         let member = &mut self.members[at];
         let peer = member.server.peer.to_string();
+        let etcd = member.etcd.map(|address| format!("--etcd-addr={address}"));
         let mut arguments = vec!["serve", "--peer-addr", &peer];
+        arguments.extend(etcd.as_deref());
         arguments.extend(member.others.arguments());
         arguments.extend(self.flags.iter().chain(&member.options).map(String::as_str));
         member.server.start(&arguments);
@@ -320,6 +344,16 @@ impl Cluster {
         self.members[at].server.grpc
     }
 
+    /// Address at which a server serves etcd's API, after [`Self::serve_etcd`].
+    pub fn etcd(&self, at: usize) -> SocketAddr {
+        self.members[at].etcd.expect("the cluster serves etcd's API")
+    }
+
+    /// Address at which the other servers reach a server.
+    pub fn peer(&self, at: usize) -> SocketAddr {
+        self.members[at].server.peer
+    }
+
     /// Addresses of the native API of all servers, beginning with the server `first`.
     pub fn grpc_of_all(&self, first: usize) -> String {
         let count = self.members.len();
@@ -352,6 +386,7 @@ impl Member {
     fn new(at: usize, place: &Path) -> Self {
         Self {
             server: Server::new(place, &format!("n{}", at + 1)),
+            etcd: None,
             others: PeersOption::None,
             options: Vec::new(),
             gone: false,

@@ -84,6 +84,34 @@ pub fn go_package(name: &str, client: &Path, package: &str) -> PathBuf {
     directory.join("client")
 }
 
+/// Program `name` of the Rust package in `client`, built with exactly the versions that its `Cargo.lock` locks.
+pub fn rust_program(name: &str, client: &Path) -> PathBuf {
+    let lock = client.join("Cargo.lock");
+    // The installation is a target directory: cargo finds out by itself what must be built.
+    let target = installed(name, &[&lock], &version_of("rustc"), |_| ());
+    must(
+        crate::cargo::cargo()
+            .args(["build", "--locked", "--target-dir"])
+            .arg(&target)
+            .current_dir(client),
+    );
+    target.join("debug").join(name)
+}
+
+/// Class path with the libraries that the `pom.xml` in `client` requires.
+pub fn java_class_path(name: &str, client: &Path) -> PathBuf {
+    let pom = client.join("pom.xml");
+    let directory = installed(name, &[&pom], "mvn", |directory| {
+        fs::copy(&pom, directory.join("pom.xml")).expect("a description can be copied");
+        must(
+            Command::new("mvn")
+                .args(["--batch-mode", "--quiet", "dependency:copy-dependencies"])
+                .current_dir(directory),
+        );
+    });
+    directory.join("target/dependency/*")
+}
+
 /// Program of a package from conda-forge, in one version.
 pub fn conda_program(name: &str, version: &str) -> PathBuf {
     let directory = installed(name, &[], version, |directory| {

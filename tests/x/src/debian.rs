@@ -38,7 +38,16 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["chromium", "--version"], "chromium"),
     // Old registry of the mirror.
     (&["etcd", "--version"], "etcd-server"),
+    // Clients of etcd's API: etcdctl, jetcd, the build of the crate `etcd-client`, and the database under Patroni.
     (&["etcdctl", "version"], "etcd-client"),
+    (&["javac", "-version"], "default-jdk-headless"),
+    (&["mvn", "--version"], "maven"),
+    (&["protoc", "--version"], "protobuf-compiler"),
+    (
+        &["ls", "/usr/include/google/protobuf/struct.proto"],
+        "libprotobuf-dev",
+    ),
+    (&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb"], "postgresql"),
     // Alerts and dashboard. The package brings promtool.
     (&["prometheus", "--version"], "prometheus"),
     // Signs JWTs for logins.

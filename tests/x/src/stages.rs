@@ -94,6 +94,7 @@ fn clients(workspace: &Workspace) -> Stage {
             "demo",
             "packages",
             "consul_compat",
+            "etcd_compat",
             "dns",
             "envoy",
             "host_agent",

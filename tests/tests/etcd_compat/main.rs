@@ -1,0 +1,18 @@
+//! Unmodified clients of etcd against the binary `spine`. Run by `cargo x compat`.
+//!
+//! The clients are installed by name, with the versions locked in `tests/compat/etcd/`, or as packages of the system. With
+//! `--nocapture`, each library prints its version and the number of checks that passed.
+
+#![expect(clippy::unwrap_used, reason = "a test")]
+
+mod commands;
+mod curl;
+mod libraries;
+mod maintenance;
+mod members;
+mod patroni;
+mod program;
+mod quorum;
+mod servers;
+mod tls;
+mod tools;
