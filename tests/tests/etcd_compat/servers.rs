@@ -68,7 +68,7 @@ impl Servers {
 
     /// etcdctl for one server.
     pub(crate) fn at(&self, at: usize) -> Etcdctl {
-        Etcdctl::new(&self.url(at, ""))
+        Etcdctl::new(&self.cluster.etcd(at).to_string())
     }
 
     /// Member id of a server, as etcdctl writes it.

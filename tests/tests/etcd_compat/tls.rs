@@ -109,6 +109,25 @@ fn pypi_etcd3_logs_in_over_tls() {
     passes(1, program, &mut authority.serve(&["--etcd-tls=prefer"]));
 }
 
+/// For calls to one member, etcdctl 3.4 sends the whole URL as `:authority`, which HTTP/2 doesn't allow.
+#[test]
+fn endpoints_may_be_urls() {
+    let authority = Authority::new();
+    let servers = authority.serve(&["--etcd-tls=prefer"]);
+    let secure = Etcdctl::new(&https(&servers)).with(&authority.trust());
+    let clients = [Etcdctl::new(&servers.url(0, "")), secure];
+    for etcdctl in &clients {
+        assert_eq!(etcdctl.status()["header"]["revision"], 1);
+    }
+    servers.etcdctl().enable_auth();
+    for etcdctl in &clients {
+        assert_eq!(
+            etcdctl.with("--user=root:secret").status()["header"]["revision"],
+            1
+        );
+    }
+}
+
 fn https(servers: &Servers) -> String {
     format!("https://{}", servers.cluster.etcd(0))
 }

@@ -110,7 +110,11 @@ func writesMatchEvents() {
 			}
 		}
 	}
-	failed := int(unavailable.Load())
+	failed := 0
+	for message, count := range failures {
+		fmt.Println("note", count, "times:", message)
+		failed += count
+	}
 	fmt.Println("note", applied, "writes,", conflicts, "conflicts,", failed, "requests failed")
 	expect(applied >= 500 && conflicts >= 10 && failed < applied/10, "too few writes succeeded")
 }

@@ -51,7 +51,9 @@ var (
 	seeded      listing
 	loadEnd     time.Time
 	compactions []int64
-	unavailable atomic.Int64
+	// Numbers of failed requests, by their message.
+	failures      = map[string]int{}
+	failuresMutex sync.Mutex
 )
 
 func kubernetesLoad() {
@@ -97,12 +99,18 @@ func every(interval time.Duration, action func() error) task {
 		for tick := time.Tick(interval); (<-tick).Before(loadEnd); {
 			var known rpctypes.EtcdError
 			if err := action(); status.Code(err) == codes.Unavailable || errors.As(err, &known) && known.Code() == codes.Unavailable {
-				unavailable.Add(1)
+				countFailure(err)
 			} else {
 				succeeds(err)
 			}
 		}
 	})
+}
+
+func countFailure(err error) {
+	failuresMutex.Lock()
+	defer failuresMutex.Unlock()
+	failures[status.Convert(err).Message()]++
 }
 
 func podKey(at int) string { return fmt.Sprintf("%spods/namespace-%d/pod-%d", registry, at%7, at) }
@@ -158,7 +166,7 @@ func (s *apiServer) recordEvents() error {
 // Counts an error that a restart can cause, and returns any other.
 func except(err, tolerated error) error {
 	if errors.Is(err, tolerated) {
-		unavailable.Add(1)
+		countFailure(err)
 		return nil
 	}
 	return err
