@@ -107,8 +107,8 @@ pub struct Duties {
     entry_made: Duration,
     /// Compaction of the keys' history.
     compaction: Compaction,
-    /// Time of the last pulse.
-    pulsed: Option<Duration>,
+    /// Monotonic time and cluster time of the last pulse.
+    pulsed: Option<(Duration, Time)>,
     /// Batches of renewals that existed when a deadline was reached, and are not applied yet.
     awaited_renewals: Option<usize>,
     /// Set while a command of these duties is not answered yet.
@@ -200,7 +200,7 @@ impl Duties {
             return Some(Command::QuotaSet(quota));
         }
         if self.may_pulse(view) {
-            self.pulsed = Some(view.now);
+            self.pulsed = Some((view.now, view.time));
             self.awaited_renewals = None;
             return Some(Command::Pulse);
         }
@@ -230,12 +230,14 @@ impl Duties {
     /// Returns whether a deadline is reached, and every renewal that existed at that moment is applied. So renewals
     /// that came in time count, and later ones delay nothing.
     fn may_pulse(&mut self, view: View<'_>) -> bool {
-        let due = view
-            .state
-            .next_deadline()
-            .is_some_and(|deadline| deadline <= view.time);
-        let soon = self.pulsed.is_some_and(|pulsed| view.now < pulsed + PULSE_EVERY);
-        if !due || soon || view.lags {
+        let Some(deadline) = view.state.next_deadline() else {
+            return false;
+        };
+        // What the last pulse had to leave doesn't wait.
+        let soon = self
+            .pulsed
+            .is_some_and(|(at, time)| view.now < at + PULSE_EVERY && deadline > time);
+        if deadline > view.time || soon || view.lags {
             return false;
         }
         *self.awaited_renewals.get_or_insert(view.renewal_batches) == 0

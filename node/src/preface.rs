@@ -60,7 +60,9 @@ impl Prefaced {
 
     /// Returns true if the connection has [begun](Self::begun) with a `GET` of HTTP/1.
     #[cfg(feature = "server")]
-    pub(crate) fn begins_get(&self) -> bool { self.first == Some(b'G') }
+    pub(crate) fn begins_get(&self) -> bool {
+        self.first == Some(b'G')
+    }
 
     /// Returns true if a TLS client has [begun](Self::begun) the connection.
     pub(crate) fn begins_tls(&self) -> bool {

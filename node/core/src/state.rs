@@ -335,8 +335,12 @@ impl State {
     fn extend_session(&mut self, id: SessionId) {
         let key = DeadlineKey::Session(id);
         let ends = self.time.after(limits::SESSION_IDLE);
-        self.sessions.set_deadline(id, self.deadlines.get(&key), ends);
-        self.deadlines.set(key, ends);
+        let before = self.deadlines.get(&key);
+        // The requests of one entry share its time.
+        if before != Some(ends) {
+            self.sessions.set_deadline(id, before, ends);
+            self.deadlines.set(key, ends);
+        }
     }
 
     /// Closes the least recently used session to make room for a new one. Fails if a retry may still use that session.

@@ -19,7 +19,7 @@ macro_rules! tagged_fields {
             $($(#[$member_doc])* pub $member: $type,)*
         }
 
-        #[derive(serde::Serialize, serde::Deserialize)]
+        #[derive(serde::Deserialize)]
         enum $field {
             $($variant($type),)*
         }
@@ -33,12 +33,18 @@ macro_rules! tagged_fields {
 
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                use serde::ser::SerializeSeq;
+
+                // The author of every write is encoded several times, so no field is cloned for that.
+                #[derive(serde::Serialize)]
+                enum Borrowed<'a> {
+                    $($variant(&'a $type),)*
+                }
                 let unset = Self::default();
-                let mut fields = Vec::new();
-                $(if self.$member != unset.$member {
-                    fields.push($field::$variant(self.$member.clone()));
-                })*
-                fields.serialize(serializer)
+                let fields = [$((self.$member != unset.$member).then_some(Borrowed::$variant(&self.$member))),*];
+                let mut set = serializer.serialize_seq(Some(fields.iter().flatten().count()))?;
+                fields.iter().flatten().try_for_each(|field| set.serialize_element(field))?;
+                set.end()
             }
         }
 

@@ -30,9 +30,14 @@ mod settings;
 mod status;
 mod watch;
 
-use std::{convert::Infallible, sync::Arc};
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+};
 
-use axum::{Router, extract::Request, response::Response};
+use axum::{extract::Request, response::Response};
+use futures::{FutureExt, future::BoxFuture};
 use spine_api::Registry;
 use tonic::Status;
 
@@ -45,21 +50,36 @@ pub use self::{
 /// Name under which a server tells the others its URL for etcd's clients.
 pub const ADDRESS_NAME: &str = "etcd";
 
-/// Router for all requests of etcd's port. Each request should have a [`ClientConnection`] among its extensions.
-pub fn router(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Router {
-    let api = Arc::new(Api::new(registry, host, settings));
-    Router::new().fallback_service(tower::service_fn(move |request| answer(api.clone(), request)))
+/// Service for all requests of etcd's port. Each should have a [`ClientConnection`] among its extensions.
+#[derive(Clone)]
+pub struct EtcdService(Arc<Api>);
+
+impl EtcdService {
+    /// Creates the service of a server that is ready.
+    pub fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {
+        Self(Arc::new(Api::new(registry, host, settings)))
+    }
 }
 
-async fn answer(api: Arc<Api>, request: Request) -> Result<Response, Infallible> {
-    // The rare paths are boxed, so that the future of each gRPC call stays small.
-    Ok(if grpc::is_grpc(&request) {
-        grpc::answer(api, request).await
-    } else if let Some(method) = gateway::method_of(request.uri().path()) {
-        Box::pin(gateway::answer(api, method, request)).await
-    } else {
-        Box::pin(probes::answer(&api, request.into_parts().0)).await
-    })
+impl tower::Service<Request> for EtcdService {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        let api = self.0.clone();
+        if grpc::is_grpc(&request) {
+            grpc::answer(api, request).map(Ok).boxed()
+        } else if let Some(method) = gateway::method_of(request.uri().path()) {
+            gateway::answer(api, method, request).map(Ok).boxed()
+        } else {
+            async move { Ok(probes::answer(&api, request.into_parts().0).await) }.boxed()
+        }
+    }
 }
 
 /// Response of a server that is still starting.

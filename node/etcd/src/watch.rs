@@ -51,7 +51,8 @@ struct WatchStream<'a> {
     call: &'a Call,
     out: Outbox,
     subscription: Subscription<'a>,
-    watchers: BTreeMap<u64, Watcher>,
+    /// Boxed, because rising ids leave the nodes of the map half empty.
+    watchers: BTreeMap<u64, Box<Watcher>>,
     behind: BTreeSet<u64>,
     /// Revision up to which the live watchers have their events.
     read_through: Revision,
@@ -178,7 +179,7 @@ impl<'a> WatchStream<'a> {
             self.behind.insert(id);
             self.call.api.counters.slow_watchers.inc();
         }
-        self.watchers.insert(id, watcher);
+        self.watchers.insert(id, Box::new(watcher));
         Ok((id, present))
     }
 
@@ -250,7 +251,7 @@ impl<'a> WatchStream<'a> {
         if std::mem::replace(&mut self.rights_checked, view.governance_revision()) == self.rights_checked {
             return Vec::new();
         }
-        let refusal = |(id, watcher): (&u64, &Watcher)| {
+        let refusal = |(id, watcher): (&u64, &Box<Watcher>)| {
             Some(pb::WatchResponse {
                 cancel_reason: reason(view.require(watcher.need()).err()?),
                 canceled: true,

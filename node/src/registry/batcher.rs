@@ -1,6 +1,7 @@
 //! Batches of requests from the queue of a node: a leader makes an entry of each, a follower a call to the leader.
 //!
-//! Requests that arrive while batches are in flight share the next one. At most one batch of renewals is in flight, and
+//! Requests that arrive while batches are in flight share the next one. Each batch costs every server a flush and
+//! several messages, so under load the next one waits a moment for the answer to the last. At most one batch of renewals is in flight, and
 //! renewals wait for each other while many clients report ([`super::gather`]).
 
 use std::{sync::Arc, time::Duration};
@@ -15,6 +16,10 @@ use super::{
 };
 use crate::forward::session::Session;
 
+/// Longest time for which commands wait because other batches are in flight. Over long distances batches thus still follow
+/// each other without waiting for a round trip.
+const HOLD_MAX: Duration = Duration::from_millis(10);
+
 /// Batches for one leader, from the queue.
 pub(super) struct Batcher<'a> {
     pub(super) queue: &'a mut RequestQueue,
@@ -25,6 +30,10 @@ pub(super) struct Batcher<'a> {
     renewals_in_flight: bool,
     /// End of the pause after a batch without effect.
     paused_until: Option<Instant>,
+    /// Time of the last batch of commands.
+    commands_taken: Option<Instant>,
+    /// Time until which the next batch of commands is held back.
+    held_until: Option<Instant>,
 }
 
 impl<'a> Batcher<'a> {
@@ -36,7 +45,20 @@ impl<'a> Batcher<'a> {
             gathers_until: None,
             renewals_in_flight: false,
             paused_until: None,
+            commands_taken: None,
+            held_until: None,
         }
+    }
+
+    /// Returns whether the next commands wait for more. `is_busy` says that enough batches are in flight.
+    pub(super) fn holds_commands(&mut self, is_busy: bool) -> bool {
+        let has_room = (1..ENTRY_REQUESTS_MAX).contains(&self.queue.commands.len());
+        let due = self
+            .commands_taken
+            .filter(|_| is_busy && has_room)
+            .map(|taken| taken + HOLD_MAX);
+        self.held_until = due.filter(|due| Instant::now() < *due);
+        self.held_until.is_some()
     }
 
     /// Numbers the next commands that need it, until no number is free. Returns how many commands are ready.
@@ -50,7 +72,7 @@ impl<'a> Batcher<'a> {
             &mut self.queue.commands,
             count_max.min(ENTRY_REQUESTS_MAX),
             self.bytes_max,
-            Instant::now(),
+            *self.commands_taken.insert(Instant::now()),
         );
         batch.iter_mut().for_each(stamp_id);
         batch
@@ -103,9 +125,11 @@ impl<'a> Batcher<'a> {
     /// stay in the channel and don't end the wait. Nothing is lost if this future is dropped before its end.
     pub(super) async fn wait(&mut self, has_room: bool) {
         let (paused_until, gathers_until) = (self.paused_until, self.gathers_until);
+        let held_until = self.held_until.take();
         tokio::select! {
             biased;
-            () = self.queue.wait(has_room && paused_until.is_none()) => {}
+            () = self.queue.wait(has_room && paused_until.or(held_until).is_none()) => {}
+            () = sleep_until_some(held_until) => {}
             () = sleep_until_some(paused_until) => self.paused_until = None,
             () = sleep_until_some(gathers_until) => {}
         }

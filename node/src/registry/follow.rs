@@ -148,6 +148,9 @@ impl LeaderForwarder<'_> {
             return;
         }
         while self.commands_sent < limits::FORWARD_CALLS_MAX && !self.batcher.queue.commands.is_empty() {
+            if self.batcher.holds_commands(self.commands_sent > 0) {
+                return;
+            }
             let Some(session) = self.forwarder.numbering.session() else {
                 return self.open_session();
             };

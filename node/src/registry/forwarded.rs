@@ -45,9 +45,15 @@ impl NodeRegistry {
         self.answers(submitted, |_, _| {}).await
     }
 
-    /// Read index, if this node leads. A follower's request for one is never forwarded.
+    /// Read index, if this node leads. The followers share its rounds with this node's own readers.
     pub(crate) async fn own_read_index(&self) -> Result<u64, ReadError> {
-        self.consensus.read_index().await
+        if self.leader_id() != self.settings.identity.node {
+            return Err(ReadError::NotLeader);
+        }
+        self.barrier
+            .read_index()
+            .await
+            .unwrap_or(Err(ReadError::NoQuorum))
     }
 
     /// Node id of the leader, as far as this node knows; 0 if there is none.

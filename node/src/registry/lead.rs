@@ -34,6 +34,8 @@ use crate::{
 
 /// Bytes of an entry besides its requests.
 pub(super) const ENTRY_OVERHEAD: u64 = 64;
+/// Entries in flight from which on the next one waits a moment: one is flushed while another is applied.
+const BUSY_ENTRIES: usize = 2;
 /// Pause after openraft refused an entry although this node still seems to lead. Leadership is being handed over, or
 /// its lease has run out.
 const AGAIN_AFTER: Duration = Duration::from_millis(10);
@@ -177,7 +179,10 @@ impl LeaderWriter {
     /// Proposes entries while there are commands, and room for more entries in flight.
     async fn send_commands(&mut self, batcher: &mut Batcher<'_>, numbering: &mut RequestNumbering) {
         let session = self.session(batcher, numbering).await;
-        while self.has_room(batcher) {
+        while self.has_room(batcher) && !batcher.queue.commands.is_empty() {
+            if batcher.holds_commands(self.in_flight >= BUSY_ENTRIES) {
+                break;
+            }
             if let Some(session) = &session {
                 // Commands for which no number is free are proposed without one.
                 batcher.number_commands(session);

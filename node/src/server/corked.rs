@@ -26,7 +26,7 @@ pub(super) struct Corked(Arc<Mutex<Collector>>);
 
 struct Collector {
     stream: Box<dyn Stream>,
-authority: AuthorityFilter,
+    authority: AuthorityFilter,
     collected: Vec<u8>,
     /// True if a write or the shutdown has had to wait until they are sent.
     is_awaited: bool,
@@ -35,11 +35,19 @@ authority: AuthorityFilter,
 impl Corked {
     pub(super) fn new(stream: Box<dyn Stream>) -> Self {
         let collected = Vec::new();
-        Self(Arc::new(Mutex::new(Collector { stream, authority: AuthorityFilter::default(), collected, is_awaited: false })))
+        Self(Arc::new(Mutex::new(Collector {
+            stream,
+            authority: AuthorityFilter::default(),
+            collected,
+            is_awaited: false,
+        })))
     }
 
     /// Runs the future that uses the connection, and sends its bytes whenever it waits.
-    pub(super) async fn drive<E: From<io::Error>>(&self, user: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+    pub(super) async fn drive<E: From<io::Error>>(
+        &self,
+        user: impl Future<Output = Result<(), E>>,
+    ) -> Result<(), E> {
         let mut user = pin!(user);
         poll_fn(|cx| {
             let polled = user.as_mut().poll(cx);
@@ -55,11 +63,11 @@ impl Corked {
 }
 
 impl Collector {
-fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-let sent = self.poll_send(cx);
-self.is_awaited = sent.is_pending();
-sent
-}
+    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let sent = self.poll_send(cx);
+        self.is_awaited = sent.is_pending();
+        sent
+    }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.collected.is_empty() {
@@ -76,16 +84,18 @@ sent
 impl AsyncRead for Corked {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (mut collector, filled) = (self.0.lock(), buf.filled().len());
-ready!(Pin::new(&mut collector.stream).poll_read(cx, buf))?;
-collector.authority.apply(&mut buf.filled_mut()[filled..]);
-Poll::Ready(Ok(()))
+        ready!(Pin::new(&mut collector.stream).poll_read(cx, buf))?;
+        collector.authority.apply(&mut buf.filled_mut()[filled..]);
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Corked {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let mut collector = self.0.lock();
-if collector.collected.len() >= COLLECTED_BYTES { ready!(collector.poll_room(cx))?; }
+        if collector.collected.len() >= COLLECTED_BYTES {
+            ready!(collector.poll_room(cx))?;
+        }
         let taken = buf.len().min(COLLECTED_BYTES);
         collector.collected.extend_from_slice(&buf[..taken]);
         Poll::Ready(Ok(taken))

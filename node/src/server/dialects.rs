@@ -5,8 +5,16 @@ use std::sync::Arc;
 use axum::Router;
 use spine_api::{consul, native, ui};
 use spine_core::Dialect;
+use spine_etcd::EtcdService;
+use tower::Layer;
 
-use super::{clients::ClientRequests, etcd::EtcdHost, host::Host, ops::Ops, router::ReadyRouters};
+use super::{
+    clients::ClientRequests,
+    etcd::EtcdHost,
+    host::Host,
+    ops::Ops,
+    router::{PortService, ReadyRouters},
+};
 use crate::{Node, config::Config, telemetry::count::Count};
 
 /// Routers of all ports, and Consul's API without traces for the server's own requests.
@@ -20,17 +28,23 @@ pub(super) fn routers(node: &Node, config: &Config, ops: &Ops) -> (ReadyRouters,
         ops.clock.clone(),
     );
     let http = http_router(config, ops, &requests);
-    let etcd_host = Arc::new(EtcdHost::new(node, config, ops));
-    let etcd = spine_etcd::router(ops.registry.clone(), etcd_host, config.etcd.settings.clone());
-    let etcd = requests
-        .limit(etcd, Dialect::Etcd)
-        .layer(Count::new(ops.metrics.clone(), |_| "etcd"));
     let ready = ReadyRouters {
         http: ops.traced(http.clone()),
         grpc: ops.traced(grpc_router(config, ops, host, &requests)),
-        etcd: ops.traced(etcd),
+        etcd: etcd_service(node, config, ops, &requests),
     };
     (ready, http)
+}
+
+fn etcd_service(node: &Node, config: &Config, ops: &Ops, requests: &ClientRequests) -> PortService {
+    let host = Arc::new(EtcdHost::new(node, config, ops));
+    let service = EtcdService::new(ops.registry.clone(), host, config.etcd.settings.clone());
+    let count = Count::new(ops.metrics.clone(), |_| "etcd");
+    if !requests.has_limits() && ops.metrics.tracer.is_none() {
+        return PortService::Right(count.layer(service));
+    }
+    let router = requests.limit(Router::new().fallback_service(service), Dialect::Etcd);
+    PortService::Left(ops.traced(router.layer(count)))
 }
 
 fn http_router(config: &Config, ops: &Ops, requests: &ClientRequests) -> Router {

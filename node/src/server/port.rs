@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
-use axum::{Router, body::Body, extract::ConnectInfo, response::Response};
+use axum::{body::Body, extract::ConnectInfo, response::Response};
 use http::{Request, Version};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -19,9 +19,9 @@ use tower_http::timeout::TimeoutBody;
 
 use super::{
     clients::{ClientConnection, ClientConnections},
-corked::Corked,
+    corked::Corked,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
-    router::{PortRouter, tls_required},
+    router::{PortRouter, PortService, tls_required},
 };
 use crate::{
     limits::{
@@ -143,6 +143,7 @@ impl BoundPort {
                 Protocol::Http1 | Protocol::Http2 => STREAMS_MAX,
                 Protocol::Etcd => ETCD_STREAMS_MAX,
             })
+            .auto_date_header(self.protocol != Protocol::Etcd)
             .max_header_list_size(HEAD_BYTES_MAX)
             .keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_ANSWER_TIME_MAX);
@@ -188,20 +189,28 @@ async fn connection(
         Protocol::Http1 => stream,
         Protocol::Http2 | Protocol::Etcd => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
     };
-let (stream, corked): (Box<dyn Stream>, _) = match protocol {
-Protocol::Http1 | Protocol::Http2 => (stream, None),
-Protocol::Etcd => { let corked = Corked::new(stream); (Box::new(corked.clone()), Some(corked)) }
-};
+    let (stream, corked): (Box<dyn Stream>, _) = match protocol {
+        Protocol::Http1 | Protocol::Http2 => (stream, None),
+        Protocol::Etcd => {
+            let corked = Corked::new(stream);
+            (Box::new(corked.clone()), Some(corked))
+        }
+    };
     let etcd = (protocol == Protocol::Etcd).then(|| spine_etcd::ClientConnection {
         address: Some(peer.to_string().into()),
         common_name: common_name.map(Into::into),
     });
     let service = service_fn(move |request| {
-        let router = refusal.clone().unwrap_or_else(|| router.current());
+        let router = refusal
+            .clone()
+            .map_or_else(|| router.current(), PortService::Left);
         answer(router, request, peer, etcd.clone())
     });
     let connection = watcher.watch(server.serve_connection(TokioIo::new(stream), service));
-let served = match corked { Some(corked) => corked.drive(connection).await, None => connection.await };
+    let served = match corked {
+        Some(corked) => corked.drive(connection).await,
+        None => connection.await,
+    };
     if let Err(error) = served {
         // Clients often disconnect during a request. That is no problem of the server.
         tracing::debug!(%peer, error = &*error, "a connection ended");
@@ -212,7 +221,11 @@ let served = match corked { Some(corked) => corked.drive(connection).await, None
 ///
 /// etcd's clients send calls to every server that has greeted them, and repeat no write. So a server that is starting
 /// greets none of them, and answers only the probes of monitoring.
-async fn stream_of(accepted: AcceptedConnection, protocol: Protocol, router: &PortRouter) -> io::Result<ClientStream> {
+async fn stream_of(
+    accepted: AcceptedConnection,
+    protocol: Protocol,
+    router: &PortRouter,
+) -> io::Result<ClientStream> {
     match accepted.stream().await? {
         ClientStream::Accepted(stream, common_name) if protocol == Protocol::Etcd => {
             let greeted = async {
@@ -228,12 +241,12 @@ async fn stream_of(accepted: AcceptedConnection, protocol: Protocol, router: &Po
     }
 }
 
-async fn answer(
-    mut router: Router,
+fn answer(
+    mut router: PortService,
     mut request: Request<Incoming>,
     peer: ClientAddress,
     etcd: Option<spine_etcd::ClientConnection>,
-) -> Result<Response, Infallible> {
+) -> impl Future<Output = Result<Response, Infallible>> {
     // The dialects read the client's address from different extensions.
     let extensions = request.extensions_mut();
     match peer {
@@ -258,5 +271,5 @@ async fn answer(
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };
     // A router is always ready, so `poll_ready` isn't needed.
-    router.call(request).await
+    router.call(request)
 }

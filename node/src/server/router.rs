@@ -10,16 +10,21 @@ use axum::{
     routing::get,
 };
 use spine_api::native;
+use spine_etcd::EtcdService;
 use tokio::sync::SetOnce;
+use tower::util::Either;
 
 use super::port::Protocol;
-use crate::startup::WaitStatus;
+use crate::{startup::WaitStatus, telemetry::count::Counted};
+
+/// Service behind a port. etcd's API needs no router unless there are limits or traces, which saves a tenth of a read.
+pub(super) type PortService = Either<Router, Counted<EtcdService>>;
 
 /// Routers of a server that is ready.
 pub(super) struct ReadyRouters {
     pub(super) http: Router,
     pub(super) grpc: Router,
-    pub(super) etcd: Router,
+    pub(super) etcd: PortService,
 }
 
 /// Routers of the client ports. All ports become ready at the same moment: a client that sees one port ready may use the
@@ -30,21 +35,25 @@ pub(super) struct PortRouters(Arc<SetOnce<ReadyRouters>>);
 impl PortRouters {
     /// Router of the HTTP ports.
     pub(super) fn http(&self, wait_status: &WaitStatus) -> PortRouter {
-        self.port(NotReady(wait_status.clone()).http(), |ready| &ready.http)
+        self.port(NotReady(wait_status.clone()).http(), |ready| {
+            Either::Left(ready.http.clone())
+        })
     }
 
     /// Router of the gRPC port.
     pub(super) fn grpc(&self, wait_status: &WaitStatus) -> PortRouter {
-        self.port(NotReady(wait_status.clone()).grpc(), |ready| &ready.grpc)
+        self.port(NotReady(wait_status.clone()).grpc(), |ready| {
+            Either::Left(ready.grpc.clone())
+        })
     }
 
     /// Router of the port for etcd's API.
     pub(super) fn etcd(&self) -> PortRouter {
         let starting = Router::new().fallback(async |request: Request| spine_etcd::not_ready(&request));
-        self.port(starting, |ready| &ready.etcd)
+        self.port(starting, |ready| ready.etcd.clone())
     }
 
-    fn port(&self, starting: Router, choose: fn(&ReadyRouters) -> &Router) -> PortRouter {
+    fn port(&self, starting: Router, choose: fn(&ReadyRouters) -> PortService) -> PortRouter {
         PortRouter {
             starting,
             ready: self.0.clone(),
@@ -64,16 +73,20 @@ impl PortRouters {
 pub(super) struct PortRouter {
     starting: Router,
     ready: Arc<SetOnce<ReadyRouters>>,
-    choose: fn(&ReadyRouters) -> &Router,
+    choose: fn(&ReadyRouters) -> PortService,
 }
 
 impl PortRouter {
     /// Waits until the server is ready.
-    pub(super) async fn ready(&self) { self.ready.wait().await; }
+    pub(super) async fn ready(&self) {
+        self.ready.wait().await;
+    }
 
     /// Router for a request that arrives now.
-    pub(super) fn current(&self) -> Router {
-        self.ready.get().map_or(&self.starting, self.choose).clone()
+    pub(super) fn current(&self) -> PortService {
+        self.ready
+            .get()
+            .map_or_else(|| Either::Left(self.starting.clone()), self.choose)
     }
 }
 

@@ -43,13 +43,20 @@ impl LogSink {
     fn run(&self, mut output: impl Write) {
         loop {
             let mut backlog = self.backlog.lock();
-            self.changed.wait_while(&mut backlog, |backlog| !backlog.is_pending);
-            let (text, lines) = (mem::take(&mut backlog.text), mem::take(&mut backlog.dropped_lines));
+            self.changed
+                .wait_while(&mut backlog, |backlog| !backlog.is_pending);
+            let (text, lines) = (
+                mem::take(&mut backlog.text),
+                mem::take(&mut backlog.dropped_lines),
+            );
             drop(backlog);
             // An error can't be reported anywhere.
             let _ = output.write_all(&text);
             if lines > 0 {
-                tracing::warn!(lines, "log lines were dropped, because standard error wasn't read");
+                tracing::warn!(
+                    lines,
+                    "log lines were dropped, because standard error wasn't read"
+                );
             }
             let mut backlog = self.backlog.lock();
             if backlog.text.is_empty() {
@@ -71,7 +78,8 @@ impl Write for &LogSink {
         backlog.is_pending = true;
         self.changed.notify_all();
         if !backlog.is_stalled {
-            self.changed.wait_while_for(&mut backlog, |backlog| backlog.is_pending, limits::LOG_WAIT_MAX);
+            self.changed
+                .wait_while_for(&mut backlog, |backlog| backlog.is_pending, limits::LOG_WAIT_MAX);
             backlog.is_stalled = backlog.is_pending;
         }
         Ok(line.len())
@@ -100,6 +108,8 @@ mod tests {
         }
         assert!(began.elapsed() < limits::LOG_WAIT_MAX * u32::try_from(lines / 4).unwrap());
         assert!(sink.backlog.lock().text.len() <= limits::LOG_BACKLOG_BYTES_MAX);
-        reader.read_exact(&mut vec![0; limits::LOG_BACKLOG_BYTES_MAX]).unwrap();
+        reader
+            .read_exact(&mut vec![0; limits::LOG_BACKLOG_BYTES_MAX])
+            .unwrap();
     }
 }

@@ -64,6 +64,9 @@ pub trait File: Send + Sync + Debug {
     /// Cuts or extends (with zeros) to `len` bytes.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
+    /// Tells the system that the flushed content won't be read soon. It changes nothing in the file.
+    fn drop_cache(&self) {}
+
     /// Returns true if the file has no bytes.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
@@ -176,5 +179,11 @@ impl File for OsFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn drop_cache(&self) {
+        // It is only advice.
+        let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
     }
 }

@@ -78,7 +78,10 @@ fn options_of_etcds_api_are_checked() {
     assert!(etcd.is_optional);
     assert_eq!(etcd.endpoint.unwrap().bind.port, 2379);
     assert_eq!(etcd.settings.version.to_string(), "3.7.0");
-    assert_eq!(dev("--etcd-addr 0.0.0.0:2379").unwrap().plain_ports(), ["--etcd-addr"]);
+    assert_eq!(
+        dev("--etcd-addr 0.0.0.0:2379").unwrap().plain_ports(),
+        ["--etcd-addr"]
+    );
     for (line, option) in [
         ("--etcd-version 2.3", "--etcd-version"),
         ("--etcd-progress-interval 1ms", "--etcd-progress-interval"),

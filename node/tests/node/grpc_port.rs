@@ -34,7 +34,7 @@ async fn server() -> Server {
         name: Some("n1".into()),
         http_addr: Some(OrOff::Off),
         grpc_addr: Some(OrOff::On(HostPort::new("127.0.0.1", 0))),
-etcd_addr: Some(OrOff::On(HostPort::new("127.0.0.1", 0))),
+        etcd_addr: Some(OrOff::On(HostPort::new("127.0.0.1", 0))),
         ..Options::default()
     };
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
@@ -174,7 +174,9 @@ async fn etcds_port_limits_its_streams_and_gives_a_silent_client_up() {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(PREFACE).await.unwrap();
     let settings = next(&mut stream, SETTINGS, false).await.unwrap().payload;
-    let limit = settings.chunks(6).find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS));
+    let limit = settings
+        .chunks(6)
+        .find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS));
     assert_eq!(limit.unwrap(), limits::ETCD_STREAMS_MAX.to_be_bytes());
     stream = TcpStream::connect(address).await.unwrap();
     let (took, ()) = ManualClock::start().took(ended(&mut stream)).await;

@@ -459,15 +459,35 @@ async fn a_server_with_a_revoked_certificate_is_refused() {
     let certificates = Certificates::new();
     let (valid, revoked) = (certificates.server(), certificates.server());
     let crl = certificates.revoke(&revoked);
-    let tls = |files, crl| PeerTls::new(&PeerTlsSettings { crl: Some(crl), ..certificates.peers_with(TlsMode::Require, files) });
+    let tls = |files, crl| {
+        PeerTls::new(&PeerTlsSettings {
+            crl: Some(crl),
+            ..certificates.peers_with(TlsMode::Require, files)
+        })
+    };
     let listener = OsNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let own = Arc::new(tls(certificates.server(), crl.clone()).unwrap());
     let port = Port::serve(listener, Routes::default(), Some(own), &Handle::current()).unwrap();
     for (files, is_accepted) in [(&valid, true), (&revoked, false)] {
         let config = client_config(&certificates, Some(files));
-        let greeted = async { connect(&port.address().to_string(), Some(config)).await?.read_u8().await };
+        let greeted = async {
+            connect(&port.address().to_string(), Some(config))
+                .await?
+                .read_u8()
+                .await
+        };
         assert_eq!(greeted.await.is_ok(), is_accepted);
     }
-    assert!(tls(revoked, crl).unwrap_err().to_string().contains("it is revoked"));
-    assert!(tls(valid, certificates.ca()).unwrap_err().to_string().starts_with("--peer-tls-crl"));
+    assert!(
+        tls(revoked, crl)
+            .unwrap_err()
+            .to_string()
+            .contains("it is revoked")
+    );
+    assert!(
+        tls(valid, certificates.ca())
+            .unwrap_err()
+            .to_string()
+            .starts_with("--peer-tls-crl")
+    );
 }

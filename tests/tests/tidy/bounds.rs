@@ -34,7 +34,11 @@ pub(crate) const LAYERS: &[Layer] = &[
         tests: &["node/api/", "node/src/", "node/tests/"],
         scripts: &["node/api/tests/scripts/"],
     },
-Layer { limits: "node/etcd/src/limits.rs", tests: &["node/etcd/"], scripts: &["node/etcd/tests/scripts/"] },
+    Layer {
+        limits: "node/etcd/src/limits.rs",
+        tests: &["node/etcd/"],
+        scripts: &["node/etcd/tests/scripts/"],
+    },
     Layer {
         limits: "node/xds/src/limits.rs",
         tests: &["node/xds/"],

@@ -39,7 +39,11 @@ const RULES: &[Rule] = &[
         ours: &["spine-core", "spine-grant", "spine-proto"],
         never: &["openraft", "openraft-rt-tokio", "sled", "turmoil"],
     },
-Rule { name: "spine-etcd", ours: &["spine-core", "spine-api", "spine-etcd-proto"], never: &["openraft", "sled", "turmoil"] },
+    Rule {
+        name: "spine-etcd",
+        ours: &["spine-core", "spine-api", "spine-etcd-proto"],
+        never: &["openraft", "sled", "turmoil"],
+    },
     Rule {
         name: "spine-xds",
         ours: &["spine-core", "spine-proto", "spine-api"],
@@ -48,7 +52,7 @@ Rule { name: "spine-etcd", ours: &["spine-core", "spine-api", "spine-etcd-proto"
     Rule {
         name: "spine-node",
         ours: &[
-"spine-etcd",
+            "spine-etcd",
             "spine-xds",
             "spine-core",
             "spine-grant",

@@ -24,7 +24,7 @@ pub(crate) fn violations(source: &Source) -> Vec<String> {
         .first()
         .is_some_and(|name| DIALECTS.contains(&name.as_str()));
     let is_dialect = is_dialect && source.path.starts_with("node/api/src/");
-if !is_dialect && !source.path.starts_with("node/etcd/src/") {
+    if !is_dialect && !source.path.starts_with("node/etcd/src/") {
         return Vec::new();
     }
     let found = |line: usize, what: &str, instead: &str| {

@@ -260,6 +260,7 @@ fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
         smoke("bench, for errors", &[]),
         smoke("bench --scale, for errors", &["--scale"]),
         smoke("bench --mesh, for errors", &["--mesh"]),
+        smoke("bench --etcd, for errors", &["--etcd"]),
     ]
 }
 

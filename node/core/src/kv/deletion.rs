@@ -255,7 +255,7 @@ mod tests {
     use super::*;
     use crate::{
         command::{Command, Delete, Entry, Guard, Put, Repeat, Request},
-kv::RangeRead,
+        kv::RangeRead,
         rules::RULES_KNOWN,
         state::State,
         time::{Time, WallTime},
@@ -468,7 +468,10 @@ kv::RangeRead,
             let (kv, all) = (&self.kv, KeyRange::all());
             for at in (kv.compacted().0..=kv.revision().0).map(Revision) {
                 let mut rows = BTreeMap::from_iter(kv.list_at(&all, at, None).unwrap().rows);
-                let read = RangeRead { revision: Some(at), ..RangeRead::of(all.clone()) };
+                let read = RangeRead {
+                    revision: Some(at),
+                    ..RangeRead::of(all.clone())
+                };
                 assert_eq!(kv.select(&read).unwrap().count, rows.len() as u64);
                 let mut through = at;
                 while through < kv.revision() {
@@ -479,7 +482,11 @@ kv::RangeRead,
                         rows.extend(change.after.map(|row| (change.key, row)));
                     }
                     through = batch.through;
-                    assert!(rows.clone().into_iter().eq(kv.list_at(&all, through, None).unwrap().rows));
+                    assert!(
+                        rows.clone()
+                            .into_iter()
+                            .eq(kv.list_at(&all, through, None).unwrap().rows)
+                    );
                 }
             }
         }

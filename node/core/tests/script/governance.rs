@@ -47,7 +47,7 @@ pub(super) fn change(
             }
             GovernanceChange::SetSettings(settings)
         }
-"auth" => GovernanceChange::Auth(super::etcd::auth_change(args)?),
+        "auth" => GovernanceChange::Auth(super::etcd::auth_change(args)?),
         "policy" => GovernanceChange::SetPolicy(policy(args)?),
         "role" => GovernanceChange::SetRole(role(args)?),
         "token" => GovernanceChange::SetToken(token(args)?),

@@ -345,9 +345,9 @@ impl Script {
                 };
                 show::answer(&query.ask(state), show::usage)
             }
-"changes" => etcd::changes(state, args)?,
-"read_nested" => etcd::read(state, args)?,
-"etcd-cluster" => format!("{:?}", state.etcd_cluster()),
+            "changes" => etcd::changes(state, args)?,
+            "read_nested" => etcd::read(state, args)?,
+            "etcd-cluster" => format!("{:?}", state.etcd_cluster()),
             "queue" => queue::front(state, args, limit)?,
             "place" => queue::position(state, args, limit)?,
             "terms" => {

@@ -11,7 +11,8 @@ use super::{
 };
 
 fn queue(prefix: &str, limit: Option<usize>) -> KeyQueue {
-    KeyQueue {includes_deeper: false,
+    KeyQueue {
+        includes_deeper: false,
         prefix: prefix.to_owned().into(),
         places_max: limit.unwrap_or(usize::MAX),
     }

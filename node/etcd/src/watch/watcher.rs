@@ -42,7 +42,11 @@ impl Watcher {
         } else {
             &request.key
         });
-        let range = decode::interval(key, Bytes::copy_from_slice(&request.range_end));
+        let mut range = decode::interval(key, Bytes::copy_from_slice(&request.range_end));
+        if let Some(end) = range.end.as_ref().filter(|end| end.starts_with(&range.start)) {
+            // Both ends of a single key share their memory.
+            range.start = end.slice(..range.start.len());
+        }
         if request.start_revision < 0 {
             return Err(status::compacted().message().into());
         }

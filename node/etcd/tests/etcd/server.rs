@@ -34,7 +34,11 @@ impl Host for TestHost {
 
     fn cluster_time(&self) -> Time {
         // Both clocks of this registry advance together.
-        Time(spine_api::Read::newest_view(&*self.local, &Context::new(Dialect::Internal)).wall().0)
+        Time(
+            spine_api::Read::newest_view(&*self.local, &Context::new(Dialect::Internal))
+                .wall()
+                .0,
+        )
     }
 
     /// Gives the ids 100, 101 and so on.
@@ -67,7 +71,11 @@ impl TestServer {
             is_learner: false.into(),
             drawn: 100.into(),
         });
-        let router = spine_etcd::router(local.clone(), host.clone(), settings);
+        let router = Router::new().fallback_service(spine_etcd::EtcdService::new(
+            local.clone(),
+            host.clone(),
+            settings,
+        ));
         let server = Self { local, host, router };
         server.apply(Command::RulesRaise(RULES_KNOWN)).await;
         server.join(1, true).await;
@@ -75,7 +83,10 @@ impl TestServer {
     }
 
     pub(crate) async fn apply(&self, command: Command) {
-        let applied = self.local.propose(&Context::new(Dialect::Internal), command).await;
+        let applied = self
+            .local
+            .propose(&Context::new(Dialect::Internal), command)
+            .await;
         applied.unwrap().result.unwrap();
     }
 
@@ -122,13 +133,19 @@ pub(crate) fn put(key: impl Into<Bytes>, value_bytes: usize) -> PutRequest {
 }
 
 pub(crate) async fn text(response: Response) -> String {
-    let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+    let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
+        .await
+        .unwrap();
     String::from_utf8(bytes.into()).unwrap()
 }
 
 /// Runtime whose clock advances only while all tasks wait.
 pub(crate) fn paused_runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap()
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .start_paused(true)
+        .build()
+        .unwrap()
 }
 
 /// Result of a future on such a runtime. `None` if all tasks wait and there is none yet.

@@ -76,9 +76,13 @@ impl ClientRequests {
         }
     }
 
+    pub(in crate::server) fn has_limits(&self) -> bool {
+        self.limits.rate.or(self.limits.requests).is_some()
+    }
+
     /// Puts the limits in front of a dialect. Without limits, the router stays as it is.
     pub(in crate::server) fn limit(&self, router: Router, dialect: Dialect) -> Router {
-        if self.limits.rate.or(self.limits.requests).is_none() {
+        if !self.has_limits() {
             return router;
         }
         let limited = LimitedDialect {

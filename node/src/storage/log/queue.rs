@@ -85,7 +85,7 @@ impl<F: FlushedLog> LogView<F> {
             committed: None,
             flushed,
             phase: LogPhase::Open,
-awaits_idle_time: false,
+            awaits_idle_time: false,
             room_waiters: Vec::new(),
         }
     }
@@ -349,7 +349,7 @@ impl<F: FlushedLog> LogQueue<F> {
             if matches!(view.phase, LogPhase::Closing) {
                 return LogTask::Close;
             }
-view.awaits_idle_time = has_idle_work || view.committed.is_some();
+            view.awaits_idle_time = has_idle_work || view.committed.is_some();
             if !view.awaits_idle_time {
                 self.work.wait(&mut view);
             } else if self.work.wait_for(&mut view, idle_after).timed_out() && view.queue.is_empty() {

@@ -276,6 +276,8 @@ impl Spares {
             let length = (self.segment_bytes - offset).min(PIECE_BYTES);
             file.write_at(&zeros[..usize::try_from(length).expect("at most 1 MiB")], offset)?;
             file.sync_data()?;
+            // Linux caches such a piece in one large page, all of which it would visit for each small group.
+            file.drop_cache();
             offset += length;
         }
         Ok(true)

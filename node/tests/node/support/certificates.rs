@@ -11,7 +11,7 @@ use spine_core::WallTime;
 use spine_node::{
     peer::PeerTlsSettings,
     tls::{
-PemFile, TlsMode,
+        PemFile, TlsMode,
         authority::{Authority, IssuedCertificate},
         server_name,
     },
@@ -87,7 +87,10 @@ impl Certificates {
     pub fn revoke(&self, files: &KeyFiles) -> PathBuf {
         let key = KeyPair::from_pem(&self.authority.own().unwrap().key).unwrap();
         let mut params = rcgen::CertificateParams::default();
-        let name = format!("Spine development CA {}", hex::encode(&params.key_identifier(&key)[..4]));
+        let name = format!(
+            "Spine development CA {}",
+            hex::encode(&params.key_identifier(&key)[..4])
+        );
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         // The serial number follows two sequence heads, the version, and its own tag and length.
         let der = &PemFile::new("", &files.certificate).certificates().unwrap()[0];
@@ -106,7 +109,11 @@ impl Certificates {
             key_identifier_method: rcgen::KeyIdMethod::Sha256,
         };
         let path = self.directory().join("revoked.crl");
-        fs::write(&path, list.signed_by(&rcgen::Issuer::new(params, key)).unwrap().der()).unwrap();
+        fs::write(
+            &path,
+            list.signed_by(&rcgen::Issuer::new(params, key)).unwrap().der(),
+        )
+        .unwrap();
         path
     }
 

@@ -116,7 +116,8 @@ impl AnswerRecorder<'_> {
             }
         }
         for prefix in ["a/", "b/", ""] {
-            let queue = KeyQueue {includes_deeper: false,
+            let queue = KeyQueue {
+                includes_deeper: false,
                 prefix: prefix.into(),
                 places_max: 2,
             };

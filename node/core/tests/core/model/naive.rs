@@ -202,7 +202,8 @@ impl Model {
             | Command::AutopilotSet(_)
             | Command::Ca(_)
             | Command::Mirror(_)
-| Command::NestedTxn(_) | Command::Etcd(_)
+            | Command::NestedTxn(_)
+            | Command::Etcd(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }
