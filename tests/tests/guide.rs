@@ -142,6 +142,8 @@ fn commands_and_options_in_the_pages_exist() {
     let docs = fs::read_dir(root.join("docs")).expect("the folder is there");
     let pages = docs.map(|page| page.expect("it can be read").path());
     let mut missing = Vec::new();
+    // The options on that page are those of `cargo x bench`.
+    let pages = pages.filter(|page| !page.ends_with("benchmark.md"));
     for page in pages.chain([root.join("README.md"), root.join("SECURITY.md")]) {
         for code in code(&fs::read_to_string(&page).expect("a page is text")) {
             // `--` precedes the command of another program.
@@ -221,4 +223,9 @@ fn login() {
 #[test]
 fn dns() {
     namespace::sealed("dns", || run_page("docs/dns.md"));
+}
+
+#[test]
+fn etcd() {
+    namespace::sealed("etcd", || run_page("docs/etcd.md"));
 }

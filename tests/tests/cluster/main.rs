@@ -5,7 +5,7 @@ mod client;
 mod client_lock_returns;
 mod client_locks;
 mod cluster_start;
-mod consul_rows;
+mod dialect_rows;
 mod node_crash;
 mod operations;
 mod quota;

@@ -7,12 +7,15 @@
 
 mod commands;
 mod curl;
+mod faults;
 mod libraries;
 mod maintenance;
 mod members;
 mod patroni;
+mod pings;
 mod program;
 mod quorum;
 mod servers;
 mod tls;
+mod tokens;
 mod tools;

@@ -1,13 +1,15 @@
-//! `tests/compat/consul-rows.tsv`: all rows of the Consul dialect that this release covers, with their states and tests.
+//! `tests/compat/consul-rows.tsv` and `etcd-rows.tsv`: all rows of these dialects, with their states and tests.
 //!
 //! A row is `done` only if it names a test, and each test that it names must exist. A row that is marked `core` or
-//! `expected` must be `done`, and one of its tests must use a real client. Tests have names of these forms:
+//! `expected` must be `done`, or be built in a way that `differs` as the manual says. In Consul's dialect one of its tests must use
+//! a real client. Tests have names of these forms:
 //!
 //! | form | meaning |
 //! |---|---|
-//! | `golden:NAME` | a script in `node/api/tests/scripts/consul/` |
+//! | `golden:NAME` | a golden script of the dialect |
 //! | `CLIENT:NAME` | a check that the program of that client in `tests/compat/clients/` prints |
 //! | `tutorial:NAME` | a test function in `tests/tests/tutorial.rs` |
+//! | `break:NAME` | a defect in `tests/sim/breaks/` that the simulation must find |
 //! | `FILE#NAME` | a test function of that name in that file |
 
 use std::collections::BTreeSet;
@@ -15,7 +17,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const MARKS: [&str; 4] = ["core", "expected", "later", "never"];
-const STATES: [&str; 3] = ["done", "not-yet", "never"];
+const STATES: [&str; 4] = ["done", "differs", "not-yet", "never"];
 /// Beginnings of the names of tests in which a real client talks to the binary.
 const WITH_REAL_CLIENT: [&str; 8] = [
     "go_consul:",
@@ -29,8 +31,17 @@ const WITH_REAL_CLIENT: [&str; 8] = [
 ];
 
 #[test]
-fn every_row_is_whole_and_its_tests_are_there() {
-    let table = read(&root().join("tests/compat/consul-rows.tsv"));
+fn the_rows_of_consul_are_whole_and_their_tests_are_there() {
+    check("consul", "node/api/tests/scripts/consul", has_real_client);
+}
+
+#[test]
+fn the_rows_of_etcd_are_whole_and_their_tests_are_there() {
+    check("etcd", "node/etcd/tests/scripts", |test| test != "-");
+}
+
+fn check(dialect: &str, scripts: &str, suffices: fn(&str) -> bool) {
+    let table = read(&root().join(format!("tests/compat/{dialect}-rows.tsv")));
     let mut lines = table.lines();
     assert_eq!(lines.next(), Some("section\trow\tmark\tstate\ttest"));
     let mut seen = BTreeSet::new();
@@ -48,16 +59,19 @@ fn every_row_is_whole_and_its_tests_are_there() {
         if !MARKS.contains(&mark) || !STATES.contains(&state) || (mark == "never") != (state == "never") {
             complain("has an unknown mark or state, or a state against its mark");
         }
-        if matches!(mark, "core" | "expected") && (state != "done" || !tests.split(' ').any(has_real_client))
-        {
-            complain("must be done, with a test that uses a real client");
+        let is_built = matches!(state, "done" | "differs");
+        if matches!(mark, "core" | "expected") && !(is_built && tests.split(' ').any(suffices)) {
+            complain("must be done, with a test of the required kind");
         }
         match tests {
-            "-" if state == "done" => complain("is done without a test"),
+            "-" if is_built => complain("is done without a test"),
             "-" => {}
-            tests => tests.split(' ').filter(|test| !exists(test)).for_each(|test| {
-                complain(&format!("its test {test} is not there"));
-            }),
+            tests => tests
+                .split(' ')
+                .filter(|test| !exists(test, scripts))
+                .for_each(|test| {
+                    complain(&format!("its test {test} is not there"));
+                }),
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -69,15 +83,13 @@ fn has_real_client(test: &str) -> bool {
         .any(|beginning| test.starts_with(beginning))
 }
 
-fn exists(test: &str) -> bool {
+fn exists(test: &str, scripts: &str) -> bool {
     if let Some((file, name)) = test.split_once('#') {
         return has_function(&root().join(file), name);
     }
     match test.split_once(':') {
-        Some(("golden", script)) => root()
-            .join("node/api/tests/scripts/consul")
-            .join(script)
-            .is_file(),
+        Some(("golden", script)) => root().join(scripts).join(script).is_file(),
+        Some(("break", name)) => root().join(format!("tests/sim/breaks/{name}.patch")).is_file(),
         Some(("tutorial", name)) => has_function(&root().join("tests/tests/tutorial.rs"), name),
         Some((client, check)) => {
             // Quoted, or a bare property name in JavaScript.
