@@ -387,11 +387,27 @@ mod tests {
         duties.entry_made(Duration::from_secs(10));
         assert!(duties.due(view(&state, 10_000)).is_some());
         duties.done();
+        let state = applied([Command::LeaseGrant(LeaseGrant {
+            id: LeaseId(8),
+            ttl: Ttl(10_001),
+        })]);
         assert_eq!(duties.due(view(&state, 10_049)), None);
         assert_eq!(
             duties.due(view(&state, 10_050)),
             Some(Duty::Propose(Command::Pulse))
         );
+    }
+
+    #[test]
+    fn what_a_pulse_had_to_leave_ends_without_a_pause() {
+        let (state, mut duties) = (with_lease(), duties());
+        for time in [10_000, 10_001] {
+            assert_eq!(
+                duties.due(view(&state, time)),
+                Some(Duty::Propose(Command::Pulse))
+            );
+            duties.done();
+        }
     }
 
     #[test]

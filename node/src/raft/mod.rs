@@ -232,8 +232,7 @@ impl Consensus {
             links,
         } = parts;
         let timing = links.timing();
-        let meta = checkpoint::snapshot_meta(&applied);
-        let (checkpointed, checkpoint_receiver) = watch::channel(meta);
+        let (checkpointed, checkpoint_receiver) = watch::channel(checkpoint::snapshot_meta(&applied));
         let offers = Arc::new(SnapshotOffers::default());
         let (machine, apply_task) = state_machine::pair(
             applied,
@@ -275,14 +274,11 @@ impl Consensus {
         };
         let raft_task = async move {
             let started = start_openraft(identity.node, timing, first_voters, peer_clients, log, machine);
-            match started.await {
-                Ok(raft) => {
-                    let _ = raft_sender.send(Ok(raft.clone()));
-                    leadership::follow(publisher(raft)).await;
-                }
-                Err(error) => {
-                    let _ = raft_sender.send(Err(error));
-                }
+            let started = started.await;
+            let raft = started.as_ref().ok().cloned();
+            let _ = raft_sender.send(started);
+            if let Some(raft) = raft {
+                leadership::follow(publisher(raft)).await;
             }
         };
         let raft_task = DeterministicRng::<TokioRuntime>::scope(rng.bits(), raft_task);

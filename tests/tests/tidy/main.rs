@@ -130,8 +130,9 @@ fn every_command_and_every_rejection_has_a_golden_script() {
 fn every_part_of_the_definitions_is_explained() {
     let files = tree::files();
     let definitions = files.iter().filter(|path| tree::has_extension(path, "proto"));
-    // Envoy documents its own messages.
-    let definitions = definitions.filter(|path| !path.starts_with("node/xds/proto/"));
+    // Envoy and etcd document their own messages.
+    let foreign = ["node/xds/proto/", "node/etcd-proto/proto/"];
+    let definitions = definitions.filter(|path| !foreign.iter().any(|folder| path.starts_with(folder)));
     none(definitions.flat_map(|path| definitions::violations(path, &tree::read(path))));
 }
 

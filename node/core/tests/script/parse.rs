@@ -86,10 +86,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "hold_limit_set" => Command::HoldLimitSet(ttl(pos(args)?)?),
         "hold_release" => Command::HoldRelease,
         "member_addresses" => Command::MemberAddresses(MemberAddresses {
-            member: MemberName {
-                name: node(args)?,
-                id: args.take_key("id").unwrap_or("1").parse()?,
-            },
+            member: member_name(args)?,
             addresses: args
                 .take_key("https")
                 .map(|address| ("https".into(), address.into()))
@@ -143,10 +140,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
                 other => return Err(format!("a member is not {other:?}").into()),
             },
         }),
-        "member_remove" => Command::MemberRemove(MemberName {
-            name: node(args)?,
-            id: args.take_key("id").unwrap_or("1").parse()?,
-        }),
+        "member_remove" => Command::MemberRemove(member_name(args)?),
         "rules_raise" => Command::RulesRaise(pos(args)?.parse()?),
         "governance" => Command::Governance(Box::new(super::governance::update(args)?)),
         "audit_keep" => Command::AuditKeep(super::audit::retention(args)?),
@@ -162,6 +156,13 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "keys_restore" => Command::KeysRestore(keys_restore(args)?),
         "autopilot_set" => Command::AutopilotSet(autopilot(args)?),
         other => return Err(format!("no command {other:?}").into()),
+    })
+}
+
+fn member_name(args: &mut ArgumentConsumer<'_>) -> Result<MemberName, Box<dyn Error>> {
+    Ok(MemberName {
+        name: node(args)?,
+        id: args.take_key("id").unwrap_or("1").parse()?,
     })
 }
 
