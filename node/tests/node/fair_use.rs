@@ -123,9 +123,17 @@ async fn a_blocking_query_counts_until_it_ends() {
         .lines()
         .next()
         .unwrap();
-    let mut waiting = connect(GREEDY, &server).await;
     let blocking = format!("{read}?index={index}&wait=5m HTTP/1.1\r\nhost: spine\r\n\r\n");
-    waiting.write_all(blocking.as_bytes()).await.unwrap();
+    let mut waiting = [connect(GREEDY, &server).await, connect(GREEDY, &server).await];
+    for connection in &mut waiting {
+        connection.write_all(blocking.as_bytes()).await.unwrap();
+    }
+    // Once either is refused, the other one has the only place.
+    let [first, second] = &mut waiting;
+    tokio::select! {
+        _ = first.read_u8() => {}
+        _ = second.read_u8() => {}
+    }
     until_status(GREEDY, &server, read, "429").await;
     assert!(ask(MODEST, &server, read).await.starts_with("HTTP/1.1 404"));
     drop(waiting);
