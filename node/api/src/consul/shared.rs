@@ -117,6 +117,10 @@ impl SharedResponse {
     }
 
     fn holds_in(&self, view: &View) -> bool {
+        // The response may be created from this view, which therefore must not be older.
+        if view.index() < self.index {
+            return false;
+        }
         let known = self.holds_at.load(Ordering::Relaxed);
         let holds = known >= view.index().0 || view.is_quiet(&self.interest, Index(known));
         if holds {
@@ -170,7 +174,7 @@ pub(super) fn half_of_the_processors() -> usize {
 }
 
 impl SharedResponses {
-    /// Returns the result of a query in this view or a newer one. Changes of check outputs don't change the
+    /// Returns the result of a query in this view. Changes of check outputs don't change the
     /// index immediately. So a request that doesn't block sets `newest` to get the latest outputs, and a
     /// blocking one accepts older ones.
     fn find<Q: Query>(
@@ -263,10 +267,18 @@ impl Call {
         query: Q,
         encode: impl FnOnce(&Self, Q::Value) -> Reply + Send + 'static,
     ) -> HandlerResult {
+        let local = self.context(Consistency::Stale);
+        if !self.params.has("index") && !self.registry().newest_view(&local).is_large(&query) {
+            // A short response to a request that doesn't block: creating it is as fast as finding a shared
+            // one.
+            let found = self.query(&query).await?;
+            return Ok(encode(&self, found.value).with_all(found.headers));
+        }
         self.respond_near(None, query, encode).await
     }
 
-    /// Does the same with a list that begins close to a node. `encode` must sort it.
+    /// Does the same with a list that begins close to a node. `encode` must sort it. These lists are always shared:
+    /// even a few instances are kilobytes of JSON.
     pub(crate) async fn respond_near<Q: Query + 'static>(
         self,
         near: Option<Origin>,
@@ -274,13 +286,6 @@ impl Call {
         encode: impl FnOnce(&Self, Q::Value) -> Reply + Send + 'static,
     ) -> HandlerResult {
         let newest = !self.params.has("index");
-        let local = self.context(Consistency::Stale);
-        if newest && !self.registry().newest_view(&local).is_large(&query) {
-            // A short response to a request that doesn't block: creating it is as fast as finding a shared
-            // one.
-            let found = self.query(&query).await?;
-            return Ok(encode(&self, found.value).with_all(found.headers));
-        }
         let (dialect, key) = (self.dialect.clone(), ResponseKey::of(&self, near));
         let answers = &dialect.answers;
         let find = |view: &View| answers.find(&*key.in_view(view, &query)?, &query, view, newest);
@@ -311,9 +316,10 @@ impl Call {
 #[cfg(test)]
 mod tests {
     use http::StatusCode;
-    use spine_core::Topic;
+    use spine_core::{Command, Dialect, GetKey, Guard, NodeName, Put, Repeat, Topic};
 
     use super::*;
+    use crate::{Context, Registry, local::Local};
 
     fn key(number: usize) -> ResponseKey {
         ResponseKey {
@@ -349,6 +355,30 @@ mod tests {
         let newer = recent.put(&key(1), found(8, 8, 1), None);
         assert!(!Arc::ptr_eq(&first, &newer));
         assert!(Arc::ptr_eq(&newer, &recent.get(&key(1)).expect("noted")));
+    }
+
+    #[tokio::test]
+    async fn an_older_view_never_creates_the_response_for_a_newer_index() {
+        let local = Local::new(NodeName::parse("n1").expect("a name"));
+        let cx = Context::new(Dialect::Internal);
+        let view_after_put = async || {
+            let put = Put {
+                key: "k".into(),
+                value: "v".into(),
+                flags: 0,
+                lease: None,
+                guard: Guard::Always,
+                repeat: Repeat::Write,
+            };
+            local.propose(&cx, Command::Put(put)).await.expect("a leader");
+            local.newest_view(&cx)
+        };
+        let (older, newer) = (view_after_put().await, view_after_put().await);
+        let answers = SharedResponses::default();
+        for view in [&newer, &older, &newer] {
+            let found = answers.find(&key(1), &GetKey("k".into()), view, true);
+            assert_eq!(found.expect("no rights are needed").index, view.index());
+        }
     }
 
     #[test]
