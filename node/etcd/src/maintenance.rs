@@ -77,7 +77,6 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
     })
 }
 
-#[expect(clippy::unused_async, reason = "form of all methods")]
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.newest().require_credential()?;
     let api = &call.api;
@@ -112,7 +111,6 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
 }
 
 /// Does nothing: each checkpoint is written anew, so there are no fragments.
-#[expect(clippy::unused_async, reason = "form of all methods")]
 pub(crate) async fn defragment(call: Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
     call.require_operator()?;
     Ok(pb::DefragmentResponse {
@@ -182,7 +180,6 @@ pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox
 }
 
 /// Refuses every downgrade: Spine's releases aren't etcd's.
-#[expect(clippy::unused_async, reason = "form of all methods")]
 pub(crate) async fn downgrade(call: Call, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse> {
     call.require_operator()?;
     Err(match (request.action(), request.version.parse::<ApiVersion>()) {

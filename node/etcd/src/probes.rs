@@ -191,7 +191,6 @@ fn serving(status: ServingStatus) -> HealthCheckResponse {
     }
 }
 
-#[expect(clippy::unused_async, reason = "form of all methods")]
 pub(crate) async fn check(_: Call, request: HealthCheckRequest) -> status::Result<HealthCheckResponse> {
     if !request.service.is_empty() {
         return Err(Status::not_found("unknown service").into());

@@ -139,7 +139,7 @@ impl<'a> WatchStream<'a> {
             match request.request_union {
                 Some(RequestUnion::CreateRequest(request)) => self.create(&request).await?,
                 Some(RequestUnion::CancelRequest(request)) => {
-                    self.cancel(request.watch_id.cast_unsigned(), |_| {}).await?
+                    self.cancel(request.watch_id.cast_unsigned(), |_| {}).await?;
                 }
                 Some(RequestUnion::ProgressRequest(_)) => self.owes_progress = true,
                 None => {}
@@ -251,14 +251,14 @@ impl<'a> WatchStream<'a> {
         if std::mem::replace(&mut self.rights_checked, view.governance_revision()) == self.rights_checked {
             return Vec::new();
         }
-        let refusal = |(id, watcher): (&u64, &Box<Watcher>)| {
+        let refusals = self.watchers.iter().filter_map(|(id, watcher)| {
             Some(pb::WatchResponse {
                 cancel_reason: reason(view.require(watcher.need()).err()?),
                 canceled: true,
                 ..self.response(*id, view.revision())
             })
-        };
-        let refusals: Vec<_> = self.watchers.iter().filter_map(refusal).collect();
+        });
+        let refusals: Vec<_> = refusals.collect();
         for refusal in &refusals {
             self.remove(refusal.watch_id.cast_unsigned());
         }
@@ -294,7 +294,7 @@ impl<'a> WatchStream<'a> {
         let mut touched = BTreeSet::new();
         for key in changes.iter().map(|change| &change.key).collect::<BTreeSet<_>>() {
             self.subscription.watchers_of(key, |id| {
-                touched.extend((self.group_of(id) == group).then_some(id))
+                touched.extend((self.group_of(id) == group).then_some(id));
             });
         }
         let counters = &self.call.api.counters;

@@ -77,7 +77,7 @@ impl Script {
             "join" => {
                 server
                     .join(first.parse()?, args.next_pos() == Some("voter"))
-                    .await
+                    .await;
             }
             "quota" => server.apply(spine_core::Command::QuotaSet(first.parse()?)).await,
             "stop" => server.local.hub().close(),

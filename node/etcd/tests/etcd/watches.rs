@@ -179,7 +179,7 @@ async fn a_watcher_continues_in_installed_snapshots_or_learns_of_the_gap() {
         follower
             .local
             .hub()
-            .replace(State::clone(&leader.local.hub().newest()))
+            .replace(State::clone(&leader.local.hub().newest()));
     };
     let mut watches = Watches::open(&follower).await;
     watches.create(pb::WatchCreateRequest {

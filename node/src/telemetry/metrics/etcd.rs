@@ -54,15 +54,16 @@ impl EtcdMetrics {
 
     pub(super) fn raft(&self, event: RaftEvent) {
         let counters = &self.counters;
-        match event {
+        let (counter, amount) = match event {
             RaftEvent::Heartbeat(Some(took)) => return self.round_trip.observe(took.as_secs_f64()),
-            RaftEvent::Heartbeat(None) => counters.failed_heartbeats.inc(),
-            RaftEvent::NewLeader => counters.leaders.inc(),
-            RaftEvent::ReadIndex(Some(took)) => counters.slow_reads.inc_by((took >= SLOW_READ_INDEX).into()),
-            RaftEvent::ReadIndex(None) => counters.failed_reads.inc(),
-            RaftEvent::Sent(bytes) => counters.sent.inc_by(bytes as u64),
-            RaftEvent::Received(bytes) => counters.received.inc_by(bytes as u64),
+            RaftEvent::Heartbeat(None) => (&counters.failed_heartbeats, 1),
+            RaftEvent::NewLeader => (&counters.leaders, 1),
+            RaftEvent::ReadIndex(Some(took)) => (&counters.slow_reads, (took >= SLOW_READ_INDEX).into()),
+            RaftEvent::ReadIndex(None) => (&counters.failed_reads, 1),
+            RaftEvent::Sent(bytes) => (&counters.sent, bytes as u64),
+            RaftEvent::Received(bytes) => (&counters.received, bytes as u64),
         };
+        counter.inc_by(amount);
     }
 }
 
