@@ -124,11 +124,17 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<NestedTxn> {
     })
 }
 
-/// True if a transaction only has serializable reads, and at least one.
-pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
+/// True if a server at the revision `applied` answers a read without the leader. A client may know a later revision from
+/// another server, as the STM of clientv3 does; then this one must catch up first.
+pub(crate) fn is_local(read: &pb::RangeRequest, applied: impl FnOnce() -> Revision) -> bool {
+    read.serializable && revision(read.revision).is_none_or(|wanted| wanted <= applied())
+}
+
+/// True if a transaction only has such reads, and at least one.
+pub(crate) fn has_only_local_reads(request: &pb::TxnRequest, applied: impl Fn() -> Revision) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
-        && ops.all(|op| matches!(&op.request, Some(Request::RequestRange(read)) if read.serializable))
+        && ops.all(|op| matches!(&op.request, Some(Request::RequestRange(read)) if is_local(read, &applied)))
 }
 
 fn op(op: pb::RequestOp) -> Result<KeyOp> {

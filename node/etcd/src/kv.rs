@@ -32,11 +32,11 @@ pub(crate) struct RangePieces {
 }
 
 impl RangePieces {
-    pub(crate) async fn read(call: Call, is_serializable: bool, read: RangeRead) -> Result<Self> {
-        if !is_serializable {
+    pub(crate) async fn read(call: Call, is_local: bool, read: RangeRead) -> Result<Self> {
+        if !is_local {
             call.require_voter()?;
         }
-        let call = call.serializable(is_serializable);
+        let call = call.serializable(is_local);
         let (selection, revision) = call.read(read).await?;
         Ok(Self {
             selection: selection?,
@@ -67,7 +67,8 @@ impl Iterator for RangePieces {
 /// Answers with one message. A long one is never in memory as a whole: its rows are read once for the length and once to
 /// be sent.
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Responses> {
-    let mut pieces = RangePieces::read(call, request.serializable, decode::range(request)?).await?;
+    let is_local = decode::is_local(&request, || call.newest().revision());
+    let mut pieces = RangePieces::read(call, is_local, decode::range(request)?).await?;
     let first = pieces.next().expect("there is a piece with the header");
     if first.header.is_some() {
         return Responses::one(&first);
@@ -88,14 +89,15 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Respo
 }
 
 pub(crate) async fn range_stream(call: Call, request: pb::RangeRequest, mut out: Outbox) -> Result<()> {
-    let (is_serializable, read) = (request.serializable, decode::range(request)?);
+    let is_local = decode::is_local(&request, || call.newest().revision());
+    let read = decode::range(request)?;
     if read.order != SortOrder::default() {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders").into());
     }
     if read.has_filters() {
         return Err(Status::unimplemented("RangeStream does not support revision filters").into());
     }
-    for piece in RangePieces::read(call, is_serializable, read).await? {
+    for piece in RangePieces::read(call, is_local, read).await? {
         let range_response = Some(piece);
         out.send_in_time(&pb::RangeStreamResponse { range_response })
             .await?;
@@ -140,7 +142,8 @@ pub(crate) async fn delete(call: Call, request: pb::DeleteRangeRequest) -> Resul
 }
 
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
-    let call = call.serializable(decode::is_serializable(&request));
+    let is_local = decode::has_only_local_reads(&request, || call.newest().revision());
+    let call = call.serializable(is_local);
     let result = execute(&call, decode::txn(request)?).await?;
     Ok(encode::txn(call.header_at(result.revision), &result))
 }
