@@ -15,8 +15,9 @@ use crate::{
 };
 
 const SERVICES: [&str; 2] = ["photo", "video"];
-/// Instances of each service that stay up for the whole run.
-const STEADY: u64 = 2;
+/// Instances of each service that stay up for the whole run. They are half of it, so that no dead instance is rightly listed
+/// while the servers hold a mass failure of the workload `outage`.
+const STEADY: u64 = 3;
 /// Instances of each service that fail and recover.
 const UNSTEADY: u64 = 3;
 const INTERVAL: Duration = Duration::from_secs(1);
