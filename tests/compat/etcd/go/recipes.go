@@ -123,6 +123,12 @@ func electionServiceSharesQueue() {
 func transactionalMemory() {
 	put("account/a", "100")
 	put("account/b", "0")
+	// RepeatableReads may read stale data, so each server must have the accounts first.
+	for _, endpoint := range endpoints {
+		own := connect(endpoint)
+		must(own.Get(ctx, "account/b"))
+		own.Close()
+	}
 	transfer := func(memory concurrency.STM) error {
 		for key, change := range map[string]int{"account/a": -1, "account/b": 1} {
 			balance, err := strconv.Atoi(memory.Get(key))
