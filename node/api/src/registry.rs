@@ -35,7 +35,7 @@ use crate::{
 pub trait Registry: Send + Sync + 'static {
     /// Proposes a command. A command that only repeats existing data, such as a heartbeat or a TTL report, is sent as a
     /// renewal, and one log entry contains many of them. Its outcome is then
-    /// [`Outcome::Renewed`](spine_core::Outcome::Renewed) with one item. A rejection by the core is in
+    /// [`Outcome::Renewed`] with one item. A rejection by the core is in
     /// [`Applied::result`], or is returned as [`Error::Refused`] if it was detected before the command was proposed.
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error>;
 
