@@ -217,9 +217,7 @@ async fn propose(registry: &dyn Registry, cx: &Context, update: SecretUpdate) ->
         .result?
     {
         Outcome::Secret(done) => Ok(done),
-        other => Err(Error::Unknown(
-            format!("the registry answered with {other:?}").into(),
-        )),
+        other => Err(Error::unexpected(&other)),
     }
 }
 

@@ -147,7 +147,7 @@ fn describe_certificate(problem: &CertificateError) -> String {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "it isn't valid yet; check the clocks of the machines".to_owned()
         }
-CertificateError::Revoked => "it is revoked (--peer-tls-crl); replace it by a new one".to_owned(),
+        CertificateError::Revoked => "it is revoked (--peer-tls-crl); replace it by a new one".to_owned(),
         CertificateError::UnknownIssuer => {
             "no CA in --peer-tls-ca has signed it; give all servers the same CAs".to_owned()
         }
