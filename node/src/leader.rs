@@ -46,6 +46,9 @@ const STAMP_EVERY: Duration = Duration::from_mins(10);
 /// Shortest time between two pulses. Deadlines within this time of each other are ended by one pulse. It is a fraction
 /// of the delay that deadlines may have.
 const PULSE_EVERY: Duration = Duration::from_millis(50);
+/// An entry that continues the work of a pulse holds one pulse for each such time that the last entry took. Entries are thus
+/// short where that keeps writes fast, and a slow disk or a long distance doesn't slow down expiry.
+const TIME_PER_PULSE: Duration = Duration::from_millis(10);
 
 /// Settings of a node for the time in which it leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,6 +99,8 @@ pub enum Duty {
     Propose(Command),
     /// Propose the first commands of a new cluster, in one entry: its rules, and what they allow.
     Begin(Vec<Command>),
+    /// Propose this number of pulses, in one entry.
+    Pulses(usize),
     /// Make an entry without requests, for its timestamp.
     Stamp,
 }
@@ -158,8 +163,12 @@ impl Duties {
     /// Returns the duty that is due, if there is one. A command is returned once, and the next one only after
     /// [`done`](Self::done).
     pub fn due(&mut self, view: View<'_>) -> Option<Duty> {
+        let pulses = self.pulses_per_entry(view);
         if let Some(command) = self.command(view) {
             self.command_pending = true;
+            if matches!(command, Command::Pulse) && pulses > 1 {
+                return Some(Duty::Pulses(pulses));
+            }
             return Some(self.with_governance(command, view));
         }
         let since = view.now.saturating_sub(self.entry_made);
@@ -225,6 +234,24 @@ impl Duties {
         let Quota(quota) = self.quota;
         let is_admitted = || view.state.admits(&Command::QuotaSet(quota)).is_ok();
         (quota != view.state.quota() && is_admitted()).then_some(quota)
+    }
+
+    /// Number of pulses for the next entry of them: see [`TIME_PER_PULSE`].
+    fn pulses_per_entry(&self, view: View<'_>) -> usize {
+        let is_unfinished = |time| {
+            view.state
+                .next_deadline()
+                .is_some_and(|deadline| deadline <= time)
+        };
+        match self.pulsed {
+            Some((at, time)) if is_unfinished(time) => {
+                let count = view.now.saturating_sub(at).as_millis() / TIME_PER_PULSE.as_millis();
+                usize::try_from(count)
+                    .unwrap_or(usize::MAX)
+                    .clamp(1, view.state.pulse_row_cost())
+            }
+            _ => 1,
+        }
     }
 
     /// Returns whether a deadline is reached, and every renewal that existed at that moment is applied. So renewals
@@ -408,6 +435,33 @@ mod tests {
             );
             duties.done();
         }
+    }
+
+    #[test]
+    fn pulses_are_short_and_a_slow_cluster_gets_several_in_an_entry() {
+        let pulse = |rules: u32| {
+            let ttl = Ttl::seconds(10);
+            let grants = (1..=3_000).map(|id| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl }));
+            let mut state = applied(grants.chain([Command::RulesRaise(rules)]));
+            state.apply(&Entry {
+                time: Time(10_000),
+                wall: WallTime(0),
+                requests: vec![Request::internal(Command::Pulse)],
+            });
+            let mut duties = duties();
+            let due = [10_000, 10_005, 10_035, 10_335].map(|time| {
+                duties.done();
+                match duties.due(view(&state, time)) {
+                    Some(Duty::Propose(Command::Pulse)) => 1,
+                    Some(Duty::Pulses(count)) => count,
+                    other => panic!("{other:?}"),
+                }
+            });
+            let ended = (1..=3_000).filter(|id| state.lease_deadline(LeaseId(*id)).is_none());
+            (ended.count(), due)
+        };
+        assert_eq!(pulse(6), (1_000, [1, 1, 1, 1]));
+        assert_eq!(pulse(7), (125, [1, 1, 3, 8]));
     }
 
     #[test]

@@ -86,8 +86,10 @@ pub const LOG_EVENTS_MAX: usize = bound(100_000, 12);
 pub const LOG_BYTES_MAX: u64 = bound(256 << 20, 4 << 10) as u64;
 /// Greatest number of tombstones of a table. Dropping the oldest one raises the table's floor.
 pub const TOMBSTONES_MAX: usize = bound(100_000, 4);
-/// Greatest number of rows that one `Pulse` ends. The next pulse ends the rest.
+/// Greatest number of rows that one `Pulse` examines. The next pulse continues.
 pub const PULSE_ROWS_MAX: usize = bound(1_000, 6);
+/// Number of examined rows for which an ended one counts since rules 7. Writes behind a pulse wait for its work.
+pub(crate) const PULSE_ROW_COST: usize = bound(8, 1);
 /// Number of compacted versions that an entry drops, in addition to twice the number of its own changes.
 pub const COMPACT_VERSIONS_PER_ENTRY: usize = bound(256, 4);
 /// Greatest number of compacted versions that an entry drops, regardless of its own changes.

@@ -20,7 +20,7 @@
 //! | 4 | 0.4.0 | governance tables, logins, and modes other than `open`: [`Command::Governance`]; a record of each change: [`Command::AuditKeep`]; entries hold the complete authorization of each request, which is checked when they are applied: `ENTRIES_HOLD_AUTHORIZATIONS`; secrets for services, and keys that are sealed again: [`Command::Secret`] |
 //! | 5 | 0.4.0 | checks that a host agent runs; config entries, prepared queries and events; settings of the autopilot; keys restored from a snapshot |
 //! | 6 | 0.4.0 | the service mesh: proxies and intentions ([`MESH_RULES`](crate::mesh::MESH_RULES)), rotation and settings of its CA: [`Command::Ca`]; the mirror of another registry: [`Command::Mirror`] |
-//! | 7 | 0.4.0 | etcd's API: [`Command::NestedTxn`] with larger values, [`Command::Etcd`], changes of users; an entry without requests drops more old versions |
+//! | 7 | 0.4.0 | etcd's API: [`Command::NestedTxn`] with larger values, [`Command::Etcd`], changes of users; an entry without requests drops more old versions; a pulse ends fewer rows |
 
 use crate::{
     command::{Command, Entry},

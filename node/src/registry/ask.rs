@@ -229,19 +229,24 @@ impl RequestQueue {
         }
     }
 
-    /// Waits until it is time for another turn, or a request arrives, or none can arrive any more. Without `has_room`,
-    /// requests stay in the channel and don't end the wait. No request is lost if this future is dropped before its
-    /// end.
-    pub(super) async fn wait(&mut self, has_room: bool) {
-        let arrived = tokio::select! {
-            biased;
-            Some(arrived) = self.back.recv(), if has_room => Some(arrived),
-            arrived = self.incoming.recv(), if has_room && !self.closed => arrived,
-            _ = self.turn.tick() => return self.remove_abandoned(Instant::now()),
-        };
-        match arrived {
-            Some(arrived) => self.push(arrived),
-            None => self.closed = true,
+    /// Waits until it is time for another turn, or enough requests have arrived, or none can arrive any more. Without
+    /// `has_room`, requests stay in the channel and don't end the wait. No request is lost if this future is dropped before
+    /// its end.
+    pub(super) async fn wait(&mut self, has_room: bool, has_enough: impl Fn(&Self) -> bool) {
+        loop {
+            let arrived = tokio::select! {
+                biased;
+                Some(arrived) = self.back.recv(), if has_room => Some(arrived),
+                arrived = self.incoming.recv(), if has_room && !self.closed => arrived,
+                _ = self.turn.tick() => return self.remove_abandoned(Instant::now()),
+            };
+            match arrived {
+                Some(arrived) => self.push(arrived),
+                None => self.closed = true,
+            }
+            if self.closed || has_enough(self) {
+                return;
+            }
         }
     }
 

@@ -8,9 +8,10 @@ use tokio::{
         mpsc::{self, error::TrySendError},
         oneshot, watch,
     },
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 
+use super::gather::{Gathering, WaitLimits};
 use crate::{
     forward::LeaderClient,
     limits::READERS_WAITING_MAX,
@@ -58,8 +59,17 @@ impl ReadRounds {
     async fn run(self, mut readers: mpsc::Receiver<IndexSender>) {
         let mut leader_watch = self.consensus.leader();
         let mut waiting = Vec::new();
+        let mut gathering = Gathering::new(WaitLimits::READS);
         while readers.recv_many(&mut waiting, READERS_WAITING_MAX).await > 0 {
+            while let Some(due) = gathering.due(waiting.len(), Instant::now()) {
+                let room = READERS_WAITING_MAX - waiting.len();
+                if timeout_at(due.at, readers.recv_many(&mut waiting, room)).await == Ok(0) {
+                    break;
+                }
+            }
+            gathering.sent(waiting.len());
             let index = self.round(&mut leader_watch).await;
+            gathering.answered(waiting.len(), readers.len(), Instant::now());
             for sender in waiting.drain(..) {
                 let _ = sender.send(index.clone());
             }

@@ -1,8 +1,7 @@
 //! Batches of requests from the queue of a node: a leader makes an entry of each, a follower a call to the leader.
 //!
-//! Requests that arrive while batches are in flight share the next one. Each batch costs every server a flush and
-//! several messages, so under load the next one waits a moment for the answer to the last. At most one batch of renewals is in flight, and
-//! renewals wait for each other while many clients report ([`super::gather`]).
+//! Requests that arrive while batches are in flight share the next one. Under load, it also waits a moment for the answer to
+//! the last one, and for that one's clients ([`super::gather`]). At most one batch of renewals is in flight.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     ask::{PendingCommand, PendingRenewal, RequestQueue, take_batch},
-    gather::Gathering,
+    gather::{BatchDue, Gathering, WaitLimits},
     numbers::{self, stamp_id},
 };
 use crate::forward::session::Session;
@@ -25,15 +24,17 @@ pub(super) struct Batcher<'a> {
     pub(super) queue: &'a mut RequestQueue,
     /// Largest size of a batch in bytes.
     bytes_max: u64,
-    gathering: Gathering,
-    gathers_until: Option<Instant>,
-    renewals_in_flight: bool,
+    commands: Gathering,
+    renewals: Gathering,
+    /// Conditions for which the next batches wait.
+    commands_due: Option<BatchDue>,
+    renewals_due: Option<BatchDue>,
+    /// Number of renewals in flight.
+    renewals_in_flight: usize,
     /// End of the pause after a batch without effect.
     paused_until: Option<Instant>,
     /// Time of the last batch of commands.
     commands_taken: Option<Instant>,
-    /// Time until which the next batch of commands is held back.
-    held_until: Option<Instant>,
 }
 
 impl<'a> Batcher<'a> {
@@ -41,24 +42,37 @@ impl<'a> Batcher<'a> {
         Self {
             queue,
             bytes_max,
-            gathering: Gathering::default(),
-            gathers_until: None,
-            renewals_in_flight: false,
+            commands: Gathering::new(WaitLimits::COMMANDS),
+            renewals: Gathering::new(WaitLimits::RENEWALS),
+            commands_due: None,
+            renewals_due: None,
+            renewals_in_flight: 0,
             paused_until: None,
             commands_taken: None,
-            held_until: None,
         }
     }
 
     /// Returns whether the next commands wait for more. `is_busy` says that enough batches are in flight.
     pub(super) fn holds_commands(&mut self, is_busy: bool) -> bool {
-        let has_room = (1..ENTRY_REQUESTS_MAX).contains(&self.queue.commands.len());
-        let due = self
-            .commands_taken
-            .filter(|_| is_busy && has_room)
-            .map(|taken| taken + HOLD_MAX);
-        self.held_until = due.filter(|due| Instant::now() < *due);
-        self.held_until.is_some()
+        let (queued, now) = (self.queue.commands.len(), Instant::now());
+        let held = self.commands_taken.map(|taken| BatchDue {
+            size: ENTRY_REQUESTS_MAX,
+            at: taken + HOLD_MAX,
+        });
+        let held = held.filter(|due| is_busy && queued < due.size && now < due.at);
+        self.commands_due = held.or_else(|| self.commands.due(queued, now));
+        self.commands_due.is_some()
+    }
+
+    /// Notes that this number of commands was sent.
+    pub(super) fn commands_sent(&mut self, count: usize) {
+        self.commands.sent(count);
+    }
+
+    /// Notes that this number of commands is no longer in flight.
+    pub(super) fn commands_landed(&mut self, count: usize) {
+        self.commands
+            .answered(count, self.queue.commands.len(), Instant::now());
     }
 
     /// Numbers the next commands that need it, until no number is free. Returns how many commands are ready.
@@ -80,35 +94,35 @@ impl<'a> Batcher<'a> {
 
     /// Takes the next renewals; none while others are in flight, or while they wait for more.
     pub(super) fn take_renewals(&mut self) -> Vec<PendingRenewal> {
-        self.gathers_until = None;
-        if self.renewals_in_flight || self.is_paused() {
+        if self.has_renewals_in_flight() || self.is_paused() || self.queue.renewals.is_empty() {
             return Vec::new();
         }
         let now = Instant::now();
-        self.gathers_until = self.gathering.wait(self.queue.renewals.len(), now);
-        if self.gathers_until.is_some() {
+        self.renewals_due = self.renewals.due(self.queue.renewals.len(), now);
+        if self.renewals_due.is_some() {
             return Vec::new();
         }
         let batch = take_batch(&mut self.queue.renewals, ENTRY_RENEWALS_MAX, self.bytes_max, now);
-        self.renewals_in_flight = !batch.is_empty();
+        self.renewals_in_flight = batch.len();
+        self.renewals.sent(batch.len());
         batch
     }
 
     /// Notes that no renewals are in flight any more.
     pub(super) fn renewals_landed(&mut self) {
-        self.renewals_in_flight = false;
-        self.queue.take_arrived();
-        self.gathering.answered(self.queue.renewals.len());
+        let count = std::mem::take(&mut self.renewals_in_flight);
+        self.renewals
+            .answered(count, self.queue.renewals.len(), Instant::now());
     }
 
     /// Returns whether renewals are in flight.
     pub(super) fn has_renewals_in_flight(&self) -> bool {
-        self.renewals_in_flight
+        self.renewals_in_flight > 0
     }
 
     /// Number of batches for the renewals that wait or are in flight.
     pub(super) fn renewal_batches(&self) -> usize {
-        usize::from(self.renewals_in_flight) + self.queue.renewals.len().div_ceil(ENTRY_RENEWALS_MAX)
+        usize::from(self.has_renewals_in_flight()) + self.queue.renewals.len().div_ceil(ENTRY_RENEWALS_MAX)
     }
 
     /// Makes no batches for some time. Further pauses that begin meanwhile are ignored.
@@ -124,14 +138,17 @@ impl<'a> Batcher<'a> {
     /// Waits until a further batch may be possible, or it is time for another turn. Without room for a batch, requests
     /// stay in the channel and don't end the wait. Nothing is lost if this future is dropped before its end.
     pub(super) async fn wait(&mut self, has_room: bool) {
-        let (paused_until, gathers_until) = (self.paused_until, self.gathers_until);
-        let held_until = self.held_until.take();
+        let dues = [self.commands_due.take(), self.renewals_due.take()];
+        let [commands, renewals] = dues.map(|due| due.map_or(1, |due| due.size));
+        let may_renew = !self.has_renewals_in_flight();
+        let has_batch = |queue: &RequestQueue| {
+            queue.commands.len() >= commands || (may_renew && queue.renewals.len() >= renewals)
+        };
         tokio::select! {
             biased;
-            () = self.queue.wait(has_room && paused_until.or(held_until).is_none()) => {}
-            () = sleep_until_some(held_until) => {}
-            () = sleep_until_some(paused_until) => self.paused_until = None,
-            () = sleep_until_some(gathers_until) => {}
+            () = self.queue.wait(has_room && self.paused_until.is_none(), has_batch) => {}
+            () = sleep_until_some(dues.iter().flatten().map(|due| due.at).min()) => {}
+            () = sleep_until_some(self.paused_until) => self.paused_until = None,
         }
     }
 }

@@ -166,6 +166,7 @@ impl LeaderForwarder<'_> {
             let (client, leader) = (self.forwarder.leader_client.clone(), self.leader.clone());
             let call = async move { client.propose(&leader, requests, within).await };
             self.commands_sent += 1;
+            self.batcher.commands_sent(batch.len());
             self.call(SentCall::Commands(batch), call.boxed());
         }
     }
@@ -217,6 +218,7 @@ impl LeaderForwarder<'_> {
             }
             Some(SentCall::Commands(batch)) => {
                 self.commands_sent -= 1;
+                self.batcher.commands_landed(batch.len());
                 self.commands_answered(batch, answers);
             }
             Some(SentCall::Renewals(batch)) => {

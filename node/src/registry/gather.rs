@@ -1,77 +1,124 @@
-//! Pacing of renewals.
+//! Group commit: the next batch waits a moment for the clients of the last one.
 //!
-//! Each entry costs every server a flush, however few renewals it holds. While several clients report at once, a batch
-//! therefore waits for more. A client that reports alone never waits.
+//! A batch costs every server a flush and several messages, however few requests it holds. Busy clients send their next
+//! request soon after an answer. So after each answer, the next batch waits until there are as many requests as there were
+//! just before, or no more arrive. A client that is alone never waits.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Longest time that a batch waits.
-const WAIT_MAX: Duration = Duration::from_millis(20);
-/// Shortest silence after which a batch is sent: all clients that could add to it wait for its answer.
-const SILENCE_MIN: Duration = Duration::from_millis(2);
-/// The same silence, in mean times between two renewals.
-const SILENCE_GAPS: u32 = 4;
-/// Number of renewals arriving during a batch from which on several clients count as reporting.
-const CROWD_MIN: usize = 2;
-/// Number of consecutive batches with fewer renewals after which batches no longer wait.
-const CALM_BATCHES: u32 = 8;
+/// Number of mean times between two requests after which no more are expected, and the shortest such silence.
+const SILENCE_GAPS: u32 = 8;
+const SILENCE_MIN: Duration = Duration::from_millis(3);
 
-/// Decides when the next batch of renewals is sent.
-#[derive(Debug, Default)]
-pub(super) struct Gathering {
-    /// Number of further batches that wait for more renewals.
-    crowded: u32,
-    waiting: Option<Batch>,
-    sent: Option<Instant>,
-    /// Mean time between two renewals of the last batch.
-    gap: Duration,
+/// Bounds for the wait of one kind of requests.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WaitLimits {
+    /// Number of clients from which on a batch waits.
+    clients_min: usize,
+    /// Time that it waits for each client, and for all together.
+    per_client: Duration,
+    longest: Duration,
+    /// Size at which a batch is large enough, however many clients there are.
+    enough: usize,
 }
 
-/// A batch that waits.
-#[derive(Clone, Copy, Debug)]
-struct Batch {
-    began: Instant,
-    /// Number of renewals, and the time when the last one arrived.
-    size: usize,
+impl WaitLimits {
+    /// Limits for commands, whose latency matters.
+    pub(super) const COMMANDS: Self = Self {
+        clients_min: 8,
+        per_client: Duration::from_micros(100),
+        longest: Duration::from_millis(10),
+        enough: 32,
+    };
+
+    /// Limits for renewals, which have seconds to arrive.
+    pub(super) const RENEWALS: Self = Self {
+        clients_min: 3,
+        per_client: Duration::from_millis(5),
+        longest: Duration::from_millis(30),
+        enough: 512,
+    };
+
+    /// Limits for linearizable reads, whose batch costs messages but no flush.
+    pub(super) const READS: Self = Self {
+        clients_min: 16,
+        per_client: Duration::from_micros(40),
+        longest: Duration::from_millis(2),
+        enough: 64,
+    };
+}
+
+/// Decides when the next batch is sent.
+#[derive(Debug)]
+pub(super) struct Gathering {
+    limits: WaitLimits,
+    /// Number of requests in batches that aren't answered.
+    in_flight: usize,
+    wait: Option<Wait>,
+}
+
+/// Wait for the clients that had a request at the last answer.
+#[derive(Debug)]
+struct Wait {
+    clients: usize,
+    end: Instant,
+    /// Time without a new request after which the wait ends early.
+    silence: Duration,
+    /// Number of queued requests, and the time at which it was first seen.
+    queued: usize,
     grew: Instant,
 }
 
+/// Condition for asking again whether a batch is sent: it has reached this size, or this time has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BatchDue {
+    pub(super) size: usize,
+    pub(super) at: Instant,
+}
+
 impl Gathering {
-    /// Notes that the last batch was answered while `waiting` renewals were in the queue.
-    pub(super) fn answered(&mut self, waiting: usize) {
-        self.crowded = if waiting >= CROWD_MIN {
-            CALM_BATCHES
-        } else {
-            self.crowded.saturating_sub(1)
-        };
+    pub(super) fn new(limits: WaitLimits) -> Self {
+        Self {
+            limits,
+            in_flight: 0,
+            wait: None,
+        }
     }
 
-    /// Returns the time until which `size` renewals wait for more; `None` if they are sent now.
-    pub(super) fn wait(&mut self, size: usize, now: Instant) -> Option<Instant> {
-        if size == 0 {
-            return None;
-        }
-        let batch = self.waiting.get_or_insert(Batch {
-            began: now,
-            size,
+    /// Notes that a batch of this size was sent.
+    pub(super) fn sent(&mut self, size: usize) {
+        self.in_flight += size;
+    }
+
+    /// Notes that a batch of this size was answered, while `queued` requests of other clients were waiting.
+    pub(super) fn answered(&mut self, size: usize, queued: usize, now: Instant) {
+        let clients = self.in_flight + queued;
+        self.in_flight -= size;
+        let count = u32::try_from(clients).unwrap_or(u32::MAX);
+        let time = (self.limits.per_client * count).min(self.limits.longest);
+        self.wait = (clients >= self.limits.clients_min).then(|| Wait {
+            clients,
+            end: now + time,
+            silence: SILENCE_MIN.max(time / count * SILENCE_GAPS),
+            queued,
             grew: now,
         });
-        if batch.size != size {
-            batch.size = size;
-            batch.grew = now;
+    }
+
+    /// Returns the condition for which `queued` requests wait; `None` if they are sent now.
+    pub(super) fn due(&mut self, queued: usize, now: Instant) -> Option<BatchDue> {
+        let wait = self.wait.as_mut()?;
+        if queued != wait.queued {
+            (wait.queued, wait.grew) = (queued, now);
         }
-        let silence = SILENCE_MIN.max(self.gap * SILENCE_GAPS);
-        let due = (batch.began + WAIT_MAX).min(batch.grew + silence);
-        if self.crowded > 0 && now < due {
-            return Some(due);
-        }
-        let since = self.sent.map_or(Duration::ZERO, |sent| now - sent);
-        self.gap = since.min(WAIT_MAX) / u32::try_from(size).unwrap_or(u32::MAX);
-        self.sent = Some(now);
-        self.waiting = None;
-        None
+        let size = wait
+            .clients
+            .saturating_sub(self.in_flight)
+            .min(self.limits.enough);
+        let at = wait.end.min(wait.grew + wait.silence);
+        (queued < size && now < at).then_some(BatchDue { size, at })
     }
 }
 
@@ -83,41 +130,50 @@ mod tests {
         Duration::from_millis(count)
     }
 
+    fn after_answer(limits: WaitLimits, answered: usize, queued: usize) -> (Gathering, Instant) {
+        let (mut gathering, now) = (Gathering::new(limits), Instant::now());
+        gathering.sent(answered);
+        gathering.answered(answered, queued, now);
+        (gathering, now)
+    }
+
     #[test]
-    fn a_single_client_never_waits() {
-        let (mut gathering, now) = (Gathering::default(), Instant::now());
-        for at in 0..20 {
-            assert_eq!(gathering.wait(1, now + ms(at)), None);
-            gathering.answered(0);
+    fn one_or_two_clients_never_wait() {
+        for limits in [WaitLimits::COMMANDS, WaitLimits::RENEWALS, WaitLimits::READS] {
+            let (mut gathering, now) = after_answer(limits, 1, 1);
+            assert_eq!(gathering.due(1, now), None);
         }
     }
 
     #[test]
-    fn renewals_of_several_clients_are_sent_together_after_a_short_silence() {
-        let (mut gathering, now) = (Gathering::default(), Instant::now());
-        gathering.answered(CROWD_MIN);
-        assert_eq!(gathering.wait(4, now), Some(now + SILENCE_MIN));
-        assert_eq!(gathering.wait(9, now + ms(1)), Some(now + ms(1) + SILENCE_MIN));
-        assert_eq!(gathering.wait(9, now + ms(1) + SILENCE_MIN), None);
-        assert!(gathering.wait(4, now + ms(4)).is_some(), "a batch of its own");
+    fn a_batch_waits_for_all_clients_that_have_no_request_in_flight() {
+        let (mut gathering, now) = after_answer(WaitLimits::COMMANDS, 15, 5);
+        let at = now + ms(2);
+        assert_eq!(gathering.due(19, now), Some(BatchDue { size: 20, at }));
+        assert_eq!(gathering.due(20, now), None);
+        gathering.sent(12);
+        assert_eq!(gathering.due(7, now), Some(BatchDue { size: 8, at }));
     }
 
     #[test]
-    fn renewals_that_arrive_one_by_one_are_gathered_for_a_limited_time() {
-        let (mut gathering, now) = (Gathering::default(), Instant::now());
-        assert_eq!(gathering.wait(1, now), None);
-        assert_eq!(gathering.wait(2, now + ms(10)), None);
-        gathering.answered(CROWD_MIN);
-        let mut at = 11;
-        let mut size = 1;
-        while gathering.wait(size, now + ms(at)).is_some() {
-            at += 5;
-            size += 1;
-        }
-        assert_eq!(now + ms(at), now + ms(11) + WAIT_MAX);
-        for _ in 0..CALM_BATCHES {
-            gathering.answered(0);
-        }
-        assert_eq!(gathering.wait(1, now + ms(100)), None, "the crowd has gone");
+    fn a_large_batch_waits_for_nobody() {
+        let (mut gathering, now) = after_answer(WaitLimits::COMMANDS, 1_000, 0);
+        assert!(gathering.due(31, now).is_some());
+        assert_eq!(gathering.due(32, now), None);
+    }
+
+    #[test]
+    fn the_wait_ends_when_no_more_requests_arrive() {
+        let (mut gathering, now) = after_answer(WaitLimits::RENEWALS, 100, 0);
+        assert!(gathering.due(50, now + ms(5)).is_some());
+        assert!(gathering.due(50, now + ms(7)).is_some());
+        assert_eq!(gathering.due(50, now + ms(8)), None);
+    }
+
+    #[test]
+    fn requests_that_arrive_one_by_one_wait_for_a_limited_time() {
+        let (mut gathering, now) = after_answer(WaitLimits::RENEWALS, 100, 0);
+        let sent = (1..=u8::MAX).find(|at| gathering.due((*at).into(), now + ms((*at).into())).is_none());
+        assert_eq!(sent, Some(30));
     }
 }

@@ -43,9 +43,12 @@ const AGAIN_AFTER: Duration = Duration::from_millis(10);
 /// Content of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EntryKind {
-    Commands,
+    /// This number of clients' commands.
+    Commands(usize),
     Renewals,
     Duty,
+    /// A timestamp alone, or the opening of a session.
+    Other,
 }
 
 /// An entry that is no longer in flight.
@@ -202,9 +205,14 @@ impl LeaderWriter {
                 .map(|Pending { content, client }| (*content, client))
                 .unzip();
             let back = batcher.queue.give_back.clone();
-            self.propose(EntryKind::Commands, requests, move |result, requests| {
-                answer_commands(result, clients, requests, &back);
-            })
+            batcher.commands_sent(requests.len());
+            self.propose(
+                EntryKind::Commands(requests.len()),
+                requests,
+                move |result, requests| {
+                    answer_commands(result, clients, requests, &back);
+                },
+            )
             .await;
         }
     }
@@ -231,7 +239,7 @@ impl LeaderWriter {
         let (sender, opening) = oneshot::channel();
         self.opening = Some(opening);
         let open = Request::internal(Command::OpenSession);
-        self.propose(EntryKind::Commands, vec![open], |result, _| {
+        self.propose(EntryKind::Other, vec![open], |result, _| {
             let applied = result.ok().and_then(|mut applied| applied.pop());
             if let Some(Ok(id)) = applied.and_then(numbers::opened) {
                 // A session that is no longer awaited expires by itself.
@@ -336,10 +344,11 @@ impl LeaderWriter {
             None => return,
             Some(Duty::Propose(command)) => vec![Request::internal(command)],
             Some(Duty::Begin(commands)) => commands.into_iter().map(Request::internal).collect(),
+            Some(Duty::Pulses(count)) => vec![Request::internal(Command::Pulse); count],
             Some(Duty::Stamp) => Vec::new(),
         };
         let kind = if requests.is_empty() {
-            EntryKind::Commands
+            EntryKind::Other
         } else {
             EntryKind::Duty
         };
@@ -404,7 +413,8 @@ impl LeaderWriter {
             batcher.pause(AGAIN_AFTER);
         }
         match landed.kind {
-            EntryKind::Commands => {}
+            EntryKind::Other => {}
+            EntryKind::Commands(count) => batcher.commands_landed(count),
             EntryKind::Renewals => {
                 batcher.renewals_landed();
                 self.duties.renewals_applied();

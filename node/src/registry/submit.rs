@@ -156,7 +156,7 @@ pub(super) async fn wait_for_leader(
         tokio::select! {
             biased;
             changed = leader_watch.changed() => if changed.is_err() { return StopReason::Ended },
-            () = queue.wait(true) => {}
+            () = queue.wait(true, |_| true) => {}
         }
     }
 }

@@ -4,6 +4,7 @@ use super::State;
 use crate::{
     command::Status,
     deadline::DeadlineKey,
+    etcd::ETCD_RULES,
     health::Check,
     id::{CheckKey, InstanceKey},
     kv::OpenRevision,
@@ -14,6 +15,15 @@ use crate::{
 };
 
 impl State {
+    /// Part of [`limits::PULSE_ROWS_MAX`] that a pulse spends on each row that it ends.
+    pub fn pulse_row_cost(&self) -> usize {
+        if self.rules < ETCD_RULES {
+            1
+        } else {
+            limits::PULSE_ROW_COST
+        }
+    }
+
     pub(super) fn pulse(&mut self, w: &mut Writer) -> Outcome {
         let mut budget = limits::PULSE_ROWS_MAX;
         let mut ended = 0;
@@ -22,8 +32,8 @@ impl State {
             let written = w.events.len();
             self.expire(w, at, key);
             // Rows removed together with this one count too: the keys of a lease, or the checks of an instance.
-            let more = (w.events.len() - written).saturating_sub(1);
-            budget = budget.saturating_sub(more);
+            let rows = (w.events.len() - written).max(1);
+            budget = (budget + 1).saturating_sub(rows * self.pulse_row_cost());
         }
         let more = self.deadlines.next().is_some_and(|next| next <= w.time);
         Outcome::Pulsed { ended, more }
