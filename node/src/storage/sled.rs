@@ -20,7 +20,7 @@
 
 pub(super) mod db;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::{self, Write as _};
 use std::fs;
 use std::io;
@@ -41,6 +41,10 @@ use super::checkpoint::{
 /// Bytes between two flushes while a generation is written. The rate is limited in the same steps. A flush of the log
 /// at the same time waits for no more than this.
 const FLUSH_BYTES: u64 = 1024 * 1024;
+
+/// Number of keys that are inserted ahead of their values. sled splits a leaf at 17 keys, and then writes both halves again.
+/// A value that is stored after the last split of its leaf is written once instead of three times.
+const KEYS_AHEAD: usize = 32;
 
 const HEADER_KEY: &[u8] = &[0];
 const CHUNK_PREFIX: u8 = 1;
@@ -176,16 +180,24 @@ impl SledEngine {
         };
         let mut totals = ChunkTotals::default();
         let mut previous = None;
+        let mut insert = |(key, value): (Vec<u8>, Vec<u8>)| {
+            rate_limit.unflushed += (key.len() + value.len()) as u64;
+            db.insert(key, value)
+                .map_err(CheckpointError::io("write to sled"))?;
+            rate_limit.keep(&db, &file)
+        };
+        let mut unwritten = VecDeque::new();
         for chunk in chunks {
             check_chunk(&chunk, previous.as_ref())?;
             totals.add(&chunk);
             let (key, value) = encode_chunk(&chunk);
-            rate_limit.unflushed += (key.len() + value.len()) as u64;
-            db.insert(key, value)
-                .map_err(CheckpointError::io("write to sled"))?;
-            rate_limit.keep(&db, &file)?;
+            insert((key.clone(), Vec::new()))?;
+            unwritten.push_back((key, value));
+            let ready = unwritten.len().saturating_sub(KEYS_AHEAD);
+            unwritten.drain(..ready).try_for_each(&mut insert)?;
             previous = Some(chunk.key);
         }
+        unwritten.into_iter().try_for_each(insert)?;
         db.insert(HEADER_KEY, encode_header(header, totals))
             .map_err(CheckpointError::io("write to sled"))?;
         db.flush().map_err(CheckpointError::io("flush sled"))?;
@@ -333,7 +345,7 @@ fn read_back(
     verify: &mut Verifier<'_>,
 ) -> Result<Header, CheckpointError> {
     let damaged = |what: &str| CheckpointError::damaged(generation, what);
-    let db = db::open(dir).map_err(|error| damaged(&error))?;
+    let db = db::open(dir).map_err(|error| open_error(generation, &error))?;
     let row = guarded(|| db.get(HEADER_KEY)).map_err(|error| damaged(&error))?;
     let (header, expected) = row
         .and_then(|row| decode_header(&row))
@@ -351,6 +363,16 @@ fn read_back(
         chunk?;
     }
     Ok(header)
+}
+
+/// Error for a copy that sled can't open. Opening writes, so it fails on a full disk although the generation is valid.
+fn open_error(generation: Generation, error: &str) -> CheckpointError {
+    // sled passes some errors on as text only.
+    if error.contains("No space left on device") {
+        CheckpointError::NoRoom(format!("open the copy of a checkpoint: {error}"))
+    } else {
+        CheckpointError::damaged(generation, error)
+    }
 }
 
 /// Iterator over the chunks of a database. Checks each of them.
@@ -514,4 +536,39 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
 fn make_dir(dir: &Path) -> io::Result<()> {
     use crate::world::files::{Files, OsFiles};
     OsFiles.create_dir(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_no_damage() {
+        let error = |code| {
+            let error = sled::Error::Io(io::Error::from_raw_os_error(code));
+            open_error(Generation(1), &error.to_string())
+        };
+        assert!(matches!(error(28), CheckpointError::NoRoom(_)));
+        assert!(matches!(error(5), CheckpointError::Damaged { .. }));
+    }
+
+    #[test]
+    fn sled_writes_each_value_once() {
+        const CHUNKS: u64 = 320;
+        let place = tempfile::tempdir().unwrap();
+        let engine = SledEngine::open(place.path().into(), SledOptions::default()).unwrap();
+        let mut chunks = (0..CHUNKS).map(|number| Chunk {
+            key: number.to_be_bytes().to_vec().into(),
+            value: vec![7; 64 << 10].into(),
+        });
+        let header = Header {
+            log_index: 1,
+            meta: Bytes::new(),
+        };
+        let generation = engine.write(&header, &mut chunks, &mut |_, _| Ok(())).unwrap();
+        let bytes = fs::metadata(engine.generation_dir(generation).join("db"))
+            .unwrap()
+            .len();
+        assert!(bytes < CHUNKS * (64 << 10) * 3 / 2, "{bytes}");
+    }
 }
