@@ -4,10 +4,7 @@ use std::{collections::HashMap, mem, sync::Arc};
 
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use spine_core::{
-    Index,
-    access::{Governance, Reason},
-};
+use spine_core::access::{Governance, GrantRulesVersion, Reason};
 
 use crate::{
     forged::ForgedGrants,
@@ -43,8 +40,8 @@ struct Generations {
 #[derive(Clone, Debug)]
 struct CachedGrant {
     signed: Arc<SignedGrant>,
-    /// Governance revision at which the grant was judged.
-    revision: Index,
+    /// Version by which the grant was judged.
+    version: GrantRulesVersion,
     judged: Result<Arc<Grant>, Reason>,
 }
 
@@ -82,7 +79,7 @@ impl GrantCache {
         let hash = Sha256::digest(token).into();
         let cached = self.generations.lock().get(&hash, token.len());
         match cached {
-            Some(cached) if cached.revision == governance.revision() => cached.judged,
+            Some(cached) if cached.version == governance.grant_rules_version() => cached.judged,
             Some(cached) if cached.signed.is_current(governance) => {
                 self.judge(hash, token.len(), cached.signed, governance)
             }
@@ -117,7 +114,7 @@ impl GrantCache {
         let judged = signed.judge(governance).map(Arc::new);
         let cached = CachedGrant {
             signed,
-            revision: governance.revision(),
+            version: governance.grant_rules_version(),
             judged: judged.clone(),
         };
         self.generations.lock().insert(hash, bytes, cached);

@@ -56,6 +56,7 @@ pub use self::{
     pattern::NamePattern,
     principal::{CredentialId, Principal},
     reader::Reader,
+    resolve::GrantRulesVersion,
     resource::Resource,
     rule::{Access, Rule},
     rule_set::{RuleSet, Verdict},

@@ -9,6 +9,7 @@ use super::{
     consul::{default_rules, derived_rules, management_rules, read_only_rules},
 };
 use crate::{
+    id::Index,
     limits,
     time::{Ttl, WallTime},
 };
@@ -141,6 +142,16 @@ impl Governance {
         })
     }
 
+    /// Version of everything that [`grant`](Self::grant) reads.
+    pub fn grant_rules_version(&self) -> GrantRulesVersion {
+        GrantRulesVersion {
+            authority_changed: self.authorities.newest(..),
+            newest_revocation: self.revocations.newest(..),
+            revocations: self.revocations.len(),
+            accepted_from: self.settings().content.grants_accepted_from,
+        }
+    }
+
     /// Principal of a grant whose signatures are valid.
     ///
     /// # Errors
@@ -199,6 +210,17 @@ impl Governance {
             expires: blocks.iter().filter_map(|block| block.expires).min(),
         })
     }
+}
+
+/// Version of the rows and settings by which grants are judged. Unlike the governance revision, it doesn't change with each
+/// login, token or policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GrantRulesVersion {
+    authority_changed: Option<Index>,
+    newest_revocation: Option<Index>,
+    /// Number of revocations, which falls when expired ones are dropped.
+    revocations: usize,
+    accepted_from: WallTime,
 }
 
 fn rule_set(rules: Vec<Rule>) -> Result<Arc<RuleSet>, Reason> {

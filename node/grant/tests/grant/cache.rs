@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Ttl, WallTime,
-    access::{CredentialId, Reason, Revocation},
+    access::{AccessSettings, CredentialId, Reason, Revocation},
 };
 use spine_grant::{Grant, GrantCache, PublicKey, SigningKey, limits};
 
@@ -73,6 +73,25 @@ fn a_cached_grant_is_judged_again_when_the_governance_changes() {
     assert!(cluster.cached(&cache, &token).is_ok());
     cluster.set(authority("root", None, SigningKey::generate().public()));
     assert_eq!(cluster.cached(&cache, &token), Err(Reason::UnknownAuthority));
+}
+
+#[test]
+fn only_settings_for_grants_make_the_cache_judge_again() {
+    let (mut cluster, cache) = (Cluster::new(), GrantCache::default());
+    let token = cluster.grant();
+    let grant = cluster.cached(&cache, &token).unwrap();
+    let mut judged_after = |change: fn(&mut AccessSettings)| {
+        let (index, mut settings) = (cluster.next(), cluster.governance.settings().content.clone());
+        change(&mut settings);
+        cluster.governance.set_settings(index, settings);
+        cluster.cached(&cache, &token)
+    };
+    assert!(Arc::ptr_eq(
+        &grant,
+        &judged_after(|settings| settings.dry_run = true).unwrap()
+    ));
+    let refused = judged_after(|settings| settings.grants_accepted_from = WallTime(NOW.0 + 1));
+    assert_eq!(refused, Err(Reason::IssuedTooEarly));
 }
 
 #[test]
