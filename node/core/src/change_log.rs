@@ -226,6 +226,11 @@ impl ChangeLog {
     /// Drops all requests up to and including this one.
     fn drop_through(&mut self, last: Index, behind: EventTotals) {
         (self.dropped, self.behind) = (last, behind);
+        if self.requests.first().is_some_and(|(first, _)| *first == last) {
+            // This is the usual case, and much cheaper than taking a range.
+            self.requests.remove(&last);
+            return;
+        }
         let dropped = self.requests.take_range(..=last);
         if dropped.len() > FREED_PER_APPEND {
             self.leftover = dropped;

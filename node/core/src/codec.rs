@@ -83,6 +83,14 @@ pub fn encode_row<T: Serialize>(row: &T) -> Vec<u8> {
         .expect("a row within its bounds can be encoded")
 }
 
+/// Encodes a row as [`encode_row`] does, without measuring it first. The result has unused capacity, and isn't meant to be kept.
+pub(crate) fn encode_transient<T: Serialize>(row: &T) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(512);
+    let encoded = options().with_no_limit().serialize_into(&mut bytes, row);
+    encoded.expect("a vector grows");
+    bytes
+}
+
 /// Decodes a row.
 ///
 /// # Errors
@@ -100,5 +108,5 @@ pub fn encoded_len<T: Serialize>(row: &T) -> u64 {
 
 /// Hash that recognizes a repeated registration or report.
 pub fn content_hash<T: Serialize>(content: &T) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(&encode_row(content))
+    xxhash_rust::xxh3::xxh3_64(&encode_transient(content))
 }

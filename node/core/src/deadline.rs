@@ -68,6 +68,7 @@ impl Deadlines {
     /// Sets or moves a deadline.
     pub fn set(&mut self, key: DeadlineKey, at: Time) {
         let queued = match self.rows.get(&key) {
+            Some(row) if row.at == at => return,
             Some(row) if row.queued <= at => row.queued,
             Some(row) => {
                 let queued = row.queued;

@@ -57,6 +57,9 @@ impl Sessions {
 
     /// Moves a session in the order of deadlines.
     pub(crate) fn set_deadline(&mut self, id: SessionId, from: Option<Time>, to: Time) {
+        if from == Some(to) {
+            return;
+        }
         if let Some(from) = from {
             self.by_deadline.remove(&(from, id));
         }

@@ -125,7 +125,7 @@ impl<K: Ord + Clone + Serialize, V: Clone + Stamped + Serialize> Table<K, V> {
 }
 
 fn fingerprint<K: Serialize, V: Serialize>(key: &K, value: &V) -> (u128, u64) {
-    let row = codec::encode_row(&(key, value));
+    let row = codec::encode_transient(&(key, value));
     (row_digest(&row), row.len() as u64)
 }
 

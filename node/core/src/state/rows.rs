@@ -189,7 +189,7 @@ impl Rows for LateScalars {
 }
 
 fn encode_row<K: Serialize, V: Serialize>(table: TableNumber, key: &K, value: &V) -> Vec<u8> {
-    codec::encode_row(&(table as u8, key, value))
+    codec::encode_transient(&(table as u8, key, value))
 }
 
 fn decode_pair<K: DeserializeOwned, V: DeserializeOwned>(bytes: &[u8]) -> Result<(K, V), DecodeError> {

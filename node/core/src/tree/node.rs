@@ -34,6 +34,9 @@ pub(super) const BRANCH_MAX: usize = 16;
 /// Number of items by which the capacity of a node grows, so that it holds little unused memory.
 const GROWTH: usize = 4;
 
+/// Distance between the keys that a search compares first.
+const SEARCH_STEP: usize = 4;
+
 pub(super) enum TreeNode<K, V> {
     Leaf {
         keys: Vec<K>,
@@ -475,25 +478,28 @@ impl<K, V> Clone for Child<K, V> {
 
 /// Position of `key` in a leaf, or as an error the position where it would be inserted.
 ///
-/// The search is linear, here and in [`route`]. Keys are pointers to bytes elsewhere, and the processor fetches the
-/// next ones while it waits for the first. The standard binary search waits for each, which made reads take twice as
-/// long.
+/// The search is linear: over every fourth key, and then between two of those. Keys are pointers to bytes elsewhere, and
+/// the processor fetches the next ones while it waits for the first. The standard binary search waits for each, which made
+/// reads take twice as long.
 fn find<K: Borrow<Q>, Q: Ord + ?Sized>(keys: &[K], key: &Q) -> Result<usize, usize> {
-    for (at, other) in keys.iter().enumerate() {
-        match other.borrow().cmp(key) {
-            Ordering::Less => {}
+    let (mut start, mut end, mut step) = (0, keys.len(), SEARCH_STEP);
+    while start < end {
+        let at = (start + step).min(end) - 1;
+        match keys[at].borrow().cmp(key) {
+            Ordering::Less => start = at + 1,
             Ordering::Equal => return Ok(at),
-            Ordering::Greater => return Err(at),
+            Ordering::Greater => (end, step) = (at, 1),
         }
     }
-    Err(keys.len())
+    Err(start)
 }
 
 /// Position of the child of a branch that may hold `key`.
 fn route<K: Borrow<Q>, Q: Ord + ?Sized>(lows: &[K], key: &Q) -> usize {
-    lows.iter()
-        .position(|low| low.borrow() > key)
-        .unwrap_or(lows.len())
+    match find(lows, key) {
+        Ok(at) => at + 1,
+        Err(at) => at,
+    }
 }
 
 /// Inserts into a leaf. If the leaf is full, it is split, and the upper part is returned. On the right edge of the tree
