@@ -26,12 +26,15 @@ pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX_BYTES]> {
     Ok([0, a, b, c, d])
 }
 
-fn append(message: &impl Message, to: &mut Vec<u8>) -> Result<()> {
-    let length = message.encoded_len();
+fn append(message: &impl Message, fields: &[&[u8]], to: &mut Vec<u8>) -> Result<()> {
+    let length = message.encoded_len() + fields.iter().map(|field| field.len()).sum::<usize>();
     let prefix = prefix(length)?;
     to.reserve(PREFIX_BYTES + length);
     to.extend_from_slice(&prefix);
     message.encode(to).expect("a vector grows");
+    for field in fields {
+        to.extend_from_slice(field);
+    }
     Ok(())
 }
 
@@ -138,7 +141,7 @@ pub(crate) enum Responses {
 impl Responses {
     pub(crate) fn one(message: &impl Message) -> Result<Self> {
         let mut bytes = Vec::new();
-        append(message, &mut bytes)?;
+        append(message, &[], &mut bytes)?;
         Ok(Self::Complete(Some(bytes.into())))
     }
 
@@ -188,7 +191,12 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Adds a message. It may stay here until the next [`flush`](Self::flush).
     pub(crate) async fn push(&mut self, message: &impl Message) -> Result<()> {
-        append(message, &mut self.collected)?;
+        self.push_with(message, &[]).await
+    }
+
+    /// Adds a message with further fields that are encoded already.
+    pub(crate) async fn push_with(&mut self, message: &impl Message, fields: &[&[u8]]) -> Result<()> {
+        append(message, fields, &mut self.collected)?;
         if self.collected.len() >= SEND_FROM_BYTES {
             self.flush().await?;
         }
@@ -206,7 +214,7 @@ impl Outbox {
     /// Sends a message of a response that keeps old data in memory.
     pub(crate) async fn send_in_time(&mut self, message: &impl Message) -> Result<()> {
         let mut bytes = Vec::new();
-        append(message, &mut bytes)?;
+        append(message, &[], &mut bytes)?;
         self.send_piece_in_time(bytes).await
     }
 

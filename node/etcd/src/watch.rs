@@ -26,7 +26,7 @@ use spine_core::{ChangesFrom, Index, Key, Rejection, Revision, kv::KeyChanges};
 use spine_etcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use self::watcher::Watcher;
+use self::watcher::{SharedEvent, Watcher};
 use crate::{
     call::Call,
     messages::{Outbox, Requests},
@@ -303,15 +303,22 @@ impl<'a> WatchStream<'a> {
         scopeguard::defer! { counters.pending_events.dec_by(count); }
         // Some clients resume behind the header's revision, so it isn't ahead of the events.
         let header = self.call.header_at(through);
+        let events: Vec<_> = changes.iter().map(SharedEvent::new).collect();
         for id in touched {
             let watcher = self
                 .watchers
                 .get_mut(&id)
                 .expect("subscribed as long as it exists");
-            for mut response in watcher.responses(&changes) {
-                (response.header, response.watch_id) = (header, id.cast_signed());
-                counters.events.inc_by(response.events.len() as u64);
-                self.out.push(&response).await?;
+            let mut responses = watcher.responses(&events).into_iter();
+            while let Some(events) = responses.next() {
+                let response = pb::WatchResponse {
+                    header,
+                    watch_id: id.cast_signed(),
+                    fragment: responses.len() > 0,
+                    ..Default::default()
+                };
+                counters.events.inc_by(events.len() as u64);
+                self.out.push_with(&response, &events).await?;
             }
         }
         Ok(through)

@@ -1,5 +1,7 @@
 //! One watcher: its options, and the responses that it gets for changes.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 use prost::Message;
 use spine_core::{
@@ -13,9 +15,8 @@ use crate::{decode, encode, limits, status};
 
 /// Size of keys that counts as much as a watcher.
 const KEY_BYTES_PER_WEIGHT: usize = 256;
-/// Upper bounds for the size of a response besides its events, and of the tag and the length of an event.
+/// Upper bound for the size of a response besides its events.
 const RESPONSE_OVERHEAD: usize = 64;
-const EVENT_OVERHEAD: usize = 6;
 
 #[expect(clippy::struct_excessive_bools, reason = "independent options of the request")]
 pub(super) struct Watcher {
@@ -95,25 +96,48 @@ impl Watcher {
         is_wanted && change.revision >= self.next && self.range.contains(&change.key)
     }
 
-    /// Responses with its events among these changes: none, one, or the fragments of one. Header and id are missing.
-    pub(super) fn responses(&mut self, changes: &[KeyChange]) -> Vec<pb::WatchResponse> {
-        let (mut responses, mut last, mut bytes) = (Vec::new(), pb::WatchResponse::default(), 0);
-        for change in changes.iter().filter(|change| self.gets(change)) {
-            let event = encode::event(change, self.gets_previous);
-            if self.accepts_fragments {
-                let size = EVENT_OVERHEAD + event.encoded_len();
-                if bytes > 0 && RESPONSE_OVERHEAD + bytes + size > limits::MESSAGE_BYTES_MAX {
-                    (last.fragment, bytes) = (true, 0);
-                    responses.push(std::mem::take(&mut last));
-                }
-                bytes += size;
+    /// Its events among these, for each response: none, one, or the fragments of one.
+    pub(super) fn responses<'a>(&mut self, events: &'a [SharedEvent<'_>]) -> Vec<Vec<&'a [u8]>> {
+        let (mut responses, mut last, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for event in events.iter().filter(|event| self.gets(event.change)) {
+            let encoded = event.encoded(self.gets_previous);
+            let fits = bytes == 0 || RESPONSE_OVERHEAD + bytes + encoded.len() <= limits::MESSAGE_BYTES_MAX;
+            if self.accepts_fragments && !fits {
+                bytes = 0;
+                responses.push(std::mem::take(&mut last));
             }
-            last.events.push(event);
+            bytes += encoded.len();
+            last.push(encoded);
         }
-        if !last.events.is_empty() {
+        if !last.is_empty() {
             self.was_active = true;
             responses.push(last);
         }
         responses
+    }
+}
+
+/// Event that is encoded once for all watchers of a stream.
+pub(super) struct SharedEvent<'a> {
+    change: &'a KeyChange,
+    /// Its bytes without and with the previous value.
+    encodings: [OnceLock<Vec<u8>>; 2],
+}
+
+impl<'a> SharedEvent<'a> {
+    pub(super) fn new(change: &'a KeyChange) -> Self {
+        let encodings = Default::default();
+        Self { change, encodings }
+    }
+
+    /// The event as a field of a response.
+    fn encoded(&self, with_previous: bool) -> &[u8] {
+        self.encodings[usize::from(with_previous)].get_or_init(|| {
+            let response = pb::WatchResponse {
+                events: vec![encode::event(self.change, with_previous)],
+                ..Default::default()
+            };
+            response.encode_to_vec()
+        })
     }
 }
