@@ -143,7 +143,7 @@ fn commands_and_options_in_the_pages_exist() {
     let pages = docs.map(|page| page.expect("it can be read").path());
     let mut missing = Vec::new();
     // The options on that page are those of `cargo x bench`.
-    let pages = pages.filter(|page| !page.ends_with("benchmark.md"));
+    let pages = pages.filter(|page| page.is_file() && !page.ends_with("benchmark.md"));
     for page in pages.chain([root.join("README.md"), root.join("SECURITY.md")]) {
         for code in code(&fs::read_to_string(&page).expect("a page is text")) {
             // `--` precedes the command of another program.
