@@ -45,12 +45,23 @@ fn run_page(page: &str) {
     run_page_with(page, Vec::new());
 }
 
+/// Mounts an empty `/tmp`, in which the examples store their data. A repository below `/tmp` stays visible.
+fn mount_own_tmp() {
+    let mount = |arguments: &[&str], at: &Path| {
+        let mounted = Command::new("mount").args(arguments).arg(at).status();
+        assert!(mounted.is_ok_and(|status| status.success()), "root may mount");
+    };
+    let repository = fs::canonicalize("..").expect("a test runs in the folder of its crate");
+    mount(&["-t", "tmpfs", "tmpfs"], Path::new("/tmp"));
+    if repository.starts_with("/tmp") {
+        fs::create_dir_all(&repository).expect("an empty directory");
+        // The working directory is still in the hidden tree.
+        mount(&["--no-canonicalize", "--bind", ".."], &repository);
+    }
+}
+
 fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
-    // The examples store their data in /tmp.
-    let mounted = Command::new("mount")
-        .args(["-t", "tmpfs", "tmpfs", "/tmp"])
-        .status();
-    assert!(mounted.is_ok_and(|status| status.success()), "root may mount");
+    mount_own_tmp();
     let bin = Path::new("/tmp/bin");
     fs::create_dir(bin).expect("an empty directory");
     let script = format!("#!/bin/sh\nexec {} \"$@\"\n", spine_process::binary().display());
