@@ -46,9 +46,9 @@ const STAMP_EVERY: Duration = Duration::from_mins(10);
 /// Shortest time between two pulses. Deadlines within this time of each other are ended by one pulse. It is a fraction
 /// of the delay that deadlines may have.
 const PULSE_EVERY: Duration = Duration::from_millis(50);
-/// An entry that continues the work of a pulse holds one pulse for each such time that the last entry took. Entries are thus
-/// short where that keeps writes fast, and a slow disk or a long distance doesn't slow down expiry.
-const TIME_PER_PULSE: Duration = Duration::from_millis(10);
+/// An entry that continues the work of a pulse holds one pulse for each such time that the last entry took. Entries are thus as
+/// short as ending 20,000 rows a second allows. They grow with a slow processor, a slow disk or a long distance.
+const TIME_PER_PULSE: Duration = Duration::from_millis(6);
 
 /// Settings of a node for the time in which it leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -245,7 +245,8 @@ impl Duties {
         };
         match self.pulsed {
             Some((at, time)) if is_unfinished(time) => {
-                let count = view.now.saturating_sub(at).as_millis() / TIME_PER_PULSE.as_millis();
+                let took = view.now.saturating_sub(at);
+                let count = took.as_millis().div_ceil(TIME_PER_PULSE.as_millis());
                 usize::try_from(count)
                     .unwrap_or(usize::MAX)
                     .clamp(1, view.state.pulse_row_cost())
@@ -461,7 +462,7 @@ mod tests {
             (ended.count(), due)
         };
         assert_eq!(pulse(6), (1_000, [1, 1, 1, 1]));
-        assert_eq!(pulse(7), (125, [1, 1, 3, 8]));
+        assert_eq!(pulse(7), (125, [1, 1, 5, 8]));
     }
 
     #[test]
