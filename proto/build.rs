@@ -1,6 +1,6 @@
 //! Compiles the protobuf definitions in pure Rust, so that no installation of protoc is needed.
 
-use std::{env, path::PathBuf};
+use std::{env, fs, path::PathBuf};
 
 use prost::Message;
 
@@ -41,21 +41,58 @@ const SECRET: &[&str] = &[
     ".spine.v1.PutSecretRequest",
 ];
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// Statement with which tonic's code begins each call, in clients and in servers.
+const CODEC: &str = "let codec = tonic_prost::ProstCodec::default();";
+
+/// tonic's code for a unary call of a client and of a server, and what replaces it. `src/unary.rs` gives the reason.
+const UNARY_CALLS: [(&str, &str); 2] = [
+    (
+        "self.inner.unary(req, path, codec)",
+        "crate::unary::call(&mut self.inner, req, path, codec)",
+    ),
+    (
+        "grpc.unary(method, req)",
+        "crate::unary::answer(&mut grpc, method, req)",
+    ),
+];
+
+type BuildResult = Result<(), Box<dyn std::error::Error>>;
+
+fn main() -> BuildResult {
     println!("cargo:rerun-if-changed=spine");
     let native = protox::compile(NATIVE, ["."])?;
     // Gives gRPC reflection the definitions of the native API, but not those of the protocols between servers.
     let descriptors = PathBuf::from(env::var("OUT_DIR")?).join("spine_v1.bin");
-    std::fs::write(descriptors, native.encode_to_vec())?;
-    generate(native)?;
-    generate(protox::compile(INTERNAL, ["."])?)
+    fs::write(descriptors, native.encode_to_vec())?;
+    generate(native, "spine.v1.rs")?;
+    generate(protox::compile(INTERNAL, ["."])?, "spine.internal.v1.rs")
 }
 
-fn generate(definitions: prost_types::FileDescriptorSet) -> Result<(), Box<dyn std::error::Error>> {
+fn generate(definitions: prost_types::FileDescriptorSet, file: &str) -> BuildResult {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
         .skip_debug(SECRET)
         .compile_fds(definitions)?;
-    Ok(())
+    let path = PathBuf::from(env::var("OUT_DIR")?).join(file);
+    Ok(fs::write(
+        &path,
+        with_shared_unary_calls(&fs::read_to_string(&path)?),
+    )?)
+}
+
+/// Replaces the codec and the call of each unary method. Methods with streams stay as they are.
+fn with_shared_unary_calls(generated: &str) -> String {
+    let mut parts = generated.split(CODEC);
+    let mut code = parts.next().unwrap_or_default().to_owned();
+    for call in parts {
+        if let Some((generic, shared)) = UNARY_CALLS.iter().find(|(generic, _)| call.contains(generic)) {
+            code += "let codec = crate::unary::AnyCodec;";
+            code += &call.replace(generic, shared);
+        } else {
+            code += CODEC;
+            code += call;
+        }
+    }
+    code
 }

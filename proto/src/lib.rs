@@ -4,6 +4,7 @@
 //! message and field, and rustdoc shows the same comments here.
 
 mod secret;
+mod unary;
 pub mod version;
 
 /// The native API for clients, `spine.v1`.

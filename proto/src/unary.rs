@@ -1,0 +1,141 @@
+//! Calls with one request and one response, compiled once for all methods.
+//!
+//! tonic's client and server are generic over the messages, so each method would get its own copy of their framing,
+//! compression and error handling. The generated code calls the functions here instead (see `build.rs`). They give tonic
+//! the same two types for every method, and leave only the decoding to each.
+
+use bytes::{Buf, Bytes};
+use prost::Message;
+use tonic::{
+    Request, Response, Status,
+    body::Body,
+    client::{self, GrpcService},
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    codegen::{Body as HttpBody, BoxFuture, StdError, http},
+    server::{self, UnaryService},
+};
+
+/// Sends a request, and decodes the response.
+pub(crate) async fn call<T, Q, A>(
+    client: &mut client::Grpc<T>,
+    request: Request<Q>,
+    path: http::uri::PathAndQuery,
+    codec: AnyCodec,
+) -> Result<Response<A>, Status>
+where
+    T: GrpcService<Body>,
+    T::ResponseBody: HttpBody + Send + 'static,
+    <T::ResponseBody as HttpBody>::Error: Into<StdError>,
+    Q: Message + 'static,
+    A: Message + Default,
+{
+    let response = client.unary(request.map(boxed), path, codec).await?;
+    let (metadata, bytes, extensions) = response.into_parts();
+    Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
+}
+
+/// Decodes a request, and answers it with the result of `method`.
+pub(crate) fn answer<S, B, Q>(
+    server: &mut server::Grpc<AnyCodec>,
+    mut method: S,
+    request: http::Request<B>,
+) -> impl Future<Output = http::Response<Body>>
+where
+    S: UnaryService<Q, Response: Message + 'static, Future: Send + 'static> + Send + 'static,
+    B: HttpBody + Send + 'static,
+    B::Error: Into<StdError> + Send,
+    Q: Message + Default,
+{
+    let method = AnyMethod(Box::new(move |request| {
+        let (metadata, extensions, bytes) = request.into_parts();
+        let response = method.call(Request::from_parts(metadata, extensions, decode(bytes)?));
+        Ok(Box::pin(async { Ok(response.await?.map(boxed)) }))
+    }));
+    server.unary(method, request)
+}
+
+/// Decodes a message. The error is that of tonic's own codec.
+fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn boxed(message: impl Message + 'static) -> Box<dyn AnyMessage> {
+    Box::new(message)
+}
+
+/// Message of any type that is ready to be sent.
+pub(crate) trait AnyMessage: Send + Sync {
+    fn encode_into(&self, buffer: &mut EncodeBuf<'_>);
+}
+
+impl<M: Message> AnyMessage for M {
+    fn encode_into(&self, buffer: &mut EncodeBuf<'_>) {
+        self.encode_raw(buffer);
+    }
+}
+
+type PendingResponse = BoxFuture<Response<Box<dyn AnyMessage>>, Status>;
+
+/// Handler of any method. It fails at once if the request can't be decoded.
+struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> Result<PendingResponse, Status> + Send>);
+
+impl UnaryService<Bytes> for AnyMethod {
+    type Response = Box<dyn AnyMessage>;
+    type Future = PendingResponse;
+
+    fn call(&mut self, request: Request<Bytes>) -> PendingResponse {
+        self.0(request).unwrap_or_else(|status| Box::pin(std::future::ready(Err(status))))
+    }
+}
+
+/// Codec that sends any message, and receives a message as its bytes.
+pub(crate) struct AnyCodec;
+
+impl Codec for AnyCodec {
+    type Encode = Box<dyn AnyMessage>;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for AnyCodec {
+    type Item = Box<dyn AnyMessage>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Self::Item, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        message.encode_into(buffer);
+        Ok(())
+    }
+}
+
+impl Decoder for AnyCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    /// `build.rs` finds the calls by their text, which a new version of tonic may change.
+    #[test]
+    fn all_generated_unary_calls_use_this_module() {
+        for generated in [
+            include_str!(concat!(env!("OUT_DIR"), "/spine.v1.rs")),
+            include_str!(concat!(env!("OUT_DIR"), "/spine.internal.v1.rs")),
+        ] {
+            assert!(generated.contains("crate::unary::call(") && generated.contains("crate::unary::answer("));
+            assert!(!generated.contains(".unary("));
+        }
+    }
+}
