@@ -14,14 +14,14 @@ use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 pub(crate) struct Task(JoinHandle<()>);
 
 impl Task {
-    /// Spawns a task on the current runtime.
+    /// Spawns a task on the current runtime. It is boxed, so that tokio's code for tasks is compiled once for all of them.
     pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(tokio::spawn(task))
+        Self(tokio::spawn(task.boxed()))
     }
 
     /// Spawns a task on another runtime.
     pub(crate) fn on(runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(runtime.spawn(task))
+        Self(runtime.spawn(task.boxed()))
     }
 
     /// Waits until the task has finished by itself.
@@ -99,7 +99,7 @@ impl NodeFailure {
 
     /// Spawns a task that the node can't do without. A panic in it ends the node.
     pub(crate) fn spawn(&self, what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> Task {
-        let fatal = self.clone();
+        let (fatal, task) = (self.clone(), task.boxed());
         Task::spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 fatal.report(format!("{what} panicked"));

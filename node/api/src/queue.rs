@@ -190,7 +190,7 @@ impl Queue {
             Ok(before.map(|before| vec![of(&before), of(&place.key)]))
         };
         let reached = registry
-            .view_when(registry.newest_view(cx), until, is_behind)
+            .view_when(registry.newest_view(cx), until, &is_behind)
             .await?;
         let view = reached.unwrap_or_else(|| registry.newest_view(cx));
         match position(&view)? {

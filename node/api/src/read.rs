@@ -26,6 +26,9 @@ pub struct Blocking {
     pub until: Instant,
 }
 
+/// Function that reads from a view. It is a trait object, so that the code that waits is compiled once for all queries.
+pub type ViewFn<'a, T> = dyn Fn(&View) -> Result<T, Error> + Send + Sync + 'a;
+
 /// Reads that are available for each registry.
 #[async_trait]
 pub trait Read {
@@ -54,18 +57,24 @@ pub trait Read {
 
     /// Returns the view from which [`Read::read`] answers, for requests that read more from it than one answer. `head`
     /// gives the index of the result, and the topics that it depends on.
-    async fn view_after<H>(&self, cx: &Context, blocking: Option<Blocking>, head: H) -> Result<View, Error>
-    where
-        H: Fn(&View) -> Result<Answer<()>, Error> + Send + Sync;
+    async fn view_after(
+        &self,
+        cx: &Context,
+        blocking: Option<Blocking>,
+        head: &ViewFn<'_, Answer<()>>,
+    ) -> Result<View, Error>;
 
     /// Returns the first view that has what the caller waits for, beginning with `seen`. `awaits` gives the topics of
     /// which a change may bring it, and `None` once it is there. Returns `None` after the timeout.
     ///
     /// # Errors
     /// [`Error::NoLeader`] if the server is cut off from the cluster, unless `seen` belongs to a stale read.
-    async fn view_when<A>(&self, seen: View, until: Instant, awaits: A) -> Result<Option<View>, Error>
-    where
-        A: Fn(&View) -> Result<Option<Interest>, Error> + Send + Sync;
+    async fn view_when(
+        &self,
+        seen: View,
+        until: Instant,
+        awaits: &ViewFn<'_, Option<Interest>>,
+    ) -> Result<Option<View>, Error>;
 
     /// Creates a cursor over the events for `interest` after `from`, as the sender of a request may read them.
     fn events(&self, cx: &Context, interest: Interest, from: Index) -> Cursor<'_>;
@@ -95,7 +104,7 @@ impl<R: Registry + ?Sized> Read for R {
         query: &Q,
         blocking: Option<Blocking>,
     ) -> Result<Answer<Q::Value>, Error> {
-        let view = self.view_after(cx, blocking, |view| view.head(query)).await?;
+        let view = self.view_after(cx, blocking, &|view| view.head(query)).await?;
         view.ask(query)
     }
 
@@ -107,10 +116,12 @@ impl<R: Registry + ?Sized> Read for R {
         View::new(self.hub().newest(), cx, self.access())
     }
 
-    async fn view_after<H>(&self, cx: &Context, blocking: Option<Blocking>, head: H) -> Result<View, Error>
-    where
-        H: Fn(&View) -> Result<Answer<()>, Error> + Send + Sync,
-    {
+    async fn view_after(
+        &self,
+        cx: &Context,
+        blocking: Option<Blocking>,
+        head: &ViewFn<'_, Answer<()>>,
+    ) -> Result<View, Error> {
         let view = self.consistent_view(cx).await?;
         let Some(Blocking { floor, until }) = blocking else {
             return Ok(view);
@@ -124,16 +135,18 @@ impl<R: Registry + ?Sized> Read for R {
             let head = head(view)?;
             Ok((head.index <= floor).then_some(head.interest))
         };
-        match self.view_when(view, until, awaits).await? {
+        match self.view_when(view, until, &awaits).await? {
             Some(view) => Ok(view),
             None => self.consistent_view(&cx.with_default_deadline()).await,
         }
     }
 
-    async fn view_when<A>(&self, seen: View, until: Instant, awaits: A) -> Result<Option<View>, Error>
-    where
-        A: Fn(&View) -> Result<Option<Interest>, Error> + Send + Sync,
-    {
+    async fn view_when(
+        &self,
+        seen: View,
+        until: Instant,
+        awaits: &ViewFn<'_, Option<Interest>>,
+    ) -> Result<Option<View>, Error> {
         let cx = seen.context().clone();
         let mut view = seen;
         let mut awaited = awaits(&view)?;

@@ -108,6 +108,11 @@ impl View {
         self.state.index()
     }
 
+    /// Version of the rules in force.
+    pub fn rules(&self) -> u32 {
+        self.state.rules()
+    }
+
     /// Revision of the key/value store.
     pub fn revision(&self) -> Revision {
         self.state.revision()

@@ -1,6 +1,6 @@
 //! Names and numbers of the registry. Each has its own type, so that they can't be confused.
 
-use std::{borrow::Borrow, fmt, sync::Arc};
+use std::{borrow::Borrow, cmp::Ordering, fmt, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -56,8 +56,25 @@ pub struct NameError {
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub struct $name(Arc<str>);
+
+        /// Byte order. Keys of neighbouring rows often share a name, which then needn't be read.
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                if Arc::ptr_eq(&self.0, &other.0) {
+                    return Ordering::Equal;
+                }
+                self.0.cmp(&other.0)
+            }
+        }
+
+        impl PartialOrd for $name {
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             /// Validates and creates a name.
@@ -75,7 +92,7 @@ macro_rules! name {
 
             /// Empty name, which sorts before all valid names. It is the start of ranges.
             pub fn least() -> Self {
-                Self(Arc::from(""))
+                Self(Arc::default())
             }
 
             /// Converts the name to the form in which names are compared: ASCII letters in lower case.
@@ -156,6 +173,9 @@ pub(crate) fn check_name(what: &str, text: &str) -> Result<(), NameError> {
             text.len(),
             crate::limits::NAME_BYTES_MAX
         ));
+    }
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return Ok(());
     }
     match text.chars().find(|c| c.is_control()) {
         Some(c) => refuse(format!("holds the control character {c:?}")),

@@ -365,9 +365,10 @@ impl Consensus {
 
     /// Returns the current status of Raft.
     pub fn status(&self) -> RaftStatus {
-        // A clone, because a borrow would block openraft.
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let members = metrics.membership_config.clone();
+        let metrics = self.raft.metrics();
+        // openraft can't publish its metrics during this borrow, which is shorter than one for a clone of them.
+        let metrics = metrics.borrow_watched();
+        let members = &metrics.membership_config;
         let role = match metrics.state {
             ServerState::Leader => spine_api::Role::Leader,
             ServerState::Follower => spine_api::Role::Follower,
@@ -384,10 +385,9 @@ impl Consensus {
             applied: metrics.last_applied.index().unwrap_or(0),
             voters: members
                 .voter_ids()
-                .filter_map(peer)
-                .map(|peer| peer.name)
+                .filter_map(|id| Some(members.get_node(&id)?.name.clone()))
                 .collect(),
-            ended: metrics.running_state.err().map(|error| error.to_string()),
+            ended: metrics.running_state.as_ref().err().map(ToString::to_string),
         }
     }
 

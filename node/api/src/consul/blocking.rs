@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{call::Call, error::Failure};
 use crate::{
     limits,
-    read::{Blocking, Read},
+    read::{Blocking, Read, ViewFn},
     registry::{Consistency, Error, NodeStatus},
     view::View,
 };
@@ -55,7 +55,7 @@ pub(crate) struct RequestedView {
 impl Call {
     /// Runs a query with the options of the request. Waits if the client already has the current result.
     pub(crate) async fn query<Q: Query>(&self, query: &Q) -> Result<QueryResult<Q::Value>, Failure> {
-        let requested = self.requested_view(|view| view.head(query)).await?;
+        let requested = self.requested_view(&|view| view.head(query)).await?;
         let answer = requested.view.ask(query)?;
         let mut headers = requested.headers(answer.index, &self.registry().status());
         headers.extend(self.restriction(answer.is_restricted));
@@ -92,10 +92,10 @@ impl Call {
     ///
     /// If the server stops while a request waits, the request gets the current result instead of a broken connection. If
     /// the server loses contact with the leader, a waiting request fails, unless stale reads are allowed.
-    pub(crate) async fn requested_view<H>(&self, head: H) -> Result<RequestedView, Failure>
-    where
-        H: Fn(&View) -> Result<Answer<()>, Error> + Send + Sync,
-    {
+    pub(crate) async fn requested_view(
+        &self,
+        head: &ViewFn<'_, Answer<()>>,
+    ) -> Result<RequestedView, Failure> {
         let (mut source, wait) = (self.source()?, self.wait()?);
         if self.params.has("cached") && !self.params.has("consistent") {
             source = self.cached_source();
@@ -106,7 +106,7 @@ impl Call {
                 floor,
                 until: Instant::now() + self.spread(wait),
             });
-            let view = match self.registry().view_after(&cx, blocking, &head).await {
+            let view = match self.registry().view_after(&cx, blocking, head).await {
                 Err(Error::NoLeader) if source == (Source::CacheMiss { or_hit: true }) => {
                     source = Source::CacheHit;
                     continue;

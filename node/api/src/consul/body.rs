@@ -20,7 +20,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     if !value.is_object() {
         return Err(Failure::Decode("the body is not a JSON object".into()));
     }
-    read(value, || parse(body)).map_err(Failure::Decode)
+    read(value, &|| parse(body)).map_err(Failure::Decode)
 }
 
 /// Decodes a body that is a list of objects.
@@ -30,7 +30,7 @@ pub(crate) fn decode_list<T: DeserializeOwned>(body: &[u8]) -> Result<Vec<T>, St
     elements
         .map(|(at, element)| {
             let again = || Ok(parse::<Vec<Value>>(body)?.swap_remove(at));
-            read(Value::Object(element), again).map_err(|wrong| format!("[{at}]: {wrong}"))
+            read(Value::Object(element), &again).map_err(|wrong| format!("[{at}]: {wrong}"))
         })
         .collect()
 }
@@ -43,22 +43,12 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
 
 /// Reads a structure from an object. An error names the field as the client wrote it. For that, `again`
 /// parses the same object once more.
-fn read<T: DeserializeOwned>(
-    object: Value,
-    again: impl FnOnce() -> Result<Value, String>,
-) -> Result<T, String> {
-    let error = match serde_json::from_value(fold(object)) {
-        Ok(read) => return Ok(read),
-        Err(error) => error,
-    };
-    let written = again()?;
-    let located = serde_path_to_error::deserialize::<_, T>(fold(written.clone()));
-    Err(match located {
-        Err(located) => match field_path(&written, located.path()) {
-            field_path if field_path.is_empty() => located.inner().to_string(),
-            field_path => format!("{field_path}: {}", located.inner()),
-        },
-        Ok(_) => error.to_string(),
+fn read<T: DeserializeOwned>(object: Value, again: &dyn Fn() -> Result<Value, String>) -> Result<T, String> {
+    serde_path_to_error::deserialize(fold(object)).or_else(|error| {
+        Err(match field_path(&again()?, error.path()) {
+            field_path if field_path.is_empty() => error.inner().to_string(),
+            field_path => format!("{field_path}: {}", error.inner()),
+        })
     })
 }
 
@@ -73,7 +63,7 @@ fn field_path(mut value: &Value, path: &Path) -> String {
             }
             Segment::Map { key } => {
                 let mut fields = value.as_object().into_iter().flatten();
-                let written = fields.find(|(name, _)| *name == key || folded(name) == *key);
+                let written = fields.find(|(name, _)| *name == key || folded((*name).clone()) == *key);
                 let (name, inner) = written.unwrap_or((key, &Value::Null));
                 if !field_path.is_empty() {
                     field_path.push('.');
@@ -114,15 +104,17 @@ fn fold(value: Value) -> Value {
 }
 
 /// Normalizes a field name: removes case and underscores.
-fn folded(name: &str) -> String {
-    name.replace('_', "").to_ascii_lowercase()
+fn folded(mut name: String) -> String {
+    name.retain(|letter| letter != '_');
+    name.make_ascii_lowercase();
+    name
 }
 
 fn fold_field((name, value): (String, Value)) -> Option<(String, Value)> {
     if value.is_null() {
         return None;
     }
-    let name = folded(&name);
+    let name = folded(name);
     let value = match value {
         value if CLIENTS_MAPS.contains(&name.as_str()) => value,
         Value::Object(addresses) if name == TAGGED_ADDRESSES => {

@@ -107,7 +107,7 @@ async fn list(call: Call) -> HandlerResult {
     };
     let (registry, cx) = (call.registry(), call.context(Consistency::Stale));
     let first = registry.consistent_view(&cx).await?;
-    let view = match registry.view_when(first, until, is_known).await {
+    let view = match registry.view_when(first, until, &is_known).await {
         Ok(Some(view)) => view,
         // The request gets the present events after the wait, or if the server stops.
         Ok(None) | Err(Error::ShuttingDown) => registry.newest_view(&cx),

@@ -104,9 +104,9 @@ impl Reply {
     }
 
     /// Compresses the body if it is long, not compressed yet, and the client accepts gzip.
-    pub(crate) fn packed(mut self, request: &HeaderMap) -> Self {
+    pub(crate) fn packed(mut self, is_gzip_accepted: bool) -> Self {
         let is_packed = self.headers.contains_key(header::CONTENT_ENCODING);
-        if is_packed || self.len() <= limits::GZIP_BYTES_MIN || !accepts_gzip(request) {
+        if is_packed || self.len() <= limits::GZIP_BYTES_MIN || !is_gzip_accepted {
             return self;
         }
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -189,21 +189,22 @@ mod tests {
     fn only_long_bodies_are_compressed_and_only_if_the_client_accepts_it() {
         let long = || Reply::text(StatusCode::OK, "x".repeat(limits::GZIP_BYTES_MIN + 1));
         for accept in ["gzip", "deflate, GZIP;q=0.5"] {
-            let packed = long().packed(&request(accept));
+            let packed = long().packed(accepts_gzip(&request(accept)));
             assert_eq!(packed.headers[header::CONTENT_ENCODING], "gzip", "{accept}");
             assert!(packed.body.len() < 100, "{accept}");
         }
         for accept in ["", "br", "gzip;q=0", "identity, gzip; q=0.0"] {
             assert!(
                 long()
-                    .packed(&request(accept))
+                    .packed(accepts_gzip(&request(accept)))
                     .headers
                     .get(header::CONTENT_ENCODING)
                     .is_none(),
                 "{accept}"
             );
         }
-        let short = Reply::text(StatusCode::OK, "x".repeat(limits::GZIP_BYTES_MIN)).packed(&request("gzip"));
+        let short = Reply::text(StatusCode::OK, "x".repeat(limits::GZIP_BYTES_MIN))
+            .packed(accepts_gzip(&request("gzip")));
         assert!(short.headers.get(header::CONTENT_ENCODING).is_none());
     }
 

@@ -1,6 +1,10 @@
 //! Routing: maps paths to handlers, and does the steps that all requests share.
 
-use std::{pin::Pin, sync::Arc};
+use std::{
+    collections::HashMap,
+    pin::Pin,
+    sync::{Arc, LazyLock},
+};
 
 use axum::{body::Body, extract::Request};
 use bytes::{Bytes, BytesMut};
@@ -15,7 +19,7 @@ use super::{
     event, forbidden, health, kv, metrics, operator,
     params::Params,
     prepared_query,
-    reply::Reply,
+    reply::{Reply, accepts_gzip},
     secret, session, snapshot, status, txn, unsupported,
     wire::Encoding,
 };
@@ -144,25 +148,28 @@ fn all_routes() -> impl Iterator<Item = &'static Route> {
     TABLES.iter().copied().flatten()
 }
 
+/// Greatest number of slashes in the path of a route.
+const ROUTE_SLASHES_MAX: usize = 6;
+
 /// Mount at which values are encoded in hexadecimal. It contains the same keys.
 const HEX_MOUNT: &str = "/hex";
 
 /// Handles a request.
 pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
-    let turns = dialect.sending.clone();
-    let reply = match handle(dialect.clone(), &parts, body).await {
+    let is_gzip_accepted = accepts_gzip(&parts.headers);
+    let reply = match handle(dialect.clone(), parts, body).await {
         Ok(reply) => reply,
         Err(failure) => forbidden::explained(failure, &*dialect.registry).reply(),
     };
     let policy = forbidden::default_policy(&*dialect.registry);
     let reply = reply.with(DEFAULT_ACL_POLICY, HeaderValue::from_static(policy));
-    reply.packed(&parts.headers).into_response(&turns)
+    reply.packed(is_gzip_accepted).into_response(&dialect.sending)
 }
 
 const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 
-async fn handle(dialect: Arc<Dialect>, parts: &Parts, body: Body) -> HandlerResult {
+async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResult {
     let whole = parts.uri.path();
     let (path, encoding) = match whole.strip_prefix(HEX_MOUNT) {
         Some(path) if path.starts_with("/v1/kv/") || path == "/v1/kv" => (path, Encoding::Hex),
@@ -202,24 +209,37 @@ async fn handle(dialect: Arc<Dialect>, parts: &Parts, body: Body) -> HandlerResu
         path: whole.to_owned(),
         rest: rest.to_owned(),
         params,
-        headers: parts.headers.clone(),
+        headers: parts.headers,
         body,
         encoding,
         peer: client_address::of(&parts.extensions),
     };
     match upload {
-        Some(upload) => snapshot::restore(call, upload).await,
+        // Boxed, so that other requests needn't have room for its large state.
+        Some(upload) => Box::pin(snapshot::restore(call, upload)).await,
         None => handler(call).await,
     }
 }
 
 /// Finds the longest route that matches a path, and the rest of the path.
 fn find(path: &str) -> Option<(&'static Route, &str)> {
-    let fits = all_routes().filter_map(|route| route.rest(path).map(|rest| (route, rest)));
-    fits.max_by_key(|(route, _)| route.path.len())
+    static BY_STEM: LazyLock<HashMap<&str, &Route>> =
+        LazyLock::new(|| all_routes().map(|route| (route.stem(), route)).collect());
+    let parents = path
+        .match_indices('/')
+        .take(ROUTE_SLASHES_MAX)
+        .map(|(at, _)| &path[..at]);
+    let stems = parents.chain([path]);
+    let routes = stems.filter_map(|stem| BY_STEM.get(stem).copied());
+    routes.filter_map(|route| Some((route, route.rest(path)?))).last()
 }
 
 impl Route {
+    /// Path without a slash at its end.
+    fn stem(&self) -> &'static str {
+        self.path.strip_suffix('/').unwrap_or(self.path)
+    }
+
     fn rest<'a>(&self, path: &'a str) -> Option<&'a str> {
         match self.path.strip_suffix('/') {
             // Matches only `/`, not every path.
@@ -306,6 +326,8 @@ async fn to_ui(_call: Call) -> HandlerResult {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
 
     fn path_of(path: &str) -> Option<(&'static str, &str)> {
@@ -372,13 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn each_path_has_one_route() {
-        for (n, route) in ROUTES.iter().enumerate() {
-            assert!(
-                ROUTES[..n].iter().all(|other| other.path != route.path),
-                "{}",
-                route.path
-            );
+    fn each_route_is_found_by_its_path_and_by_those_below_it() {
+        for route in all_routes() {
+            assert_eq!(path_of(route.path), Some((route.path, "")));
+            if route.path.ends_with('/') && route.path != "/" {
+                assert_eq!(path_of(&format!("{}a/b", route.path)), Some((route.path, "a/b")));
+            }
         }
+        let stems: HashSet<&str> = all_routes().map(Route::stem).collect();
+        assert_eq!(stems.len(), all_routes().count(), "each path has one route");
     }
 }

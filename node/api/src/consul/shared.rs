@@ -201,7 +201,7 @@ impl SharedResponses {
     }
 
     /// Creates a long response on a separate thread, once a permit is available.
-    async fn make<T: Send + 'static>(&self, response: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn make<T: Send + 'static>(&self, response: Box<dyn FnOnce() -> T + Send>) -> T {
         let turn = self.making.clone().acquire_owned().await;
         let made = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -289,7 +289,7 @@ impl Call {
         let (dialect, key) = (self.dialect.clone(), ResponseKey::of(&self, near));
         let answers = &dialect.answers;
         let find = |view: &View| answers.find(&*key.in_view(view, &query)?, &query, view, newest);
-        let requested = self.requested_view(|view| Ok(find(view)?.head())).await?;
+        let requested = self.requested_view(&|view| Ok(find(view)?.head())).await?;
         let shared = find(&requested.view)?;
         let headers = requested.headers(shared.index, &self.registry().status());
         let made = shared.reply.get_or_try_init(async || {
@@ -298,11 +298,11 @@ impl Call {
             let make = move || -> Result<Reply, Error> {
                 let answer = view.ask(&query)?;
                 let restriction = self.restriction(answer.is_restricted);
-                let reply = encode(&self, answer.value).packed(&self.headers);
+                let reply = encode(&self, answer.value).packed(accepts_gzip(&self.headers));
                 Ok(reply.with_all(restriction))
             };
             let reply = if is_large {
-                answers.make(make).await?
+                answers.make(Box::new(make)).await?
             } else {
                 make()?
             };
@@ -409,10 +409,10 @@ mod tests {
     async fn a_long_response_is_created_on_another_thread() {
         let answers = SharedResponses::default();
         let (tell, told) = std::sync::mpsc::channel();
-        let make = answers.make(move || {
+        let make = answers.make(Box::new(move || {
             told.recv().expect("told to go on");
             Reply::empty(StatusCode::OK)
-        });
+        }));
         let rest = async { tell.send(()).expect("a receiver") };
         let (reply, ()) = tokio::join!(make, rest);
         assert_eq!(reply.len(), 0);

@@ -79,7 +79,7 @@ async fn save(call: Call) -> HandlerResult {
         limits::SNAPSHOTS_SENT_MAX,
     )?;
     // The snapshot is the state at one moment, whatever changes later, so nothing waits for a change.
-    let requested = call.requested_view(|view| view.head(&WholeState)).await?;
+    let requested = call.requested_view(&|view| view.head(&WholeState)).await?;
     let Answer { value: state, .. } = requested.view.ask(&WholeState)?;
     let header = state.header();
     let status = call.registry().status();

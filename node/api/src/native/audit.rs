@@ -138,7 +138,7 @@ impl RecordSender {
                 let head = view.head(&self.rest)?;
                 Ok((head.index < self.rest.from).then_some(head.interest))
             };
-            if self.registry.view_when(view, until, awaits).await?.is_none() {
+            if self.registry.view_when(view, until, &awaits).await?.is_none() {
                 return Ok(self.message(Vec::new()));
             }
         }

@@ -273,7 +273,7 @@ impl Observer {
         };
         let registry = &self.api.registry;
         let newest = registry.newest_view(&self.cx);
-        let changed = registry.view_when(newest, quiet, is_known).await?;
+        let changed = registry.view_when(newest, quiet, &is_known).await?;
         let view = changed.unwrap_or_else(|| registry.newest_view(&self.cx));
         let (front, header) = self.api.ask_view(&view, &query)?;
         let front = front?;

@@ -54,7 +54,7 @@ fn fixed() -> Value {
 
 /// Reads the settings.
 pub(super) async fn get(call: Call) -> HandlerResult {
-    let requested = call.requested_view(|view| view.head(&MeshCa)).await?;
+    let requested = call.requested_view(&|view| view.head(&MeshCa)).await?;
     requested
         .view
         .require(Need::unnamed(Access::Read, Resource::Operator))?;

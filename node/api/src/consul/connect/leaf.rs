@@ -29,7 +29,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
         let renewal = Duration::from_millis(leaf.term.renew_at.0.saturating_sub(view.wall().0));
         let until = Instant::now() + call.spread(wait).min(renewal);
         let is_known = |view: &View| Ok((index(view, &leaf)? == known).then(|| vec![Topic::CaRoots]));
-        view = match registry.view_when(view, until, is_known).await {
+        view = match registry.view_when(view, until, &is_known).await {
             Ok(_) | Err(Error::ShuttingDown) => registry.newest_view(&cx),
             Err(error) => return Err(error.into()),
         };
