@@ -20,7 +20,11 @@ use self::{
     finding::Verdict,
     judge::{AdvertisedAddress, Diagnosis},
 };
-use super::{Connection, Printing, Streams, exit::Failure, print};
+use super::{
+    Connection, Printing, Streams,
+    exit::{Failure, is_not_serving},
+    print,
+};
 use crate::world::{
     clock::{Clock, OsClock},
     net::{Net, OsNet, host_and_port},
@@ -28,6 +32,10 @@ use crate::world::{
 
 /// Timeout for a connection. A port that takes longer counts as closed.
 const REACHED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Remedy for a cluster without a quorum.
+const RESTORE_QUORUM: &str = "nothing can be written: start the servers that are down; if they are lost permanently, spine \
+                              recover starts a new cluster from the data of one that is left: see deploy/runbooks/lost-quorum.md";
 
 /// Check a cluster for problems and say how to solve them. The exit code is 1 if a check fails.
 #[derive(Args, Debug)]
@@ -76,11 +84,21 @@ pub(super) async fn gather(
 }
 
 /// Lists the members. Without a leader, the list is the one that the asked server knows.
-async fn members(client: &Client) -> Result<v1::ListMembersResponse, Error> {
-    match client.members.overview().await {
+async fn members(client: &Client) -> Result<v1::ListMembersResponse, Failure> {
+    let listed = match client.members.overview().await {
         Err(Error::NoLeader | Error::Deadline(_)) => client.stale().members.overview().await,
         listed => listed,
-    }
+    };
+    listed.map_err(|error| {
+        if is_not_serving(&error) {
+            // The usual remedy would be to run this command.
+            Failure::Other(format!(
+                "{error}; name another server with --addr. Without a quorum {RESTORE_QUORUM}"
+            ))
+        } else {
+            error.into()
+        }
+    })
 }
 
 async fn server(connection: &Connection, member: v1::Member) -> ServerFacts {

@@ -124,8 +124,7 @@ fn remedy(error: &Error) -> Option<String> {
         }
         Error::Deadline(_) => "retry with a longer --timeout, or read with --stale",
         Error::Overloaded(_) => "retry later",
-        // The server was reached: it refused, or said nothing, as one without a quorum does.
-        Error::Unreachable(reason) if reason.status().is_none_or(|status| status.source().is_none()) => {
+        _ if is_not_serving(error) => {
             "wait until it serves, or name others with --addr; spine doctor says what is wrong"
         }
         Error::Unreachable(_) => "start a node there, or name others with --addr or SPINE_ADDR",
@@ -135,6 +134,11 @@ fn remedy(error: &Error) -> Option<String> {
         _ => return None,
     };
     Some(text.to_owned())
+}
+
+/// Returns true if a server was reached, but refused or said nothing, as one without a quorum does.
+pub(super) fn is_not_serving(error: &Error) -> bool {
+    matches!(error, Error::Unreachable(reason) if reason.status().is_none_or(|status| status.source().is_none()))
 }
 
 /// Joins a text to one line, because scripts read errors line by line.

@@ -101,6 +101,35 @@ fn the_doctor_finds_a_healthy_cluster_well_and_names_the_server_that_is_down() {
 }
 
 #[test]
+fn without_a_quorum_the_commands_say_what_is_known_and_what_to_do() {
+    let place = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(place.path());
+    cluster.kill(1);
+    cluster.kill(2);
+    let address = cluster.grpc(0).to_string();
+    let said = |command: &[&str]| {
+        let output = run(&[command, &["--addr", &address, "--timeout", "2s"]].concat());
+        text(&[output.stdout, output.stderr].concat())
+    };
+    let names_the_way_out = |said: &str| said.contains("spine recover") && said.contains("lost-quorum.md");
+    wait::until_true("no member is called alive", PATIENCE, || {
+        said(&["members", "--stale"]).matches(" unknown ").count() == 3
+    });
+    wait::until_true("the doctor names the runbook", PATIENCE, || {
+        names_the_way_out(&said(&["doctor"]))
+    });
+
+    // After a restart the server isn't ready, and can't even list the members.
+    cluster.kill(0);
+    cluster.spawn(0);
+    let advice = wait::until("the server waits for the others", PATIENCE, || {
+        Some(said(&["doctor"])).filter(|said| said.contains("missing n2"))
+    });
+    assert!(names_the_way_out(&advice), "{advice}");
+    assert!(!advice.contains("spine doctor"), "{advice}");
+}
+
+#[test]
 fn the_doctor_looks_at_a_directory_without_a_server() {
     let place = tempfile::tempdir().unwrap();
     let directory = place.path().to_str().unwrap();

@@ -14,6 +14,7 @@ use std::{
 use spine_client::{Error, proto as v1};
 
 use self::protection::peer_tls;
+use super::RESTORE_QUORUM;
 use super::finding::Finding;
 
 /// Facts about a cluster.
@@ -214,13 +215,7 @@ fn quorum(facts: &ClusterFacts) -> Vec<Finding> {
     let measured = format!("{live} of {voters} voters answer, {needed} are needed");
     let mut findings = Vec::new();
     if !votes.have_quorum() {
-        findings.push(Finding::fail(
-            CHECK,
-            "",
-            measured.clone(),
-            "nothing can be written: start the servers that are down; if they are lost permanently, spine recover starts a new \
-             cluster from the data of one that is left: see deploy/runbooks/lost-quorum.md",
-        ));
+        findings.push(Finding::fail(CHECK, "", measured.clone(), RESTORE_QUORUM));
     } else if live == needed {
         findings.push(Finding::warn(
             CHECK,
