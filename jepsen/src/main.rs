@@ -171,7 +171,9 @@ impl Run {
         let directory = match self.directory {
             Some(directory) => directory,
             None => {
-                Path::new("jepsen-results").join(format!("{}-seed-{}", unix_seconds(), self.options.seed))
+                // With the faults in their names, different runs may begin in the same second.
+                let (faults, seed) = (self.fault.join("-"), self.options.seed);
+                Path::new("jepsen-results").join(format!("{}-{faults}-seed-{seed}", unix_seconds()))
             }
         };
         if directory.exists() {

@@ -2,10 +2,10 @@
 
 use std::ffi::OsStr;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use spine_testbed::process::Process;
@@ -130,23 +130,55 @@ fn build() -> PathBuf {
     profile.join("spine")
 }
 
-/// Address of the loopback interface on which no process listens now. Each address is returned only once in this process.
-///
-/// Its port is below those that the system gives to outgoing connections, and to listeners that name none. Another process
-/// could take one of those before the server under test listens.
+/// Ports for servers under test. They are below those that the system gives to outgoing connections, and to listeners that
+/// name none. Another process could take one of those before the server listens.
+const PORTS: Range<u16> = 10_000..30_000;
+/// Number of ports that a process claims at once.
+const BLOCK: u16 = 200;
+
+/// Address of the loopback interface on which no process listens now. No other call returns it, also not in a test program
+/// that runs at the same time.
 pub fn free_address() -> SocketAddr {
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 20_000;
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Processes that run at the same time begin with different ports.
-    let begin = std::process::id().wrapping_mul(97);
-    let addresses = std::iter::repeat_with(|| {
-        let at = begin.wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        let port = u16::try_from(FIRST + at).expect("below 32,768");
-        SocketAddr::from((Ipv4Addr::LOCALHOST, port))
-    });
-    let mut tried = addresses.take(COUNT as usize);
-    tried
-        .find(|address| TcpListener::bind(address).is_ok())
-        .expect("the loopback has a free port")
+    static CLAIMED: Mutex<ClaimedPorts> = Mutex::new(ClaimedPorts::NONE);
+    CLAIMED.lock().expect("no test has run out of ports").take()
+}
+
+/// Blocks of ports that belong to one process. It claims a block by listening on its first port until it ends.
+struct ClaimedPorts {
+    claims: Vec<TcpListener>,
+    unused: Range<u16>,
+}
+
+impl ClaimedPorts {
+    const NONE: Self = Self {
+        claims: Vec::new(),
+        unused: 0..0,
+    };
+
+    fn take(&mut self) -> SocketAddr {
+        let listen = |port| Some((port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?));
+        loop {
+            if let Some((port, _)) = self.unused.find_map(listen) {
+                return (Ipv4Addr::LOCALHOST, port).into();
+            }
+            let mut blocks = PORTS.step_by(BLOCK.into());
+            let (first, claim) = blocks.find_map(listen).expect("the loopback has free ports");
+            self.claims.push(claim);
+            self.unused = first + 1..first + BLOCK;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::{BLOCK, ClaimedPorts};
+
+    #[test]
+    fn two_owners_never_get_the_same_port() {
+        let (mut one, mut other) = (ClaimedPorts::NONE, ClaimedPorts::NONE);
+        let taken = (0..2 * BLOCK).flat_map(|_| [one.take(), other.take()]);
+        assert_eq!(taken.collect::<BTreeSet<_>>().len(), 4 * usize::from(BLOCK));
+    }
 }

@@ -137,6 +137,20 @@ impl RollingUpgrade {
     }
 }
 
+/// `cargo x ci` runs this test before all others, so that no compiler runs beside their servers.
+#[test]
+fn each_release_builds() {
+    for release in release::all() {
+        let output = Command::new(release.binary()).arg("--version").output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            printed.contains(&release.version),
+            "{}: {printed}",
+            release.version
+        );
+    }
+}
+
 #[test]
 fn three_servers_are_upgraded_under_load_taken_back_and_upgraded_again() {
     let release = release::all().pop().expect("there is one");

@@ -25,6 +25,7 @@
 )]
 
 mod breaks;
+mod ci;
 mod debian;
 mod install;
 mod packaging;
@@ -35,56 +36,56 @@ mod workspace;
 
 use std::process::ExitCode;
 
-use run::Group;
+use run::Plan;
 use workspace::Workspace;
 
 /// One subcommand of `cargo x`.
 struct Command {
     name: &'static str,
     purpose: &'static str,
-    groups: fn(&Workspace) -> Vec<Group>,
+    plan: fn(&Workspace) -> Plan,
 }
 
 const COMMANDS: &[Command] = &[
     Command {
         name: "check",
         purpose: "formatting, clippy, rustdoc; warnings are errors",
-        groups: |workspace| vec![Group::alone(stages::check(workspace))],
+        plan: |workspace| stages::check(workspace).into(),
     },
     Command {
         name: "test",
         purpose: "every test that needs neither network nor privilege",
-        groups: |workspace| vec![Group::alone(stages::test(workspace))],
+        plan: |workspace| stages::test(workspace).into(),
     },
     Command {
         name: "python",
         purpose: "the tests of client/python",
-        groups: |workspace| vec![Group::alone(stages::python(workspace))],
+        plan: |workspace| stages::python(workspace).into(),
     },
     Command {
         name: "compat",
         purpose: "real clients of others, both tutorials and the demo",
-        groups: |workspace| vec![Group::alone(stages::compat(workspace))],
+        plan: |workspace| stages::compat(workspace).into(),
     },
     Command {
         name: "upgrade",
         purpose: "earlier releases, built from the history, upgraded under load",
-        groups: |workspace| vec![Group::alone(stages::upgrade(workspace))],
+        plan: |workspace| stages::upgrade(workspace).into(),
     },
     Command {
         name: "faults",
         purpose: "kills, partitions and power cuts (root)",
-        groups: |workspace| vec![Group::alone(stages::faults(workspace))],
+        plan: |workspace| stages::faults(workspace).into(),
     },
     Command {
         name: "sim",
         purpose: "seeds of the simulation, and that each repeats; with --seed N or --seeds A..B just those",
-        groups: |workspace| vec![Group::alone(stages::sim(workspace, stages::ALL_SEEDS))],
+        plan: |workspace| stages::sim(workspace, stages::ALL_SEEDS).into(),
     },
     Command {
         name: "ci",
         purpose: "all of the above, with fewer rounds of faults and seeds",
-        groups: stages::ci,
+        plan: ci::plan,
     },
 ];
 
@@ -111,21 +112,21 @@ fn main() -> ExitCode {
     if name == "package" {
         return packaging::run(&workspace, rest);
     }
-    let groups = match command {
+    let plan = match command {
         Some(_) if rest.first().is_some_and(|first| first == "--breaks") => {
             match breaks::stages(&workspace, &rest[1..]) {
-                Ok(stages) => vec![Group::alone(stages)],
+                Ok(stages) => stages.into(),
                 Err(error) => {
                     eprintln!("cargo x: {error}");
                     return ExitCode::FAILURE;
                 }
             }
         }
-        Some(_) if !rest.is_empty() => vec![Group::alone(vec![stages::simulate(&workspace, rest)])],
-        Some(command) => (command.groups)(&workspace),
-        None => vec![Group::alone(stages::bench(&workspace, rest))],
+        Some(_) if !rest.is_empty() => stages::simulate(&workspace, rest).into(),
+        Some(command) => (command.plan)(&workspace),
+        None => stages::bench(&workspace, rest).into(),
     };
-    let tally = run::all(groups);
+    let tally = run::all(plan);
     println!("{tally}");
     if tally.is_green() {
         ExitCode::SUCCESS

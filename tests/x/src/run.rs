@@ -55,44 +55,61 @@ impl Stage {
     }
 }
 
-/// Stages that run at the same time, in two sequences.
-pub(crate) struct Group {
-    /// First sequence.
-    pub(crate) stages: Vec<Stage>,
-    /// Second sequence. It has a lower priority, and uses the processor time that the first one leaves. Each line of its
-    /// output begins with the name of the stage.
-    pub(crate) beside: Vec<Stage>,
+/// Order in which stages run.
+pub(crate) enum Plan {
+    /// One stage.
+    Stage(Stage),
+    /// Parts that run one after another.
+    Sequence(Vec<Plan>),
+    /// Parts that run at the same time. Each line of their output begins with the name of its stage.
+    Parallel(Vec<Plan>),
+    /// A part that gets only the processor time that the others leave.
+    Idle(Box<Plan>),
 }
 
-impl Group {
-    /// Stages that run one after another, with nothing beside them.
-    pub(crate) fn alone(stages: Vec<Stage>) -> Self {
-        let beside = Vec::new();
-        Self { stages, beside }
-    }
-
-    fn run(self) -> Vec<StageResult> {
-        let Self { stages, beside } = self;
-        thread::scope(|scope| {
-            let beside = scope.spawn(|| {
-                if !beside.is_empty() {
-                    give_way();
-                }
-                let named = beside.into_iter().map(|stage| {
-                    let prefix = format!("{} | ", stage.name);
-                    one(stage, &prefix)
-                });
-                named.collect::<Vec<_>>()
-            });
-            let mut ended: Vec<StageResult> = stages.into_iter().map(|stage| one(stage, "")).collect();
-            ended.extend(beside.join().expect("a stage that fails says so"));
-            ended
-        })
+impl From<Stage> for Plan {
+    fn from(stage: Stage) -> Self {
+        Self::Stage(stage)
     }
 }
 
-/// Priority (nice value) of the second sequence, which gets a third of the processor time that another program gets.
-const NICE: &str = "5";
+impl From<Vec<Stage>> for Plan {
+    fn from(stages: Vec<Stage>) -> Self {
+        Self::Sequence(stages.into_iter().map(Self::Stage).collect())
+    }
+}
+
+impl Plan {
+    fn run(self, is_alone: bool) -> Vec<StageResult> {
+        match self {
+            Self::Stage(stage) if is_alone => vec![one(stage, "")],
+            Self::Stage(stage) => {
+                let prefix = format!("{} | ", stage.name);
+                vec![one(stage, &prefix)]
+            }
+            Self::Sequence(parts) => parts.into_iter().flat_map(|part| part.run(is_alone)).collect(),
+            Self::Parallel(parts) => on_threads(parts, |part| part.run(false)),
+            Self::Idle(part) => on_threads(vec![*part], |part| {
+                give_way();
+                part.run(is_alone)
+            }),
+        }
+    }
+}
+
+/// Runs each part on a thread of its own, and waits for all.
+fn on_threads(parts: Vec<Plan>, run: impl Fn(Plan) -> Vec<StageResult> + Sync) -> Vec<StageResult> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = parts.into_iter().map(|part| scope.spawn(|| run(part))).collect();
+        let ended = threads.into_iter().map(thread::ScopedJoinHandle::join);
+        ended
+            .flat_map(|results| results.expect("a stage that fails says so"))
+            .collect()
+    })
+}
+
+/// Lowest priority (nice value).
+const NICE: &str = "19";
 
 /// Lowers the priority of this thread. On Linux, each thread has a priority of its own, which the programs that it starts
 /// inherit.
@@ -116,8 +133,9 @@ struct StageResult {
 /// Runs every stage, also after an earlier one has failed, so that one run shows everything that is wrong.
 ///
 /// A stage that fails without a failed test counts as one failure. Otherwise the totals would hide it.
-pub(crate) fn all(groups: Vec<Group>) -> Tally {
-    let ended: Vec<StageResult> = groups.into_iter().flat_map(Group::run).collect();
+pub(crate) fn all(plan: Plan) -> Tally {
+    let start = Instant::now();
+    let ended = plan.run(true);
     let mut total = Tally::default();
     println!(
         "\n{:34} {:>8} {:>8} {:>9}",
@@ -135,7 +153,7 @@ pub(crate) fn all(groups: Vec<Group>) -> Tally {
         }
         total += stage.tally;
     }
-    println!();
+    println!("{:34} {:>27.1}\n", "whole run", start.elapsed().as_secs_f64());
     total
 }
 
@@ -211,7 +229,7 @@ fn pass_on(output: impl Read, prefix: &str, mut see: impl FnMut(&str)) -> io::Re
 mod tests {
     use std::process::Command;
 
-    use super::{Group, Stage};
+    use super::{Plan, Stage};
     use crate::tally::Tally;
 
     fn shell(script: &str) -> Command {
@@ -222,11 +240,11 @@ mod tests {
 
     /// Totals of stages that run one after another.
     fn all(stages: Vec<Stage>) -> Tally {
-        super::all(vec![Group::alone(stages)])
+        super::all(stages.into())
     }
 
     #[test]
-    fn a_group_runs_side_by_side_and_counts_both_sides() {
+    fn parallel_parts_run_at_the_same_time_and_all_count() {
         let place = tempfile::tempdir().unwrap();
         let pipe = place.path().join("pipe");
         let made = Command::new("mkfifo").arg(&pipe).status().unwrap();
@@ -234,15 +252,26 @@ mod tests {
         // A pipe opens only once it has both a reader and a writer.
         let reads = format!("timeout 20 cat {}", pipe.display());
         let writes = format!("echo '2 passed in 0.1s' | timeout 20 tee {}", pipe.display());
-        let group = Group {
-            stages: vec![Stage::tests("reads", shell(&reads))],
-            beside: vec![
+        let plan = Plan::Parallel(vec![
+            Stage::tests("reads", shell(&reads)).into(),
+            vec![
                 Stage::tool("writes", shell(&writes)),
-                Stage::tool("gives way", shell("test $(nice) -ge 5")),
                 Stage::tool("fails", shell("exit 3")),
-            ],
-        };
-        assert_eq!(super::all(vec![group]), Tally { passed: 2, failed: 1 });
+            ]
+            .into(),
+        ]);
+        assert_eq!(super::all(plan), Tally { passed: 2, failed: 1 });
+    }
+
+    #[test]
+    fn only_an_idle_part_has_the_lowest_priority() {
+        let own = Command::new("nice").output().unwrap().stdout;
+        let has_priority = |nice: &str| Stage::tool(nice, shell(&format!("test $(nice) = {nice}"))).into();
+        let plan = Plan::Sequence(vec![
+            Plan::Idle(Box::new(has_priority("19"))),
+            has_priority(String::from_utf8(own).unwrap().trim()),
+        ]);
+        assert_eq!(super::all(plan), Tally::default());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use spine_x::cargo::cargo;
 
 use crate::debian;
 use crate::install;
-use crate::run::{Group, Stage};
+use crate::run::Stage;
 use crate::workspace::Workspace;
 
 /// Formatting, lints and documentation, each with warnings as errors.
@@ -35,13 +35,13 @@ pub(crate) fn test(workspace: &Workspace) -> Vec<Stage> {
     vec![tests(workspace), embedding(workspace)]
 }
 
-fn tests(workspace: &Workspace) -> Stage {
+pub(crate) fn tests(workspace: &Workspace) -> Stage {
     let test = in_root(workspace, ["test", "--workspace", "--no-fail-fast"]);
     Stage::tests("cargo test", test)
 }
 
 /// Test of a program outside of the workspace that has a registry embedded.
-fn embedding(workspace: &Workspace) -> Stage {
+pub(crate) fn embedding(workspace: &Workspace) -> Stage {
     let test = in_root(workspace, ["test", "--workspace", "--test", "embedding"]);
     Stage::tests("embedding", test)
 }
@@ -76,99 +76,75 @@ fn programs(workspace: &Workspace) -> Stage {
 }
 
 /// Installs the system packages that the stages below need.
-fn system() -> Stage {
+pub(crate) fn system() -> Stage {
     Stage::prepared("system packages", debian::packages)
 }
 
-/// Unmodified third-party clients, which the tests install by name from their registries, both tutorials, and the demo.
-pub(crate) fn compat(workspace: &Workspace) -> Vec<Stage> {
-    vec![programs(workspace), clients(workspace)]
-}
+/// Test programs with unmodified third-party clients, which they install by name from their registries, both tutorials, and
+/// the demo. The three lists take about the same time.
+pub(crate) const COMPAT: [&[&str]; 3] = [
+    &["host_agent", "tutorial", "demo", "dns", "backups"],
+    &["etcd_compat", "consul_compat", "envoy", "browser"],
+    &["packages", "guide", "mirror", "monitoring"],
+];
 
-fn clients(workspace: &Workspace) -> Stage {
-    staged(
-        "compat",
-        workspace,
-        &[
-            "tutorial",
-            "demo",
-            "packages",
-            "consul_compat",
-            "etcd_compat",
-            "dns",
-            "envoy",
-            "host_agent",
-            "mirror",
-            "browser",
-            "backups",
-            "guide",
-            "monitoring",
-        ],
-    )
+pub(crate) fn compat(workspace: &Workspace) -> Vec<Stage> {
+    let mut stages = vec![programs(workspace)];
+    stages.extend(staged(workspace, &COMPAT.concat()));
+    stages
 }
 
 /// Upgrades of servers of earlier releases, with the data that they have written.
 pub(crate) fn upgrade(workspace: &Workspace) -> Vec<Stage> {
-    vec![programs(workspace), releases(workspace)]
+    let mut stages = vec![programs(workspace)];
+    stages.extend(staged(workspace, &["upgrade"]));
+    stages
 }
 
-fn releases(workspace: &Workspace) -> Stage {
-    staged("upgrade", workspace, &["upgrade"])
-}
+/// Test programs that kill servers and cut the power of disks. The two lists take about the same time.
+pub(crate) const CRASHES: [&[&str]; 2] = [&["powercut_storage", "crash"], &["life", "runbooks"]];
+
+/// Test programs that measure elections, flushes and leases.
+pub(crate) const TIMED_FAULTS: &[&str] = &["failover", "slow_disk", "starved"];
 
 /// Kills, partitions and power cuts. They mount loop devices and cut their power, which needs root.
 pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
-    let mut stages = vec![programs(workspace), breakdowns(workspace, "5")];
-    stages.extend(jepsen(workspace, "32s"));
-    stages.push(staged(
-        "jepsen, nemesis and outage",
-        workspace,
-        &["nemesis", "outage"],
-    ));
+    let mut breakdowns = stage_tests(workspace, &[&CRASHES.concat(), TIMED_FAULTS].concat());
+    breakdowns.env("SPINE_ROUNDS", "5");
+    let mut stages = vec![programs(workspace), Stage::tests("faults", breakdowns)];
+    stages.extend(jepsen_on_keys(workspace, "32s"));
+    stages.extend(jepsen_on_services(workspace));
+    stages.extend(staged(workspace, &["nemesis", "outage"]));
     stages
 }
 
-/// Tests with kills and power cuts. Each plays this number of rounds.
-fn breakdowns(workspace: &Workspace, rounds: &str) -> Stage {
-    let tests = [
-        "powercut_storage",
-        "crash",
-        "failover",
-        "life",
-        "slow_disk",
-        "starved",
-        "runbooks",
-    ];
-    let mut run = stage_tests(workspace, &tests);
-    run.env("SPINE_ROUNDS", rounds);
-    Stage::tests("faults", run)
-}
-
-/// Harness in `jepsen/`. It first checks that it finds errors and that its faults have an effect, then tests clusters of
-/// three servers. The workloads on keys run for the given time under each fault.
-fn jepsen(workspace: &Workspace, time: &str) -> Vec<Stage> {
-    let mut stages = vec![
-        harness("jepsen, self-test", workspace, &["self-test"]),
-        harness("jepsen, doctor", workspace, &["doctor"]),
-    ];
+/// Harness in `jepsen/`. It first checks that it finds errors and that its faults have an effect, then tests the keys of three
+/// servers, for the given time under each fault.
+pub(crate) fn jepsen_on_keys(workspace: &Workspace, time: &str) -> Vec<Stage> {
     let keys = "set,register,watch,append,lock,lease";
     // The servers ask for credentials, which are revoked while clients use them.
     let governed = "revocation,set,register,watch,append,lock,lease";
-    let runs = [
-        ("kill", governed, time),
-        ("pause", keys, time),
-        ("partition", governed, time),
-        ("power_cut", keys, time),
-        // Whether dead instances are removed shows only after some time.
-        ("route", "catalog,outage", "32s"),
-    ];
-    for (fault, workload, time) in runs {
-        let name = format!("jepsen under {fault}");
-        let arguments = ["run", "--workload", workload, "--time", time, "--fault", fault];
-        stages.push(harness(&name, workspace, &arguments));
-    }
-    stages.push(mesh_under_faults(workspace));
-    stages
+    vec![
+        harness("jepsen, self-test", workspace, &["self-test"]),
+        harness("jepsen, doctor", workspace, &["doctor"]),
+        under_fault(workspace, "kill", governed, time),
+        under_fault(workspace, "pause", keys, time),
+        under_fault(workspace, "partition", governed, time),
+        under_fault(workspace, "power_cut", keys, time),
+    ]
+}
+
+/// The harness's workloads on services. Whether dead instances are removed shows only after some time.
+pub(crate) fn jepsen_on_services(workspace: &Workspace) -> Vec<Stage> {
+    vec![
+        under_fault(workspace, "route", "catalog,outage", "32s"),
+        mesh_under_faults(workspace),
+    ]
+}
+
+fn under_fault(workspace: &Workspace, fault: &str, workload: &str, time: &str) -> Stage {
+    let arguments = ["run", "--workload", workload, "--time", time, "--fault", fault];
+    harness(&format!("jepsen under {fault}"), workspace, &arguments)
 }
 
 /// Traffic through real sidecars, while servers are killed, paused and cut off.
@@ -211,7 +187,7 @@ pub(crate) const ALL_SEEDS: Seeds = Seeds {
 };
 
 /// Seeds that CI simulates, which take a few minutes.
-const CI_SEEDS: Seeds = Seeds {
+pub(crate) const CI_SEEDS: Seeds = Seeds {
     plain: "1..13,108,200,890,968",
     with_life: "1..5,531,576",
 };
@@ -222,11 +198,9 @@ const CI_SEEDS: Seeds = Seeds {
 pub(crate) fn sim(workspace: &Workspace, seeds: Seeds) -> Vec<Stage> {
     let plain = ["--seeds", seeds.plain].map(str::to_owned);
     let with_life = ["--life", "--seeds", seeds.with_life].map(str::to_owned);
-    vec![
-        staged("sim, repetition", workspace, &["sim_repeats"]),
-        simulate(workspace, &plain),
-        simulate(workspace, &with_life),
-    ]
+    let mut stages = staged(workspace, &["sim_repeats"]);
+    stages.extend([simulate(workspace, &plain), simulate(workspace, &with_life)]);
+    stages
 }
 
 /// Simulation of the seeds in these arguments.
@@ -249,7 +223,7 @@ pub(crate) fn bench(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
 }
 
 /// Check that the measurements work at all, on the debug build.
-fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
+pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
     let smoke = |name: &str, arguments: &[&str]| {
         let mut run = in_root(workspace, ["run", "--bin", "bench", "--"]);
         run.args(arguments).arg("--smoke");
@@ -264,39 +238,36 @@ fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
     ]
 }
 
-/// All stages above, with fewer rounds of the faults and fewer seeds. The measurements are only checked for errors.
-///
-/// Compilers run beside stages that mostly wait, at a lower priority.
-pub(crate) fn ci(workspace: &Workspace) -> Vec<Group> {
-    let mut first = vec![system()];
-    first.extend(python(workspace));
+/// Builds every test program, and the programs and examples that tests run.
+pub(crate) fn build_all(workspace: &Workspace) -> Vec<Stage> {
+    // `--tests` omits targets with `test = false`.
+    let tests = [
+        "test",
+        "--workspace",
+        "--no-run",
+        "--lib",
+        "--bins",
+        "--test",
+        "*",
+    ];
+    let programs = ["build", "--workspace", "--bins", "--examples"];
     vec![
-        // The Python client's tests wait for a registry that they simulate themselves.
-        Group {
-            stages: first,
-            beside: check(workspace),
-        },
-        // Many of these tests measure times of a second or less.
-        Group::alone(vec![tests(workspace), programs(workspace)]),
-        // Tutorials wait for missing heartbeats, half a minute each. The upgrade tests have no time limits, and compile their
-        // releases first.
-        Group {
-            stages: vec![clients(workspace)],
-            beside: vec![releases(workspace), embedding(workspace)],
-        },
-        // These tests measure elections, flushes and leases while disk or processor time is scarce.
-        Group::alone(vec![breakdowns(workspace, "1")]),
-        // The harness has time limits of seconds, which are twice as long on a busy machine.
-        Group::alone(jepsen(workspace, "12s")),
-        // The simulation has a clock of its own, but a simulated minute must not take longer than a real one.
-        Group::alone(sim(workspace, CI_SEEDS)),
-        Group::alone(bench_smoke(workspace)),
+        Stage::tool("build tests", in_root(workspace, tests)),
+        Stage::tool("build programs", in_root(workspace, programs)),
     ]
 }
 
-/// Tests that use the built binary.
-fn staged(name: &str, workspace: &Workspace, tests: &[&str]) -> Stage {
-    Stage::tests(name, stage_tests(workspace, tests))
+/// Builds the earlier releases, unless they were built before.
+pub(crate) fn build_releases(workspace: &Workspace) -> Stage {
+    let mut build = stage_tests(workspace, &["upgrade"]);
+    build.args(["--", "--exact", "each_release_builds"]);
+    Stage::tool("build releases", build)
+}
+
+/// One stage for each of these test programs, which use the built binary.
+pub(crate) fn staged(workspace: &Workspace, tests: &[&str]) -> Vec<Stage> {
+    let stage = |test: &&str| Stage::tests(*test, stage_tests(workspace, &[test]));
+    tests.iter().map(stage).collect()
 }
 
 fn stage_tests(workspace: &Workspace, tests: &[&str]) -> Command {
