@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use spine_api::{Error, Read, Registry, read::CursorError};
-use spine_core::{Change, CheckKey, Event, Index, Topic};
+use spine_core::{Change, CheckKey, CheckKind, Event, Index, Topic};
 use tokio::{sync::mpsc, time::sleep};
 
 /// Pause before a rejected watch is tried again.
@@ -55,8 +55,12 @@ fn summary(events: &[Event]) -> CatalogUpdate {
     let mut checks = BTreeSet::new();
     for event in events {
         match &event.change {
-            Change::Check(key, ..) => {
-                checks.insert(key.clone());
+            Change::Check(key, _, delta) => {
+                let mut rows = delta.before.iter().chain(&delta.after);
+                // No server runs a TTL check.
+                if !rows.all(|check| matches!(check.definition.kind, CheckKind::Ttl(_))) {
+                    checks.insert(key.clone());
+                }
             }
             Change::Member(..) | Change::MemberStatus(..) => return CatalogUpdate::Anything,
             Change::Key(..)

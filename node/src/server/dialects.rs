@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use axum::Router;
-use spine_api::{consul, native, ui};
+use spine_api::{
+    consul::{self, ConsulService},
+    native, ui,
+};
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
-use tower::Layer;
+use tower::{Layer, util::Either};
 
 use super::{
     clients::ClientRequests,
@@ -27,27 +30,40 @@ pub(super) fn routers(node: &Node, config: &Config, ops: &Ops) -> (ReadyRouters,
         ops.metrics.clone(),
         ops.clock.clone(),
     );
-    let http = http_router(config, ops, &requests);
+    let consul = consul_service(config, ops);
+    let http = http_router(consul.clone(), ops, &requests);
     let ready = ReadyRouters {
         http: ops.traced(http.clone()),
+        consul: port_service(Either::Left(consul), ops, &requests),
         grpc: ops.traced(grpc_router(config, ops, host, &requests)),
-        etcd: etcd_service(node, config, ops, &requests),
+        etcd: port_service(Either::Right(etcd_service(node, config, ops)), ops, &requests),
     };
     (ready, http)
 }
 
-fn etcd_service(node: &Node, config: &Config, ops: &Ops, requests: &ClientRequests) -> PortService {
-    let host = Arc::new(EtcdHost::new(node, config, ops));
-    let service = EtcdService::new(ops.registry.clone(), host, config.etcd.settings.clone());
-    let count = Count::new(ops.metrics.clone(), |_| "etcd");
+/// Puts a router around an API only if limits or traces need one.
+fn port_service(
+    api: Either<ConsulService, EtcdService>,
+    ops: &Ops,
+    requests: &ClientRequests,
+) -> PortService {
+    let (dialect, count) = match api {
+        Either::Left(_) => (Dialect::Consul, Count::new(ops.metrics.clone(), |_| "consul")),
+        Either::Right(_) => (Dialect::Etcd, Count::new(ops.metrics.clone(), |_| "etcd")),
+    };
     if !requests.has_limits() && ops.metrics.tracer.is_none() {
-        return PortService::Right(count.layer(service));
+        return PortService::Right(count.layer(api));
     }
-    let router = requests.limit(Router::new().fallback_service(service), Dialect::Etcd);
+    let router = requests.limit(Router::new().fallback_service(api), dialect);
     PortService::Left(ops.traced(router.layer(count)))
 }
 
-fn http_router(config: &Config, ops: &Ops, requests: &ClientRequests) -> Router {
+fn etcd_service(node: &Node, config: &Config, ops: &Ops) -> EtcdService {
+    let host = Arc::new(EtcdHost::new(node, config, ops));
+    EtcdService::new(ops.registry.clone(), host, config.etcd.settings.clone())
+}
+
+fn consul_service(config: &Config, ops: &Ops) -> ConsulService {
     let settings = consul::Settings {
         datacenter: config.datacenter.as_str().into(),
         node: config.name.clone(),
@@ -55,8 +71,12 @@ fn http_router(config: &Config, ops: &Ops, requests: &ClientRequests) -> Router 
         version: env!("CARGO_PKG_VERSION").into(),
         host: Arc::new(ops.clone()),
     };
+    ConsulService::new(ops.registry.clone(), settings)
+}
+
+fn http_router(consul: ConsulService, ops: &Ops, requests: &ClientRequests) -> Router {
     let page = ui::router_with_host(ops.registry.clone(), Some(Arc::new(ops.clone())));
-    let dialects = page.merge(consul::router(ops.registry.clone(), settings));
+    let dialects = page.merge(consul.into_router());
     requests
         .limit(ops.router().merge(dialects), Dialect::Consul)
         .layer(Count::new(ops.metrics.clone(), http_dialect))

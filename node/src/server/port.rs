@@ -200,10 +200,10 @@ async fn connection(
         address: Some(peer.to_string().into()),
         common_name: common_name.map(Into::into),
     });
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: Request<Incoming>| {
         let router = refusal
             .clone()
-            .map_or_else(|| router.current(), PortService::Left);
+            .map_or_else(|| router.current(request.uri().path()), PortService::Left);
         answer(router, request, peer, etcd.clone())
     });
     let connection = watcher.watch(server.serve_connection(TokioIo::new(stream), service));

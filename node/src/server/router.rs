@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use spine_api::native;
+use spine_api::{consul::ConsulService, native};
 use spine_etcd::EtcdService;
 use tokio::sync::SetOnce;
 use tower::util::Either;
@@ -17,12 +17,18 @@ use tower::util::Either;
 use super::port::Protocol;
 use crate::{startup::WaitStatus, telemetry::count::Counted};
 
-/// Service behind a port. etcd's API needs no router unless there are limits or traces, which saves a tenth of a read.
-pub(super) type PortService = Either<Router, Counted<EtcdService>>;
+/// Service behind a port.
+pub(super) type PortService = Either<Router, DirectService>;
+
+/// API that finds its handlers itself. It needs no router unless there are limits or traces, which saves up to a tenth of a
+/// request.
+pub(super) type DirectService = Counted<Either<ConsulService, EtcdService>>;
 
 /// Routers of a server that is ready.
 pub(super) struct ReadyRouters {
     pub(super) http: Router,
+    /// The part of `http` below `/v1/`.
+    pub(super) consul: PortService,
     pub(super) grpc: Router,
     pub(super) etcd: PortService,
 }
@@ -35,14 +41,18 @@ pub(super) struct PortRouters(Arc<SetOnce<ReadyRouters>>);
 impl PortRouters {
     /// Router of the HTTP ports.
     pub(super) fn http(&self, wait_status: &WaitStatus) -> PortRouter {
-        self.port(NotReady(wait_status.clone()).http(), |ready| {
-            Either::Left(ready.http.clone())
+        self.port(NotReady(wait_status.clone()).http(), |ready, path| {
+            if path.starts_with("/v1/") {
+                ready.consul.clone()
+            } else {
+                Either::Left(ready.http.clone())
+            }
         })
     }
 
     /// Router of the gRPC port.
     pub(super) fn grpc(&self, wait_status: &WaitStatus) -> PortRouter {
-        self.port(NotReady(wait_status.clone()).grpc(), |ready| {
+        self.port(NotReady(wait_status.clone()).grpc(), |ready, _| {
             Either::Left(ready.grpc.clone())
         })
     }
@@ -50,10 +60,10 @@ impl PortRouters {
     /// Router of the port for etcd's API.
     pub(super) fn etcd(&self) -> PortRouter {
         let starting = Router::new().fallback(async |request: Request| spine_etcd::not_ready(&request));
-        self.port(starting, |ready| ready.etcd.clone())
+        self.port(starting, |ready, _| ready.etcd.clone())
     }
 
-    fn port(&self, starting: Router, choose: fn(&ReadyRouters) -> PortService) -> PortRouter {
+    fn port(&self, starting: Router, choose: fn(&ReadyRouters, path: &str) -> PortService) -> PortRouter {
         PortRouter {
             starting,
             ready: self.0.clone(),
@@ -73,7 +83,7 @@ impl PortRouters {
 pub(super) struct PortRouter {
     starting: Router,
     ready: Arc<SetOnce<ReadyRouters>>,
-    choose: fn(&ReadyRouters) -> PortService,
+    choose: fn(&ReadyRouters, path: &str) -> PortService,
 }
 
 impl PortRouter {
@@ -83,10 +93,11 @@ impl PortRouter {
     }
 
     /// Router for a request that arrives now.
-    pub(super) fn current(&self) -> PortService {
-        self.ready
-            .get()
-            .map_or_else(|| Either::Left(self.starting.clone()), self.choose)
+    pub(super) fn current(&self, path: &str) -> PortService {
+        match self.ready.get() {
+            Some(ready) => (self.choose)(ready, path),
+            None => Either::Left(self.starting.clone()),
+        }
     }
 }
 

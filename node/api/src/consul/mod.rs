@@ -45,12 +45,17 @@ mod txn;
 mod unsupported;
 mod wire;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll},
 };
 
-use axum::{Router, extract::Request};
+use axum::{Router, extract::Request, response::Response};
+use futures::{FutureExt, future::BoxFuture};
 use spine_core::{LeaseId, NodeName, Ttl, WallTime};
 use tokio::sync::Semaphore;
 
@@ -120,13 +125,13 @@ pub trait Host: Send + Sync {
 /// The client's address is the request's `ConnectInfo<SocketAddr>`. A `ConnectInfo<&'static str>` names a
 /// client without an address.
 pub fn router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
-    mounted(registry, settings, Encoding::Base64)
+    ConsulService::new(registry, settings).into_router()
 }
 
 /// Like [`router`], with the hexadecimal encoding of `/hex` for all paths. It is meant for a separate
 /// listener, so that the class of the second tutorial works without a change to its URL.
 pub fn hex_router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
-    mounted(registry, settings, Encoding::Hex)
+    ConsulService::with_encoding(registry, settings, Encoding::Hex).into_router()
 }
 
 /// Token of a request that isn't decoded yet.
@@ -134,23 +139,49 @@ pub fn credential_of(uri: &http::Uri, headers: &http::HeaderMap) -> Option<crate
     call::credential(&params::Params::parse(uri.query().unwrap_or_default()), headers)
 }
 
-fn mounted(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Router {
-    let dialect = Arc::new(Dialect {
-        registry,
-        settings,
-        root_encoding,
-        cache: Cache::default(),
-        answers: SharedResponses::default(),
-        sending: Arc::new(Semaphore::new(shared::half_of_the_processors())),
-        drawn: AtomicU64::new(0),
-        leases: LeaseIdGenerator::default(),
-        leaves: Leaves::default(),
-        snapshots: SnapshotPermits::default(),
-    });
-    Router::new().fallback(move |request: Request| {
-        let dialect = dialect.clone();
-        async move { routes::answer(dialect, request).await }
-    })
+/// Service behind [`router`]. It answers all paths below `/v1/`, for which a server thus needs no router.
+#[derive(Clone)]
+pub struct ConsulService(Arc<Dialect>);
+
+impl ConsulService {
+    /// Creates the service of a server that is ready.
+    pub fn new(registry: Arc<dyn Registry>, settings: Settings) -> Self {
+        Self::with_encoding(registry, settings, Encoding::Base64)
+    }
+
+    fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
+        Self(Arc::new(Dialect {
+            registry,
+            settings,
+            root_encoding,
+            cache: Cache::default(),
+            answers: SharedResponses::default(),
+            sending: Arc::new(Semaphore::new(shared::half_of_the_processors())),
+            drawn: AtomicU64::new(0),
+            leases: LeaseIdGenerator::default(),
+            leaves: Leaves::default(),
+            snapshots: SnapshotPermits::default(),
+        }))
+    }
+
+    /// Router that passes all requests to this service.
+    pub fn into_router(self) -> Router {
+        Router::new().fallback_service(self)
+    }
+}
+
+impl tower::Service<Request> for ConsulService {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        routes::answer(self.0.clone(), request).map(Ok).boxed()
+    }
 }
 
 /// State that the handlers share.

@@ -18,7 +18,7 @@ use crate::{
         definition,
         error::Failure,
         filter::SERVICE,
-        proxy,
+        proxy::{self, SidecarBody},
         reply::Reply,
         unsupported,
         wire::{AgentServiceWire, InOrder},
@@ -47,27 +47,37 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     if let Some(address) = call.healthy_elsewhere(service) {
         reply = reply.with(REPLACED, address);
     }
-    match sidecar {
-        None => _ = call.register(registration).await?,
-        // Release 0.3.0 accepted a service with an empty sidecar, so it isn't refused because of that.
-        Some(sidecar) if sidecar.is_empty => {
-            call.register(registration).await?;
-            let sidecar = decode_registration(&call, sidecar.service);
-            match async { register_sidecar(&call, &id, sidecar?).await }.await {
-                Err(Failure::Refused(reason)) => {
-                    tracing::warn!(%id, %reason, "a service was registered without its sidecar");
-                    reply = reply.with(LEFT_OUT, HeaderValue::from_static("Connect.SidecarService"));
-                }
-                other => other?,
-            }
-        }
-        Some(sidecar) => {
-            let sidecar = decode_registration(&call, sidecar.service)?;
-            call.register(registration).await?;
-            register_sidecar(&call, &id, sidecar).await?;
-        }
+    if let Some(sidecar) = sidecar {
+        // Boxed, so that other registrations needn't have room for its large state.
+        return Box::pin(register_with_sidecar(&call, &id, registration, sidecar, reply)).await;
     }
+    call.register(registration).await?;
     Ok(reply)
+}
+
+async fn register_with_sidecar(
+    call: &Call,
+    id: &InstanceId,
+    registration: Registration,
+    sidecar: SidecarBody,
+    reply: Reply,
+) -> HandlerResult {
+    let decoded = decode_registration(call, sidecar.service);
+    if !sidecar.is_empty {
+        let decoded = decoded?;
+        call.register(registration).await?;
+        register_sidecar(call, id, decoded).await?;
+        return Ok(reply);
+    }
+    // Release 0.3.0 accepted a service with an empty sidecar, so it isn't refused because of that.
+    call.register(registration).await?;
+    match async { register_sidecar(call, id, decoded?).await }.await {
+        Err(Failure::Refused(reason)) => {
+            tracing::warn!(%id, %reason, "a service was registered without its sidecar");
+            Ok(reply.with(LEFT_OUT, HeaderValue::from_static("Connect.SidecarService")))
+        }
+        other => other.map(|()| reply),
+    }
 }
 
 async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -> Result<(), Failure> {
