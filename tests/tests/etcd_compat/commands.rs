@@ -148,6 +148,8 @@ fn elections(servers: &mut Servers) {
     let observer = servers.background("observer", servers.etcdctl().command("elect --listen office"));
     let mut first = servers.background("elected", servers.etcdctl().command("elect office alice"));
     await_output(&observer, "alice");
+    // The observer may know it first. A candidate that is stopped before it knows doesn't resign.
+    await_output(&first, "alice");
     first.stop(SOON).unwrap();
     let _leader = take_turns(servers, "office", ["elect office bob", "elect office carol"]);
     await_output(&observer, "carol");
