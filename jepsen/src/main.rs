@@ -168,14 +168,16 @@ impl Run {
         if attached.is_none() {
             namespace::enter()?;
         }
-        let directory = match self.directory {
-            Some(directory) => directory,
-            None => {
-                // With the faults in their names, different runs may begin in the same second.
-                let (faults, seed) = (self.fault.join("-"), self.options.seed);
-                Path::new("jepsen-results").join(format!("{}-{faults}-seed-{seed}", unix_seconds()))
-            }
-        };
+        // With the faults in their names, different runs may begin in the same second.
+        let name = format!(
+            "{}-{}-seed-{}",
+            unix_seconds(),
+            self.fault.join("-"),
+            self.options.seed
+        );
+        let directory = self
+            .directory
+            .unwrap_or_else(|| Path::new("jepsen-results").join(name));
         if directory.exists() {
             return Err(format!(
                 "{} exists already: choose another --directory",

@@ -11,7 +11,8 @@
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
 //! | `cargo x sim [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
-//! | `cargo x ci` | everything above, partly in parallel and with fewer rounds, and the totals at the end |
+//! | `cargo x ci` | everything above, partly in parallel and with fewer faults and seeds, and the totals at the end |
+//! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
 //! | `cargo x bench [--quick]` | the cost of servers, on the release build; `tests/src/bench/main.rs` has all options |
 //! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
 //!
@@ -83,8 +84,13 @@ const COMMANDS: &[Command] = &[
         plan: |workspace| stages::sim(workspace, stages::ALL_SEEDS).into(),
     },
     Command {
+        name: "smoke",
+        purpose: "the measurements in small, for errors",
+        plan: |workspace| stages::bench_smoke(workspace).into(),
+    },
+    Command {
         name: "ci",
-        purpose: "all of the above, with fewer rounds of faults and seeds",
+        purpose: "all of the above but smoke, with fewer faults and seeds",
         plan: ci::plan,
     },
 ];

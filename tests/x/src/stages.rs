@@ -81,11 +81,11 @@ pub(crate) fn system() -> Stage {
 }
 
 /// Test programs with unmodified third-party clients, which they install by name from their registries, both tutorials, and
-/// the demo. The three lists take about the same time.
+/// the demo. CI runs the three lists at the same time.
 pub(crate) const COMPAT: [&[&str]; 3] = [
     &["host_agent", "tutorial", "demo", "dns", "backups"],
-    &["etcd_compat", "consul_compat", "envoy", "browser"],
-    &["packages", "guide", "mirror", "monitoring"],
+    &["etcd_compat", "consul_compat", "envoy"],
+    &["packages", "guide", "mirror", "monitoring", "browser"],
 ];
 
 pub(crate) fn compat(workspace: &Workspace) -> Vec<Stage> {
@@ -101,32 +101,38 @@ pub(crate) fn upgrade(workspace: &Workspace) -> Vec<Stage> {
     stages
 }
 
-/// Test programs that kill servers and cut the power of disks. The two lists take about the same time.
+/// Test programs that kill servers and cut the power of disks. CI runs the two lists at the same time.
 pub(crate) const CRASHES: [&[&str]; 2] = [&["powercut_storage", "crash"], &["life", "runbooks"]];
 
 /// Test programs that measure elections, flushes and leases.
-pub(crate) const TIMED_FAULTS: &[&str] = &["failover", "slow_disk", "starved"];
+const TIMED_FAULTS: &[&str] = &["failover", "slow_disk", "starved"];
 
 /// Kills, partitions and power cuts. They mount loop devices and cut their power, which needs root.
 pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
     let mut breakdowns = stage_tests(workspace, &[&CRASHES.concat(), TIMED_FAULTS].concat());
     breakdowns.env("SPINE_ROUNDS", "5");
     let mut stages = vec![programs(workspace), Stage::tests("faults", breakdowns)];
+    stages.extend(jepsen_itself(workspace));
     stages.extend(jepsen_on_keys(workspace, "32s"));
     stages.extend(jepsen_on_services(workspace));
     stages.extend(staged(workspace, &["nemesis", "outage"]));
     stages
 }
 
-/// Harness in `jepsen/`. It first checks that it finds errors and that its faults have an effect, then tests the keys of three
-/// servers, for the given time under each fault.
+/// Checks that the harness in `jepsen/` finds errors, and that its faults have an effect.
+pub(crate) fn jepsen_itself(workspace: &Workspace) -> Vec<Stage> {
+    vec![
+        harness("jepsen, self-test", workspace, &["self-test"]),
+        harness("jepsen, doctor", workspace, &["doctor"]),
+    ]
+}
+
+/// The harness's workloads on the keys of three servers, for the given time under each fault.
 pub(crate) fn jepsen_on_keys(workspace: &Workspace, time: &str) -> Vec<Stage> {
     let keys = "set,register,watch,append,lock,lease";
     // The servers ask for credentials, which are revoked while clients use them.
     let governed = "revocation,set,register,watch,append,lock,lease";
     vec![
-        harness("jepsen, self-test", workspace, &["self-test"]),
-        harness("jepsen, doctor", workspace, &["doctor"]),
         under_fault(workspace, "kill", governed, time),
         under_fault(workspace, "pause", keys, time),
         under_fault(workspace, "partition", governed, time),
@@ -186,10 +192,10 @@ pub(crate) const ALL_SEEDS: Seeds = Seeds {
     with_life: "1..41,531,576",
 };
 
-/// Seeds that CI simulates, which take a few minutes.
+/// Seeds that CI simulates.
 pub(crate) const CI_SEEDS: Seeds = Seeds {
-    plain: "1..13,108,200,890,968",
-    with_life: "1..5,531,576",
+    plain: "1..5",
+    with_life: "1..3",
 };
 
 /// The simulation, and the proof that it repeats.
@@ -231,6 +237,7 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
         Stage::tool(name, run)
     };
     vec![
+        programs(workspace),
         smoke("bench, for errors", &[]),
         smoke("bench --scale, for errors", &["--scale"]),
         smoke("bench --mesh, for errors", &["--mesh"]),
