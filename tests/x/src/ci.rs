@@ -1,7 +1,7 @@
 //! Order of the stages of `cargo x ci`.
 //!
-//! Most tests with real servers spend much of their time waiting. So several run at once, and the lints and the simulation use
-//! the processor time that they leave. All programs are built before they begin, because a build would disturb them.
+//! Most tests with real servers spend much of their time waiting. So several run at once, and the lints use the processor time
+//! that they leave. All programs are built before they begin, because a build would disturb them.
 
 use crate::run::Plan::{self, Idle, Parallel, Sequence};
 use crate::stages::{self, CI_SEEDS, COMPAT, CRASHES, staged};
@@ -9,17 +9,12 @@ use crate::workspace::Workspace;
 
 /// Stages that decide whether a change is accepted. `CONTRIBUTING.md` names the commands for the longer ones.
 pub(crate) fn plan(workspace: &Workspace) -> Plan {
-    // The lints are first: while they run, cargo can't start another test program. The simulation has a clock of its own.
-    let without_time_limits = Sequence(vec![
-        stages::check(workspace).into(),
-        stages::sim(workspace, CI_SEEDS).into(),
-    ]);
+    let lints = Idle(Box::new(stages::check(workspace).into()));
     Sequence(vec![
         preparation(workspace),
-        Parallel(vec![
-            real_time_tests(workspace),
-            Idle(Box::new(without_time_limits)),
-        ]),
+        Parallel(vec![real_time_tests(workspace), lints]),
+        // Alone: a seed that gets next to no processor time doesn't always repeat.
+        stages::sim(workspace, CI_SEEDS).into(),
     ])
 }
 
@@ -38,7 +33,7 @@ fn preparation(workspace: &Workspace) -> Plan {
 fn real_time_tests(workspace: &Workspace) -> Plan {
     let sequence = |tests: &[&str]| Plan::from(staged(workspace, tests));
     let [tutorials, libraries, tools] = COMPAT.map(sequence);
-    let libraries = Sequence(vec![libraries, sequence(&["upgrade"])]);
+    let tutorials = Sequence(vec![tutorials, sequence(&["upgrade"])]);
     let services = Sequence(vec![
         stages::jepsen_on_services(workspace).into(),
         stages::jepsen_itself(workspace).into(),
