@@ -574,20 +574,25 @@ async fn recursors_answer_questions_about_other_names() {
 #[tokio::test(flavor = "multi_thread")]
 async fn questions_that_no_recursor_answers_fail() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (server, client) = with_dns(&[&silent]).await;
-    for id in 0..=u16::try_from(limits::DNS_RECURSIONS_MAX).unwrap() {
-        client.send(&question(id, "example.com")).await.unwrap();
-    }
+    let also_silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (server, client) = with_dns(&[&silent, &also_silent]).await;
+    let one_too_many = u16::try_from(limits::DNS_RECURSIONS_MAX).unwrap();
     let began = Instant::now();
-    assert_eq!(id_and_code(&receive(&client).await).1, SERVER_FAILURE);
-    assert!(
-        began.elapsed() < limits::DNS_RECURSION_TIME_MAX,
+    // One at a time: all at once would overflow the buffer of the server's socket.
+    for id in 0..one_too_many {
+        client.send(&question(id, "example.com")).await.unwrap();
+        receive(&silent).await;
+    }
+    client.send(&question(one_too_many, "example.com")).await.unwrap();
+    assert_eq!(
+        id_and_code(&receive(&client).await),
+        (one_too_many, SERVER_FAILURE),
         "too many wait already"
     );
     assert_eq!(id_and_code(&receive(&client).await).1, SERVER_FAILURE);
     assert!(
-        began.elapsed() >= limits::DNS_RECURSION_TIME_MAX.mul_f32(0.9),
-        "the others wait"
+        began.elapsed() >= 2 * limits::DNS_RECURSION_TIME_MAX,
+        "the others wait for both recursors"
     );
     server.stop().await.unwrap();
 }
