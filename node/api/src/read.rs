@@ -76,6 +76,9 @@ pub trait Read {
         awaits: &ViewFn<'_, Option<Interest>>,
     ) -> Result<Option<View>, Error>;
 
+    /// Version of the rules in force on this server.
+    fn rules(&self) -> u32;
+
     /// Creates a cursor over the events for `interest` after `from`, as the sender of a request may read them.
     fn events(&self, cx: &Context, interest: Interest, from: Index) -> Cursor<'_>;
 
@@ -180,6 +183,10 @@ impl<R: Registry + ?Sized> Read for R {
             awaited = awaits(&view)?;
         }
         Ok(Some(view))
+    }
+
+    fn rules(&self) -> u32 {
+        self.hub().newest().rules()
     }
 
     fn events(&self, cx: &Context, interest: Interest, from: Index) -> Cursor<'_> {

@@ -130,10 +130,7 @@ impl Call {
 
     /// Proposes a registration in the form that the rules version in force supports.
     pub(crate) async fn register(&self, registration: Registration) -> Result<Outcome, Failure> {
-        let rules = self
-            .registry()
-            .newest_view(&Context::new(spine_core::Dialect::Consul))
-            .rules();
+        let rules = self.registry().rules();
         self.propose(registration.into_command(rules)).await
     }
 

@@ -27,6 +27,7 @@ use super::{
     error::Failure,
     wire::{CheckWire, KvWire, NodeWire, ServiceWire},
 };
+use crate::read::Read;
 
 /// Element of the body: an object with one field, which names the kind of the operation.
 #[derive(Debug, Default, Deserialize)]
@@ -109,7 +110,7 @@ async fn apply_to_keys(call: &Call, asked: &[RequestedOp], then: Vec<TxnOp>) -> 
 }
 
 async fn apply_to_catalog(call: &Call, asked: &[RequestedOp], ops: Vec<CatalogOp>) -> HandlerResult {
-    let txn = CatalogTxn { ops }.for_rules(call.registry().status().rules);
+    let txn = CatalogTxn { ops }.for_rules(call.registry().rules());
     if txn.is_read_only() {
         let found = call.query(&ReadCatalogTxn(txn)).await?;
         let reply = answer(call, asked, found.value.map_err(Failure::from))?;

@@ -21,7 +21,7 @@ pub async fn register_sidecar(
 ) -> Result<Registration, Error> {
     let mut registration = registry.read(cx, plan, None).await?.value?;
     loop {
-        let command = registration.clone().into_command(registry.status().rules);
+        let command = registration.clone().into_command(registry.rules());
         let rejection = match registry.propose(cx, command).await?.result {
             Ok(_) => return Ok(registration),
             Err(rejection @ Rejection::Invalid(_)) => rejection,

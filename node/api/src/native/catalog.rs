@@ -8,7 +8,7 @@ use spine_proto::{
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency, decode, encode, page};
-use crate::{Error, limits};
+use crate::{Error, limits, read::Read};
 
 #[tonic::async_trait]
 impl Catalog for Api {
@@ -19,7 +19,7 @@ impl Catalog for Api {
         let (cx, request) = self.open_numbered(request);
         let registration = decode::registration(request, self.name(), self.settings.default_service_ttl)?;
         let node = registration.register.node.to_string();
-        let rules = self.registry.status().rules;
+        let rules = self.registry.rules();
         let (index, outcome) = self.propose(&cx, registration.into_command(rules)).await?;
         let changed = match outcome {
             Outcome::Registered { changed } => changed,
