@@ -10,7 +10,8 @@ use std::{
 };
 
 use crate::probe_support::{
-    ScriptedProber, ScriptedServers, check, local, lost, member_up, node, propose, register, start, wait,
+    ScriptedProber, ScriptedServers, check, local, lost, member_up, node, propose, register, register_as,
+    start, wait,
 };
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -19,8 +20,8 @@ use spine_api::{
     local::Local,
 };
 use spine_core::{
-    Applied, Change, CheckId, CheckUpdate, Command, Index, MemberStatus, Renewal, Renewed, Scope, State,
-    Status, Thresholds, Topic, UpdateSource,
+    Applied, Change, CheckId, CheckKind, CheckUpdate, Command, Index, MemberStatus, Renewal, Renewed, Scope,
+    State, Status, Thresholds, Topic, UpdateSource,
 };
 use spine_node::{
     limits::{PROBE_REPORTS_MAX, PROBE_RUNS_MAX},
@@ -139,6 +140,22 @@ async fn a_check_that_is_gone_or_another_nodes_is_not_run() {
         given.iter().map(|id| prober.runs_of(id)).collect::<Vec<_>>(),
         before
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_that_becomes_a_ttl_check_is_not_run() {
+    let local = local().await;
+    let prober = Arc::new(ScriptedProber::default());
+    register(&local, ["a".to_owned(), "b".to_owned()], Thresholds::default()).await;
+    let _probes = start(&local, &prober);
+    let b_has_run = async |times| wait("b runs", || prober.runs_of("b") >= times).await;
+    b_has_run(2).await;
+    let ttl = |_: &str| CheckKind::Ttl(Duration::from_hours(1).into());
+    register_as(&local, ["a".to_owned()], Thresholds::default(), ttl).await;
+    b_has_run(3).await;
+    let runs = prober.runs_of("a");
+    b_has_run(8).await;
+    assert_eq!(prober.runs_of("a"), runs);
 }
 
 #[tokio::test(start_paused = true)]

@@ -176,6 +176,23 @@ pub async fn local() -> Arc<Local> {
 
 /// Registers checks on the node n1. The target of each has the name of the check.
 pub async fn register(local: &Local, ids: impl IntoIterator<Item = String>, thresholds: Thresholds) {
+    let probe = |id: &str| {
+        CheckKind::Tcp(TcpProbe {
+            address: id.into(),
+            tls: false,
+            pace: PACE,
+        })
+    };
+    register_as(local, ids, thresholds, probe).await;
+}
+
+/// Registers checks of the kind that `kind` returns for their ids.
+pub async fn register_as(
+    local: &Local,
+    ids: impl IntoIterator<Item = String>,
+    thresholds: Thresholds,
+    kind: impl Fn(&str) -> CheckKind,
+) {
     let ids: Vec<_> = ids.into_iter().collect();
     for some in ids.chunks(50) {
         let checks = some.iter().map(|id| CheckDefinition {
@@ -185,11 +202,7 @@ pub async fn register(local: &Local, ids: impl IntoIterator<Item = String>, thre
             service: None,
             status: None,
             output: "".into(),
-            kind: CheckKind::Tcp(TcpProbe {
-                address: id.as_str().into(),
-                tls: false,
-                pace: PACE,
-            }),
+            kind: kind(id),
             deregister_after: None,
             thresholds,
         });
