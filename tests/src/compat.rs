@@ -84,18 +84,18 @@ pub fn go_package(name: &str, client: &Path, package: &str) -> PathBuf {
     directory.join("client")
 }
 
-/// Program `name` of the Rust package in `client`, built with exactly the versions that its `Cargo.lock` locks.
+/// Example `name` of the Rust package in `client`, built with exactly the versions that its `Cargo.lock` locks.
 pub fn rust_program(name: &str, client: &Path) -> PathBuf {
     let lock = client.join("Cargo.lock");
     // The installation is a target directory: cargo finds out by itself what must be built.
     let target = installed(name, &[&lock], &version_of("rustc"), |_| ());
     must(
         crate::cargo::cargo()
-            .args(["build", "--locked", "--target-dir"])
+            .args(["build", "--locked", "--example", name, "--target-dir"])
             .arg(&target)
             .current_dir(client),
     );
-    target.join("debug").join(name)
+    target.join("debug/examples").join(name)
 }
 
 /// Class path with the libraries that the `pom.xml` in `client` requires.

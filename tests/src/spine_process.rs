@@ -110,24 +110,33 @@ pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("SPINE_BIN") {
         Some(path) => PathBuf::from(path),
-        None => build(),
+        None => build(&["--bin", "spine"]).join("spine"),
     })
 }
 
-fn build() -> PathBuf {
+/// Path of an example of this workspace. Cargo builds all of them once, in the profile of the test.
+pub fn example(name: &str) -> PathBuf {
+    static EXAMPLES: OnceLock<PathBuf> = OnceLock::new();
+    EXAMPLES
+        .get_or_init(|| build(&["--examples"]).join("examples"))
+        .join(name)
+}
+
+/// Builds these targets in the profile of the test, and returns the directory of that profile.
+fn build(targets: &[&str]) -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");
     let profile = test
         .ancestors()
         .find(|directory| directory.join("deps").is_dir())
         .expect("cargo puts tests below PROFILE/deps");
     let mut cargo = crate::cargo::cargo();
-    cargo.args(["build", "--workspace", "--bin", "spine"]);
+    cargo.args(["build", "--workspace"]).args(targets);
     if profile.ends_with("release") {
         cargo.arg("--release");
     }
     let built = cargo.status().expect("cargo starts");
-    assert!(built.success(), "the binary under test does not build: {built}");
-    profile.join("spine")
+    assert!(built.success(), "cargo build {targets:?} has failed: {built}");
+    profile.to_owned()
 }
 
 /// Ports for servers under test. They are below those that the system gives to outgoing connections, and to listeners that

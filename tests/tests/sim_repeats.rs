@@ -4,27 +4,36 @@
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 
-use std::process::Command;
+use std::{process::Command, thread};
 
-/// Runs a program in a process of its own, and returns its output.
-fn run(program: &str, arguments: &[&str]) -> String {
-    let run = Command::new(program).args(arguments).output().unwrap();
+use spine_tests::spine_process::example;
+
+/// Output of a simulation of the whole node in a process of its own, without its processor time.
+fn simulate(seed: u64, more: &[&str]) -> String {
+    let mut sim = Command::new(example("sim"));
+    sim.args(["--seed", &seed.to_string(), "--seconds", "40"])
+        .args(more);
+    let run = sim.output().unwrap();
     let printed = String::from_utf8(run.stdout).unwrap();
     assert!(
         run.status.success(),
-        "{arguments:?}: {printed}{}",
+        "{sim:?}: {printed}{}",
         String::from_utf8_lossy(&run.stderr)
     );
-    printed
-}
-
-/// Output of a simulation of the whole node, without its processor time.
-fn simulate(seed: u64, more: &[&str]) -> String {
-    let seed = seed.to_string();
-    let arguments = [&["--seed", &seed, "--seconds", "40"], more].concat();
-    let printed = run(env!("CARGO_BIN_EXE_sim"), &arguments);
     let (told, _cost) = printed.split_once("; cost ").unwrap();
     told.to_owned()
+}
+
+/// Simulates a seed in two processes at once, and compares their output.
+fn assert_repeats(seed: u64, more: &[&str]) {
+    thread::scope(|scope| {
+        let other = scope.spawn(|| simulate(seed, more));
+        assert_eq!(
+            simulate(seed, more),
+            other.join().unwrap(),
+            "seed {seed} went two ways"
+        );
+    });
 }
 
 #[test]
@@ -33,18 +42,20 @@ fn another_seed_goes_another_way() {
 }
 
 #[test]
-fn the_same_seed_repeats_with_the_whole_node() {
-    for (seed, nodes) in [(1, "1"), (2, "3"), (3, "3"), (4, "5")] {
-        let nodes = ["--nodes", nodes];
-        let (one, other) = (simulate(seed, &nodes), simulate(seed, &nodes));
-        assert_eq!(one, other, "seed {seed} went two ways");
+fn the_same_seed_repeats_with_three_servers() {
+    assert_repeats(2, &["--nodes", "3"]);
+}
+
+#[test]
+fn the_same_seed_repeats_with_any_number_of_servers() {
+    for (seed, nodes) in [(1, "1"), (3, "3"), (4, "5")] {
+        assert_repeats(seed, &["--nodes", nodes]);
     }
 }
 
 #[test]
 fn the_same_seed_repeats_while_members_come_and_go() {
     for seed in [1, 2] {
-        let (one, other) = (simulate(seed, &["--life"]), simulate(seed, &["--life"]));
-        assert_eq!(one, other, "seed {seed} went two ways");
+        assert_repeats(seed, &["--life"]);
     }
 }

@@ -108,6 +108,11 @@ const RULES: &[Rule] = &[
         ours: &["spine-client", "spine-etcd-proto", "spine-testbed"],
         never: &["openraft", "sled", "turmoil"],
     },
+    Rule {
+        name: "spine-jepsen-program",
+        ours: &["spine-jepsen", "spine-testbed"],
+        never: &[],
+    },
 ];
 
 /// Crates that would give the core a clock, a thread, a socket or random numbers.

@@ -13,6 +13,7 @@ mod crates;
 mod definitions;
 mod duplicates;
 mod features;
+mod install;
 mod licences;
 mod links;
 mod metadata;
@@ -41,6 +42,11 @@ fn none(violations: impl IntoIterator<Item = String>) {
 #[test]
 fn crates_depend_only_on_what_they_may() {
     none(crates::violations(&Metadata::read()));
+}
+
+#[test]
+fn cargo_install_finds_one_package_with_a_program() {
+    assert_eq!(install::packages_with_programs(), ["spine-node"]);
 }
 
 #[test]

@@ -67,10 +67,10 @@ fn stage(workspace: &Workspace, patch: PathBuf) -> Stage {
         version::stamp(&tree, "0.0.0+broken").map_err(|error| format!("{}: {error}", tree.display()))?;
         let mut build = cargo_into("breaks");
         build
-            .args(["build", "--workspace", "--bin", "sim"])
+            .args(["build", "--workspace", "--example", "sim"])
             .current_dir(&tree);
         must(&mut build)?;
-        let mut run = Command::new(target.join("breaks/debug/sim"));
+        let mut run = Command::new(target.join("breaks/debug/examples/sim"));
         run.arg("--until-found").args(seeds);
         Ok(run)
     })

@@ -1,20 +1,30 @@
-//! Order of the stages of `cargo x ci`.
+//! Stages of `cargo x ci`, and their order.
 //!
 //! Most tests with real servers spend much of their time waiting. So several run at once, and the lints use the processor time
 //! that they leave. All programs are built before they begin, because a build would disturb them.
 
 use crate::run::Plan::{self, Idle, Parallel, Sequence};
-use crate::stages::{self, CI_SEEDS, COMPAT, CRASHES, staged};
+use crate::stages::{self, GOVERNED_KEYS, part_of, staged};
 use crate::workspace::Workspace;
 
-/// Stages that decide whether a change is accepted. `CONTRIBUTING.md` names the commands for the longer ones.
+/// Tests that don't fit into CI's time. Each run ends with this text.
+pub(crate) const LEFT_OUT: &str = "\
+These tests have not run. CONTRIBUTING.md says when to run them:
+  cargo x compat   the web page in a browser, the packages, libraries for etcd, Patroni
+  cargo x faults   changes of members under load, slow disks, an overloaded machine, more faults
+  cargo x sim      more seeds
+  cargo x smoke    the measurements";
+
+/// Stages that decide whether a change is accepted.
 pub(crate) fn plan(workspace: &Workspace) -> Plan {
     let lints = Idle(Box::new(stages::check(workspace).into()));
     Sequence(vec![
         preparation(workspace),
-        Parallel(vec![real_time_tests(workspace), lints]),
-        // Alone: a seed that gets next to no processor time doesn't always repeat.
-        stages::sim(workspace, CI_SEEDS).into(),
+        // Many of these tests measure times of a second or less.
+        Parallel(vec![stages::tests(workspace).into(), lints]),
+        clients(workspace),
+        faults(workspace),
+        simulation(workspace),
     ])
 }
 
@@ -30,21 +40,44 @@ fn preparation(workspace: &Workspace) -> Plan {
     Parallel(vec![builds, others])
 }
 
-fn real_time_tests(workspace: &Workspace) -> Plan {
+/// Third-party clients, tutorials and upgrades, in three lists of about the same time.
+fn clients(workspace: &Workspace) -> Plan {
     let sequence = |tests: &[&str]| Plan::from(staged(workspace, tests));
-    let [tutorials, libraries, tools] = COMPAT.map(sequence);
-    let tutorials = Sequence(vec![tutorials, sequence(&["upgrade"])]);
-    let services = Sequence(vec![
-        stages::jepsen_on_services(workspace).into(),
-        stages::jepsen_itself(workspace).into(),
-    ]);
+    let etcd = part_of(
+        workspace,
+        "etcd_compat",
+        &["--skip", "libraries::", "--skip", "patroni::"],
+    );
+    Parallel(vec![
+        sequence(&["host_agent", "tutorial", "demo"]),
+        Sequence(vec![etcd.into(), sequence(&["consul_compat", "envoy"])]),
+        sequence(&["guide", "mirror", "monitoring", "dns", "backups", "upgrade"]),
+    ])
+}
+
+fn faults(workspace: &Workspace) -> Plan {
+    let sequence = |tests: &[&str]| Plan::from(staged(workspace, tests));
+    // The time is enough for one fault of each kind, whatever the seed.
+    let keys = stages::jepsen(workspace, "kill,pause,partition,power_cut", GOVERNED_KEYS, "40s");
     Sequence(vec![
-        // Many of these tests measure times of a second or less.
-        stages::tests(workspace).into(),
-        Parallel(vec![tutorials, libraries, tools]),
-        Parallel(CRASHES.map(sequence).into()),
+        Parallel(vec![
+            sequence(&["crash"]),
+            sequence(&["powercut_storage", "runbooks"]),
+        ]),
         // It measures elections.
         sequence(&["failover"]),
-        Parallel(vec![stages::jepsen_on_keys(workspace, "12s").into(), services]),
+        Parallel(vec![
+            vec![keys, stages::jepsen_on_services(workspace)].into(),
+            stages::jepsen_on_mesh(workspace).into(),
+        ]),
+    ])
+}
+
+/// It runs alone: a seed that gets next to no processor time doesn't always repeat.
+fn simulation(workspace: &Workspace) -> Plan {
+    Plan::from(vec![
+        part_of(workspace, "sim_repeats", &["three_servers"]),
+        stages::simulate(workspace, &["--seeds", "1..5"]),
+        stages::simulate(workspace, &["--life", "--seeds", "1..3"]),
     ])
 }

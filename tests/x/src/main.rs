@@ -11,13 +11,13 @@
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
 //! | `cargo x sim [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
-//! | `cargo x ci` | everything above, partly in parallel and with fewer faults and seeds, and the totals at the end |
+//! | `cargo x ci` | what fits into 25 minutes of the above, partly in parallel, and the totals at the end |
 //! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
 //! | `cargo x bench [--quick]` | the cost of servers, on the release build; `tests/src/bench/main.rs` has all options |
 //! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
 //!
 //! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or skipped test counts
-//! as a failure, so success means that everything above has run.
+//! as a failure, so success means that all tests of the command have run.
 
 #![expect(
     clippy::print_stdout,
@@ -81,7 +81,7 @@ const COMMANDS: &[Command] = &[
     Command {
         name: "sim",
         purpose: "seeds of the simulation, and that each repeats; with --seed N or --seeds A..B just those",
-        plan: |workspace| stages::sim(workspace, stages::ALL_SEEDS).into(),
+        plan: |workspace| stages::sim(workspace).into(),
     },
     Command {
         name: "smoke",
@@ -90,7 +90,7 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "ci",
-        purpose: "all of the above but smoke, with fewer faults and seeds",
+        purpose: "what fits into 25 minutes of the above; decides whether a change is accepted",
         plan: ci::plan,
     },
 ];
@@ -133,6 +133,9 @@ fn main() -> ExitCode {
         None => stages::bench(&workspace, rest).into(),
     };
     let tally = run::all(plan);
+    if name == "ci" {
+        println!("{}\n", ci::LEFT_OUT);
+    }
     println!("{tally}");
     if tally.is_green() {
         ExitCode::SUCCESS

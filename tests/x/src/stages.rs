@@ -1,5 +1,6 @@
 //! Stages of each command of `cargo x`, with one function for each, in the order of the table in `main.rs`.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -70,7 +71,7 @@ pub(crate) fn python(workspace: &Workspace) -> Vec<Stage> {
     ]
 }
 
-/// Builds the programs that the stages below run: `spine`, the harness in `jepsen/`, the measurements.
+/// Builds the programs that the stages below run: `spine`, and the harness in `jepsen/`.
 fn programs(workspace: &Workspace) -> Stage {
     Stage::tool("build", in_root(workspace, ["build", "--workspace", "--bins"]))
 }
@@ -80,17 +81,27 @@ pub(crate) fn system() -> Stage {
     Stage::prepared("system packages", debian::packages)
 }
 
-/// Test programs with unmodified third-party clients, which they install by name from their registries, both tutorials, and
-/// the demo. CI runs the three lists at the same time.
-pub(crate) const COMPAT: [&[&str]; 3] = [
-    &["host_agent", "tutorial", "demo", "dns", "backups"],
-    &["etcd_compat", "consul_compat", "envoy"],
-    &["packages", "guide", "mirror", "monitoring", "browser"],
+/// Test programs with unmodified third-party clients, which they install by name from their registries, both tutorials, the
+/// demo and the packages.
+const COMPAT: &[&str] = &[
+    "host_agent",
+    "tutorial",
+    "demo",
+    "dns",
+    "backups",
+    "etcd_compat",
+    "consul_compat",
+    "envoy",
+    "packages",
+    "guide",
+    "mirror",
+    "monitoring",
+    "browser",
 ];
 
 pub(crate) fn compat(workspace: &Workspace) -> Vec<Stage> {
     let mut stages = vec![programs(workspace)];
-    stages.extend(staged(workspace, &COMPAT.concat()));
+    stages.extend(staged(workspace, COMPAT));
     stages
 }
 
@@ -101,60 +112,65 @@ pub(crate) fn upgrade(workspace: &Workspace) -> Vec<Stage> {
     stages
 }
 
-/// Test programs that kill servers and cut the power of disks. CI runs the two lists at the same time.
-pub(crate) const CRASHES: [&[&str]; 2] = [&["powercut_storage", "crash"], &["life", "runbooks"]];
-
-/// Test programs that measure elections, flushes and leases.
-const TIMED_FAULTS: &[&str] = &["failover", "slow_disk", "starved"];
+/// Test programs that kill servers, cut the power of disks and slow them down.
+const FAULTS: &[&str] = &[
+    "powercut_storage",
+    "crash",
+    "life",
+    "runbooks",
+    "failover",
+    "slow_disk",
+    "starved",
+];
 
 /// Kills, partitions and power cuts. They mount loop devices and cut their power, which needs root.
 pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
-    let mut breakdowns = stage_tests(workspace, &[&CRASHES.concat(), TIMED_FAULTS].concat());
+    let mut breakdowns = stage_tests(workspace, FAULTS);
     breakdowns.env("SPINE_ROUNDS", "5");
     let mut stages = vec![programs(workspace), Stage::tests("faults", breakdowns)];
     stages.extend(jepsen_itself(workspace));
-    stages.extend(jepsen_on_keys(workspace, "32s"));
-    stages.extend(jepsen_on_services(workspace));
+    stages.extend(jepsen_on_keys(workspace));
+    stages.extend([jepsen_on_services(workspace), jepsen_on_mesh(workspace)]);
     stages.extend(staged(workspace, &["nemesis", "outage"]));
     stages
 }
 
 /// Checks that the harness in `jepsen/` finds errors, and that its faults have an effect.
-pub(crate) fn jepsen_itself(workspace: &Workspace) -> Vec<Stage> {
+fn jepsen_itself(workspace: &Workspace) -> Vec<Stage> {
     vec![
         harness("jepsen, self-test", workspace, &["self-test"]),
         harness("jepsen, doctor", workspace, &["doctor"]),
     ]
 }
 
-/// The harness's workloads on the keys of three servers, for the given time under each fault.
-pub(crate) fn jepsen_on_keys(workspace: &Workspace, time: &str) -> Vec<Stage> {
-    let keys = "set,register,watch,append,lock,lease";
-    // The servers ask for credentials, which are revoked while clients use them.
-    let governed = "revocation,set,register,watch,append,lock,lease";
+/// The harness's workloads on keys.
+const KEYS: &str = "set,register,watch,append,lock,lease";
+/// The same on servers that ask for credentials, which are revoked while clients use them.
+pub(crate) const GOVERNED_KEYS: &str = "revocation,set,register,watch,append,lock,lease";
+
+/// One run on the keys of three servers for each fault.
+fn jepsen_on_keys(workspace: &Workspace) -> Vec<Stage> {
     vec![
-        under_fault(workspace, "kill", governed, time),
-        under_fault(workspace, "pause", keys, time),
-        under_fault(workspace, "partition", governed, time),
-        under_fault(workspace, "power_cut", keys, time),
+        jepsen(workspace, "kill", GOVERNED_KEYS, "32s"),
+        jepsen(workspace, "pause", KEYS, "32s"),
+        jepsen(workspace, "partition", GOVERNED_KEYS, "32s"),
+        jepsen(workspace, "power_cut", KEYS, "32s"),
     ]
 }
 
 /// The harness's workloads on services. Whether dead instances are removed shows only after some time.
-pub(crate) fn jepsen_on_services(workspace: &Workspace) -> Vec<Stage> {
-    vec![
-        under_fault(workspace, "route", "catalog,outage", "32s"),
-        mesh_under_faults(workspace),
-    ]
+pub(crate) fn jepsen_on_services(workspace: &Workspace) -> Stage {
+    jepsen(workspace, "route", "catalog,outage", "32s")
 }
 
-fn under_fault(workspace: &Workspace, fault: &str, workload: &str, time: &str) -> Stage {
-    let arguments = ["run", "--workload", workload, "--time", time, "--fault", fault];
-    harness(&format!("jepsen under {fault}"), workspace, &arguments)
+/// One run of the harness.
+pub(crate) fn jepsen(workspace: &Workspace, faults: &str, workloads: &str, time: &str) -> Stage {
+    let arguments = ["run", "--workload", workloads, "--time", time, "--fault", faults];
+    harness(&format!("jepsen under {faults}"), workspace, &arguments)
 }
 
 /// Traffic through real sidecars, while servers are killed, paused and cut off.
-fn mesh_under_faults(workspace: &Workspace) -> Stage {
+pub(crate) fn jepsen_on_mesh(workspace: &Workspace) -> Stage {
     let mut run = harness_command(workspace, &["run", "--workload", "mesh", "--time", "45s"]);
     run.args(["--fault", "kill,pause,partition,route"]);
     let environment = workspace.target.join("x/envoy");
@@ -177,48 +193,30 @@ fn harness_command(workspace: &Workspace, arguments: &[&str]) -> Command {
     run
 }
 
-/// Seeds to simulate.
-#[derive(Clone, Copy)]
-pub(crate) struct Seeds {
-    plain: &'static str,
-    /// Seeds that are simulated with membership changes.
-    with_life: &'static str,
-}
-
-/// Seeds of `cargo x sim`. The last ones of each list once found a defect (the clock of a deposed leader, entries that a
-/// failed log never held, members that had all moved) or didn't count.
-pub(crate) const ALL_SEEDS: Seeds = Seeds {
-    plain: "1..101,108,200,890,968",
-    with_life: "1..41,531,576",
-};
-
-/// Seeds that CI simulates.
-pub(crate) const CI_SEEDS: Seeds = Seeds {
-    plain: "1..5",
-    with_life: "1..3",
-};
-
 /// The simulation, and the proof that it repeats.
 ///
 /// It isn't optimized: that would take longer to build than the seeds take to run.
-pub(crate) fn sim(workspace: &Workspace, seeds: Seeds) -> Vec<Stage> {
-    let plain = ["--seeds", seeds.plain].map(str::to_owned);
-    let with_life = ["--life", "--seeds", seeds.with_life].map(str::to_owned);
+pub(crate) fn sim(workspace: &Workspace) -> Vec<Stage> {
     let mut stages = staged(workspace, &["sim_repeats"]);
-    stages.extend([simulate(workspace, &plain), simulate(workspace, &with_life)]);
+    // The last seeds of each list once found a defect (the clock of a deposed leader, entries that a failed log never held,
+    // members that had all moved) or didn't count.
+    stages.extend([
+        simulate(workspace, &["--seeds", "1..101,108,200,890,968"]),
+        simulate(workspace, &["--life", "--seeds", "1..41,531,576"]),
+    ]);
     stages
 }
 
 /// Simulation of the seeds in these arguments.
-pub(crate) fn simulate(workspace: &Workspace, arguments: &[String]) -> Stage {
-    let mut run = in_root(workspace, ["run", "--bin", "sim", "--"]);
+pub(crate) fn simulate(workspace: &Workspace, arguments: &[impl AsRef<OsStr>]) -> Stage {
+    let mut run = in_root(workspace, ["run", "--example", "sim", "--"]);
     run.args(arguments);
     Stage::tool("sim", run)
 }
 
 /// Measurements of servers, on the release build.
 pub(crate) fn bench(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
-    let mut run = in_root(workspace, ["run", "--release", "--bin", "bench", "--"]);
+    let mut run = in_root(workspace, ["run", "--release", "--example", "bench", "--"]);
     run.args(arguments)
         .env("SPINE_BIN", workspace.target.join("release/spine"));
     let mut build = in_root(workspace, ["build", "--release", "--bin", "spine"]);
@@ -231,7 +229,7 @@ pub(crate) fn bench(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
 /// Check that the measurements work at all, on the debug build.
 pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
     let smoke = |name: &str, arguments: &[&str]| {
-        let mut run = in_root(workspace, ["run", "--bin", "bench", "--"]);
+        let mut run = in_root(workspace, ["run", "--example", "bench", "--"]);
         run.args(arguments).arg("--smoke");
         run.env("SPINE_BIN", binary(&workspace.target));
         Stage::tool(name, run)
@@ -247,20 +245,23 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
 
 /// Builds every test program, and the programs and examples that tests run.
 pub(crate) fn build_all(workspace: &Workspace) -> Vec<Stage> {
+    let mut tests = in_root(workspace, ["test", "--workspace", "--no-run", "--lib", "--bins"]);
     // `--tests` omits targets with `test = false`.
-    let tests = [
-        "test",
-        "--workspace",
-        "--no-run",
-        "--lib",
-        "--bins",
+    tests.args([
         "--test",
         "*",
-    ];
-    let programs = ["build", "--workspace", "--bins", "--examples"];
+        "--example",
+        "sim",
+        "--example",
+        "bench",
+        "--example",
+        "x",
+    ]);
+    let examples = in_root(workspace, ["build", "--workspace", "--examples"]);
     vec![
-        Stage::tool("build tests", in_root(workspace, tests)),
-        Stage::tool("build programs", in_root(workspace, programs)),
+        Stage::tool("build tests", tests),
+        Stage::tool("build examples", examples),
+        programs(workspace),
     ]
 }
 
@@ -275,6 +276,13 @@ pub(crate) fn build_releases(workspace: &Workspace) -> Stage {
 pub(crate) fn staged(workspace: &Workspace, tests: &[&str]) -> Vec<Stage> {
     let stage = |test: &&str| Stage::tests(*test, stage_tests(workspace, &[test]));
     tests.iter().map(stage).collect()
+}
+
+/// Stage for those tests of a program that these arguments of the test runner select.
+pub(crate) fn part_of(workspace: &Workspace, test: &str, selection: &[&str]) -> Stage {
+    let mut run = stage_tests(workspace, &[test]);
+    run.arg("--").args(selection);
+    Stage::tests(format!("{test}, in part"), run)
 }
 
 fn stage_tests(workspace: &Workspace, tests: &[&str]) -> Command {

@@ -2,28 +2,11 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::OnceLock;
 
 use spine_client::{Client, Registration};
-use spine_tests::spine_process::{SpineProcess, free_address};
-
-/// Directory of the examples, which are built in the profile of the tests.
-fn examples() -> &'static Path {
-    static EXAMPLES: OnceLock<PathBuf> = OnceLock::new();
-    EXAMPLES.get_or_init(|| {
-        let mut cargo = spine_tests::cargo::cargo();
-        let built = cargo
-            .args(["build", "--workspace", "--examples"])
-            .status()
-            .unwrap();
-        assert!(built.success(), "the examples do not build: {built}");
-        let test = std::env::current_exe().unwrap();
-        let profile = test.ancestors().find(|directory| directory.join("deps").is_dir());
-        profile.unwrap().join("examples")
-    })
-}
+use spine_tests::spine_process::{SpineProcess, example, free_address};
 
 /// A running example, and its output.
 struct Example {
@@ -33,7 +16,7 @@ struct Example {
 
 impl Example {
     fn start(name: &str, arguments: &[&str]) -> Self {
-        let mut child = Command::new(examples().join(name))
+        let mut child = Command::new(example(name))
             .args(arguments)
             .stdout(Stdio::piped())
             .spawn()
