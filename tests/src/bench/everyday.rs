@@ -30,8 +30,11 @@ use crate::{
     table::Table,
 };
 
-/// Number of connections that send registrations.
-const REGISTRARS: usize = 64;
+/// Numbers of connections that send registrations. The first leaves the server idle while all of them wait for a flush; the
+/// second keeps it busy.
+const REGISTRARS: [usize; 2] = [64, 256];
+/// Number of connections that register the instances before the renewals begin.
+const PREPARERS: usize = 64;
 /// Argument that starts this program as the server that only reads requests.
 pub(crate) const READER: &str = "--reader";
 const READER_WITHIN: Duration = Duration::from_secs(10);
@@ -80,36 +83,45 @@ pub(crate) fn measure(plan: &Plan, binary: &Path) -> BenchResult {
     let mut table = Table::default();
     for run in 1..=plan.runs {
         println!("run {run} of {}", plan.runs);
-        registrations(plan, binary, &runtime, &mut table)?;
+        for connections in REGISTRARS {
+            registrations(plan, connections, binary, &runtime, &mut table)?;
+        }
         reports(plan, &runtime, &mut table)?;
     }
     println!(
-        "\nregistrations of new instances with a TTL check by {REGISTRARS} connections; reports of {} instances to \
+        "\nregistrations of new instances with a TTL check; reports of {} instances to \
          {SERVERS} servers by {} connections\n{table}",
         plan.instances, plan.reporters
     );
     Ok(())
 }
 
-fn registrations(plan: &Plan, binary: &Path, runtime: &Runtime, table: &mut Table) -> BenchResult {
+fn registrations(
+    plan: &Plan,
+    connections: usize,
+    binary: &Path,
+    runtime: &Runtime,
+    table: &mut Table,
+) -> BenchResult {
+    let mut add = |name: &str, figure| table.add(format!("{connections} connections: {name}"), figure);
     let (reader, address) = runtime.block_on(start_reader())?;
-    let most = runtime.block_on(register(address, plan))?;
+    let most = runtime.block_on(register(address, connections, plan))?;
     drop(reader);
-    table.add("requests/s, a server that only reads them", most.rate());
+    add("requests/s, a server that only reads them", most.rate());
 
     let place = tempfile::tempdir()?;
     let server = runtime.block_on(Server::start(binary, place.path()))?;
     let before = server.usage()?.cpu_seconds;
-    let registered = runtime.block_on(register(server.http, plan))?;
+    let registered = runtime.block_on(register(server.http, connections, plan))?;
     let spent = server.usage()?.cpu_seconds - before;
-    table.add("registrations/s", registered.rate());
-    table.add(
+    add("registrations/s", registered.rate());
+    add(
         "of what only reading allows, %",
         100.0 * registered.rate() / most.rate(),
     );
-    table.add("registration p50, ms", registered.percentile_ms(50));
-    table.add("registration p99, ms", registered.percentile_ms(99));
-    table.add(
+    add("registration p50, ms", registered.percentile_ms(50));
+    add("registration p99, ms", registered.percentile_ms(99));
+    add(
         "server CPU per registration, us",
         spent * 1e6 / registered.count(),
     );
@@ -117,11 +129,11 @@ fn registrations(plan: &Plan, binary: &Path, runtime: &Runtime, table: &mut Tabl
 }
 
 /// Registers new instances. Each connection sends the next registration when the last one is answered.
-async fn register(server: SocketAddr, plan: &Plan) -> BenchResult<Figures> {
+async fn register(server: SocketAddr, connections: usize, plan: &Plan) -> BenchResult<Figures> {
     let (next, began) = (Arc::new(AtomicUsize::new(0)), Instant::now());
     let over = began + plan.measured;
     let mut tasks = JoinSet::new();
-    for _ in 0..REGISTRARS {
+    for _ in 0..connections {
         let next = next.clone();
         tasks.spawn(async move {
             let mut connection = Connection::open(server).await?;
@@ -192,14 +204,14 @@ impl RenewalLoad {
 /// Registers each instance at the server that will receive its renewals.
 async fn fill(servers: &[SocketAddr; SERVERS], plan: &Plan) -> BenchResult {
     let mut tasks = JoinSet::new();
-    for first in 0..REGISTRARS {
+    for first in 0..PREPARERS {
         let (servers, instances) = (*servers, plan.instances);
         tasks.spawn(async move {
             let mut connections = Vec::new();
             for server in servers {
                 connections.push(Connection::open(server).await?);
             }
-            for number in (first..instances).step_by(REGISTRARS) {
+            for number in (first..instances).step_by(PREPARERS) {
                 let connection = &mut connections[number % SERVERS];
                 connection
                     .must("PUT", "/v1/agent/service/register", &instance(number))

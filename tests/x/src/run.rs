@@ -138,13 +138,13 @@ pub(crate) fn all(plan: Plan) -> Tally {
     let ended = plan.run(true);
     let mut total = Tally::default();
     println!(
-        "\n{:34} {:>8} {:>8} {:>9}",
+        "\n{:44} {:>8} {:>8} {:>9}",
         "stage", "passed", "failed", "seconds"
     );
     for stage in &ended {
         let Tally { passed, failed } = stage.tally;
         println!(
-            "{:34} {passed:>8} {failed:>8} {:>9.1}",
+            "{:44} {passed:>8} {failed:>8} {:>9.1}",
             stage.name,
             stage.took.as_secs_f64()
         );
@@ -153,7 +153,7 @@ pub(crate) fn all(plan: Plan) -> Tally {
         }
         total += stage.tally;
     }
-    println!("{:34} {:>27.1}\n", "whole run", start.elapsed().as_secs_f64());
+    println!("{:44} {:>27.1}\n", "whole run", start.elapsed().as_secs_f64());
     total
 }
 
