@@ -21,6 +21,7 @@
 //! | 5 | 0.4.0 | checks that a host agent runs; config entries, prepared queries and events; settings of the autopilot; keys restored from a snapshot |
 //! | 6 | 0.4.0 | the service mesh: proxies and intentions ([`MESH_RULES`](crate::mesh::MESH_RULES)), rotation and settings of its CA: [`Command::Ca`]; the mirror of another registry: [`Command::Mirror`] |
 //! | 7 | 0.4.0 | etcd's API: [`Command::NestedTxn`] with larger values, [`Command::Etcd`], changes of users; an entry without requests drops more old versions; a pulse ends fewer rows |
+//! | 8 | 0.5.0 | clients are isolated from each other |
 
 use crate::{
     command::{Command, Entry},
@@ -29,7 +30,7 @@ use crate::{
 };
 
 /// Newest rules that this release supports.
-pub const RULES_KNOWN: u32 = 7;
+pub const RULES_KNOWN: u32 = 8;
 
 /// First rules under which the node of a removed server is recorded as such while something is registered on it.
 pub(crate) const REMOVED_SERVERS_NODES_KEPT: u32 = 2;

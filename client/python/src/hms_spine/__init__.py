@@ -38,4 +38,4 @@ __all__ = [
     "SpineError",
     "Unavailable",
 ]
-__version__ = "0.4.0"
+__version__ = "0.5.0"
