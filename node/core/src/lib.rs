@@ -59,6 +59,7 @@ pub mod mesh;
 pub mod mirror;
 pub mod outcome;
 pub mod query;
+pub mod regex_bounds;
 pub mod rules;
 pub mod secret;
 pub mod snapshot;

@@ -208,6 +208,18 @@ pub const PREPARED_QUERIES_MAX: usize = bound(10_000, 3);
 pub const PREPARED_QUERY_BYTES_MAX: usize = bound(16 << 10, 256);
 /// Greatest size of the compiled regular expression of a query template, in bytes.
 pub const QUERY_REGEX_BYTES_MAX: usize = 256 << 10;
+/// Greatest length of a regular expression, in bytes. This limit and the next four are no rules: the server that gets a
+/// request checks them.
+pub const REGEX_BYTES_MAX: usize = 8 << 10;
+/// Greatest number of capture groups of a regular expression. A match needs memory for each of them in each state.
+pub const REGEX_GROUPS_MAX: usize = 64;
+/// Greatest number of Unicode classes, such as `\w` or `\pL`, in a regular expression.
+pub const REGEX_CLASSES_MAX: usize = 64;
+/// Greatest number of characters in the classes of a regular expression in which case is ignored. It is a little more than
+/// Unicode has.
+pub const REGEX_FOLDED_MAX: usize = 1_500_000;
+/// Greatest size of a compiled regular expression, in bytes. Each repetition of `\w` takes 50 KB.
+pub const REGEX_COMPILED_BYTES_MAX: usize = 2 << 20;
 /// Greatest number of config entries. A change of one looks at all of them.
 pub const CONFIG_ENTRIES_MAX: usize = bound(10_000, 5);
 /// Greatest encoded size of a config entry, in bytes.

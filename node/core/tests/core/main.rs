@@ -8,5 +8,6 @@ mod access;
 mod audit;
 mod fuzz;
 mod model;
+mod regex_bounds;
 mod revocation;
 mod scripts;
