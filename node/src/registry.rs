@@ -247,6 +247,7 @@ impl NodeRegistry {
 
     async fn submit_command(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
         let mut requester = self.screened(cx, Write::Command(&command))?;
+        self.check_named_session(cx).await?;
         let traced = SpanContext::of_next_write().map(|(request, write)| {
             requester.trace = Some(write);
             TracedWrite::begin(request, Some(write.span), &command)
@@ -297,6 +298,7 @@ impl NodeRegistry {
             requester,
             content_bytes,
             deadline,
+            received_at: self.hub.newest().index(),
             forwarded: false,
         };
         self.submit_judged(content, envelope).await

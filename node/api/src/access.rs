@@ -12,11 +12,11 @@ use std::{fmt, sync::Arc};
 
 use sha2::{Digest, Sha256};
 use spine_core::{
-    Answer, Command, Dialect, GovernanceChange, Index, Query, Rejection, Renewal, State, Topic, Ttl,
-    WallTime,
+    Answer, Command, Dialect, GovernanceChange, Index, Query, Rejection, Renewal, RequestId, State, Topic,
+    Ttl, WallTime,
     access::{
-        Authorization, CredentialId, Decision, Governance, Mode, Need, Principal, Reader, Reason, Refusal,
-        RequestAuthor, SecretHash, needs, needs_no_credential, registered_addresses, renewal_needs,
+        Authorization, CredentialId, Decision, Governance, Mode, Need, Needs, Principal, Reader, Reason,
+        Refusal, RequestAuthor, SecretHash, needs_no_credential, registered_addresses,
     },
 };
 use tokio::sync::Semaphore;
@@ -103,10 +103,10 @@ pub enum Write<'a> {
 }
 
 impl Write<'_> {
-    fn needs(self, state: &State) -> Vec<Need> {
+    fn needs(self, needs: Needs<'_>) -> Vec<Need> {
         match self {
-            Self::Command(command) => needs(command, state),
-            Self::Renewal(renewal) => renewal_needs(renewal, state),
+            Self::Command(command) => needs.command(command),
+            Self::Renewal(renewal) => needs.renewal(renewal),
         }
     }
 
@@ -222,6 +222,34 @@ impl AccessControl {
         sender: Sender<'_>,
         write: Write<'_>,
     ) -> Result<Authorization, Rejection> {
+        self.authorize_numbered(state, sender, write, None)
+    }
+
+    /// Authorizes a write that may have a number in a request session.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`] with the reason, or [`Rejection::UnknownSession`] for the session of another client.
+    pub fn authorize_numbered(
+        &self,
+        state: &State,
+        sender: Sender<'_>,
+        write: Write<'_>,
+        id: Option<RequestId>,
+    ) -> Result<Authorization, Rejection> {
+        let authorization = self.authorize_needs(state, sender, write, id)?;
+        if let Some(id) = id {
+            state.check_session_owner(id.session, &authorization.author)?;
+        }
+        Ok(authorization)
+    }
+
+    fn authorize_needs(
+        &self,
+        state: &State,
+        sender: Sender<'_>,
+        write: Write<'_>,
+        id: Option<RequestId>,
+    ) -> Result<Authorization, Rejection> {
         let governance = state.governance();
         let authorization = |author, ranges| Authorization {
             author,
@@ -251,7 +279,7 @@ impl AccessControl {
         if is_open || !write.needs_credential() {
             return Ok(authorization(author, Vec::new()));
         }
-        let needs = write.needs(state);
+        let needs = write.needs(Needs::of(&author, state).numbered(id));
         self.judge(state, sender.dialect, principal, &needs)?;
         if let Ok(holder) = &holder
             && !holder.may_register_at(|| write.addresses(state))

@@ -173,9 +173,12 @@ impl Registry for Local {
         let state = self.hub.newest();
         state.admits(&command)?;
         self.access.prepare(&state, cx.credential.as_ref()).await;
-        let authorization = self
-            .access
-            .authorize(&state, cx.into(), Write::Command(&command))?;
+        let authorization =
+            self.access
+                .authorize_numbered(&state, cx.into(), Write::Command(&command), cx.request)?;
+        if let Some(id) = cx.request.filter(|_| !cx.dialect.is_cluster()) {
+            state.check_clients_session(id.session)?;
+        }
         let renewal = state.as_renewal(&command);
         if let Some(renewal) = renewal
             && let renewed @ Renewed::Until(_) = self.renew(cx, renewal).await?

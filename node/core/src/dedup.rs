@@ -4,9 +4,12 @@
 //! or after a lost response. It is not applied again then: it gets the outcome of its first application. Outcomes are
 //! dropped once the client acknowledges them.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    access::{Need, Owner},
     codec,
     command::RequestId,
     id::{Index, SessionId},
@@ -36,6 +39,12 @@ impl Stamped for Applied {
     }
 }
 
+impl Stamped for [Need] {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
 /// Table of request sessions. `by_deadline` is derived. Each use moves a session's deadline to a fixed time from now,
 /// so the least recently used session has the earliest deadline.
 ///
@@ -46,6 +55,12 @@ pub struct Sessions {
     pub(crate) rows: Table<SessionId, Session>,
     /// Outcomes of the requests after `answered_up_to`, by sequence number.
     pub(crate) outcomes: Table<(SessionId, u64), Applied>,
+    /// Needs of the requests that have these outcomes, in the sessions of clients. Since rules 8.
+    pub(crate) outcome_needs: Table<(SessionId, u64), Arc<[Need]>>,
+    /// Owners, since rules 8.
+    pub(crate) owners: Table<SessionId, Owner>,
+    /// Owners under older rules. They aren't replicated, so no entry's result may depend on them.
+    pub(crate) local_owners: Tree<SessionId, Owner>,
     by_deadline: Tree<(Time, SessionId), ()>,
 }
 
@@ -53,6 +68,17 @@ impl Sessions {
     /// Opens a session.
     pub(crate) fn open(&mut self, id: SessionId) {
         self.rows.put(id, Session::default());
+    }
+
+    /// Owner of an open session, if this server knows it.
+    pub(crate) fn owner(&self, id: SessionId) -> Option<&Owner> {
+        self.owners.get(&id).or_else(|| self.local_owners.get(&id))
+    }
+
+    /// Needs that are stored with the outcome of a request.
+    pub(crate) fn needs(&self, request: &RequestId) -> &[Need] {
+        let needs = self.outcome_needs.get(&(request.session, request.sequence));
+        needs.map_or(&[], |needs| needs)
     }
 
     /// Moves a session in the order of deadlines.
@@ -94,16 +120,13 @@ impl Sessions {
         let unanswered =
             (request.session, request.acknowledged().saturating_add(1))..=(request.session, u64::MAX);
         if self.outcomes.count(unanswered) >= limits::SESSION_OUTCOMES_MAX {
-            return Err(Rejection::too_many(
-                "unanswered requests in a session",
-                limits::SESSION_OUTCOMES_MAX,
-            ));
+            return Err(Rejection::session_is_full());
         }
         Ok(None)
     }
 
     /// Stores the outcome of a request that [`Sessions::recall`] found to be new, and drops acknowledged outcomes.
-    pub(crate) fn remember(&mut self, request: &RequestId, applied: &Applied) {
+    pub(crate) fn remember(&mut self, request: &RequestId, applied: &Applied, needs: Vec<Need>) {
         let Some(session) = self.rows.get(&request.session).copied() else {
             return;
         };
@@ -112,13 +135,20 @@ impl Sessions {
             self.rows.put(request.session, Session { answered_up_to });
             self.forget(request.session, answered_up_to);
         }
-        if let Some(kept) = outcome_to_keep(applied) {
-            self.outcomes.put((request.session, request.sequence), kept);
+        let Some(kept) = outcome_to_keep(applied, &needs) else {
+            return;
+        };
+        let key = (request.session, request.sequence);
+        if !needs.is_empty() && kept.result != Ok(Outcome::AlreadyApplied) {
+            self.outcome_needs.put(key, needs.into());
         }
+        self.outcomes.put(key, kept);
     }
 
     pub(crate) fn close(&mut self, id: SessionId, deadline: Time) {
         self.rows.remove(&id);
+        self.owners.remove(&id);
+        self.local_owners.remove(&id);
         self.by_deadline.remove(&(deadline, id));
         self.forget(id, u64::MAX);
     }
@@ -128,7 +158,15 @@ impl Sessions {
         let known: Vec<_> = known.map(|(key, _)| *key).collect();
         for key in known {
             self.outcomes.remove(&key);
+            self.outcome_needs.remove(&key);
         }
+    }
+}
+
+impl Rejection {
+    /// Rejection of a request whose session has no room for another outcome.
+    pub fn session_is_full() -> Self {
+        Self::too_many("unanswered requests in a session", limits::SESSION_OUTCOMES_MAX)
     }
 }
 
@@ -139,16 +177,17 @@ impl RequestId {
     }
 }
 
-/// Form in which an outcome is stored. If a success is too large, only the fact that it was applied is kept. A
-/// rejection that is too large isn't stored at all: it wrote nothing, so a repeat can be judged again.
+/// Form in which an outcome is stored. If a success or its needs are too large, only the fact that it was applied is
+/// kept. A rejection that is too large isn't stored at all: it wrote nothing, so a repeat can be judged again.
 ///
 /// A request with an outdated authorization is authorized afresh and proposed again under the same number, so its rejection
 /// isn't its outcome.
-fn outcome_to_keep(applied: &Applied) -> Option<Applied> {
+fn outcome_to_keep(applied: &Applied, needs: &[Need]) -> Option<Applied> {
     if let Err(Rejection::StaleAuthorization(_)) = applied.result {
         return None;
     }
-    if codec::encoded_len(applied) <= limits::SESSION_OUTCOME_BYTES_MAX as u64 {
+    if codec::encoded_len(applied).max(codec::encoded_len(&needs)) <= limits::SESSION_OUTCOME_BYTES_MAX as u64
+    {
         return Some(applied.clone());
     }
     applied.result.as_ref().ok()?;

@@ -21,7 +21,7 @@
 //! | 5 | 0.4.0 | checks that a host agent runs; config entries, prepared queries and events; settings of the autopilot; keys restored from a snapshot |
 //! | 6 | 0.4.0 | the service mesh: proxies and intentions ([`MESH_RULES`](crate::mesh::MESH_RULES)), rotation and settings of its CA: [`Command::Ca`]; the mirror of another registry: [`Command::Mirror`] |
 //! | 7 | 0.4.0 | etcd's API: [`Command::NestedTxn`] with larger values, [`Command::Etcd`], changes of users; an entry without requests drops more old versions; a pulse ends fewer rows |
-//! | 8 | 0.5.0 | clients are isolated from each other |
+//! | 8 | 0.5.0 | request sessions have owners: `SESSIONS_HAVE_OWNERS`; leases record their creators: `LEASES_HAVE_CREATORS`; needs name every row that a command affects: `NEEDS_FOLLOW_EFFECTS`; the failures of one service hold no other: `HOLDS_HAVE_A_SCOPE`; alias checks copy only texts that their author may read: `ALIASES_COPY_READABLE_TEXTS` |
 
 use crate::{
     command::{Command, Entry},
@@ -71,6 +71,21 @@ pub(crate) const NODES_TAGGED_BY_IP_VERSION: u32 = 3;
 
 /// First rules under which entries are written in format 2, with the authorizations of their requests.
 pub(crate) const ENTRIES_HOLD_AUTHORIZATIONS: u32 = 4;
+
+/// First rules under which a request session belongs to whoever opened it. Older sessions end when they begin.
+pub(crate) const SESSIONS_HAVE_OWNERS: u32 = 8;
+
+/// First rules under which a lease records who created it.
+pub(crate) const LEASES_HAVE_CREATORS: u32 = 8;
+
+/// First rules under which the needs of an entry include the leases that it uses and the rows that its names resolve to.
+pub(crate) const NEEDS_FOLLOW_EFFECTS: u32 = 8;
+
+/// First rules under which the mass failure of one service holds no other service.
+pub(crate) const HOLDS_HAVE_A_SCOPE: u32 = 8;
+
+/// First rules under which an alias check doesn't copy name and output of a check that its author may be unable to read.
+pub(crate) const ALIASES_COPY_READABLE_TEXTS: u32 = 8;
 
 impl Entry {
     /// Rules that the entry raises and this release doesn't support. A server that applied the entry would diverge from
@@ -122,6 +137,9 @@ impl State {
         }
         if self.rules < CLIENT_COMMANDS_INTERPRETED && rules >= CLIENT_COMMANDS_INTERPRETED {
             self.begin_rules_3();
+        }
+        if self.rules < SESSIONS_HAVE_OWNERS && rules >= SESSIONS_HAVE_OWNERS {
+            self.end_sessions();
         }
         self.rules = rules;
         Ok(Outcome::RulesRaised(rules))

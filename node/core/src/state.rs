@@ -27,6 +27,7 @@ mod restored;
 mod resumed;
 mod rows;
 mod secret;
+mod session;
 mod sidecar;
 mod stored;
 mod tables;
@@ -38,29 +39,26 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use self::late::LateScalars;
-pub(crate) use self::rows::HeaderBuilder;
 pub use self::{hold::Hold, restoration::Restoration};
+pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
-    access::{Governance, SecretHash, UserLogin, needs},
+    access::{Governance, Needs, SecretHash, UserLogin},
     audit::AuditTrail,
     catalog::{Catalog, Instance},
     change_log::ChangeLog,
-    command::{CaRoot, Command, Dialect, Entry, Member, Put, Register, Registration, Request, RequestId},
+    command::{CaRoot, Command, Entry, Member, Put, Register, Registration, Request, RequestId},
     deadline::{DeadlineKey, Deadlines},
     dedup::Sessions,
     etcd::ETCD_RULES,
     event::{Change, Delta, Event, Topic},
     health::{CheckFailures, Health},
-    id::{Index, InstanceKey, LeaseId, NodeName, Revision, ServiceName, SessionId},
+    id::{Index, InstanceKey, LeaseId, NodeName, Revision, ServiceName},
     kv::{Kv, OpenRevision},
     lease::Leases,
     limits,
     member::Liveness,
     outcome::{Applied, Outcome, Rejection},
-    rules::{
-        CLIENT_COMMANDS_INTERPRETED, DELETES_ARCHIVE_LATER, SESSIONS_RESERVED_FOR_SERVERS,
-        SWEEP_FOLLOWS_WRITES,
-    },
+    rules::{CLIENT_COMMANDS_INTERPRETED, DELETES_ARCHIVE_LATER, SWEEP_FOLLOWS_WRITES},
     secret::Secrets,
     stored::Stored,
     table::Table,
@@ -211,7 +209,11 @@ impl State {
     }
 
     fn apply_request(&mut self, request: &Request, wall: WallTime) -> (Applied, Vec<Event>) {
-        let first_time = match request.id.as_ref().map(|id| self.sessions.recall(id)) {
+        let first_time = match request
+            .id
+            .as_ref()
+            .map(|id| self.recall(id, &request.authorization))
+        {
             None | Some(Ok(None)) => Ok(()),
             Some(Ok(Some(applied))) => return (applied, Vec::new()),
             Some(Err(rejection)) => Err(rejection),
@@ -222,7 +224,11 @@ impl State {
         // A request that the session check rejects isn't recorded and doesn't extend the session.
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
+        let needs = self.needs_to_keep(request);
         let result = first_time.and_then(|()| self.dispatch(&mut w, request));
+        if result.is_ok() {
+            self.record_lease_users(request, &w.events);
+        }
         self.replace_copies(&mut w);
         self.follow_members(&w.events);
         let applied = Applied {
@@ -232,7 +238,7 @@ impl State {
         // The request may be a pulse that ended its own session.
         let remembers = |id: &&RequestId| admitted && self.sessions.rows.contains(&id.session);
         if let Some(id) = request.id.as_ref().filter(remembers) {
-            self.sessions.remember(id, &applied);
+            self.sessions.remember(id, &applied, needs);
             self.extend_session(id.session);
         }
         self.record(&w.events);
@@ -244,10 +250,12 @@ impl State {
 
     /// Calls the function that executes the command.
     fn dispatch(&mut self, w: &mut Writer, request: &Request) -> Result<Outcome, Rejection> {
-        let command = &request.command;
+        let (command, author) = (&request.command, &request.authorization.author);
         command.check()?;
         self.admits(command)?;
-        self.check_authorization(&request.authorization, || needs(command, self))?;
+        self.check_authorization(&request.authorization, || {
+            Needs::at_apply(author, self).command(command)
+        })?;
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
         if command.grows(self.rules) {
@@ -267,7 +275,7 @@ impl State {
             Command::LeaseRevoke(id) => self.revoke_lease(w, &mut OpenRevision::default(), *id),
             Command::Renew(renewals) => Ok(self.apply_renewals(renewals)),
             Command::Pulse => Ok(self.pulse(w)),
-            Command::OpenSession => self.open_session(w, request.authorization.author.dialect),
+            Command::OpenSession => self.open_session(w, author),
             Command::MemberUp(member) => self.member_up(w, member),
             Command::Txn(txn) => self.txn(w, txn),
             Command::LeaseOpen(open) => self.open_lease(w, open),
@@ -314,48 +322,6 @@ impl State {
     fn put(&mut self, w: &mut Writer, put: &Put) -> Result<Outcome, Rejection> {
         self.check_attaching(put)?;
         Ok(self.kv.put(w, &mut OpenRevision::default(), put))
-    }
-
-    fn open_session(&mut self, w: &Writer, dialect: Dialect) -> Result<Outcome, Rejection> {
-        let id = SessionId(w.index.0);
-        let limit = if dialect == Dialect::Internal || self.rules < SESSIONS_RESERVED_FOR_SERVERS {
-            limits::SESSIONS_MAX
-        } else {
-            limits::CLIENT_SESSIONS_MAX
-        };
-        if self.sessions.rows.len() >= limit {
-            self.evict_session(limit)?;
-        }
-        self.sessions.open(id);
-        self.extend_session(id);
-        Ok(Outcome::SessionOpened(id))
-    }
-
-    /// Extends a session. It is now the most recently used one.
-    fn extend_session(&mut self, id: SessionId) {
-        let key = DeadlineKey::Session(id);
-        let ends = self.time.after(limits::SESSION_IDLE);
-        let before = self.deadlines.get(&key);
-        // The requests of one entry share its time.
-        if before != Some(ends) {
-            self.sessions.set_deadline(id, before, ends);
-            self.deadlines.set(key, ends);
-        }
-    }
-
-    /// Closes the least recently used session to make room for a new one. Fails if a retry may still use that session.
-    fn evict_session(&mut self, limit: usize) -> Result<(), Rejection> {
-        let (ends, oldest) = self
-            .sessions
-            .oldest()
-            .expect("the number of sessions is at its limit");
-        let idle = Ttl(limits::SESSION_IDLE.0.saturating_sub(ends.since(self.time).0));
-        if idle < limits::SESSION_REPLACEABLE_AFTER {
-            return Err(Rejection::too_many("request sessions", limit));
-        }
-        self.deadlines.clear(&DeadlineKey::Session(oldest));
-        self.sessions.close(oldest, ends);
-        Ok(())
     }
 
     /// Appends events to the change log and updates the indexes of their topics.

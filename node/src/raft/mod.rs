@@ -274,7 +274,7 @@ impl Consensus {
         };
         let raft_task = async move {
             let started = start_openraft(identity.node, timing, first_voters, peer_clients, log, machine);
-            let started = started.await;
+            let started = Box::pin(started).await;
             let raft = started.as_ref().ok().cloned();
             let _ = raft_sender.send(started);
             if let Some(raft) = raft {
@@ -510,7 +510,7 @@ async fn start_openraft(
 ) -> Result<Raft<Types, StateMachine>, StartError> {
     let failed = |error: &dyn fmt::Display| StartError::Raft(error.to_string());
     let config = config(timing).validate().map_err(|error| failed(&error))?;
-    let raft = Raft::new(node, Arc::new(config), peer_clients, log, machine)
+    let raft = Box::pin(Raft::new(node, Arc::new(config), peer_clients, log, machine))
         .await
         .map_err(|error| failed(&error))?;
     if raft.is_initialized().await.map_err(|error| failed(&error))? {

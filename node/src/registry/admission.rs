@@ -4,13 +4,16 @@
 //! | judged | where |
 //! |---|---|
 //! | content, size, rules in force | on the leader; before that also on the server that received the request, so that an invalid one costs no call and needs no leader |
-//! | author and rights | only on the leader |
+//! | author and rights, and the owner of a request session | only on the leader |
+//! | that a client names no server's request session | on the server that received the request, which alone knows who chose the number |
 //! | pause near the quota | on the server that received the request. The leader answers all requests of a call together, so a pause there would also delay those that never wait |
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use spine_api::{Error, access::Write};
-use spine_core::{Command, Rejection, RenewalRequest, Request, State, access::Authorization, codec};
+use spine_core::{
+    Command, Rejection, RenewalRequest, Request, RequestId, State, access::Authorization, codec,
+};
 
 use super::{ask::Pending, requester::Requester};
 use crate::leader::Quota;
@@ -25,6 +28,7 @@ pub(super) trait Authorizer: Debug + Send + Sync {
         &self,
         requester: &Requester,
         write: Write<'_>,
+        id: Option<RequestId>,
         state: &State,
     ) -> Result<Authorization, Rejection>;
 }
@@ -32,6 +36,7 @@ pub(super) trait Authorizer: Debug + Send + Sync {
 /// Request into which the leader writes the author and the rights.
 pub(super) trait Authorized {
     fn write(&self) -> Write<'_>;
+    fn id(&self) -> Option<RequestId>;
     fn authorization(&self) -> &Authorization;
     fn set_authorization(&mut self, authorization: Authorization);
 }
@@ -39,6 +44,10 @@ pub(super) trait Authorized {
 impl Authorized for Box<Request> {
     fn write(&self) -> Write<'_> {
         Write::Command(&self.command)
+    }
+
+    fn id(&self) -> Option<RequestId> {
+        self.id
     }
 
     fn authorization(&self) -> &Authorization {
@@ -53,6 +62,10 @@ impl Authorized for Box<Request> {
 impl Authorized for RenewalRequest {
     fn write(&self) -> Write<'_> {
         Write::Renewal(&self.renewal)
+    }
+
+    fn id(&self) -> Option<RequestId> {
+        None
     }
 
     fn authorization(&self) -> &Authorization {
@@ -105,7 +118,7 @@ impl Admission {
             Write::Renewal(_) => {}
         }
         self.authorizer
-            .authorize(&client.envelope.requester, write, state)
+            .authorize(&client.envelope.requester, write, content.id(), state)
     }
 }
 
@@ -178,6 +191,7 @@ mod tests {
             &self,
             requester: &Requester,
             _: Write<'_>,
+            _: Option<RequestId>,
             _: &State,
         ) -> Result<Authorization, Rejection> {
             let Some(Credential(name)) = &requester.credential else {
@@ -210,6 +224,7 @@ mod tests {
             },
             content_bytes,
             deadline,
+            received_at: Index(0),
             forwarded,
         };
         let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();

@@ -94,6 +94,8 @@ pub(super) struct Envelope {
     pub(super) content_bytes: u64,
     /// Time at which the client gives up.
     pub(super) deadline: Instant,
+    /// Index that was applied when the client's server received the request. Its outcome has a greater one.
+    pub(super) received_at: Index,
     /// Set if another server forwarded the request. That server looks for the leader itself, so this one doesn't
     /// forward the request again.
     pub(super) forwarded: bool,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::de::DeserializeOwned;
 use spine_api::Error;
-use spine_core::{Applied, Rejection, RenewalRequest, Request, codec};
+use spine_core::{Applied, Index, Rejection, RenewalRequest, Request, codec};
 use spine_proto::internal::v1::{self as proto, answer::Result as Answered};
 use tokio::time::Instant;
 
@@ -136,6 +136,8 @@ fn decode<T: DeserializeOwned + Authorized>(forwarded: proto::Forwarded) -> Resu
         },
         content_bytes: content.len() as u64,
         deadline: Instant::now() + remaining,
+        // The client's server knows it.
+        received_at: Index(0),
         forwarded: true,
     };
     Ok((request, envelope))

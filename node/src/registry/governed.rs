@@ -4,12 +4,12 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use spine_api::{
-    Error, Registry,
+    Consistency, Context, Error, Registry,
     access::{AccessControl, RefusalObserver, Sender, Write},
     registry::Credential,
 };
 use spine_core::{
-    Dialect, Rejection, State,
+    Dialect, Rejection, RequestId, State,
     access::{Authorization, Reason, Refusal},
 };
 use tokio::time::{Instant, sleep};
@@ -40,9 +40,10 @@ impl Authorizer for GovernedRegistry {
         &self,
         requester: &Requester,
         write: Write<'_>,
+        id: Option<RequestId>,
         state: &State,
     ) -> Result<Authorization, Rejection> {
-        self.0.authorize(state, requester.into(), write)
+        self.0.authorize_numbered(state, requester.into(), write, id)
     }
 }
 
@@ -57,6 +58,24 @@ impl<'a> From<&'a Requester> for Sender<'a> {
 }
 
 impl NodeRegistry {
+    /// Checks that the request session that a client names is a client's. In a server's session it could store outcomes
+    /// under the numbers of other clients' writes, which would then be answered without being applied.
+    pub(super) async fn check_named_session(&self, cx: &Context) -> Result<(), Error> {
+        let Some(RequestId { session, .. }) = cx.request.filter(|_| !cx.dialect.is_cluster()) else {
+            return Ok(());
+        };
+        let mut state = self.hub().newest();
+        // The id of a session is the index of its opening, which another server may have answered.
+        if session.0 > state.index().0 {
+            let cx = Context {
+                consistency: Consistency::Linearizable,
+                ..cx.clone()
+            };
+            state = self.view(&cx).await?;
+        }
+        Ok(state.check_clients_session(session)?)
+    }
+
     /// Submits a request of this node's own client, and waits for the answer.
     ///
     /// Another node that leads may lack the keys with which this one has verified the client's JWT. It refuses the request

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use spine_core::{Applied, Outcome, Rejection, SessionId};
+use spine_core::{Applied, Index, Outcome, Rejection, SessionId};
 
 use super::ask::{PendingCommand, outcome_unknown};
 use crate::forward::session::{Number, Session};
@@ -81,33 +81,62 @@ pub(super) enum CommandFate {
     AlreadyAnswered,
 }
 
-/// Decides whether an answer belongs to the command, or only says that this node's session has ended.
+/// Decides whether an answer belongs to the command, or only says that this node's session is of no use any more.
 pub(super) fn command_fate(mut pending: PendingCommand, applied: Applied) -> CommandFate {
-    let session = pending.client.number.as_ref().map(Number::session);
-    match applied.result {
-        Err(Rejection::UnknownSession(id)) if session.is_some_and(|session| session.id() == id) => {
-            if session.is_some_and(Session::end) {
-                tracing::info!(%id, "the session of this node's requests has ended; another one is opened");
-            }
-            if pending.client.is_uncertain() {
-                // The session's memory of the first attempt is lost with it.
-                pending.client.answer(Err(outcome_unknown()));
-                return CommandFate::AlreadyAnswered;
-            }
-            pending.client.number = None;
-            pending.content.id = None;
-            pending.client.not_proposed();
-            CommandFate::Retry(pending)
+    if let Some(session) = pending.client.number.as_ref().map(Number::session)
+        && let Some(fault) = session_fault(session.id(), pending.client.envelope.received_at, &applied)
+    {
+        if session.end() {
+            tracing::info!(id = %session.id(), "the session of this node's requests {fault}; another one is opened");
         }
-        Err(Rejection::AnsweredBefore { .. }) if session.is_some() => {
+        if pending.client.is_uncertain() {
+            // The session's memory of the first attempt is lost with it.
             pending.client.answer(Err(outcome_unknown()));
-            CommandFate::AlreadyAnswered
+            return CommandFate::AlreadyAnswered;
         }
-        // Nothing was written. The leader authorizes the command again, with the rights of now.
-        Err(Rejection::StaleAuthorization(_)) => {
-            pending.client.not_proposed();
-            CommandFate::Retry(pending)
+        pending.client.number = None;
+        pending.content.id = None;
+    } else if !matches!(applied.result, Err(Rejection::StaleAuthorization(_))) {
+        return CommandFate::Final(pending, applied);
+    }
+    // Nothing was written. The leader authorizes the command again, with the rights of now.
+    pending.client.not_proposed();
+    CommandFate::Retry(pending)
+}
+
+/// Fault of this node's session that the answer to a request shows. All but the first mean that somebody else has used
+/// the session, which a client can do through a server of release 0.4.0.
+fn session_fault(session: SessionId, received_at: Index, applied: &Applied) -> Option<&'static str> {
+    match &applied.result {
+        Err(Rejection::UnknownSession(id)) if *id == session => Some("has ended"),
+        Err(Rejection::AnsweredBefore { .. }) => Some("has lost a number that is in use"),
+        Err(rejection @ Rejection::TooMany { .. }) if *rejection == Rejection::session_is_full() => {
+            Some("is full")
         }
-        _ => CommandFate::Final(pending, applied),
+        _ if applied.index <= received_at => Some("holds the outcome of another request"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_is_not_the_commands_own_ends_the_session() {
+        let session = SessionId(3);
+        let is_fault = |index, result| {
+            let index = Index(index);
+            session_fault(session, Index(10), &Applied { index, result }).is_some()
+        };
+        assert!(is_fault(11, Err(Rejection::UnknownSession(session))));
+        assert!(is_fault(
+            11,
+            Err(Rejection::AnsweredBefore { session, sequence: 1 })
+        ));
+        assert!(is_fault(11, Err(Rejection::session_is_full())));
+        assert!(is_fault(10, Ok(Outcome::Compacted)));
+        assert!(!is_fault(11, Ok(Outcome::Compacted)));
+        assert!(!is_fault(11, Err(Rejection::Invalid("no".into()))));
     }
 }

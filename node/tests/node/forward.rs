@@ -14,8 +14,8 @@ use std::{
 use futures::future::join_all;
 use spine_api::{Blocking, Consistency, Context, Error, Read, Registry};
 use spine_core::{
-    Applied, Command, Dialect, GetKey, Guard, Index, LeaseGrant, LeaseId, Put, Query, Rejection, Renewal,
-    Renewed, Repeat, Request, Ttl, codec,
+    Applied, Command, Dialect, GetKey, Guard, Index, LeaseGrant, LeaseId, Outcome, Put, Query, Rejection,
+    Renewal, Renewed, Repeat, Request, RequestId, SessionId, Ttl, codec,
 };
 use spine_node::limits;
 use spine_proto::internal::v1::{self, answer::Result as Answered, forward_client::ForwardClient};
@@ -101,6 +101,72 @@ async fn refusals_come_back_as_they_are() {
         assert_eq!(refused.result.unwrap_err().to_string(), "lease 7 not found");
         let renewed = registry.renew(&cx(), Renewal::Lease(LeaseId(7))).await.unwrap();
         assert_eq!(renewed, Renewed::NotARenewal, "through {node}, {leader} leads");
+    }
+    cluster.stop().await;
+}
+
+fn numbered(dialect: Dialect, session: u64, sequence: u64) -> Context {
+    let id = RequestId {
+        session: SessionId(session),
+        sequence,
+        answered_up_to: sequence - 1,
+    };
+    Context {
+        request: Some(id),
+        ..Context::new(dialect)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_names_its_own_session_through_any_node_and_never_a_servers() {
+    let cluster = Cluster::start().await;
+    cluster.leader_among(&ALL).await;
+    for node in ALL {
+        write(&*cluster.registry(node), &format!("opens-a-session-{node}"), "x").await;
+    }
+    let opened = cluster.registry(0);
+    let opened = opened
+        .propose(&Context::new(Dialect::Native), Command::OpenSession)
+        .await;
+    let Ok(Outcome::SessionOpened(SessionId(own))) = opened.unwrap().result else {
+        panic!("no session");
+    };
+    for node in ALL.into_iter().rev() {
+        let registry = cluster.registry(node);
+        let applied = registry
+            .propose(&numbered(Dialect::Native, own, 1), once("own"))
+            .await;
+        assert!(applied.unwrap().result.is_ok(), "through {node}");
+        for guessed in (1..own + 10).filter(|id| *id != own) {
+            let refused = registry
+                .propose(&numbered(Dialect::Native, guessed, 2), once("guessed"))
+                .await;
+            assert!(
+                matches!(refused, Err(Error::Refused(Rejection::UnknownSession(_)))),
+                "session {guessed} through {node}: {refused:?}"
+            );
+        }
+    }
+    cluster.stop().await;
+}
+
+/// The cluster's own dialect stands for a server of release 0.4.0, which lets its clients name any session.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_leaves_a_session_that_somebody_else_has_used() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader_among(&ALL).await;
+    let (through, follower) = (cluster.registry(leader), cluster.registry((leader + 1) % 3));
+    let mut newest = write(&*follower, "opens-a-session", "x").await.index;
+    // The first stores an outcome under the follower's next number, the second acknowledges all its numbers.
+    for sequence in [2, 1 << 62] {
+        for session in 1..newest.0 {
+            let intruder = numbered(Dialect::Internal, session, sequence);
+            through.propose(&intruder, once("intruder")).await.unwrap();
+        }
+        follower.view(&cx()).await.unwrap();
+        let key = format!("behind-{sequence}");
+        newest = write(&*follower, &key, "applied").await.index;
+        assert_eq!(read(&*through, &key).await.as_deref(), Some("applied"));
     }
     cluster.stop().await;
 }

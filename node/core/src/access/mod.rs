@@ -25,6 +25,7 @@ mod login;
 mod mode;
 mod need;
 mod needs;
+mod owner;
 mod pattern;
 mod principal;
 mod reader;
@@ -35,6 +36,7 @@ mod rule_set;
 mod stale;
 mod steps;
 
+pub(crate) use self::owner::Owner;
 pub use self::{
     addresses::registered_addresses,
     authority::{Authority, GrantBlock, GrantClaims, Revocation},
@@ -52,7 +54,7 @@ pub use self::{
     },
     mode::{AccessSettings, Mode, Secrecy},
     need::Need,
-    needs::{needs, needs_no_credential, renewal_needs},
+    needs::{Needs, needs, needs_no_credential, renewal_needs},
     pattern::NamePattern,
     principal::{CredentialId, Principal},
     reader::Reader,

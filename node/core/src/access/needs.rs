@@ -2,82 +2,36 @@
 //!
 //! Needs depend on the state. A registration that replaces an instance also needs the replaced instance's service, and
 //! the end of a lease needs the keys that end with it. So the needs are worked out twice: by the leader, and again when
-//! the command is applied.
+//! the command is applied. The leader always asks for the needs of the newest rules. They include those of older rules,
+//! by which old entries are still checked.
 //!
 //! A command without needs is one of two kinds. Commands of the cluster itself are never sent by clients. The others,
 //! such as creating a lease that no key depends on, need any valid credential.
 
 mod catalog;
+mod lease;
 
 use std::collections::BTreeSet;
 
-use super::{Access, Need, Resource};
+use super::{Access, Need, RequestAuthor, Resource};
 use crate::{
     command::{
-        CatalogOp, CatalogTxn, Command, Delete, GovernanceChange, LeaseEnd, LeaseOpen, Locking, NodeDetails,
-        PreparedQueryUpdate, ReadKeys, Renewal, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
+        CatalogOp, CatalogTxn, Command, Delete, GovernanceChange, Locking, NodeDetails, PreparedQueryUpdate,
+        ReadKeys, Renewal, RequestId, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
     },
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
     id::{Key, LeaseId},
     kv::KeyRange,
     mirror::MirrorUpdate,
+    rules::NEEDS_FOLLOW_EFFECTS,
     state::State,
     stored::{ConfigChange, PreparedQuery},
 };
 
-/// Needs of a command in a state. Each renewal of a [`Command::Renew`] has its own author, so its needs are
-/// [`renewal_needs`].
+/// Needs of a command in a state, for an author that has created none of its leases. Each renewal of a
+/// [`Command::Renew`] has its own author, so its needs are [`renewal_needs`].
 pub fn needs(command: &Command, state: &State) -> Vec<Need> {
-    let mut needs = Collector::new(state);
-    match command {
-        Command::Put(put) => needs.add_put(&put.key, put.lease),
-        Command::Delete(delete) => needs.add_keys(Access::Write, &delete.range),
-        Command::Txn(txn) => needs.add_txn(txn),
-        Command::NestedTxn(txn) => needs.add_nested_txn(txn),
-        Command::Etcd(update) => needs.found.extend(etcd_need(update)),
-        Command::CatalogTxn(txn) => needs.add_catalog_txn(txn),
-        Command::Register(register) => needs.add_registration(register, &NodeDetails::default()),
-        Command::Registration(registration) => needs.add_detailed_registration(registration),
-        Command::Deregister(deregister) => needs.add_deregistration(deregister),
-        Command::CheckUpdate(update) => needs.add_report(update),
-        Command::LeaseOpen(open) => needs.add_new_lease(open),
-        Command::LeaseRevoke(id) => needs.add_lease(*id),
-        // Creating the first management token needs no right: see `needs_no_credential`. Whoever has the secret of a login
-        // may end it.
-        Command::Governance(update)
-            if matches!(
-                update.change,
-                GovernanceChange::Bootstrap(_) | GovernanceChange::LogOut(_)
-            ) => {}
-        // A snapshot has keys of everybody.
-        Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
-            needs.add(Need::unnamed(Access::Write, Resource::Governance));
-        }
-        Command::Mirror(update) => needs.add_mirror(update),
-        Command::Secret(update) => needs.add(secret_need(update)),
-        Command::ConfigEntry(update) => needs.add_config_entry(&update.change),
-        Command::EventFire(event) => needs.add(Need::named(Access::Write, Resource::Event, &event.name)),
-        Command::PreparedQuery(update) => needs.add_prepared_query(update),
-        Command::Compact(_)
-        | Command::CaRootSet(_)
-        | Command::Ca(_)
-        | Command::RulesRaise(_)
-        | Command::MemberRemove(_)
-        | Command::QuotaSet(_)
-        | Command::HoldLimitSet(_)
-        | Command::AutopilotSet(_)
-        | Command::HoldRelease => needs.add(Need::unnamed(Access::Write, Resource::Operator)),
-        // A lease without terms concerns nobody until keys are attached to it.
-        Command::LeaseGrant(_)
-        | Command::OpenSession
-        | Command::Renew(_)
-        | Command::Pulse
-        | Command::MemberUp(_)
-        | Command::MemberAddresses(_)
-        | Command::MemberStatus(_)
-        | Command::CaRootInitial(_) => {}
-    }
-    needs.found
+    Needs::new(state, None).command(command)
 }
 
 /// True if clients without any credential may send the command: the creation of the first management token. Nobody has
@@ -86,15 +40,9 @@ pub fn needs_no_credential(command: &Command) -> bool {
     matches!(command, Command::Governance(update) if matches!(update.change, GovernanceChange::Bootstrap(_)))
 }
 
-/// Needs of a renewal in a state.
+/// Needs of a renewal in a state, for an author that hasn't created its lease.
 pub fn renewal_needs(renewal: &Renewal, state: &State) -> Vec<Need> {
-    let mut needs = Collector::new(state);
-    match renewal {
-        Renewal::Lease(id) => needs.add_lease(*id),
-        Renewal::Instance { instance, .. } => needs.add_instance(Access::Write, instance),
-        Renewal::Check { check, .. } => needs.add_check(Access::Write, check),
-    }
-    needs.found
+    Needs::new(state, None).renewal(renewal)
 }
 
 fn secret_need(update: &SecretUpdate) -> Need {
@@ -122,21 +70,120 @@ fn etcd_need(update: &EtcdUpdate) -> Option<Need> {
     Some(Need::unnamed(Access::Write, resource))
 }
 
-/// Needs found so far.
-struct Collector<'a> {
+/// Collects the needs of one request.
+#[derive(Debug)]
+pub struct Needs<'a> {
     state: &'a State,
+    author: Option<&'a RequestAuthor>,
+    /// False for the needs of rules before 8, which miss some of the rows that a command affects.
+    follows_effects: bool,
     found: Vec<Need>,
-    /// Leases whose keys were added. A transaction may attach thousands of keys to one.
-    leases: BTreeSet<LeaseId>,
+    /// Leases to which the request ties keys. A transaction may tie thousands of keys to one.
+    tied: BTreeSet<LeaseId>,
 }
 
-impl<'a> Collector<'a> {
-    fn new(state: &'a State) -> Self {
+impl<'a> Needs<'a> {
+    /// Begins with the needs that the leader asks of an author.
+    pub fn of(author: &'a RequestAuthor, state: &'a State) -> Self {
+        Self::new(state, Some(author))
+    }
+
+    /// Begins with the needs that the rules in force check when a request is applied.
+    pub(crate) fn at_apply(author: &'a RequestAuthor, state: &'a State) -> Self {
+        Self {
+            follows_effects: state.rules() >= NEEDS_FOLLOW_EFFECTS,
+            ..Self::of(author, state)
+        }
+    }
+
+    /// Begins with the needs of rules before 8. They name no key that the command doesn't write or tie to others.
+    pub(crate) fn of_written_keys(state: &'a State) -> Self {
+        Self {
+            follows_effects: false,
+            ..Self::new(state, None)
+        }
+    }
+
+    fn new(state: &'a State, author: Option<&'a RequestAuthor>) -> Self {
         Self {
             state,
+            author,
+            follows_effects: true,
             found: Vec::new(),
-            leases: BTreeSet::new(),
+            tied: BTreeSet::new(),
         }
+    }
+
+    /// Adds the needs of the earlier request with this id, whose outcome the author would get.
+    pub fn numbered(mut self, id: Option<RequestId>) -> Self {
+        if let (Some(id), Some(author)) = (id, self.author) {
+            let earlier = self.state.needs_of_outcome(&id, author);
+            self.found.extend_from_slice(earlier);
+        }
+        self
+    }
+
+    /// Needs of a command.
+    pub fn command(mut self, command: &Command) -> Vec<Need> {
+        match command {
+            Command::Put(put) => self.add_put(&put.key, put.lease),
+            Command::Delete(delete) => self.add_keys(Access::Write, &delete.range),
+            Command::Txn(txn) => self.add_txn(txn),
+            Command::NestedTxn(txn) => self.add_nested_txn(txn),
+            Command::Etcd(update) => self.found.extend(etcd_need(update)),
+            Command::CatalogTxn(txn) => self.add_catalog_txn(txn),
+            Command::Register(register) => self.add_registration(register, &NodeDetails::default()),
+            Command::Registration(registration) => self.add_detailed_registration(registration),
+            Command::Deregister(deregister) => self.add_deregistration(deregister),
+            Command::CheckUpdate(update) => self.add_report(update),
+            Command::LeaseOpen(open) => self.add_new_lease(open),
+            Command::LeaseRevoke(id) => self.add_lease(*id),
+            // Creating the first management token needs no right: see `needs_no_credential`. Whoever has the secret of a login
+            // may end it.
+            Command::Governance(update)
+                if matches!(
+                    update.change,
+                    GovernanceChange::Bootstrap(_) | GovernanceChange::LogOut(_)
+                ) => {}
+            // A snapshot has keys of everybody.
+            Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
+                self.add(Need::unnamed(Access::Write, Resource::Governance));
+            }
+            Command::Mirror(update) => self.add_mirror(update),
+            Command::Secret(update) => self.add(secret_need(update)),
+            Command::ConfigEntry(update) => self.add_config_entry(&update.change),
+            Command::EventFire(event) => self.add(Need::named(Access::Write, Resource::Event, &event.name)),
+            Command::PreparedQuery(update) => self.add_prepared_query(update),
+            Command::Compact(_)
+            | Command::CaRootSet(_)
+            | Command::Ca(_)
+            | Command::RulesRaise(_)
+            | Command::MemberRemove(_)
+            | Command::QuotaSet(_)
+            | Command::HoldLimitSet(_)
+            | Command::AutopilotSet(_)
+            | Command::HoldRelease => self.add(Need::unnamed(Access::Write, Resource::Operator)),
+            // A lease without terms concerns nobody until keys are attached to it.
+            Command::LeaseGrant(_)
+            | Command::OpenSession
+            | Command::Renew(_)
+            | Command::Pulse
+            | Command::MemberUp(_)
+            | Command::MemberAddresses(_)
+            | Command::MemberStatus(_)
+            | Command::CaRootInitial(_) => {}
+        }
+        self.found
+    }
+
+    /// Needs of a renewal.
+    pub fn renewal(mut self, renewal: &Renewal) -> Vec<Need> {
+        match renewal {
+            Renewal::Lease(id) => self.add_lease(*id),
+            Renewal::Instance { instance, .. } => self.add_instance(Access::Write, instance),
+            Renewal::Check { check, .. } => self.add_check(Access::Write, check),
+        }
+        self.found
     }
 
     /// Adds a need, unless it repeats the one before.
@@ -152,17 +199,6 @@ impl<'a> Collector<'a> {
 
     fn add_keys(&mut self, access: Access, range: &KeyRange) {
         self.add(Need::keys(access, range));
-    }
-
-    /// Adds the needs of a put. The key ends with its lease, so whoever attaches it must be allowed to write the keys
-    /// that end with the lease already, as in etcd.
-    fn add_put(&mut self, key: &Key, lease: Option<LeaseId>) {
-        self.add_key(Access::Write, key);
-        if let Some(lease) = lease.filter(|lease| self.leases.insert(*lease)) {
-            for key in self.state.kv().of_lease(lease) {
-                self.add_key(Access::Write, key);
-            }
-        }
     }
 
     /// Adds the needs of both lists of operations, because the conditions are only known when the command is applied.
@@ -206,9 +242,8 @@ impl<'a> Collector<'a> {
             TxnOp::Check(compare) => self.add_keys(Access::Read, &compare.range),
             TxnOp::Put(put) => self.add_put(&put.key, put.lease),
             TxnOp::Delete(Delete { range, .. }) => self.add_keys(Access::Write, range),
-            TxnOp::Lock(Locking { key, .. }) | TxnOp::Unlock(Locking { key, .. }) => {
-                self.add_key(Access::Write, key);
-            }
+            TxnOp::Lock(Locking { key, lease, .. }) => self.add_lock(key, *lease),
+            TxnOp::Unlock(Locking { key, .. }) => self.add_key(Access::Write, key),
         }
     }
 
@@ -254,31 +289,6 @@ impl<'a> Collector<'a> {
         }
         for prefix in update.prefixes() {
             self.add_keys(Access::Write, &KeyRange::prefix(prefix.clone()));
-        }
-    }
-
-    fn add_new_lease(&mut self, open: &LeaseOpen) {
-        if let Some(node) = &open.terms.node {
-            self.add(Need::named(Access::Write, Resource::Session, node.as_str()));
-        }
-    }
-
-    /// Adds the needs for ending or renewing a lease: its node's sessions, and the keys that end with it. Consul's
-    /// sessions release their locks without a right to the keys.
-    fn add_lease(&mut self, id: LeaseId) {
-        let state = self.state;
-        let terms = state.leases().terms(id);
-        let node = terms.and_then(|terms| terms.node.as_ref());
-        if let Some(node) = node {
-            self.add(Need::named(Access::Write, Resource::Session, node.as_str()));
-        }
-        for key in state.kv().of_lease(id) {
-            self.add_key(Access::Write, key);
-        }
-        if node.is_none() || terms.is_some_and(|terms| terms.end == LeaseEnd::Delete) {
-            for key in state.kv().locked_by(id) {
-                self.add_key(Access::Write, key);
-            }
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Check failures: checks that became critical because a server found it out, by a failed probe or by missing reports.
 //! A critical status that a client reports or registers doesn't count.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{CheckId, CheckKey, Index, InstanceId, InstanceKey},
+    id::{CheckId, CheckKey, Index, InstanceId, InstanceKey, NodeName, ServiceName},
     table::Table,
     time::Time,
     tree::{Stamped, Tree},
@@ -25,14 +27,31 @@ impl Stamped for CheckFailure {
     }
 }
 
+impl Stamped for usize {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
+impl Stamped for ServiceName {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
 /// Failures that count for the detection of a mass failure: the recent ones, or during a hold all since its beginning.
-/// `by_time` and `by_instance` are derived.
+/// All fields but `rows` and `services` are derived.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckFailures {
     pub(crate) rows: Table<CheckKey, CheckFailure>,
+    /// Service that each failed instance had at its first failure. Since rules 8.
+    pub(crate) services: Table<InstanceKey, ServiceName>,
     by_time: Tree<(Time, CheckKey), ()>,
     by_instance: Tree<(InstanceKey, CheckId), ()>,
     instances: usize,
+    /// Number of failed instances of each service.
+    counts: Tree<ServiceName, usize>,
+    by_count: Tree<(usize, ServiceName), ()>,
 }
 
 impl CheckFailures {
@@ -60,8 +79,75 @@ impl CheckFailures {
         self.by_instance.remove(&(instance.clone(), check));
         if !self.has(&instance) {
             self.instances -= 1;
+            if let Some(service) = self.services.remove(&instance) {
+                self.set_count(&service, self.count(&service) - 1);
+            }
         }
         true
+    }
+
+    /// Counts a failed instance for a service, unless it is counted already.
+    pub(crate) fn set_service(&mut self, instance: InstanceKey, service: ServiceName) {
+        if !self.services.contains(&instance) {
+            self.set_count(&service, self.count(&service) + 1);
+            self.services.put(instance, service);
+        }
+    }
+
+    fn set_count(&mut self, service: &ServiceName, count: usize) {
+        if let Some(before) = self.counts.remove(service) {
+            self.by_count.remove(&(before, service.clone()));
+        }
+        if count > 0 {
+            self.counts.insert(service.clone(), count);
+            self.by_count.insert((count, service.clone()), ());
+        }
+    }
+
+    /// Number of a service's failed instances.
+    pub(crate) fn count(&self, service: &ServiceName) -> usize {
+        self.counts.get(service).copied().unwrap_or(0)
+    }
+
+    /// Service with the most failed instances, and their number.
+    pub(crate) fn worst_service(&self) -> Option<(&ServiceName, usize)> {
+        self.by_count
+            .last()
+            .map(|((count, service), ())| (service, *count))
+    }
+
+    /// Service for which the failure of a check is counted.
+    pub(crate) fn service_of(&self, key: &CheckKey) -> Option<&ServiceName> {
+        let (instance, _) = instance_and_check(key, self.rows.get(key)?);
+        self.services.get(&instance)
+    }
+
+    /// Removes the failures of an interval of time that aren't those of `kept`.
+    pub(crate) fn remove_others(&mut self, kept: &ServiceName, during: Range<Time>) {
+        let failures = self.by_time.range((during.start, least_check())..);
+        let others: Vec<_> = failures
+            .take_while(|((at, _), ())| *at < during.end)
+            .map(|((_, key), ())| key.clone())
+            .filter(|key| self.service_of(key) != Some(kept))
+            .collect();
+        for key in &others {
+            self.remove(key);
+        }
+    }
+
+    /// Failures of all services but one.
+    pub(crate) fn without(&self, removed: &ServiceName) -> Self {
+        let mut others = Self::default();
+        for (key, failure) in self.rows.iter() {
+            let (instance, _) = instance_and_check(key, failure);
+            match self.services.get(&instance) {
+                Some(service) if service == removed => continue,
+                Some(service) => others.set_service(instance, service.clone()),
+                None => {}
+            }
+            others.add(key.clone(), failure.clone());
+        }
+        others
     }
 
     /// Removes the failures before `time`.
@@ -89,6 +175,13 @@ impl CheckFailures {
     /// Instances with a failed check. An instance is repeated for each of its failed checks.
     pub(crate) fn failed_instances(&self) -> impl Iterator<Item = &InstanceKey> {
         self.by_instance.iter().map(|((instance, _), ())| instance)
+    }
+}
+
+fn least_check() -> CheckKey {
+    CheckKey {
+        node: NodeName::least(),
+        id: CheckId::least(),
     }
 }
 

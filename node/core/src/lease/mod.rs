@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::terms::StoredTerms;
 pub use self::terms::{LeaseEnd, LeaseOpen, LeaseTerms};
 use crate::{
+    access::Owner,
     id::{CheckId, CheckKey, Index, LeaseId, NodeName},
     table::Table,
     time::Ttl,
@@ -38,12 +39,28 @@ impl Stamped for Lease {
     }
 }
 
+/// Creator of a lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LeaseCreator {
+    pub(crate) owner: Owner,
+    /// True once somebody else has tied a key to the lease.
+    pub(crate) has_guests: bool,
+}
+
+impl Stamped for LeaseCreator {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
 /// Table of leases. `by_node` and `by_check` are derived from the terms.
 #[derive(Clone, Debug, Default)]
 pub struct Leases {
     pub(crate) rows: Table<LeaseId, Lease>,
     /// Terms of the leases that were created with any.
     pub(crate) terms: Table<LeaseId, Arc<StoredTerms>>,
+    /// Creators of the leases that were created with a credential, since rules 8.
+    pub(crate) creators: Table<LeaseId, LeaseCreator>,
     by_node: Tree<(NodeName, LeaseId), ()>,
     by_check: Tree<(CheckKey, LeaseId), ()>,
 }
@@ -128,6 +145,7 @@ impl Leases {
     /// exist.
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<LeaseTerms> {
         self.rows.remove(&id)?;
+        self.creators.remove(&id);
         let Some(row) = self.terms.remove(&id) else {
             return Some(LeaseTerms::default());
         };

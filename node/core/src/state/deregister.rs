@@ -98,9 +98,7 @@ impl State {
             return Ok(None);
         }
         let mut nodes: Vec<_> = self
-            .members()
-            .map(|member| &member.name)
-            .chain(self.nodes_of_removed_servers())
+            .nodes_of_servers()
             .filter(|name| has(name))
             .cloned()
             .collect();
@@ -110,6 +108,22 @@ impl State {
                 id: Arc::from(id),
                 nodes,
             }),
+        }
+    }
+
+    fn nodes_of_servers(&self) -> impl Iterator<Item = &NodeName> {
+        let members = self.members().map(|member| &member.name);
+        members.chain(self.nodes_of_removed_servers())
+    }
+
+    /// Nodes on which the ids of instances and checks share one namespace with those on `node`, itself included. Calls by
+    /// id look on the nodes of all servers.
+    pub(crate) fn nodes_sharing_ids<'a>(&'a self, node: &'a NodeName) -> Vec<&'a NodeName> {
+        // Only the nodes of present and removed servers have a liveness.
+        if self.members.contains(node) || self.liveness.contains(node) {
+            self.nodes_of_servers().collect()
+        } else {
+            vec![node]
         }
     }
 

@@ -7,8 +7,14 @@
 //!
 //! Sessions, locks and leases end as usual. A hold ends when few suspects remain, when an operator releases it, or
 //! after a time limit.
+//!
+//! Whoever may write one service can make up any number of instances, on any node, and let them fail. So the failures of
+//! one service count for a hold of the whole cluster only up to the number of all other failures. A service that is a mass
+//! failure by itself is held alone.
 
 use std::{collections::BTreeSet, sync::Arc};
+
+use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::{
@@ -18,9 +24,10 @@ use crate::{
     health::{Check, CheckFailure, CheckFailures},
     id::{CheckKey, InstanceKey, ServiceName},
     limits,
+    mesh::SIDECAR_SUFFIX,
     outcome::Outcome,
     query::Endpoint,
-    rules::MASS_FAILURES_ARE_HELD,
+    rules::{HOLDS_HAVE_A_SCOPE, MASS_FAILURES_ARE_HELD},
     time::{Time, Ttl},
     writer::Writer,
 };
@@ -34,12 +41,30 @@ pub struct Hold {
     pub suspects: usize,
 }
 
+/// Service to which a hold is limited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HeldService {
+    name: ServiceName,
+    /// Time before which the failures of other services were dropped. These count only while they are recent.
+    dropped_before: Time,
+}
+
+/// Services whose suspects are held.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum HoldScope {
+    Cluster,
+    Service(ServiceName),
+}
+
 impl State {
     /// Mass failure that is held now, if any.
     pub fn hold(&self) -> Option<Hold> {
         self.late.held_since.map(|since| Hold {
             since,
-            suspects: self.check_failures.instances(),
+            suspects: match &self.late.held_service {
+                Some(service) => self.check_failures.count(&service.name),
+                None => self.check_failures.instances(),
+            },
         })
     }
 
@@ -73,60 +98,134 @@ impl State {
         if self.rules < MASS_FAILURES_ARE_HELD || self.hold_limit() == Ttl(0) {
             return;
         }
-        let is_held = self.late.held_since.is_some();
-        if !is_held {
-            let window = w.time.0.saturating_sub(limits::MASS_FAILURE_WITHIN.0);
-            self.check_failures.remove_before(Time(window));
-        }
+        self.drop_old_failures(Time(w.time.0.saturating_sub(limits::MASS_FAILURE_WITHIN.0)));
         self.check_failures
             .add(check.key(), CheckFailure { at: w.time, instance });
-        if !is_held && self.is_mass_failure() {
-            self.late.held_since = Some(w.time);
+        if self.rules >= HOLDS_HAVE_A_SCOPE
+            && let (Some(instance), Some(service)) = (check.judged(), self.service_of(check))
+        {
+            self.check_failures.set_service(instance, with_sidecars(&service));
+        }
+        // A further failure never ends or narrows a hold, even if the number of all instances has grown.
+        match (self.hold_scope(), self.mass_failure()) {
+            (None, Some(scope)) | (Some(HoldScope::Service(_)), Some(scope @ HoldScope::Cluster)) => {
+                self.set_hold_scope(w, scope);
+            }
+            _ => {}
+        }
+    }
+
+    /// Drops the failures before a time, except for those that are held.
+    fn drop_old_failures(&mut self, before: Time) {
+        match &mut self.late.held_service {
+            Some(service) => {
+                let since = std::mem::replace(&mut service.dropped_before, before);
+                self.check_failures.remove_others(&service.name, since..before);
+            }
+            None if self.late.held_since.is_none() => self.check_failures.remove_before(before),
+            None => {}
+        }
+    }
+
+    /// Records that a check was removed or is not critical any more. Ends or narrows the hold if the failures that remain
+    /// don't justify it.
+    pub(super) fn record_check_recovery(&mut self, w: &mut Writer, check: &CheckKey) {
+        let was_suspect = self.is_suspect(check);
+        self.check_failures.remove(check);
+        if !was_suspect {
+            return;
+        }
+        match (self.hold_scope(), self.mass_failure()) {
+            (_, None) => self.end_hold(w),
+            (Some(HoldScope::Cluster), Some(scope @ HoldScope::Service(_))) => self.set_hold_scope(w, scope),
+            _ => {}
+        }
+    }
+
+    /// Begins a hold, or changes the services that it protects.
+    fn set_hold_scope(&mut self, w: &mut Writer, scope: HoldScope) {
+        let before = self.held_services();
+        let since = *self.late.held_since.get_or_insert(w.time);
+        // The hold of the cluster gets its full time, however long one service was held before. It gets it only once, so that
+        // this service can't prolong it for ever.
+        let first_end = since.after(self.hold_limit());
+        let end = self.deadlines.get(&DeadlineKey::Hold);
+        if end.is_none() || (scope == HoldScope::Cluster && end == Some(first_end)) {
             self.deadlines
                 .set(DeadlineKey::Hold, w.time.after(self.hold_limit()));
-            self.emit_hold_changes(w, true);
+        }
+        self.late.held_service = match scope {
+            HoldScope::Cluster => None,
+            HoldScope::Service(name) => Some(HeldService {
+                name,
+                dropped_before: Time(0),
+            }),
+        };
+        let after = self.held_services();
+        for service in before.symmetric_difference(&after) {
+            w.emit(Change::Hold(service.clone(), after.contains(service)));
         }
     }
 
-    /// Records that a check was removed or is not critical any more. Ends the hold if this ends the mass failure.
-    pub(super) fn record_check_recovery(&mut self, w: &mut Writer, check: &CheckKey) {
-        let had_failed = self.check_failures.remove(check);
-        if had_failed && self.late.held_since.is_some() && !self.is_mass_failure() {
-            self.end_hold(w);
-        }
-    }
-
-    /// Ends the hold, if there is one. Checks that are still critical don't count any more: only a new mass failure
+    /// Ends the hold, if there is one. Suspects that are still critical don't count any more: only a new mass failure
     /// begins another hold.
     pub(super) fn end_hold(&mut self, w: &mut Writer) {
-        if self.late.held_since.take().is_some() {
-            self.deadlines.clear(&DeadlineKey::Hold);
-            self.emit_hold_changes(w, false);
-            self.check_failures = CheckFailures::default();
+        if self.late.held_since.is_none() {
+            return;
         }
+        for service in self.held_services() {
+            w.emit(Change::Hold(service, false));
+        }
+        self.late.held_since = None;
+        self.deadlines.clear(&DeadlineKey::Hold);
+        self.check_failures = match self.late.held_service.take() {
+            Some(service) => self.check_failures.without(&service.name),
+            None => CheckFailures::default(),
+        };
     }
 
-    fn is_mass_failure(&self) -> bool {
-        let (suspects, all) = (self.check_failures.instances(), self.catalog.instances.len());
-        suspects >= limits::MASS_FAILURE_MIN && suspects * 100 > all * limits::MASS_FAILURE_PERCENT
+    fn hold_scope(&self) -> Option<HoldScope> {
+        self.late.held_since?;
+        let service = self.late.held_service.as_ref();
+        Some(service.map_or(HoldScope::Cluster, |service| {
+            HoldScope::Service(service.name.clone())
+        }))
     }
 
-    /// Emits an event for each service with suspects, because its answers may change.
-    fn emit_hold_changes(&self, w: &mut Writer, begins: bool) {
+    /// Scope of the hold that the recorded failures justify. `None` if they are no mass failure.
+    fn mass_failure(&self) -> Option<HoldScope> {
+        let (failed, all) = (self.check_failures.instances(), self.catalog.instances.len());
+        let Some((service, of_service)) = self.check_failures.worst_service() else {
+            return is_mass(failed, all).then_some(HoldScope::Cluster);
+        };
+        let uncounted = of_service.saturating_sub(failed - of_service);
+        if is_mass(failed - uncounted, all.saturating_sub(uncounted)) {
+            return Some(HoldScope::Cluster);
+        }
+        is_mass(of_service, all).then(|| HoldScope::Service(service.clone()))
+    }
+
+    /// Services with suspects. Their answers depend on the hold.
+    fn held_services(&self) -> BTreeSet<ServiceName> {
+        let is_held = |key: &&InstanceKey| match &self.late.held_service {
+            Some(service) => self.check_failures.services.get(key) == Some(&service.name),
+            None => true,
+        };
         let service = |key: &InstanceKey| self.catalog.instance(key).map(|row| row.service.name.clone());
-        let services: BTreeSet<ServiceName> = self
-            .check_failures
-            .failed_instances()
-            .filter_map(service)
-            .collect();
-        for service in services {
-            w.emit(Change::Hold(service, begins));
+        if self.late.held_since.is_none() {
+            return BTreeSet::new();
         }
+        let failed = self.check_failures.failed_instances();
+        failed.filter(is_held).filter_map(service).collect()
     }
 
     /// True if a check's instance is a suspect, so that it isn't deregistered for being critical.
     pub(super) fn is_suspect(&self, check: &CheckKey) -> bool {
-        self.late.held_since.is_some() && self.check_failures.rows.contains(check)
+        self.late.held_since.is_some()
+            && match &self.late.held_service {
+                Some(service) => self.check_failures.service_of(check) == Some(&service.name),
+                None => self.check_failures.rows.contains(check),
+            }
     }
 
     /// Applies the hold to the instances of one service: shows suspects as passing if too few instances would remain
@@ -168,9 +267,7 @@ impl State {
     /// Shows the failed checks of an instance as passing.
     fn show_failed_checks_as_passing(&self, endpoint: &mut Endpoint, through_aliases: bool) {
         for check in &mut endpoint.checks {
-            if self.check_failures.rows.contains(&check.key())
-                || through_aliases && self.copies_suspect(check)
-            {
+            if self.is_suspect(&check.key()) || through_aliases && self.copies_suspect(check) {
                 let output = format!(
                     "held as passing, because many instances turned critical at once; the check says: {}",
                     check.output
@@ -184,4 +281,17 @@ impl State {
             }
         }
     }
+}
+
+fn is_mass(failed: usize, all: usize) -> bool {
+    failed >= limits::MASS_FAILURE_MIN && failed * 100 > all * limits::MASS_FAILURE_PERCENT
+}
+
+/// Name under which the failures of a service are counted. The identity of a service may write its sidecars, too.
+fn with_sidecars(service: &ServiceName) -> ServiceName {
+    let service = service.folded();
+    let proxied = service.as_str().strip_suffix(SIDECAR_SUFFIX);
+    proxied
+        .and_then(|name| ServiceName::parse(name).ok())
+        .unwrap_or(service)
 }

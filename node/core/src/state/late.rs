@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use super::hold::HeldService;
 use crate::{
     command::{Addresses, StoredAutopilot},
     etcd::EtcdCluster,
@@ -31,5 +32,7 @@ tagged_fields! {
         mirror: Option<Arc<Mirror>> => Mirror,
         /// Announced members and alarms of etcd's API.
         etcd: Arc<EtcdCluster> => Etcd,
+        /// Service to which the present hold is limited. Since rules 8.
+        held_service: Option<HeldService> => HeldService,
     }
 }

@@ -3,15 +3,16 @@
 
 use super::State;
 use crate::{
-    command::{LeaseEnd, LeaseGrant, LeaseOpen, LeaseTerms, MemberStatus, Status},
+    access::{Owner, RequestAuthor},
+    command::{LeaseEnd, LeaseGrant, LeaseOpen, LeaseTerms, MemberStatus, Request, Status},
     deadline::DeadlineKey,
-    event::Change,
+    event::{Change, Delta, Event},
     id::{CheckKey, LeaseId, NodeName},
     kv::OpenRevision,
-    lease::{Lease, StoredTerms},
+    lease::{Lease, LeaseCreator, StoredTerms},
     limits,
     outcome::{Outcome, Rejection},
-    rules::DOOMED_LEASES_ARE_NO_ORPHANS,
+    rules::{DOOMED_LEASES_ARE_NO_ORPHANS, LEASES_HAVE_CREATORS},
     time::Ttl,
     writer::Writer,
 };
@@ -87,6 +88,58 @@ impl State {
             self.deadlines.set(DeadlineKey::Lease(id), w.time.after(ttl));
         }
         w.emit(Change::Lease(id, true));
+    }
+
+    /// True if the lease is known to be this author's.
+    pub(crate) fn is_lease_creator(&self, id: LeaseId, author: &RequestAuthor) -> bool {
+        let creator = self.leases.creators.get(&id);
+        creator.is_some_and(|creator| Owner::of(author, &self.governance).acts_for(&creator.owner))
+    }
+
+    /// Records who has created a lease by a request, or has tied a key to somebody else's.
+    pub(super) fn record_lease_users(&mut self, request: &Request, events: &[Event]) {
+        if self.rules < LEASES_HAVE_CREATORS {
+            return;
+        }
+        let author = &request.authorization.author;
+        for event in events {
+            match &event.change {
+                Change::Lease(id, true) => self.record_creator(*id, author),
+                Change::Key(
+                    _,
+                    Delta {
+                        before,
+                        after: Some(after),
+                    },
+                ) => {
+                    let had = before.as_ref().map_or([None; 2], |row| [row.lease, row.lock]);
+                    let ties = [after.lease, after.lock].into_iter().zip(had);
+                    for lease in ties.filter_map(|(has, had)| has.filter(|_| has != had)) {
+                        self.record_guest(lease, author);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn record_creator(&mut self, id: LeaseId, author: &RequestAuthor) {
+        let owner = Owner::of(author, &self.governance);
+        // A client of an open cluster must keep its lease when it gets a credential.
+        if owner != Owner::Anonymous {
+            let has_guests = false;
+            self.leases.creators.put(id, LeaseCreator { owner, has_guests });
+        }
+    }
+
+    fn record_guest(&mut self, id: LeaseId, author: &RequestAuthor) {
+        if let Some(creator) = self.leases.creators.get(&id)
+            && !creator.has_guests
+            && !self.is_lease_creator(id, author)
+        {
+            let (owner, has_guests) = (creator.owner.clone(), true);
+            self.leases.creators.put(id, LeaseCreator { owner, has_guests });
+        }
     }
 
     /// Ends a lease: deletes its keys, releases its locks or deletes the locked keys, and starts the lock delay.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::State;
 use crate::{
-    access::{Access, NamePattern, Resource, needs},
+    access::{Access, NamePattern, Needs, Resource},
     catalog::Instance,
     command::{Command, Status, Txn, TxnOp},
     event::Change,
@@ -161,7 +161,8 @@ impl State {
             return Ok(());
         };
         let ownership = &mirror.ownership;
-        let protected = needs(command, self)
+        let protected = Needs::of_written_keys(self)
+            .command(command)
             .into_iter()
             .filter(|need| need.resource == Resource::Key && need.access == Access::Write)
             .find_map(|need| match need.names {

@@ -3,7 +3,7 @@
 
 use super::{State, report::ReportTarget};
 use crate::{
-    access::renewal_needs,
+    access::Needs,
     codec,
     command::{
         CheckUpdate, Command, ExistingChecks, Register, Renewal, RenewalRequest, Repeatable, Status,
@@ -76,7 +76,7 @@ impl State {
             renewal,
         } in renewals
         {
-            let needs = || renewal_needs(renewal, self);
+            let needs = || Needs::at_apply(&authorization.author, self).renewal(renewal);
             let checked = self.governance.check_authorization(authorization, needs);
             renewed.push(match checked {
                 Ok(()) => self.apply_renewal(renewal),

@@ -13,13 +13,13 @@ use crate::{
     id::{CheckId, CheckKey, InstanceId, InstanceKey},
     limits,
     outcome::{Outcome, Rejection},
-    rules::OUTPUT_EVENTS_DELAYED,
+    rules::{NEEDS_FOLLOW_EFFECTS, OUTPUT_EVENTS_DELAYED},
     time::Ttl,
     writer::Writer,
 };
 
 /// Check that a report means.
-pub(super) enum ReportTarget {
+pub(crate) enum ReportTarget {
     /// Existing check.
     Check(CheckKey),
     /// Implicit check of an instance, which has to be created.
@@ -87,7 +87,7 @@ impl State {
 
     /// Finds the check that a report means. The id is first looked up as that of a check. If the source allows, it is
     /// then looked up as that of an instance, whose check `service:ID` is meant.
-    pub(super) fn resolve_report(&self, update: &CheckUpdate) -> Result<ReportTarget, Rejection> {
+    pub(crate) fn resolve_report(&self, update: &CheckUpdate) -> Result<ReportTarget, Rejection> {
         if let Some(key) = self.locate_check(&update.node, &update.check, update.scope)? {
             return Ok(ReportTarget::Check(key));
         }
@@ -105,6 +105,12 @@ impl State {
             id: id.clone(),
         };
         Ok(match self.health.check(&key) {
+            // The second check of the instance `web` is `service:web:2`, as is the only check of an instance `web:2`.
+            Some(check)
+                if self.rules >= NEEDS_FOLLOW_EFFECTS && check.judged().as_ref() != Some(&instance) =>
+            {
+                return Err(unknown());
+            }
             Some(_) => ReportTarget::Check(key),
             None => ReportTarget::Implicit(instance, id, ttl),
         })

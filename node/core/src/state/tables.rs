@@ -157,4 +157,9 @@ tables! { state:
     ConfigEntries = 41, Some(27), Some("config entries"), state.stored.config.rows;
     UserEvents = 42, Some(28), Some("user events"), state.stored.events.rows;
     UserTokens = 43, Some(29), Some("tokens of users"), state.user_tokens;
+    SessionOwners = 44, Some(30), None, state.sessions.owners;
+    OutcomeNeeds = 45, Some(31), None, state.sessions.outcome_needs;
+    LeaseCreators = 46, Some(32), None, state.leases.creators;
+    FailedServices = 47, Some(33), None, state.check_failures.services,
+        |instance, service| state.check_failures.set_service(instance, service);
 }

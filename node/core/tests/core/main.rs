@@ -6,6 +6,7 @@ mod script;
 
 mod access;
 mod audit;
+mod effects;
 mod fuzz;
 mod model;
 mod regex_bounds;

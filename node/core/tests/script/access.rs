@@ -13,8 +13,8 @@ use spine_core::{
     Ttl, WallTime,
     access::{
         Access, Authorization, AuthorizedRange, BoundIdentity, CredentialId, Decision, Governance,
-        GrantBlock, GrantClaims, NamePattern, Need, PolicyLinks, Principal, Reason, Resource, Rule, RuleSet,
-        SecretHash, TokenOrigin, needs, renewal_needs,
+        GrantBlock, GrantClaims, NamePattern, Need, Needs, PolicyLinks, Principal, Reason, RequestAuthor,
+        Resource, Rule, RuleSet, SecretHash, TokenOrigin, needs, renewal_needs,
     },
     codec,
 };
@@ -205,7 +205,7 @@ impl AccessScript {
         let who = pos(args)?;
         let command = command(pos(args)?, args)?;
         Ok(
-            match self.authorization(&self.governance, who, &needs(&command, state))? {
+            match self.authorization(&self.governance, who, |_| needs(&command, state))? {
                 Ok(authorization) => {
                     let ranges = show::lines(&authorization.ranges, show_range);
                     self.authorized = Some((authorization, command));
@@ -221,15 +221,20 @@ impl AccessScript {
         &self,
         governance: &Governance,
         who: &str,
-        needs: &[Need],
+        needs: impl FnOnce(&RequestAuthor) -> Vec<Need>,
     ) -> Result<Result<Authorization, String>, Box<dyn Error>> {
         let (principal, authorizer) = (self.principal(governance, who)?, governance.authorizer(Ttl(0)));
+        let author = principal
+            .as_ref()
+            .map(|principal| principal.author(Dialect::Native, None));
+        let author = author.unwrap_or_default();
+        let needs = &needs(&author);
         let decision = authorizer.decide(principal.as_ref().map_err(|reason| *reason), needs, WallTime(0));
         let (true, Ok(principal)) = (decision.allowed, principal) else {
             return Ok(Err(show_decision(&decision)));
         };
         Ok(Ok(Authorization {
-            author: principal.author(Dialect::Native, None),
+            author,
             ranges: authorizer.ranges(&principal, needs),
             governance_revision: governance.revision(),
         }))
@@ -246,14 +251,20 @@ impl AccessScript {
         let mut request = request(pos(args)?, args)?;
         if let Command::Renew(renewals) = &mut request.command {
             for one in renewals {
-                match self.authorization(governance, who, &renewal_needs(&one.renewal, state))? {
+                match self.authorization(governance, who, |author| {
+                    Needs::of(author, state).renewal(&one.renewal)
+                })? {
                     Ok(authorization) => one.authorization = authorization,
                     Err(refusal) => return Ok(Err(refusal)),
                 }
             }
             return Ok(Ok(request));
         }
-        let authorized = self.authorization(governance, who, &needs(&request.command, state))?;
+        let authorized = self.authorization(governance, who, |author| {
+            Needs::of(author, state)
+                .numbered(request.id)
+                .command(&request.command)
+        })?;
         Ok(authorized.map(|authorization| Request {
             authorization,
             ..request

@@ -33,13 +33,15 @@ pub(super) fn ca_update(args: &mut ArgumentConsumer<'_>) -> Parsed<CaUpdate> {
     })
 }
 
-/// `proxy=SERVICE [local=ADDRESS] [upstreams=SERVICE:PORT,…]`
+/// `proxy=SERVICE [sidecar-of=ID] [local=ADDRESS] [upstreams=SERVICE:PORT,…]`
 pub(super) fn proxy(args: &mut ArgumentConsumer<'_>) -> Parsed<Option<Arc<Proxy>>> {
     let Some(destination) = args.take_key("proxy") else {
         return Ok(None);
     };
     let mut proxy = Proxy::default();
     proxy.destination = destination.into();
+    proxy.destination_id = args.take_key("sidecar-of").unwrap_or_default().into();
+    proxy.ends_with_instance = !proxy.destination_id.is_empty();
     proxy.local_address = args.take_key("local").unwrap_or_default().into();
     proxy.upstreams = upstreams(args)?;
     Ok(Some(proxy.into()))

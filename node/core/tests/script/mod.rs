@@ -87,6 +87,10 @@ impl Script {
                 }
                 Err(refusal) => refusal,
             }),
+            "send" => Ok(match self.access.request(args, &self.state)? {
+                Ok(request) => self.apply(vec![request]),
+                Err(refusal) => refusal,
+            }),
             "plan_sidecar" => Ok(match mesh::plan(&self.state, args)? {
                 Ok(command) => {
                     self.proposed.push(Request::internal(command));
@@ -98,6 +102,7 @@ impl Script {
                 let proposed = std::mem::take(&mut self.proposed);
                 Ok(self.apply(proposed))
             }
+            "held" => Ok(format!("{:?}", self.state.hold())),
             "snapshot" => self.snapshot(),
             "header" => Ok(hex(&Header::of(&self.state).encode())),
             "rows" => Ok(self.rows()),
@@ -413,7 +418,7 @@ fn decode(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
 }
 
 /// Parses one line of a script to requests.
-fn requests_of(line: &str) -> Result<Vec<Request>, Box<dyn Error>> {
+pub(crate) fn requests_of(line: &str) -> Result<Vec<Request>, Box<dyn Error>> {
     let mut parsed = ParsedRequests::default();
     goldenscript::generate(&mut parsed, &format!("{line}\n---\n"))?;
     Ok(parsed.requests)

@@ -179,6 +179,7 @@ impl Node {
             requester: requester(),
             content_bytes: 100,
             deadline,
+            received_at: Index(0),
             forwarded,
         };
         let (ask, waiting) = Pending::new(content, envelope, share);

@@ -1,14 +1,16 @@
 //! Needs of commands on the catalog: rows of nodes need the node, rows of instances and their checks need the service.
 
-use super::{Access, Collector, Need, Resource};
+use super::{Access, Need, Needs, Resource};
 use crate::{
     command::{
-        CatalogKey, CheckUpdate, Deregister, NodeDetails, Register, Registration, Target, UpdateSource,
+        CatalogKey, CheckDetails, CheckUpdate, Deregister, NodeDetails, Register, Registration, Target,
+        UpdateSource,
     },
-    id::{CheckKey, InstanceId, InstanceKey, NodeName},
+    id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName},
+    state::ReportTarget,
 };
 
-impl Collector<'_> {
+impl Needs<'_> {
     /// Adds the needs of a registration. The node's row needs the right only if it changes, because many clients repeat
     /// it with each service. Replaced instances and checks need the right to their present owners, too.
     pub(super) fn add_registration(&mut self, register: &Register, details: &NodeDetails) {
@@ -26,20 +28,45 @@ impl Collector<'_> {
                 Resource::Service,
                 service.name.as_str(),
             ));
-            self.add_instance(Access::Write, &instance_key(node, &service.id));
+            let key = instance_key(node, &service.id);
+            self.add_instance(Access::Write, &key);
+            if self.follows_effects && state.catalog().instance(&key).is_none() {
+                self.add_instances_called(node, &service.id);
+            }
         }
         for check in &register.checks {
             match &check.service {
                 Some(id) => self.add_instance(Access::Write, &instance_key(node, id)),
                 None => self.add_node(Access::Write, node),
             }
-            self.add_check(
-                Access::Write,
-                &CheckKey {
-                    node: node.clone(),
-                    id: check.id.clone(),
-                },
-            );
+            let key = check_key(node, &check.id);
+            self.add_check(Access::Write, &key);
+            if self.follows_effects && state.health().check(&key).is_none() {
+                self.add_rows_hidden_by(&key);
+            }
+        }
+    }
+
+    /// Adds the needs for the rows that calls by id reach now, and would miss once a new check has this id. A report
+    /// names a check, or an instance whose check `service:ID` it means.
+    fn add_rows_hidden_by(&mut self, check: &CheckKey) {
+        let id = check.id.as_str();
+        for node in self.state.nodes_sharing_ids(&check.node) {
+            if *node != check.node {
+                self.add_check(Access::Write, &check_key(node, &check.id));
+            }
+        }
+        for id in [Some(id), id.strip_prefix("service:")].into_iter().flatten() {
+            if let Ok(id) = InstanceId::parse(id) {
+                self.add_instances_called(&check.node, &id);
+            }
+        }
+    }
+
+    /// Adds the needs for the instances that a call by id on this node may mean.
+    fn add_instances_called(&mut self, node: &NodeName, id: &InstanceId) {
+        for node in self.state.nodes_sharing_ids(node) {
+            self.add_instance(Access::Write, &instance_key(node, id));
         }
     }
 
@@ -48,6 +75,41 @@ impl Collector<'_> {
         self.add_registration(&registration.register, &registration.node);
         if let Some(proxy) = &registration.service.proxy {
             self.add(Need::named(Access::Write, Resource::Service, &proxy.destination));
+        }
+        if !self.follows_effects {
+            return;
+        }
+        let node = &self.resolved(&registration.register.node);
+        for details in registration.checks.values() {
+            if details.host_lease {
+                // The node is removed when the lease has been critical for too long.
+                self.add_node(Access::Write, node);
+            }
+            if details.is_alias() {
+                self.add_alias(registration, node, details);
+            }
+        }
+    }
+
+    /// Adds the needs of an alias check on `node`, which shows the health of its target.
+    fn add_alias(&mut self, registration: &Registration, node: &NodeName, alias: &CheckDetails) {
+        let target = alias.alias_node.as_ref().unwrap_or(node);
+        // Each sidecar follows an instance on its own node, and its token may have no right to nodes.
+        if target != node || alias.alias_service.is_none() {
+            self.add_node(Access::Read, target);
+        }
+        let Some(id) = &alias.alias_service else { return };
+        let key = instance_key(target, id);
+        let (service, proxy) = (&registration.register.service, &registration.service.proxy);
+        let is_own = service.as_ref().is_some_and(|service| service.id == *id)
+            || proxy
+                .as_ref()
+                .is_some_and(|proxy| *proxy.destination_id == *id.as_str());
+        if self.state.catalog().instance(&key).is_some() {
+            self.add_instance(Access::Read, &key);
+        } else if !is_own {
+            // An instance's id is the name of its service, unless it is given.
+            self.add(Need::named(Access::Read, Resource::Service, id.as_str()));
         }
     }
 
@@ -90,6 +152,16 @@ impl Collector<'_> {
         {
             self.add_instance(Access::Write, &key);
         }
+        if self.follows_effects
+            && let Ok(ReportTarget::Check(key)) = self.state.resolve_report(update)
+        {
+            match source {
+                UpdateSource::Probe(_) => self.add_node(Access::Write, &key.node),
+                UpdateSource::Service | UpdateSource::ServiceOrImplicit(_) => {
+                    self.add_check(Access::Write, &key);
+                }
+            }
+        }
     }
 
     /// Adds the need for a row of the catalog.
@@ -100,8 +172,7 @@ impl Collector<'_> {
                 self.add_instance(access, &instance_key(&self.resolved(node), id));
             }
             CatalogKey::Check(CheckKey { node, id }) => {
-                let (node, id) = (self.resolved(node), id.clone());
-                self.add_check(access, &CheckKey { node, id });
+                self.add_check(access, &check_key(&self.resolved(node), id));
             }
         }
     }
@@ -131,6 +202,13 @@ impl Collector<'_> {
     fn resolved(&self, node: &NodeName) -> NodeName {
         let known = self.state.catalog().node_called(node);
         known.map_or_else(|| node.clone(), |row| row.name.clone())
+    }
+}
+
+fn check_key(node: &NodeName, id: &CheckId) -> CheckKey {
+    CheckKey {
+        node: node.clone(),
+        id: id.clone(),
     }
 }
 

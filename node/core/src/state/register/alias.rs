@@ -7,6 +7,7 @@ use crate::{
     command::Status,
     health::Check,
     id::{InstanceId, InstanceKey, NodeName},
+    rules::ALIASES_COPY_READABLE_TEXTS,
     state::State,
     writer::Writer,
 };
@@ -47,6 +48,21 @@ impl State {
         check.with_report(w, status, &output)
     }
 
+    /// True if the needs of an alias check have included the right to read another check. They haven't for an instance
+    /// that was registered later, nor for the alias's own node.
+    fn may_copy_texts(&self, alias: &Check, check: &Check) -> bool {
+        if self.rules < ALIASES_COPY_READABLE_TEXTS {
+            return true;
+        }
+        match check.judged() {
+            Some(key) => self
+                .catalog
+                .instance(&key)
+                .is_some_and(|instance| instance.create_index <= alias.definition_index),
+            None => check.node != alias.node || alias.details.alias_service.is_none(),
+        }
+    }
+
     fn aliased_health(&self, node: &NodeName, alias: &Check) -> (Status, Arc<str>) {
         let service = alias.details.alias_service.as_ref();
         let exists = match service {
@@ -72,6 +88,10 @@ impl State {
             .filter(|check| !check.details.is_alias())
             .max_by_key(|check| check.status);
         match worst {
+            Some(check) if check.status != Status::Passing && !self.may_copy_texts(alias, check) => {
+                let text = format!("an aliased check is {}", check.status.as_str());
+                (check.status, text.into())
+            }
             Some(check) if check.status != Status::Passing => {
                 let text = format!(
                     "aliased check {:?} is {}: {}",

@@ -166,6 +166,9 @@ impl Model {
                 Ok(Outcome::CaRootSet)
             }
             Command::RulesRaise(rules) if *rules > self.rules() && *rules <= RULES_KNOWN => {
+                if self.rules() < 8 && *rules >= 8 {
+                    self.sessions.clear();
+                }
                 self.raised = Some(*rules);
                 Ok(Outcome::RulesRaised(*rules))
             }

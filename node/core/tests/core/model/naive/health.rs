@@ -193,6 +193,8 @@ impl Model {
                 let row = self.implicit(&id, &key.1, ttl);
                 self.checks.insert(key.clone(), row);
             }
+            key = key
+                .filter(|key| self.rules() < 8 || self.checks[key].definition.service.as_ref() == Some(&id));
         }
         let key = key.ok_or("unknown_check")?;
         let mut row = self.checks[&key].clone();
