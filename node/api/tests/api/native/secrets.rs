@@ -135,8 +135,10 @@ async fn writers_at_the_same_time_get_versions_of_their_own() {
 #[tokio::test]
 async fn a_repeated_write_takes_effect_once() {
     let (local, mut secrets) = start(keys(&[7])).await;
-    apply(&local, Command::OpenSession).await;
-    let session = local.hub().newest().index().0;
+    let opened = local
+        .propose(&Context::new(Dialect::Native), Command::OpenSession)
+        .await;
+    let session = opened.unwrap().index.0;
     for _ in 0..2 {
         let mut request = Request::new(put("db", "a", None));
         let number = format!("{session}:1:0").parse().unwrap();
