@@ -10,6 +10,7 @@ use crate::{
     kv::OpenRevision,
     limits,
     outcome::Outcome,
+    rules::NEEDS_FOLLOW_EFFECTS,
     time::Time,
     writer::Writer,
 };
@@ -109,7 +110,9 @@ impl State {
                 .set(DeadlineKey::Critical(key.clone()), w.time.after(after));
             return;
         }
-        if check.details.host_lease {
+        // Whoever writes the check of an instance may have no right to its node.
+        let judges_node = check.definition.service.is_none() || self.rules < NEEDS_FOLLOW_EFFECTS;
+        if check.details.host_lease && judges_node {
             self.remove_node(w, &key.node);
         } else if let Some(id) = check.definition.service.clone() {
             self.remove_instance(

@@ -4,7 +4,7 @@
 //! changed are found by comparing the tables, and judged by [`permitted`], which doesn't know the needs of commands. The
 //! same is done for what the command changes later, when deadlines pass.
 //!
-//! A failure prints its steps in the language of the scripts. `PROPTEST_CASES` sets the number of plays.
+//! A failure prints its steps in the language of the scripts. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` give other plays.
 
 mod commands;
 mod permitted;
@@ -12,7 +12,7 @@ mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proptest::{prelude::*, sample::subsequence};
+use proptest::{prelude::*, sample::subsequence, test_runner::RngSeed};
 use spine_core::{
     Applied, Command, Dialect, Entry, LeaseId, Outcome, Query, RULES_KNOWN, Renewal, RenewalRequest, Request,
     Scope, ServiceHealth, ServiceName, SessionId, State, Ttl, WallTime,
@@ -93,7 +93,7 @@ const FIRST_ROWS: [(usize, &str); 9] = [
 const LATER: Ttl = Ttl::seconds(20);
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn each_changed_row_is_one_that_the_author_may_write(

@@ -80,14 +80,8 @@ impl Needs<'_> {
             return;
         }
         let node = &self.resolved(&registration.register.node);
-        for details in registration.checks.values() {
-            if details.host_lease {
-                // The node is removed when the lease has been critical for too long.
-                self.add_node(Access::Write, node);
-            }
-            if details.is_alias() {
-                self.add_alias(registration, node, details);
-            }
+        for alias in registration.checks.values().filter(|details| details.is_alias()) {
+            self.add_alias(registration, node, alias);
         }
     }
 
