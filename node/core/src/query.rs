@@ -13,6 +13,7 @@ mod config_entries;
 mod etcd;
 mod events;
 mod governance;
+mod hosts;
 mod keys;
 mod leases;
 mod mesh;
@@ -41,6 +42,7 @@ pub use self::{
     etcd::{ChangesFrom, StoreStatus, StoreStatusView, TimedLease, TimedLeases, UserToken},
     events::{Compacted, EventBatch, EventsFrom},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
+    hosts::{AgentProof, HostAgent, OldHostAgents},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
     mesh::{IntentionsFor, MayCall, MeshCa, MeshEndpoints},

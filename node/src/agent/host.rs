@@ -5,7 +5,7 @@ use std::{fs, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde_json::json;
-use spine_api::consul::HOST;
+use spine_api::consul::{AGENT_TOKEN, HOST};
 use spine_core::NodeName;
 use tokio::{sync::watch, time::sleep};
 
@@ -57,6 +57,7 @@ impl AgentCalls {
         if let Ok(node) = HeaderValue::from_str(self.node.as_str()) {
             headers.insert(HOST, node);
         }
+        headers.insert(AGENT_TOKEN, self.tokens.proof());
         let token = match call.token {
             Some(token) => Ok(Some(token)),
             None => self.tokens.of_agent(),
@@ -173,7 +174,7 @@ impl Lease {
                     self.report(Presence::Registered);
                     self.duration / 3
                 }
-                // The node was removed, for instance after a long absence.
+                // The node was removed, for instance after a long absence, or the servers have something new to store.
                 Renewal::Missing if is_registered => {
                     is_registered = false;
                     self.report(Presence::Unknown);

@@ -13,6 +13,9 @@ use super::{read::Question, servers::Answer};
 /// Bytes that an entry takes beside its texts.
 const ENTRY_BYTES: usize = 512;
 
+/// Beginning of the refusal of a credential that is deleted, revoked or expired.
+const UNKNOWN_CREDENTIAL: &[u8] = b"ACL not found";
+
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
@@ -85,6 +88,19 @@ impl KeptAnswers {
             };
             let oldest = oldest.clone();
             self.forget(&oldest);
+        }
+    }
+
+    /// Forgets the response to a question that a server has refused. If the credential itself has ended, all of its responses
+    /// go.
+    pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) {
+        self.forget(question);
+        if refusal.body.starts_with(UNKNOWN_CREDENTIAL) {
+            let questions = self.by_use.values();
+            let ended = questions.filter(|kept| kept.credential == question.credential);
+            for kept in ended.cloned().collect::<Vec<_>>() {
+                self.forget(&kept);
+            }
         }
     }
 
@@ -183,6 +199,29 @@ mod tests {
         for (length, is_kept) in [(largest, true), (limits::AGENT_KEPT_BYTES_MAX, false)] {
             kept.keep(&question("a"), &answer(&"x".repeat(length)), now);
             assert_eq!(kept.find(&question("a"), now).is_some(), is_kept);
+        }
+    }
+
+    #[test]
+    fn a_refusal_ends_its_response_and_an_ended_credential_all_of_its_own() {
+        let (mut kept, now) = (KeptAnswers::new(10_000), Instant::now());
+        let asked =
+            [("a", "one"), ("b", "one"), ("c", "one"), ("a", "two")].map(|(content, token)| Question {
+                credential: Some(token.into()),
+                ..question(content)
+            });
+        for question in &asked {
+            kept.keep(question, &answer("x"), now);
+        }
+        for (refusal, expected) in [
+            ("Permission denied", [false, true, true, true]),
+            ("ACL not found", [false, false, false, true]),
+        ] {
+            kept.forget_refused(&asked[0], &answer(refusal));
+            let there = asked
+                .each_ref()
+                .map(|question| kept.find(question, now).is_some());
+            assert_eq!(there, expected, "{refusal}");
         }
     }
 

@@ -20,6 +20,8 @@ use crate::definitions::registrar::DefinitionFiles;
 const ANSWER_TIME: Duration = Duration::from_secs(6);
 /// Longest wait of a program's registration for that of its host.
 const PRESENCE_TIME: Duration = Duration::from_secs(3);
+/// Call by which a server decides whether a client may control this agent.
+const CONTROL: &str = "/v1/spine/host/control";
 /// Calls of `/v1/agent/` that servers answer for their own machine, and everything below them.
 const OF_MACHINE: &[&str] = &[
     "/v1/agent/join",
@@ -99,10 +101,15 @@ impl Control {
     pub(super) async fn answer(&self, call: LocalCall, headers: HeaderMap, body: &[u8]) -> Response<Body> {
         match call {
             LocalCall::Alive => refusal(StatusCode::OK, "ok"),
-            LocalCall::Reload => match self.files.reload() {
-                Ok(()) => refusal(StatusCode::OK, ""),
-                Err(error) => refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-            },
+            LocalCall::Reload => {
+                let answer = self.put(CONTROL, headers, String::new()).await;
+                if answer.status().is_success()
+                    && let Err(error) = self.files.reload()
+                {
+                    return refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string());
+                }
+                answer
+            }
             LocalCall::Leave => {
                 let node = json!({ "Node": self.node.as_str() }).to_string();
                 let answer = self.put("/v1/catalog/deregister", headers, node).await;
@@ -112,7 +119,7 @@ impl Control {
                 answer
             }
             LocalCall::SetToken(Some(kind)) => {
-                let answer = self.put("/v1/spine/host/control", headers, String::new()).await;
+                let answer = self.put(CONTROL, headers, String::new()).await;
                 if answer.status().is_success()
                     && let Err(text) = self.tokens.set(kind, body)
                 {

@@ -3,6 +3,7 @@
 //! - Clients that wait for the same change share one request to a server.
 //! - While no server can be reached, or there is no leader, reads get the last response, with its age.
 //! - Only a server answers writes. If its response is lost, the client is told that the outcome is unknown.
+//! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and gets no default token.
 
 use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use http::{
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
-use spine_api::consul::HOST;
+use spine_api::consul::{AGENT_TOKEN, HOST, PROBE};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
@@ -25,7 +26,10 @@ use super::{
     servers::{Answer, NoAnswer, ServerRequest, Servers},
     tokens::TokenKind,
 };
-use crate::limits::{AGENT_KEPT_BYTES_MAX, AGENT_REQUEST_BYTES_MAX, BODY_PAUSE_MAX};
+use crate::{
+    limits::{AGENT_KEPT_BYTES_MAX, AGENT_REQUEST_BYTES_MAX, BODY_PAUSE_MAX},
+    probe::USER_AGENT,
+};
 
 /// Pause before the servers are asked again for a client that waits.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -74,7 +78,12 @@ impl Proxy {
     /// Answers a request.
     pub(super) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let (mut parts, body) = request.into_parts();
-        self.add_default_token(&mut parts);
+        if !is_probe(&parts) {
+            self.add_default_token(&mut parts);
+        } else if !parts.method.is_safe() {
+            let text = "Permission denied: a health check may only read from an agent";
+            return refusal(StatusCode::FORBIDDEN, text);
+        }
         let local = local::call(&parts);
         if local.is_none() {
             if parts.method == Method::GET && !is_streamed(&parts) {
@@ -148,7 +157,9 @@ impl Proxy {
                 if let Ok(answer) = &outcome
                     && !answer.has_no_leader()
                 {
-                    if read.may_be_old {
+                    if answer.status == StatusCode::FORBIDDEN {
+                        self.kept.lock().forget_refused(&read.question, answer);
+                    } else if read.may_be_old {
                         self.kept.lock().keep(&read.question, answer, Instant::now());
                     }
                     return outcome;
@@ -202,14 +213,19 @@ impl Proxy {
         }
     }
 
-    /// Headers for the server: those of the client, with its credential in one place, and the name of this host.
+    /// Headers for the server: those of the client, with its credential in one place, and the name of this host with its proof.
     fn headers(&self, parts: &Parts) -> HeaderMap {
         let mut headers = parts.headers.clone();
         remove_all(&mut headers, &OF_CONNECTION);
         // Responses are kept and shared, so they come without compression.
         remove_all(
             &mut headers,
-            &[header::ACCEPT_ENCODING, header::AUTHORIZATION, X_CONSUL_TOKEN],
+            &[
+                header::ACCEPT_ENCODING,
+                header::AUTHORIZATION,
+                X_CONSUL_TOKEN,
+                AGENT_TOKEN,
+            ],
         );
         let credential = spine_api::consul::credential_of(&parts.uri, &parts.headers);
         if let Some(mut token) = credential.and_then(|token| HeaderValue::from_str(&token.0).ok()) {
@@ -217,6 +233,10 @@ impl Proxy {
             headers.insert(X_CONSUL_TOKEN, token);
         }
         headers.insert(HOST, self.host.clone());
+        // The token may be in a file, which other requests needn't wait for.
+        if acts_on_node(parts) {
+            headers.insert(AGENT_TOKEN, self.control.tokens.proof());
+        }
         headers
     }
 }
@@ -227,7 +247,13 @@ fn remove_all(headers: &mut HeaderMap, names: &[HeaderName]) {
     }
 }
 
-/// True for writes that need the host's node.
+/// True for the request of a health check. Those of release 0.4.0 have only their user agent to show it.
+fn is_probe(parts: &Parts) -> bool {
+    let user_agent = parts.headers.get(header::USER_AGENT);
+    parts.headers.contains_key(PROBE) || user_agent.is_some_and(|name| name == USER_AGENT)
+}
+
+/// True for requests that need the host's node.
 fn acts_on_node(parts: &Parts) -> bool {
     let path = parts.uri.path();
     path.starts_with("/v1/agent/") || path == "/v1/session/create"

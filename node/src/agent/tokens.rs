@@ -74,6 +74,15 @@ impl Tokens {
         }
     }
 
+    /// Header value by which servers recognize this agent. It is empty if the agent has no token that can be read and sent.
+    pub(super) fn proof(&self) -> HeaderValue {
+        let token = self.of_agent().ok().flatten();
+        let token = token.and_then(|token| HeaderValue::try_from(token).ok());
+        let mut proof = token.unwrap_or(HeaderValue::from_static(""));
+        proof.set_sensitive(true);
+        proof
+    }
+
     /// Sets a token from the body of a request. An empty token means none. The error doesn't repeat the body.
     pub(super) fn set(&self, kind: TokenKind, body: &[u8]) -> Result<(), &'static str> {
         let body = serde_json::from_slice::<TokenBody>(body).ok();

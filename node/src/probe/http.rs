@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use spine_api::consul::PROBE;
 use spine_core::{HttpProbe, Status, limits::OUTPUT_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::Url;
@@ -21,6 +22,9 @@ use super::{
     redirect::{ProbeRequest, location},
 };
 use crate::limits::{PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX};
+
+/// User agent of probes whose definition names none.
+pub(crate) const USER_AGENT: &str = "Spine Health Check";
 
 #[derive(Debug, thiserror::Error)]
 enum HttpProbeError {
@@ -182,7 +186,7 @@ fn headers(request: &ProbeRequest) -> Result<HeaderMap, HttpProbeError> {
         header::HOST,
         own(&url[url::Position::BeforeHost..url::Position::AfterPort])?,
     );
-    headers.insert(header::USER_AGENT, HeaderValue::from_static("Spine Health Check"));
+    headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
     headers.insert(
         header::ACCEPT,
         HeaderValue::from_static("text/plain, text/*, */*"),
@@ -206,6 +210,8 @@ fn headers(request: &ProbeRequest) -> Result<HeaderMap, HttpProbeError> {
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::TRANSFER_ENCODING);
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    // Set last, so that no definition hides from an agent that this is a probe.
+    headers.insert(PROBE, HeaderValue::from_static("1"));
     Ok(headers)
 }
 

@@ -31,7 +31,7 @@ use async_trait::async_trait;
 use spine_core::{Check, CheckKind, Member, Status, limits::OUTPUT_BYTES_MAX};
 
 #[cfg(feature = "server")]
-pub(crate) use self::{assigned::AssignedCheck, scheduler::OUTPUT_REPORT_INTERVAL};
+pub(crate) use self::{assigned::AssignedCheck, http::USER_AGENT, scheduler::OUTPUT_REPORT_INTERVAL};
 pub use self::{
     guard::{Denied, Guard},
     net::NetProber,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use spine_api::{Registry, Role, native};
-use spine_core::{Index, RULES_KNOWN};
+use spine_core::{Index, OldHostAgents, Query, RULES_KNOWN};
 use spine_proto::v1;
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -22,6 +22,8 @@ use crate::{
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Members that are listed because TLS doesn't work with them. No cluster has more members.
 const PLAIN_PEERS_MAX: usize = 64;
+/// Number of hosts with an old agent that are named.
+const OLD_AGENTS_NAMED: usize = 64;
 
 /// Answers the native API's questions about the server itself.
 pub(super) struct Host {
@@ -112,6 +114,7 @@ impl native::Host for Host {
         });
         let marks = self.marks.after(Index(0)).into_iter();
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
+        let old_agents = OldHostAgents.ask(&state).value;
         v1::DiagnoseResponse {
             name: status.name.to_string(),
             id: status.node_id,
@@ -152,6 +155,12 @@ impl native::Host for Host {
             digest_mismatches: self.metrics.digest_mismatches(),
             peer_tls: peer_tls.into(),
             plain_peers,
+            old_agents: old_agents
+                .iter()
+                .take(OLD_AGENTS_NAMED)
+                .map(ToString::to_string)
+                .collect(),
+            old_agents_count: old_agents.len() as u64,
             suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
             // Measured last, so that the client can tell the time spent here from that on the network.
             took_us: micros(self.clock.monotonic().saturating_sub(arrived)),

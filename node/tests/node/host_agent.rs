@@ -90,10 +90,15 @@ impl Response {
 
 /// Sends one request on a connection of its own.
 async fn ask(address: SocketAddr, line: &str, body: &str) -> Response {
+    ask_with(address, line, "", body).await
+}
+
+/// Does the same with further lines of headers.
+async fn ask_with(address: SocketAddr, line: &str, headers: &str, body: &str) -> Response {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = body.len();
     let request = format!(
-        "{line} HTTP/1.1\r\nhost: spine\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+        "{line} HTTP/1.1\r\nhost: spine\r\n{headers}connection: close\r\ncontent-length: {length}\r\n\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
@@ -455,13 +460,91 @@ async fn a_server_registers_definition_files_and_reads_them_again() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_operator_sets_the_token_for_programs_that_have_none() {
-    let data = tempfile::tempdir().unwrap();
+/// Starts a server in the mode `all`. Returns the secret of its management token, too.
+async fn governed_server() -> (Server, String) {
     let line = Options::augment_args(Command::new("dev")).get_matches_from(["dev", "--governance", "all"]);
     let server = dev_server(Options::from_arg_matches(&line).unwrap()).await;
     let created = ask(http(&server), "PUT /v1/acl/bootstrap", "").await.json();
-    let secret = created["SecretID"].as_str().unwrap();
+    (server, created["SecretID"].as_str().unwrap().to_owned())
+}
+
+/// Creates a token that may write the service `web`.
+async fn web_token(server: &Server, root: &str) -> Value {
+    let body = r#"{"ServiceIdentities": [{"ServiceName": "web"}]}"#;
+    let line = format!("PUT /v1/acl/token?token={root}");
+    ask(http(server), &line, body).await.json()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_agent_speaks_for_a_host_and_only_operators_reload_it() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, root) = governed_server().await;
+    let agent = agent(data.path(), "web7", http(&server), &["--token", &root]).await;
+    let (local, token) = (agent.http.unwrap(), web_token(&server, &root).await);
+    let token = token["SecretID"].as_str().unwrap();
+    let (line, body) = (format!("PUT {REGISTER}?token={token}"), r#"{"Name":"web"}"#);
+    let direct = ask_with(http(&server), &line, "x-spine-host: web7\r\n", body).await;
+    assert_eq!(direct.status, 403, "{}", direct.body);
+    let passed_on = ask_with(local, &line, "x-spine-agent-token: wrong\r\n", body).await;
+    assert_eq!(passed_on.status, 200, "{}", passed_on.body);
+    for (token, status) in [("", 403), (token, 403), (&root, 200)] {
+        let reloaded = ask(local, &format!("PUT /v1/agent/reload?token={token}"), "").await;
+        assert_eq!(reloaded.status, status, "{}", reloaded.body);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_gets_no_default_token_from_an_agent_and_cannot_write() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, root) = governed_server().await;
+    let agent = agent(data.path(), "web7", http(&server), &["--token", &root]).await;
+    let local = agent.http.unwrap();
+    let default = format!(r#"{{"Token": "{root}"}}"#);
+    put(local, &format!("/v1/agent/token/default?token={root}"), &default).await;
+    put(local, "/v1/kv/color", "blue").await;
+    for (id, method, query, expected) in [
+        ("read", "GET", String::new(), "lacks permission 'key:read'"),
+        ("write", "PUT", format!("?token={root}"), "may only read"),
+    ] {
+        let check = serde_json::json!({
+            "Name": id, "HTTP": format!("http://{local}/v1/kv/color{query}"), "Method": method, "Interval": "1s",
+            "Header": {"User-Agent": ["curl"], "X-Spine-Probe": []},
+        });
+        let register = format!("/v1/agent/check/register?token={root}");
+        put(http(&server), &register, &check.to_string()).await;
+        let path = format!("/v1/agent/checks?token={root}");
+        let checks = until(http(&server), &path, |answer| answer.json()[id]["Output"] != "").await;
+        let output = checks.json()[id]["Output"].to_string();
+        assert!(output.contains("403") && output.contains(expected), "{output}");
+    }
+    assert_eq!(ask(local, "GET /v1/kv/color?raw", "").await.body, "blue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_token_gets_no_kept_response() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, root) = governed_server().await;
+    let agent = agent(data.path(), "web7", http(&server), &["--token", &root]).await;
+    let (local, token) = (agent.http.unwrap(), web_token(&server, &root).await);
+    let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| token[field].as_str().unwrap());
+    let read = format!("GET {PASSING}&token={secret}");
+    assert_eq!(ask(local, &read, "").await.status, 200);
+    ask(
+        local,
+        &format!("DELETE /v1/acl/token/{accessor}?token={root}"),
+        "",
+    )
+    .await;
+    assert_eq!(ask(local, &read, "").await.status, 403);
+    server.stop().await.unwrap();
+    assert_eq!(ask(local, &read, "").await.status, 500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_sets_the_token_for_programs_that_have_none() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, secret) = governed_server().await;
+    let secret = &*secret;
     let agent = agent(data.path(), "h1", http(&server), &["--token", secret]).await;
     let status = async |line: &str, body: &str| ask(agent.http.unwrap(), line, body).await.status;
     let (set, body) = (

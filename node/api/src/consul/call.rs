@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, StatusCode, header};
+use http::{HeaderMap, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use spine_core::{
-    Command, NodeName, Outcome, Query, Registration, Scope,
+    Command, NodeName, Outcome, Query, Registration,
     access::{Access, Need, Resource},
 };
 
@@ -42,9 +42,6 @@ pub(crate) struct Call {
     pub(crate) peer: Option<Arc<str>>,
 }
 
-/// Request header: node of the host whose agent sent the request. The calls of `/v1/agent/` then act on that node.
-pub const HOST: HeaderName = HeaderName::from_static("x-spine-host");
-
 impl Call {
     pub(crate) fn registry(&self) -> &dyn Registry {
         &*self.dialect.registry
@@ -56,30 +53,6 @@ impl Call {
 
     pub(crate) fn datacenter(&self) -> &str {
         &self.dialect.settings.datacenter
-    }
-
-    /// Node of the host whose agent sent the request. `None` if the client speaks to this server itself.
-    pub(crate) fn host(&self) -> Result<Option<NodeName>, Failure> {
-        let Some(name) = self.headers.get(HOST) else {
-            return Ok(None);
-        };
-        let name = name.to_str().unwrap_or_default();
-        Ok(Some(NodeName::parse(name)?))
-    }
-
-    /// Node to which the client's registrations belong: that of its host's agent, or of this server.
-    pub(crate) fn node(&self) -> Result<NodeName, Failure> {
-        let host = self.host()?;
-        Ok(host.unwrap_or_else(|| self.settings().node.clone()))
-    }
-
-    /// Nodes on which the client's IDs are looked up. A client of a host agent means its own host.
-    pub(crate) fn scope(&self) -> Scope {
-        if self.headers.contains_key(HOST) {
-            Scope::Node
-        } else {
-            Scope::Servers
-        }
     }
 
     /// Name at the end of the path, percent-decoded once. It may contain slashes.
@@ -112,10 +85,9 @@ impl Call {
         Ok(self.registry().read(&cx, query, None).await?.value)
     }
 
-    /// Checks the right to read data of this server that isn't part of the registry.
-    pub(crate) fn require_agent(&self) -> Result<(), Failure> {
+    /// Checks the right to read data of a server or an agent that isn't part of the registry.
+    pub(crate) fn require_agent(&self, node: &NodeName) -> Result<(), Failure> {
         let view = self.registry().newest_view(&self.context(Consistency::Stale));
-        let node = self.node()?;
         Ok(view.require(Need::named(Access::Read, Resource::Agent, node.as_str()))?)
     }
 

@@ -212,6 +212,11 @@ pub(crate) enum Failure {
         "ACL system must be bootstrapped before making any requests that require authorization: ACL not found"
     )]
     NotBootstrapped,
+    /// The request names a host, and doesn't come from its agent.
+    #[error(
+        "Permission denied: only the agent of {0} may send X-Spine-Host; the agent's own token needs 'node:write' on \"{0}\""
+    )]
+    NotAgent(NodeName),
     /// The cluster rejected the request.
     #[error("{}", capital(.0))]
     Refused(Rejection),
@@ -279,6 +284,7 @@ impl Failure {
             }
             Self::Forbidden(_)
             | Self::NotBootstrapped
+            | Self::NotAgent(_)
             | Self::AlreadyBootstrapped(_)
             | Self::LoginRefused(_)
             | Self::AclNotFound(_) => StatusCode::FORBIDDEN,

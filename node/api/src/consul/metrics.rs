@@ -41,7 +41,7 @@ pub enum MetricValue {
 
 /// Returns all metrics.
 pub(crate) async fn all(call: Call) -> HandlerResult {
-    call.require_agent()?;
+    call.require_agent(&call.settings().node)?;
     let host = &call.settings().host;
     if call.params.first("format") == Some("prometheus") {
         let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -61,8 +61,10 @@ use tokio::sync::Semaphore;
 
 pub use self::{
     acl::NOTATION,
-    agent::control::{DiskSpace, Machine, Memory, OperatingSystem, Process, Processor},
-    call::HOST,
+    agent::{
+        control::{DiskSpace, Machine, Memory, OperatingSystem, Process, Processor},
+        sender::{AGENT_TOKEN, HOST, PROBE},
+    },
     config_entry::decode_config_entry,
     metrics::{Metric, MetricValue},
     routes::routes,

@@ -7,6 +7,7 @@ use std::{
     collections::BTreeMap,
     error::Error,
     fmt::Write as _,
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -15,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use axum::{Router, body::Body};
+use axum::{Router, body::Body, extract::ConnectInfo};
 use goldenscript::{Command, Context, Runner};
 use http::{HeaderMap, Method, Request, Response, header};
 use http_body_util::BodyExt;
@@ -286,7 +287,7 @@ impl Script {
         self.change(Change::Governance(Box::new(update)))
     }
 
-    /// Parses a request: `PATH [BODY] [body_bytes=N] [HEADER=VALUE…]`.
+    /// Parses a request: `PATH [BODY] [body_bytes=N] [from=IP:PORT] [HEADER=VALUE…]`.
     fn request(
         &self,
         method: Method,
@@ -302,6 +303,8 @@ impl Script {
         while let Some((name, value)) = args.next_key() {
             if name == "body_bytes" {
                 body = Body::from("x".repeat(value.parse()?));
+            } else if name == "from" {
+                request = request.extension(ConnectInfo(value.parse::<SocketAddr>()?));
             } else {
                 request = request.header(name, value);
             }

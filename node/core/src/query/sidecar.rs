@@ -3,6 +3,7 @@
 //! This is a query and no command, so that the result is an ordinary registration: rights, limits and renewals hold for it as for
 //! any other. If two sidecars get the same port at the same time, the second registration is rejected, and is planned again.
 
+use core::net::IpAddr;
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Answer, Query};
@@ -98,9 +99,10 @@ impl PlanSidecar {
             SidecarSource::Itself(changes) => Draft::changed(state, instance, changes)?,
         };
         draft.complete(state, instance)?;
+        let on_host = self.is_probed_on_host(state, instance, &draft.service);
         let checks = match draft.checks.take() {
             Some(checks) => checks,
-            None => draft.default_checks(state, instance)?.into(),
+            None => draft.default_checks(state, instance, on_host)?.into(),
         };
         let mut registration = Registration::from(Register {
             node: instance.node.clone(),
@@ -113,6 +115,24 @@ impl PlanSidecar {
         registration.service.locality = instance.details.locality.clone();
         registration.service.proxy = Some(draft.proxy.into());
         Ok(registration.with_checks(checks))
+    }
+
+    /// True if the agent of the instance's host runs the default probe of the sidecar.
+    ///
+    /// A sidecar that registers itself doesn't speak through the agent, and may be anywhere. It must not make the agent
+    /// connect to the host's loopback interface, for which any name may stand.
+    fn is_probed_on_host(&self, state: &State, instance: &Instance, sidecar: &Service) -> bool {
+        if state.host_lease(&instance.node).is_none() {
+            return false;
+        }
+        if let SidecarSource::Instance(_) = self.source {
+            return true;
+        }
+        let address = &*sidecar.address;
+        let node = state.catalog().node(&instance.node);
+        let is_hosts = address.is_empty() || node.is_some_and(|node| *node.definition.address == *address);
+        let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
+        is_hosts || ip.is_ok_and(|ip| !ip.is_loopback() && !ip.is_unspecified())
     }
 }
 
@@ -226,6 +246,7 @@ impl Draft {
         &self,
         state: &State,
         instance: &Instance,
+        on_host: bool,
     ) -> Result<[(CheckDefinition, CheckDetails); 2], Rejection> {
         let Service { id, port, .. } = &self.service;
         let host = state
@@ -259,7 +280,7 @@ impl Draft {
             ..listening.clone()
         };
         let probe = CheckDetails {
-            on_host: state.host_lease(&instance.node).is_some(),
+            on_host,
             ..CheckDetails::default()
         };
         let alias = CheckDetails {

@@ -8,6 +8,7 @@ mod access;
 mod audit;
 mod effects;
 mod fuzz;
+mod hosts;
 mod model;
 mod regex_bounds;
 mod revocation;

@@ -3,6 +3,7 @@
 //! Each check is a function. It returns a finding for each problem, or a single one with the measured values if there
 //! is none.
 
+mod agents;
 mod mirror;
 mod protection;
 
@@ -104,6 +105,7 @@ pub(in crate::cli) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
         quota,
         open_files,
         versions,
+        agents::old_agents,
         ports,
         peer_tls,
         mass_failure,

@@ -179,7 +179,7 @@ async fn host(call: Call) -> HandlerResult {
 
 /// Sends the lines of this server's log, until the client leaves or the server stops.
 async fn monitor(call: Call) -> HandlerResult {
-    call.require_agent()?;
+    call.require_agent(&call.settings().node)?;
     let level = match call.params.text("loglevel") {
         None => Level::INFO,
         Some(word) => {

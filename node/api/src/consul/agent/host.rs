@@ -6,12 +6,13 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use http::StatusCode;
 use serde::Deserialize;
 use spine_core::{
-    Assignment, CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command, ExistingChecks,
-    Index, NodeChecks, NodeDefinition, NodeName, Register, Registration, Scope, Status, Thresholds, Ttl,
-    UpdateSource,
+    AgentProof, Assignment, CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command,
+    ExistingChecks, Index, NodeChecks, NodeDefinition, NodeName, Register, Registration, Scope, Status,
+    Thresholds, Ttl, UpdateSource,
     access::{Access, Need, Resource},
 };
 
+use super::sender::agents_need;
 use crate::consul::{
     body,
     call::{Call, HandlerResult},
@@ -58,9 +59,10 @@ struct ReportBody {
     output: String,
 }
 
-/// Node whose agent sends the request.
+/// Node whose agent sends the request. Each call here authorizes the request's own credential for that node, so the header
+/// needs no other proof.
 fn agents_node(call: &Call) -> Result<NodeName, Failure> {
-    call.host()?
+    call.named_host()?
         .ok_or_else(|| Failure::bad_request("Missing header X-Spine-Host: only host agents use this call"))
 }
 
@@ -84,7 +86,8 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     };
     let mut details = CheckDetails::default();
     details.host_lease = true;
-    let registration = Registration::from(register).with_checks([(lease_check(lease)?, details)]);
+    let check = lease_check(lease, call.offered_proof())?;
+    let registration = Registration::from(register).with_checks([(check, details)]);
     call.register(registration).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
@@ -105,11 +108,11 @@ fn definition(body: HostBody) -> NodeDefinition {
     }
 }
 
-fn lease_check(lease: Ttl) -> Result<CheckDefinition, Failure> {
+fn lease_check(lease: Ttl, proof: AgentProof) -> Result<CheckDefinition, Failure> {
     Ok(CheckDefinition {
         id: CheckId::parse(LEASE)?,
         name: "Serf Health Status".into(),
-        notes: "".into(),
+        notes: proof.notes().into(),
         service: None,
         status: Some(Status::Passing),
         output: ALIVE.into(),
@@ -120,9 +123,11 @@ fn lease_check(lease: Ttl) -> Result<CheckDefinition, Failure> {
 }
 
 /// Renews the lease of a host. If the host isn't registered any more, the error is that of an unknown check.
+/// Agents of every release register their host again at once after that error. So it also serves to store another proof.
 pub(crate) async fn renew(call: Call) -> HandlerResult {
+    let node = agents_node(&call)?;
     let update = CheckUpdate {
-        node: agents_node(&call)?,
+        node: node.clone(),
         check: CheckId::parse(LEASE)?,
         status: Status::Passing,
         output: ALIVE.into(),
@@ -130,13 +135,20 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
         scope: Scope::Node,
     };
     call.propose(Command::CheckUpdate(update)).await?;
+    if call.stored_proof(&node) != Some(call.offered_proof()) {
+        return Err(Failure::UnknownCheckId(LEASE.to_owned()));
+    }
     Ok(Reply::empty(StatusCode::OK))
 }
 
 /// Lists the checks that the agent of a host has to run, as rows of the core. Their form is that of the stored state, which
 /// never changes.
 pub(crate) async fn checks(call: Call) -> HandlerResult {
-    let found = call.query(&NodeChecks(agents_node(&call)?)).await?;
+    let node = agents_node(&call)?;
+    call.require(agents_need(&node))?;
+    let found = call.query(&NodeChecks(node.clone())).await?;
+    // The right may have ended during the wait. The agent then keeps the checks that it has.
+    call.require(agents_need(&node))?;
     let rows: Vec<_> = found
         .value
         .iter()
@@ -166,7 +178,8 @@ pub(crate) async fn report(call: Call) -> HandlerResult {
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Succeeds if the sender may control the agent of a host. The agent asks this before it takes a token from a client.
+/// Succeeds if the sender may control the agent of a host. The agent asks this before it takes a token from a client, or
+/// reloads its files. It needs no valid token of its own for that, so that an operator can give it one.
 pub(crate) async fn control(call: Call) -> HandlerResult {
     call.require(Need::named(
         Access::Write,

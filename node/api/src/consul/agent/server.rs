@@ -16,7 +16,7 @@ use crate::{
 
 /// Describes this server. Clients depend on `Config.Version`, so it is the supported Consul release.
 pub(crate) async fn itself(call: Call) -> HandlerResult {
-    call.require_agent()?;
+    call.require_agent(&call.node()?)?;
     let members = call.query_local(&Members).await?;
     if let Some(host) = call.host()? {
         return itself_as_host(&call, &host, members.len()).await;

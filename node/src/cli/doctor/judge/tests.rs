@@ -454,3 +454,15 @@ fn plain_text_between_servers_is_a_warning() {
         .unwrap();
     assert!(finding.measured.contains("n3 at 10.0.0.3:8300"), "{finding:?}");
 }
+
+#[test]
+fn old_agents_are_named() {
+    let mut facts = three();
+    answer(|answer| {
+        answer.old_agents = vec!["web7".to_owned(), "web8".to_owned()];
+        answer.old_agents_count = 5;
+    })(&mut facts.servers[1]);
+    assert_eq!(problems(&facts), [("host agents", String::new(), Warn)]);
+    let measured = &agents::old_agents(&facts)[0].measured;
+    assert!(measured.ends_with(": web7, web8 and 3 more"), "{measured}");
+}

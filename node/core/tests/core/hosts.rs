@@ -1,0 +1,102 @@
+//! Agents of hosts: by what they are recognized, and which probes others can give them.
+
+use spine_core::{
+    AgentProof, CheckDefinition, CheckDetails, CheckId, CheckKind, Command, Entry, ExistingChecks, HostAgent,
+    InstanceId, InstanceKey, NodeDefinition, NodeName, OldHostAgents, PlanSidecar, Query, Register,
+    Registration, Request, Scope, Service, ServiceName, SidecarChanges, SidecarSource, State, Status,
+    Thresholds, Time, Ttl, WallTime, Weights,
+};
+
+fn host() -> NodeName {
+    NodeName::parse("web7").expect("a name")
+}
+
+/// State with a host at 10.0.0.7, whose lease has these notes, and an instance there.
+fn state(notes: &str, instance_address: &str) -> State {
+    let lease = CheckDefinition {
+        id: CheckId::parse("serfHealth").expect("an id"),
+        name: "lease".into(),
+        notes: notes.into(),
+        service: None,
+        status: Some(Status::Passing),
+        output: "".into(),
+        kind: CheckKind::Ttl(Ttl::seconds(30)),
+        deregister_after: None,
+        thresholds: Thresholds::default(),
+    };
+    let mut details = CheckDetails::default();
+    details.host_lease = true;
+    let register = Register {
+        node: host(),
+        node_update: Some(NodeDefinition {
+            address: "10.0.0.7".into(),
+            ..NodeDefinition::default()
+        }),
+        service: Some(Service {
+            id: InstanceId::parse("a").expect("an id"),
+            name: ServiceName::parse("a").expect("a name"),
+            kind: "".into(),
+            tags: Vec::new(),
+            address: instance_address.into(),
+            tagged_addresses: [].into(),
+            port: 80,
+            socket_path: "".into(),
+            meta: [].into(),
+            weights: Weights::default(),
+            enable_tag_override: false,
+        }),
+        checks: Vec::new(),
+        existing: ExistingChecks::Overwrite,
+        heartbeat: None,
+    };
+    let registration = Registration::from(register).with_checks([(lease, details)]);
+    let mut state = State::new().with_newest_rules();
+    let batch = state.apply(&Entry {
+        time: Time(1),
+        wall: WallTime(1),
+        requests: vec![Request::internal(Command::Registration(registration.into()))],
+    });
+    assert!(batch.applied[0].result.is_ok(), "{:?}", batch.applied);
+    state
+}
+
+#[test]
+fn the_lease_of_a_host_stores_the_proof_of_its_agent() {
+    let at = |address: &str| AgentProof::Address(address.parse().ok());
+    let stored =
+        [AgentProof::Credential, at("10.1.1.1"), at("fd00::7"), at("")].map(|proof| (proof.notes(), proof));
+    // Servers of release 0.4.0 store no notes.
+    for (notes, proof) in stored.into_iter().chain([(String::new(), at("10.0.0.7"))]) {
+        let state = state(&notes, "");
+        let other_case = NodeName::parse("WEB7").expect("a name");
+        assert_eq!(HostAgent(other_case).ask(&state).value, Some(proof), "{notes}");
+        let is_old = OldHostAgents.ask(&state).value == [host()];
+        assert_eq!(is_old, proof != AgentProof::Credential, "{notes}");
+    }
+}
+
+#[test]
+fn a_sidecar_that_registers_itself_cannot_probe_the_loopback_of_a_host() {
+    for (address, is_on_host) in [
+        ("", true),
+        ("10.0.0.7", true),
+        ("172.17.0.2", true),
+        ("127.0.0.1", false),
+        ("127.1", false),
+        ("::1", false),
+        ("::ffff:127.0.0.1", false),
+        ("localhost", false),
+    ] {
+        let plan = PlanSidecar {
+            instance: InstanceKey {
+                node: host(),
+                id: InstanceId::parse("a").expect("an id"),
+            },
+            scope: Scope::Node,
+            source: SidecarSource::Itself(SidecarChanges::default()),
+        };
+        let planned = plan.ask(&state("", address)).value.expect("a plan");
+        let on_host = planned.checks.values().any(|details| details.on_host);
+        assert_eq!(on_host, is_on_host, "{address}");
+    }
+}
