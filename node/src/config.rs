@@ -377,7 +377,7 @@ fn read_file(path: &Path) -> Result<Options, ConfigError> {
     })?;
     toml::from_str(&text).map_err(|problem| ConfigError::File {
         path: path.to_owned(),
-        problem: Box::new(problem),
+        problem: Box::new(crate::unquoted::toml_error(&text, &problem)),
     })
 }
 

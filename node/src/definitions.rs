@@ -87,9 +87,12 @@ fn read(directory: &Path) -> Result<Definitions, DefinitionError> {
             path: path.clone(),
             problem,
         })?;
-        for (key, definition) in found {
+        for (number, (key, definition)) in (1..).zip(found) {
             if let Some(before) = all.get(&key) {
-                let problem = format!("{key:?} is defined in {} as well", before.file.display());
+                let problem = format!(
+                    "definition {number} has the ID of one in {}",
+                    before.file.display()
+                );
                 return Err(DefinitionError::Invalid { path, problem });
             }
             all.insert(key, definition);
@@ -260,6 +263,29 @@ mod tests {
     }
 
     #[test]
+    fn no_error_quotes_a_token_whichever_character_is_missing_or_wrong() {
+        let hcl = "service {\n name = \"a\"\n token = \"4f1c9\"\n notes = <<E\n4f1c9\nE\n}";
+        let json = r#"{"service": {"name": "a", "token": "4f1c9"}}"#;
+        let mut errors = 0;
+        for (text, is_json) in [(hcl, false), (json, true)] {
+            for (at, wrong) in
+                (0..text.len()).flat_map(|at| ["", "\\", "\"", "{", "\n", "<<"].map(|wrong| (at, wrong)))
+            {
+                let broken = format!("{}{wrong}{}", &text[..at], &text[at + 1..]);
+                let found = parse(&broken, is_json).and_then(|content| definitions(Path::new("a"), content));
+                if let Err(error) = found {
+                    assert!(
+                        !error.contains("4f1") && !error.contains("1c9"),
+                        "{broken}: {error}"
+                    );
+                    errors += 1;
+                }
+            }
+        }
+        assert!(errors > 100, "{errors}");
+    }
+
+    #[test]
     fn errors_name_the_file() {
         let cases: [(&[(&str, &str)], &str); 5] = [
             (
@@ -280,7 +306,7 @@ mod tests {
                     ("a.hcl", "service { name = \"a\" }"),
                     ("b.hcl", "service { name = \"a\" }"),
                 ],
-                "DIR/b.hcl: Service(\"a\") is defined in DIR/a.hcl as well",
+                "DIR/b.hcl: definition 1 has the ID of one in DIR/a.hcl",
             ),
         ];
         for (files, expected) in cases {

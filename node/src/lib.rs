@@ -56,6 +56,8 @@ mod tasks;
 pub mod telemetry;
 pub mod tls;
 pub mod trace;
+#[cfg(feature = "server")]
+mod unquoted;
 pub mod world;
 
 pub use {spine_api, spine_core};

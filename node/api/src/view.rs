@@ -1,5 +1,7 @@
 //! View of the registry's state for one request.
 
+mod check_secrets;
+
 use std::sync::Arc;
 
 use spine_core::{
@@ -32,16 +34,20 @@ impl View {
         }
     }
 
-    /// Answers a query, without the rows that the sender may not read.
+    /// Answers a query, without the rows that the sender may not read, and without the secrets of checks that it may not write.
     ///
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at all.
     pub fn ask<Q: Query>(&self, query: &Q) -> Result<Answer<Q::Value>, Error> {
         let answer = query.ask(&self.state);
-        match self.access.reading(&self.state, &self.cx, query) {
-            None => Ok(answer),
-            Some(rights) => rights.restrict(query, &self.state, answer),
+        let mut answer = match self.access.reading(&self.state, &self.cx, query) {
+            None => answer,
+            Some(rights) => rights.restrict(query, &self.state, answer)?,
+        };
+        if let Some(visit) = query.checks() {
+            self.conceal(&mut answer.value, visit);
         }
+        Ok(answer)
     }
 
     /// Answers a query without the value, to see if there is something new.
@@ -95,7 +101,8 @@ impl View {
     /// Identity of the rights that restrict the answer to a query. `None` if nothing restricts it.
     pub(crate) fn rights<Q: Query>(&self, query: &Q) -> Result<Option<RightsId>, Error> {
         let rights = self.access.reading(&self.state, &self.cx, query);
-        rights.map(|rights| rights.id(&self.state)).transpose()
+        let id = rights.map(|rights| rights.id(&self.state)).transpose()?;
+        Ok(id.or_else(|| self.rights_to_secrets(query)))
     }
 
     /// True if reading and encoding the answer may take so long that it would delay other requests noticeably.

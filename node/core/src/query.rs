@@ -13,6 +13,7 @@ mod config_entries;
 mod etcd;
 mod events;
 mod governance;
+mod held_checks;
 mod hosts;
 mod keys;
 mod leases;
@@ -42,6 +43,7 @@ pub use self::{
     etcd::{ChangesFrom, StoreStatus, StoreStatusView, TimedLease, TimedLeases, UserToken},
     events::{Compacted, EventBatch, EventsFrom},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
+    held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
     hosts::{AgentProof, HostAgent, OldHostAgents},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
@@ -97,6 +99,11 @@ pub trait Query: Send + Sync {
     /// Modes in which reading the answer needs rights.
     fn secrecy(&self) -> Secrecy {
         Secrecy::Governed
+    }
+
+    /// Function that finds the checks in the value, so that their secrets can be left out. `None` if it never has one.
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        None
     }
 }
 
@@ -379,6 +386,10 @@ impl Query for ServiceHealth {
     fn restrict(&self, endpoints: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(Endpoint::restrict(endpoints, reader))
     }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
+    }
 }
 
 impl State {
@@ -447,6 +458,10 @@ impl Query for AllEndpoints {
     fn restrict(&self, endpoints: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(Endpoint::restrict(endpoints, reader))
     }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
+    }
 }
 
 /// Page of services with their instances, by the services' names in lower case.
@@ -497,6 +512,10 @@ impl Query for ServicesAfter {
         reader.require(Need::all(Access::Read, Resource::Node))?;
         Ok(services)
     }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
+    }
 }
 
 /// One instance with its node and checks.
@@ -524,6 +543,10 @@ impl Query for InstanceHealth {
             reader.require(Need::named(Access::Read, Resource::Service, service))?;
         }
         Ok(found)
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
     }
 }
 

@@ -15,12 +15,12 @@ use serde_json::{Map, Number, Value};
 /// Nesting of values. A service with a check and its headers has five levels.
 const DEPTH_MAX: usize = 32;
 
-/// Error in a file, for its author.
+/// Error in a file, for its author. It quotes nothing, because any part of a wrong file may be a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {text}")]
 pub(super) struct HclError {
     line: usize,
-    text: String,
+    text: &'static str,
 }
 
 /// Parses a file.
@@ -41,8 +41,8 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn error<T>(&self, text: impl Into<String>) -> Result<T, HclError> {
-        let (line, text) = (self.line, text.into());
+    fn error<T>(&self, text: &'static str) -> Result<T, HclError> {
+        let line = self.line;
         Err(HclError { line, text })
     }
 
@@ -58,12 +58,12 @@ impl Parser<'_> {
             let key = match next {
                 Some('"') => self.text()?,
                 Some(c) if is_word(c) => self.word(),
-                Some(c) => return self.error(format!("expected a name, found {c:?}")),
+                Some(_) => return self.error("expected a name"),
                 None => return self.error("a '{' isn't closed"),
             };
             let is_block = self.peek()? == Some('{');
             if !is_block && !matches!(self.chars.next(), Some('=' | ':')) {
-                return self.error(format!("expected '=' or '{{' behind {key:?}"));
+                return self.error("expected '=' or '{' behind a name");
             }
             let value = self.value()?;
             add(&mut members, key, value, is_block);
@@ -91,7 +91,7 @@ impl Parser<'_> {
                 "false" => Value::Bool(false),
                 word => match word.parse::<Number>() {
                     Ok(number) => Value::Number(number),
-                    Err(_) => return self.error(format!("{word} is no value; texts need quotes")),
+                    Err(_) => return self.error("expected a value; texts need quotes"),
                 },
             },
             _ => return self.error("expected a value"),
@@ -141,8 +141,7 @@ impl Parser<'_> {
             }
         }
         quoted.push('"');
-        serde_json::from_str(&quoted)
-            .or_else(|_| self.error(format!("{quoted} has an invalid escape sequence")))
+        serde_json::from_str(&quoted).or_else(|_| self.error("a text has an invalid escape sequence"))
     }
 
     /// Reads a text of several lines: `<<END`, the lines, and `END`. With `<<-END` it may be indented.
@@ -165,7 +164,7 @@ impl Parser<'_> {
             text.push('\n');
         }
         self.line = begin;
-        self.error(format!("the text has no end {marker:?}"))
+        self.error("the text that begins here has no end")
     }
 
     fn rest_of_line(&mut self) -> String {
@@ -270,16 +269,16 @@ mod tests {
     fn errors_name_the_line() {
         let cases = [
             ("a = 1\nservice {", "line 2: a '{' isn't closed"),
-            ("a = web", "line 1: web is no value; texts need quotes"),
+            ("a = web", "line 1: expected a value; texts need quotes"),
             (
                 "\n\nservice \"web\" {}",
-                "line 3: expected '=' or '{' behind \"service\"",
+                "line 3: expected '=' or '{' behind a name",
             ),
             ("a = \"x", "line 1: a quote isn't closed"),
             ("a = [1 2]", "line 1: expected ',' or ']' in a list"),
-            ("a = <<END\nx", "line 1: the text has no end \"END\""),
+            ("a = <<END\nx", "line 1: the text that begins here has no end"),
             ("/* a", "line 1: a comment isn't closed"),
-            ("= 1", "line 1: expected a name, found '='"),
+            ("= 1", "line 1: expected a name"),
         ];
         for (text, expected) in cases {
             assert_eq!(parse(text).unwrap_err().to_string(), expected, "{text}");

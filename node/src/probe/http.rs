@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use spine_api::consul::PROBE;
-use spine_core::{HttpProbe, Status, limits::OUTPUT_BYTES_MAX};
+use spine_core::{HttpProbe, Status, health::without_password, limits::OUTPUT_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::Url;
 
@@ -72,17 +72,9 @@ fn with_cause(error: &hyper::Error) -> String {
 
 /// Beginning of a probe's output.
 pub(super) fn title(probe: &HttpProbe) -> String {
-    let url = Url::parse(&probe.url).map_or_else(|_| probe.url.to_string(), shown);
+    let url = Url::parse(&probe.url);
+    let url = without_password(url.as_ref().map_or(&*probe.url, Url::as_str));
     format!("HTTP {} {url}", method(probe))
-}
-
-/// A URL without its password.
-fn shown(mut url: Url) -> String {
-    if url.password().is_some() {
-        // This fails only for URLs that can't have a password.
-        let _ = url.set_password(Some("..."));
-    }
-    url.to_string()
 }
 
 fn method(probe: &HttpProbe) -> &str {
@@ -137,9 +129,9 @@ async fn ask(
         request = request
             .redirected(answer.status, location)
             .map_err(|error| HttpProbeError::Redirected(location.clone(), Box::new(error.into())))?;
-        answer = send(prober, &request)
-            .await
-            .map_err(|error| HttpProbeError::Redirected(shown(request.url.clone()), Box::new(error)))?;
+        answer = send(prober, &request).await.map_err(|error| {
+            HttpProbeError::Redirected(without_password(request.url.as_str()).into(), Box::new(error))
+        })?;
     }
     match answer.location {
         Some(_) => Err(HttpProbeError::Redirects),

@@ -196,7 +196,7 @@ fn the_log_and_the_history_are_kept_as_told() {
     assert_eq!(with_file("--history-age off", file).unwrap().history.age, None);
     let refused = refusal(with_file("", "log-engine = \"rocks\""));
     assert!(
-        refused.contains("\"rocks\" is no log engine: segment or sled is wanted"),
+        refused.contains("\"...\" is no log engine: segment or sled is wanted"),
         "{refused}"
     );
 }
@@ -284,7 +284,7 @@ fn newer_rules_are_held_for_as_long_as_told() {
         RulesHold::Always
     );
     let refused = refusal(with_file("", "rules-hold = \"never\""));
-    assert!(refused.contains("\"never\" is not a duration"), "{refused}");
+    assert!(refused.contains("\"...\" is not a duration"), "{refused}");
 }
 
 #[test]
@@ -383,13 +383,43 @@ fn a_misspelt_line_of_the_file_is_an_error_with_its_place() {
         "{refused}"
     );
     let refused = refusal(with_file("", "\nhttp-addr = \"8500\"\n"));
-    assert!(refused.contains("\"8500\" is not HOST:PORT"), "{refused}");
+    assert!(
+        refused.contains("line 2, column 13: \"...\" is not HOST:PORT"),
+        "{refused}"
+    );
     let refused = refusal(Config::resolve(
         Mode::Dev,
         flags(""),
         Some(Path::new("/nowhere/spine.toml")),
     ));
     assert!(refused.contains("/nowhere/spine.toml"), "{refused}");
+}
+
+#[test]
+fn no_error_of_the_parser_quotes_a_value_of_the_file() {
+    // The message for an unknown field lists all options.
+    let unknown = refusal(with_file("", "nmae = 1"));
+    let options: Vec<_> = unknown.split('`').skip(1).step_by(2).collect();
+    assert!(options.contains(&"initial-management-token"), "{unknown}");
+    for option in options {
+        for value in [
+            "4f1c9",
+            "419419",
+            "'4f1c9",
+            "'4f1c9'",
+            "['4f1c9']",
+            "{ a = '4f1c9' }",
+            r#""4f1c9\q""#,
+        ] {
+            if let Err(error @ ConfigError::File { .. }) = with_file("", &format!("{option} = {value}")) {
+                let text = error.to_string();
+                assert!(
+                    !text.contains("4f1c9") && !text.contains("419419"),
+                    "{option} = {value}: {text}"
+                );
+            }
+        }
+    }
 }
 
 #[test]

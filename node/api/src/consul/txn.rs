@@ -13,8 +13,8 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use spine_core::{
-    CatalogDone, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, Check, Command, Instance, Key, KvRow,
-    Node, OpUnmet, Outcome, ReadCatalogTxn, ReadTxn, Rejection, Txn, TxnOp, Unmet, limits,
+    CatalogDone, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, Check, Command, HoldsChecks, Instance,
+    Key, KvRow, Node, OpUnmet, Outcome, ReadCatalogTxn, ReadTxn, Rejection, Txn, TxnOp, Unmet, limits,
 };
 
 use self::{
@@ -27,7 +27,7 @@ use super::{
     error::Failure,
     wire::{CheckWire, KvWire, NodeWire, ServiceWire},
 };
-use crate::read::Read;
+use crate::{read::Read, registry::Consistency};
 
 /// Element of the body: an object with one field, which names the kind of the operation.
 #[derive(Debug, Default, Deserialize)]
@@ -116,7 +116,9 @@ async fn apply_to_catalog(call: &Call, asked: &[RequestedOp], ops: Vec<CatalogOp
         let reply = answer(call, asked, found.value.map_err(Failure::from))?;
         return Ok(reply.with_all(found.headers));
     }
-    let outcome = call.propose(Command::CatalogTxn(txn)).await;
+    let mut outcome = call.propose(Command::CatalogTxn(txn)).await;
+    let view = call.registry().newest_view(&call.context(Consistency::Stale));
+    view.conceal(&mut outcome, HoldsChecks::visit_checks);
     answer(call, asked, outcome)
 }
 

@@ -3,6 +3,7 @@
 mod aggregate;
 mod assign;
 mod failures;
+mod secrets;
 mod threshold;
 mod update;
 
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub use self::{aggregate::worst, assign::ranking, threshold::Counter};
+pub use self::{aggregate::worst, assign::ranking, secrets::without_password, threshold::Counter};
 pub(crate) use self::{
     failures::{CheckFailure, CheckFailures},
     update::cut,
@@ -123,16 +124,23 @@ impl Stamped for Check {
     }
 }
 
-/// Table of checks. `by_instance` and `aliases` are derived.
+/// Table of checks. All fields but `checks` are derived.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     pub(crate) checks: Table<CheckKey, Arc<Check>>,
     by_instance: Tree<(NodeName, Option<InstanceId>, CheckId), ()>,
     /// Alias checks, by the node and the instance whose health they copy.
     aliases: Tree<(NodeName, Option<InstanceId>, CheckKey), ()>,
+    /// Number of checks that may have secrets.
+    with_secrets: usize,
 }
 
 impl Health {
+    /// True if any check may have secrets.
+    pub fn may_have_secrets(&self) -> bool {
+        self.with_secrets > 0
+    }
+
     /// Finds a check.
     pub fn check(&self, key: &CheckKey) -> Option<&Arc<Check>> {
         self.checks.get(key)

@@ -23,6 +23,7 @@ impl Health {
         let before = self.checks.remove(key);
         if let Some(before) = &before {
             self.by_instance.remove(&index_key(before));
+            self.with_secrets -= usize::from(before.may_have_secrets());
             if let Some(node) = before.aliased_node() {
                 self.aliases
                     .remove(&(node.clone(), before.details.alias_service.clone(), key.clone()));
@@ -47,6 +48,7 @@ impl Health {
 
     pub(crate) fn load(&mut self, check: Arc<Check>) {
         self.by_instance.insert(index_key(&check), ());
+        self.with_secrets += usize::from(check.may_have_secrets());
         if let Some(node) = check.aliased_node() {
             self.aliases.insert(
                 (node.clone(), check.details.alias_service.clone(), check.key()),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Answer, Query, has_many_rows, newest_index_in_log, newest_index_on};
+use super::{Answer, HoldsChecks, Query, VisitChecks, has_many_rows, newest_index_in_log, newest_index_on};
 use crate::{
     access::{Need, Reader},
     catalog::{Instance, Node},
@@ -82,6 +82,10 @@ impl Query for NodeChecks {
     fn restrict(&self, checks: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(CheckView::restrict(checks, reader))
     }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
+    }
 }
 
 impl NodeChecks {
@@ -133,6 +137,10 @@ impl Query for ServiceChecks {
     fn restrict(&self, checks: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(CheckView::restrict(checks, reader))
     }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
+    }
 }
 
 impl ServiceChecks {
@@ -174,6 +182,10 @@ impl Query for AllChecks {
     fn restrict(&self, checks: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(CheckView::restrict(checks, reader))
     }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
+    }
 }
 
 /// One check.
@@ -197,5 +209,9 @@ impl Query for OneCheck {
 
     fn restrict(&self, check: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(check.filter(|check| check.is_seen_by(reader)))
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
     }
 }

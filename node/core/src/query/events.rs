@@ -1,6 +1,6 @@
 //! Query on the change log.
 
-use super::{Answer, Query};
+use super::{Answer, HoldsChecks, Query, VisitChecks};
 use crate::{
     access::{Need, Reader, Resource},
     event::{Change, Delta, Event, Interest},
@@ -55,6 +55,10 @@ impl Query for EventsFrom {
                 .retain(|event| reader.sees(may_read(&event.change, reader)));
             batch
         }))
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
     }
 }
 

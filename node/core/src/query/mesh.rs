@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Answer, Endpoint, Query, has_many_rows};
+use super::{Answer, Endpoint, HoldsChecks, Query, VisitChecks, has_many_rows};
 use crate::{
     access::{Access, Mode, Need, Reader, Resource, Secrecy},
     event::Topic,
@@ -53,6 +53,10 @@ impl Query for MeshEndpoints {
             reader.sees(reader.may_read_service(&self.0) && reader.may_read_node(&row.node.name))
         });
         Ok(endpoints)
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Queries of the newest changes, for people who look back from the present.
 
-use super::{Answer, Query, events::may_read};
+use super::{Answer, HoldsChecks, Query, VisitChecks, events::may_read};
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy},
     audit::AuditRecord,
@@ -66,6 +66,10 @@ impl Query for NewestEvents {
             .rows
             .retain(|event| reader.sees(may_read(&event.change, reader)));
         Ok(events)
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
     }
 }
 

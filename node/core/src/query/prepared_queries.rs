@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Answer, Endpoint, Query, ServiceHealth};
+use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks};
 use crate::{
     access::{Access, Need, Principal, Reader, Reason, Resource},
     command::Status,
@@ -183,6 +183,10 @@ impl Query for ExecutePreparedQuery {
             };
             found
         }))
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Queries that are transactions without writes.
 
-use super::{Answer, Query};
+use super::{Answer, HoldsChecks, Query, VisitChecks};
 use crate::{
     access::{Access, Need, Reader, Resource},
     command::{CatalogKey, CatalogOp, CatalogTxn, Txn},
@@ -62,6 +62,10 @@ impl Query for ReadCatalogTxn {
             done.iter().try_for_each(|done| require_row(reader, done))?;
         }
         Ok(outcome)
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
     }
 }
 
