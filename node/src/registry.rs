@@ -18,6 +18,7 @@ mod gather;
 mod governed;
 mod lead;
 mod numbers;
+mod operations;
 mod readiness;
 mod requester;
 mod rights;
@@ -572,6 +573,7 @@ impl Registry for NodeRegistry {
 
     async fn admin(&self, cx: &Context, command: AdminCommand) -> Result<AdminOutcome, Error> {
         self.check_administrator(cx, &command).await?;
+        self.record_operation(cx, &command).await?;
         match command {
             AdminCommand::Checkpoint => {
                 let (sender, receiver) = oneshot::channel();

@@ -5,6 +5,7 @@
 //! log lines for `spine debug`. Clients follow the log through [`follow`].
 
 pub mod count;
+mod escape;
 pub mod metrics;
 mod monitor;
 pub mod recent;
@@ -17,11 +18,20 @@ use std::{
 };
 
 use tracing_subscriber::{
-    EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
+    EnvFilter, Layer, Registry,
+    fmt::{self, MakeWriter},
+    layer::SubscriberExt,
+    reload,
+    util::SubscriberInitExt,
 };
 
 pub use self::monitor::{LineFormat, LogLines};
-use self::{monitor::Followers, recent::Recent, sink::LogSink};
+use self::{
+    escape::{EscapedFields, EscapedJson},
+    monitor::Followers,
+    recent::Recent,
+    sink::LogSink,
+};
 use crate::config::{LogFormat, LogLevel};
 
 /// Newest log lines of this process. They are global, like the log itself.
@@ -92,29 +102,17 @@ pub fn follow(level: tracing::Level, format: LineFormat) -> Option<LogLines> {
 pub fn init_logging(level: LogLevel, format: LogFormat) -> Result<(), InvalidFilter> {
     let (own_filter, own) = reload::Layer::new(filter(level)?);
     let (followed_filter, followed) = reload::Layer::new(EnvFilter::new("off"));
-    let layer = fmt::layer::<Registry>().with_writer(LogSink::start(io::stderr()));
-    let recent = fmt::layer::<Registry>()
-        .with_ansi(false)
-        .with_writer(RECENT.get_or_init(Recent::default).clone());
+    let sink = LogSink::start(io::stderr());
+    let recent = text_layer(RECENT.get_or_init(Recent::default).clone(), false);
     let followers = FOLLOWERS.get_or_init(Followers::default);
-    let text = fmt::layer::<Registry>()
-        .with_ansi(false)
-        .with_writer(followers.writer(LineFormat::Text));
-    let json = fmt::layer::<Registry>()
-        .json()
-        .flatten_event(true)
-        .with_writer(followers.writer(LineFormat::Json));
+    let text = text_layer(followers.writer(LineFormat::Text), false);
+    let json = json_layer(followers.writer(LineFormat::Json));
+    let written = match format {
+        LogFormat::Text => text_layer(sink, io::stderr().is_terminal()).boxed(),
+        LogFormat::Json => json_layer(sink).boxed(),
+    };
     let layers = [
-        match format {
-            LogFormat::Text => recent
-                .and_then(layer.with_ansi(io::stderr().is_terminal()))
-                .with_filter(own_filter)
-                .boxed(),
-            LogFormat::Json => recent
-                .and_then(layer.json().flatten_event(true))
-                .with_filter(own_filter)
-                .boxed(),
-        },
+        recent.and_then(written).with_filter(own_filter).boxed(),
         text.and_then(json).with_filter(followed_filter).boxed(),
     ];
     // Tests start several servers in one process. The log of the first one is enough then.
@@ -125,10 +123,60 @@ pub fn init_logging(level: LogLevel, format: LogFormat) -> Result<(), InvalidFil
     Ok(())
 }
 
+fn text_layer<W>(writer: W, has_colours: bool) -> impl Layer<Registry>
+where
+    W: for<'w> MakeWriter<'w> + 'static,
+{
+    fmt::layer()
+        .with_ansi(has_colours)
+        .fmt_fields(EscapedFields)
+        .with_writer(writer)
+}
+
+fn json_layer<W>(writer: W) -> impl Layer<Registry>
+where
+    W: for<'w> MakeWriter<'w> + 'static,
+{
+    fmt::layer()
+        .json()
+        .flatten_event(true)
+        .map_event_format(EscapedJson)
+        .with_writer(writer)
+}
+
 /// `RUST_LOG` is not a filter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("RUST_LOG={said:?}: {problem}")]
 pub struct InvalidFilter {
     said: String,
     problem: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_text_puts_a_line_end_or_an_escape_code_into_the_log() {
+        let is_unsafe = |c: &char| c.is_control() || ['\u{2028}', '\u{2029}'].contains(c);
+        let sent: String = ('\0'..'\u{3000}')
+            .filter(is_unsafe)
+            .chain("ä\"end".chars())
+            .collect();
+        let (text, json) = (Recent::default(), Recent::default());
+        let layers = text_layer(text.clone(), false).and_then(json_layer(json.clone()));
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(layers), || {
+            let _span = tracing::warn_span!("request", of = %sent).entered();
+            tracing::warn!(shown = %sent, plain = sent, "{sent}");
+        });
+        let (text, json) = (text.lines().remove(0), json.lines().remove(0));
+        for line in [&text, &json] {
+            assert!(!line.chars().any(|c| is_unsafe(&c)), "{line:?}");
+            assert!(line.matches('ä').count() >= 4, "{line}");
+        }
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(&json).unwrap()["shown"],
+            sent
+        );
+    }
 }

@@ -297,6 +297,15 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
         });
     }
     let count = updates.len();
+    // The updates are this server's own, so they don't name the operator.
+    let record = Command::Operation(spine_core::Operation::RotateSeal);
+    if count > 0 && record.rules() <= view.rules() {
+        let cx = Context {
+            request: None,
+            ..cx.clone()
+        };
+        registry.propose(&cx, record).await?.result?;
+    }
     for update in updates {
         if !propose(registry, &own, update).await?.is_written() {
             let text = "another server seals the same keys at the moment: try again";

@@ -53,12 +53,20 @@ impl View {
     /// Answers a query without the value, to see if there is something new.
     ///
     /// # Errors
-    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any more.
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any more, or if the
+    /// answer is small and the sender may not read it at all.
     pub fn head<Q: Query>(&self, query: &Q) -> Result<Answer<()>, Error> {
         let head = query.head(&self.state);
         match self.access.reading(&self.state, &self.cx, query) {
             None => Ok(head),
-            Some(rights) => rights.head(&self.state, head),
+            Some(rights) => {
+                // A request that would be refused mustn't wait first: it would take the place of another, and learn when the
+                // answer changes.
+                if !self.state.governance().settings().content.dry_run && !self.is_large(query) {
+                    rights.restrict(query, &self.state, query.ask(&self.state))?;
+                }
+                rights.head(&self.state, head)
+            }
         }
     }
 

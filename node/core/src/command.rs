@@ -8,6 +8,7 @@ mod autopilot;
 mod catalog_txn;
 mod details;
 mod governance;
+mod operation;
 mod restore;
 mod row;
 mod secret;
@@ -37,6 +38,7 @@ pub use self::{
     catalog_txn::{CatalogKey, CatalogOp, CatalogRow, CatalogTxn},
     details::{CheckDetails, Locality, NodeDetails, Registration, ServiceDetails, ServicePort},
     governance::{AccessBootstrap, GovernanceChange, GovernanceRowId, GovernanceUpdate, GrantRevocation},
+    operation::Operation,
     restore::{KeysRestore, RestoredKey},
     secret::{EncryptedValue, NewDataKey, ResealedKey, SecretDelete, SecretPut, SecretUpdate},
 };
@@ -209,6 +211,8 @@ pub enum Command {
     NestedTxn(NestedTxn),
     /// Change what only etcd's API knows: announced members, alarms, tokens of users.
     Etcd(EtcdUpdate),
+    /// Record who has asked for an operation on the cluster.
+    Operation(Operation),
 }
 
 /// Store a value under a key.

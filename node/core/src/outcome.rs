@@ -172,6 +172,8 @@ pub enum Outcome {
     NestedTxn(TxnResult),
     /// An update of etcd's API was executed.
     EtcdUpdated,
+    /// An operation on the cluster was recorded.
+    OperationRecorded,
 }
 
 /// Result of a governance update.

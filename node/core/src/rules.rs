@@ -32,6 +32,9 @@ use crate::{
 /// Newest rules that this release supports.
 pub const RULES_KNOWN: u32 = 8;
 
+/// First rules under which removals of servers, transfers of leadership and new sealing keys are recorded with their operator.
+pub(crate) const OPERATIONS_AUDITED: u32 = 8;
+
 /// First rules under which the node of a removed server is recorded as such while something is registered on it.
 pub(crate) const REMOVED_SERVERS_NODES_KEPT: u32 = 2;
 

@@ -288,6 +288,7 @@ impl State {
             Command::QuotaSet(bytes) => Ok(self.set_quota(*bytes)),
             Command::HoldLimitSet(limit) => Ok(self.set_hold_limit(w, *limit)),
             Command::MemberAddresses(addresses) => self.member_addresses(addresses),
+            Command::Operation(_) => Ok(Outcome::OperationRecorded),
             Command::HoldRelease => Ok(self.release_hold(w)),
             Command::Governance(update) => self.update_governance(w, update),
             Command::AuditKeep(retention) => Ok(self.set_audit_retention(*retention)),

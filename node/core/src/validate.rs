@@ -106,6 +106,7 @@ impl Command {
             | Self::Pulse
             | Self::OpenSession
             | Self::RulesRaise(_)
+            | Self::Operation(_)
             | Self::HoldRelease => Ok(()),
         }
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use http::HeaderMap;
-use spine_api::{Consistency, Context, Error, Read, Registry, View};
+use spine_api::{Consistency, Context, Error, Read, Registry, View, registry::Credential};
 use spine_core::{
     Command, Dialect, Members, Outcome, Query, Revision, StoreStatus, StoreStatusView,
     access::{Access, Need, Resource},
@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     ClientConnection, Host, Settings,
-    auth::Logins,
+    auth::{Logins, token_of},
     limits,
     metrics::Counters,
     status::{self, CallError, Result},
@@ -97,6 +97,8 @@ impl Api {
 pub(crate) struct Call {
     pub(crate) api: Arc<Api>,
     pub(crate) cx: Context,
+    /// Token as the client sent it.
+    pub(crate) token: Option<Credential>,
     /// True if the client wants an error from a server without a leader.
     needs_leader: bool,
 }
@@ -120,6 +122,7 @@ impl Call {
         Ok(Self {
             api,
             cx,
+            token: token_of(headers),
             needs_leader,
         })
     }

@@ -1,7 +1,7 @@
 //! The service `Lease`.
 
 use futures::{FutureExt, StreamExt, stream::FuturesOrdered};
-use spine_api::Error;
+use spine_api::{Context, Error};
 use spine_core::{
     Command, LeaseGrant, LeaseId, Outcome, Rejection, Renewal, Renewed, TimedLeases, Ttl, etcd::EtcdUpdate,
     limits::TTL_MAX,
@@ -13,6 +13,7 @@ use crate::{
     decode, encode, limits,
     messages::{Outbox, Requests},
     status::Result,
+    stream_login::StreamLogin,
 };
 
 fn seconds(time: Ttl) -> i64 {
@@ -54,11 +55,12 @@ pub(crate) async fn revoke(call: Call, request: pb::LeaseRevokeRequest) -> Resul
 /// Renews the leases of a stream side by side, so that they share log entries, and answers in the order of the requests.
 pub(crate) async fn keep_alive(call: Call, mut requests: Requests, mut out: Outbox) -> Result<()> {
     let (mut pending, mut is_open) = (FuturesOrdered::new(), true);
+    let mut login = StreamLogin::new(&call);
     loop {
         tokio::select! {
             biased;
             request = requests.next(), if is_open && pending.len() < limits::RENEWALS_PENDING_MAX => match request? {
-                Some(request) => pending.push_back(renew(&call, request)),
+                Some(request) => pending.push_back(renew(&call, login.context().await, request)),
                 None => is_open = false,
             },
             Some(first) = pending.next() => {
@@ -75,10 +77,13 @@ pub(crate) async fn keep_alive(call: Call, mut requests: Requests, mut out: Outb
     }
 }
 
-async fn renew(call: &Call, request: pb::LeaseKeepAliveRequest) -> Result<pb::LeaseKeepAliveResponse> {
+async fn renew(
+    call: &Call,
+    cx: Context,
+    request: pb::LeaseKeepAliveRequest,
+) -> Result<pb::LeaseKeepAliveResponse> {
     // The header is from before the renewal, so the lease has existed at its revision.
     let (id, header) = (request.id, call.header());
-    let cx = call.cx.with_default_deadline();
     let ttl = match call
         .api
         .registry

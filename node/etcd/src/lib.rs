@@ -28,6 +28,7 @@ mod metrics;
 mod probes;
 mod settings;
 mod status;
+mod stream_login;
 mod watch;
 
 use std::{

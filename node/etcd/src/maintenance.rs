@@ -148,12 +148,13 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
 /// Sends the state of this server as a snapshot file of Spine, and then its SHA-256. It needs no leader, as in etcd.
 pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox) -> Result<()> {
     const IN_MEMORY: &str = "a vector takes every chunk";
+    let (state, revision) = call.clone().serializable(true).read(WholeState).await?;
+    // Taken after the rights are checked, so that no stranger holds one.
     let _room = call
         .api
         .snapshots
         .try_acquire()
         .map_err(|_| status::too_many_requests())?;
-    let (state, revision) = call.clone().serializable(true).read(WholeState).await?;
     let node = call.api.registry.status();
     let head = Head {
         state: state.header().encode().into(),
@@ -170,6 +171,7 @@ pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox
     // The size of the file isn't known in advance, so the remaining bytes are an estimate until the end.
     let (mut writer, mut remaining) = (Writer::new(Vec::new(), &head).expect(IN_MEMORY), state.bytes());
     for chunk in state.chunks() {
+        call.newest().ask(&WholeState)?;
         writer.chunk(&chunk).expect(IN_MEMORY);
         remaining = remaining.saturating_sub(chunk.len() as u64).max(1);
         out.send_in_time(&part(writer.take(), remaining)).await?;

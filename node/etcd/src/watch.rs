@@ -21,7 +21,7 @@ mod watcher;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::FutureExt;
-use spine_api::{Read, View, hub::Subscription};
+use spine_api::{Context, Read, View, hub::Subscription};
 use spine_core::{ChangesFrom, Index, Key, Rejection, Revision, kv::KeyChanges};
 use spine_etcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -31,6 +31,7 @@ use crate::{
     call::Call,
     messages::{Outbox, Requests},
     status::{self, CallError, Result},
+    stream_login::StreamLogin,
 };
 
 /// Watch id of a response that concerns no watcher, or all.
@@ -49,6 +50,7 @@ enum Group {
 
 struct WatchStream<'a> {
     call: &'a Call,
+    login: StreamLogin,
     out: Outbox,
     subscription: Subscription<'a>,
     /// Boxed, because rising ids leave the nodes of the map half empty.
@@ -96,6 +98,7 @@ impl<'a> WatchStream<'a> {
         let (view, _) = subscription.newest();
         Ok(Self {
             call,
+            login: StreamLogin::new(call),
             out,
             subscription,
             watchers: BTreeMap::new(),
@@ -149,7 +152,8 @@ impl<'a> WatchStream<'a> {
     }
 
     async fn create(&mut self, request: &pb::WatchCreateRequest) -> Result<()> {
-        let mut response = match self.add(request) {
+        let cx = self.login.context().await;
+        let mut response = match self.add(&cx, request) {
             Ok((id, revision)) => self.response(id, revision),
             Err(cancel_reason) => pb::WatchResponse {
                 canceled: true,
@@ -162,9 +166,18 @@ impl<'a> WatchStream<'a> {
     }
 
     /// Adds a watcher. Returns its id and the present revision, or the reason why it is refused.
-    fn add(&mut self, request: &pb::WatchCreateRequest) -> std::result::Result<(u64, Revision), String> {
+    fn add(
+        &mut self,
+        cx: &Context,
+        request: &pb::WatchCreateRequest,
+    ) -> std::result::Result<(u64, Revision), String> {
         let mut watcher = Watcher::new(request)?;
-        self.call.newest().require(watcher.need()).map_err(reason)?;
+        self.call
+            .api
+            .registry
+            .newest_view(cx)
+            .require(watcher.need())
+            .map_err(reason)?;
         let id = match request.watch_id.cast_unsigned() {
             0 => self.unused_id(),
             id if id != NO_WATCHER && !self.watchers.contains_key(&id) => id,

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use spine_api::Registry;
+use spine_api::{AdminCommand, Registry};
 use spine_core::{
     AuditFilter, AuditRecords, Index, KeyRange, Query, State,
     access::Mode,
@@ -10,7 +10,7 @@ use spine_core::{
 };
 
 use crate::{
-    governance::{ALL, client, create_token, governed_cluster},
+    governance::{ALL, ROOT, client, create_token, governed_cluster},
     support::put,
 };
 
@@ -78,4 +78,37 @@ async fn the_author_of_each_change_is_named_across_leaders_and_checkpoints() {
         assert!(verified.is_ok() && all.len() > 6, "{verified:?} of {}", all.len());
     }
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operations_on_the_cluster_are_recorded_with_their_operator() {
+    let cluster = governed_cluster(Mode::Writes).await;
+    let leader = cluster.leader_among(&ALL).await;
+    let [next, removed] = [1, 2].map(|step| (leader + step) % ALL.len());
+    let [next_name, removed_name] = [next, removed].map(|node| cluster.registry(node).status().name);
+    let remove = |name: &str| AdminCommand::RemoveMember {
+        name: name.into(),
+        forced: true,
+    };
+    let admin = async |token, command| cluster.registry(next).admin(&client(token), command).await;
+    admin(None, remove(removed_name.as_str())).await.unwrap_err();
+    admin(Some(ROOT), remove("nobody")).await.unwrap_err();
+    let name = Some(next_name.as_str().into());
+    admin(Some(ROOT), AdminCommand::Transfer { name }).await.unwrap();
+    admin(Some(ROOT), remove(removed_name.as_str())).await.unwrap();
+
+    let all = records(&cluster.state(next), AuditFilter::default());
+    let by_operator = all
+        .iter()
+        .map(|linked| &linked.record)
+        .filter(|record| !record.author.is_cluster);
+    let shown: Vec<_> = by_operator
+        .inspect(|record| assert!(!record.author.principal.is_empty(), "{record:?}"))
+        .map(|record| format!("{} {}", record.command, record.items.last().unwrap()))
+        .collect();
+    let expected = [
+        format!("operator_transfer server \"{next_name}\""),
+        format!("operator_force_remove server \"{removed_name}\""),
+    ];
+    assert_eq!(shown, expected);
 }

@@ -24,6 +24,14 @@ struct PageWire {
 
 /// Reads a page of records. With `?index`, it waits for a record with a greater index.
 pub(crate) async fn list(call: Call) -> HandlerResult {
+    if call.params.has("index") {
+        // A page is large, so the wait itself doesn't check the right to it. This one is empty.
+        let none = AuditRecords {
+            from: Index(u64::MAX),
+            ..AuditRecords::default()
+        };
+        call.query_local(&none).await?;
+    }
     let found = call.query(&query(&call)?).await?;
     let page = PageWire {
         records: found.value.records.iter().map(ReadableRecord::from).collect(),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{SinkExt, channel::mpsc};
 use http::StatusCode;
 use spine_core::{
-    Answer, StateSnapshot, WholeState,
+    Answer, Index, StateSnapshot, WholeState,
     access::{Access, Need, Resource},
 };
 use tokio::{
@@ -31,6 +31,7 @@ use crate::{
     registry::{Consistency, Error},
     restore,
     snapshot_file::{Head, Writer},
+    view::View,
 };
 
 /// Path of the endpoint, whose `PUT` has a body of any length.
@@ -73,14 +74,22 @@ type Parts = mpsc::Sender<io::Result<Bytes>>;
 
 /// Sends a snapshot file.
 async fn save(call: Call) -> HandlerResult {
+    // The snapshot is the state at one moment, whatever changes later, so nothing waits for a change.
+    let is_new = |view: &View| {
+        let head = view.head(&WholeState)?;
+        Ok(Answer {
+            index: Index(u64::MAX),
+            ..head
+        })
+    };
+    let requested = call.requested_view(&is_new).await?;
+    let Answer { value: state, .. } = requested.view.ask(&WholeState)?;
+    // Taken after the rights are checked, so that no stranger holds one.
     let permit = permit(
         &call.dialect.snapshots.sending,
         "snapshots in progress",
         limits::SNAPSHOTS_SENT_MAX,
     )?;
-    // The snapshot is the state at one moment, whatever changes later, so nothing waits for a change.
-    let requested = call.requested_view(&|view| view.head(&WholeState)).await?;
-    let Answer { value: state, .. } = requested.view.ask(&WholeState)?;
     let header = state.header();
     let status = call.registry().status();
     let head = Head {
@@ -94,22 +103,27 @@ async fn save(call: Call) -> HandlerResult {
     // The task ends with the snapshot, with the connection, or after a timeout. Nothing waits for it.
     tokio::spawn(async move {
         let _permit = permit;
-        send(&state, &head, parts).await;
+        send(&call, &state, &head, parts).await;
     });
     Ok(Reply::stream("application/octet-stream", sent).with_all(headers))
 }
 
-/// Sends all parts. A client that stops reading gets a broken response, so that it doesn't take the file for complete.
-async fn send(state: &StateSnapshot, head: &Head, mut parts: Parts) {
-    if let Err(error) = send_all(state, head, &mut parts).await {
+/// Sends all parts. A client that stops reading or loses its right gets a broken response, so that it doesn't take the file for complete.
+async fn send(call: &Call, state: &StateSnapshot, head: &Head, mut parts: Parts) {
+    if let Err(error) = send_all(call, state, head, &mut parts).await {
         // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
         let _ = parts.clone().try_send(Err(error));
     }
 }
 
-async fn send_all(state: &StateSnapshot, head: &Head, parts: &mut Parts) -> io::Result<()> {
+async fn send_all(call: &Call, state: &StateSnapshot, head: &Head, parts: &mut Parts) -> io::Result<()> {
     let mut writer = Writer::new(Vec::new(), head)?;
+    let cx = call.context(Consistency::Stale);
     for chunk in state.chunks() {
+        call.registry()
+            .newest_view(&cx)
+            .ask(&WholeState)
+            .map_err(io::Error::other)?;
         writer.chunk(&chunk)?;
         send_part(parts, writer.take()).await?;
     }

@@ -21,7 +21,7 @@ use super::{Api, Host, consistency, status};
 use crate::{
     limits,
     read::Read,
-    registry::{AdminCommand, AdminOutcome, Context, Error},
+    registry::{AdminCommand, AdminOutcome, Context, Error, Registry},
     upgrade::UpgradeStatus,
 };
 
@@ -59,13 +59,14 @@ impl Administration {
     }
 
     async fn begin(&self, cx: &Context) -> Result<(SnapshotSender, v1::SnapshotStart), Error> {
+        let view = self.api.registry.consistent_view(cx).await?;
+        let state = view.ask(&WholeState)?.value;
+        // Taken after the rights are checked, so that no stranger holds one.
         let permit = self.permits.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Error::Overloaded {
             what: "snapshots in progress".into(),
             limit: limits::SNAPSHOTS_SENT_MAX as u64,
         })?;
-        let view = self.api.registry.consistent_view(cx).await?;
-        let state = view.ask(&WholeState)?.value;
         let header = state.header();
         let node = self.api.registry.status();
         let start = v1::SnapshotStart {
@@ -80,6 +81,8 @@ impl Administration {
         };
         let sender = SnapshotSender {
             state,
+            registry: self.api.registry.clone(),
+            cx: cx.clone(),
             _permit: permit,
         };
         Ok((sender, start))
@@ -152,22 +155,30 @@ async fn upgrade(api: &Api, cx: &Context, command: AdminCommand) -> Result<Upgra
 /// Snapshot that is being sent.
 struct SnapshotSender {
     state: StateSnapshot,
+    registry: Arc<dyn Registry>,
+    cx: Context,
     _permit: OwnedSemaphorePermit,
 }
 
 impl SnapshotSender {
     async fn run(self, start: v1::SnapshotStart, mut parts: Parts) {
-        if let Err(SendError::TimedOut) = self.send_all(start, &mut parts).await {
-            let status = status::slow_reader(limits::SNAPSHOT_PAUSE_MAX);
-            // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
-            let _ = parts.clone().try_send(Err(status));
-        }
+        let status = match self.send_all(start, &mut parts).await {
+            Ok(()) | Err(SendError::Disconnected) => return,
+            Err(SendError::TimedOut) => status::slow_reader(limits::SNAPSHOT_PAUSE_MAX),
+            Err(SendError::Forbidden(error)) => error.into(),
+        };
+        // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
+        let _ = parts.clone().try_send(Err(status));
     }
 
     async fn send_all(&self, start: v1::SnapshotStart, parts: &mut Parts) -> Result<(), SendError> {
         send(parts, Part::Start(start)).await?;
         let (mut chunks, mut bytes) = (0, 0);
         for data in self.state.chunks() {
+            self.registry
+                .newest_view(&self.cx)
+                .ask(&WholeState)
+                .map_err(SendError::Forbidden)?;
             chunks += 1;
             bytes += data.len() as u64;
             let crc32c = crc32c::crc32c(&data);
@@ -184,6 +195,8 @@ enum SendError {
     Disconnected,
     /// The client has stopped reading.
     TimedOut,
+    /// The client has lost its right.
+    Forbidden(Error),
 }
 
 async fn send(parts: &mut Parts, part: Part) -> Result<(), SendError> {

@@ -3,9 +3,11 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
+mod check_secrets;
 mod metadata;
 mod names;
 mod shapes;
+mod streams;
 
 use std::{sync::Arc, time::Duration};
 

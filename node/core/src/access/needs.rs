@@ -150,6 +150,7 @@ impl<'a> Needs<'a> {
                 self.add(Need::unnamed(Access::Write, Resource::Governance));
             }
             Command::Mirror(update) => self.add_mirror(update),
+            Command::Operation(operation) => self.add(operation.need()),
             Command::Secret(update) => self.add(secret_need(update)),
             Command::ConfigEntry(update) => self.add_config_entry(&update.change),
             Command::EventFire(event) => self.add(Need::named(Access::Write, Resource::Event, &event.name)),

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     access::Governance,
-    command::{Command, GovernanceRowId, Request},
+    command::{Command, GovernanceRowId, Operation, Request},
     event::{Change, Event},
     id::InstanceKey,
     limits,
@@ -36,6 +36,11 @@ pub(crate) fn changed_items(
     {
         found.add(ItemKind::Setting, setting, false);
     }
+    if let Command::Operation(operation) = &request.command
+        && let Some(server) = operation.server()
+    {
+        found.add(ItemKind::Server, server.as_str(), false);
+    }
     found
         .exact
         .extend(found.ranges.into_iter().map(ChangedItem::simplified));
@@ -55,6 +60,8 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         Command::Mirror(update) if update.changes_ownership() => Some("mirror"),
         Command::Etcd(update) => update.setting(),
         Command::AuditKeep(_) => Some("audit"),
+        Command::Operation(Operation::Transfer(_)) => Some("leader"),
+        Command::Operation(Operation::RotateSeal) => Some("seal"),
         _ => None,
     }
 }

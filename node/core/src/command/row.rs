@@ -4,7 +4,7 @@ use super::{CheckUpdate, Command, Register, Registration};
 use crate::{
     etcd::{ETCD_RULES, EtcdUpdate},
     mesh::MESH_RULES,
-    rules::SESSIONS_EXEMPT_FROM_QUOTA,
+    rules::{OPERATIONS_AUDITED, SESSIONS_EXEMPT_FROM_QUOTA},
 };
 
 /// Row of the table of commands.
@@ -103,6 +103,7 @@ impl Command {
             Self::Etcd(EtcdUpdate::GrantLongLease(_)) => ("lease_grant", ETCD_RULES, Always, None),
             // Operators must be able to log in to a full cluster, and to administer it.
             Self::Etcd(_) => ("etcd", ETCD_RULES, Never, None),
+            Self::Operation(_) => ("operation", OPERATIONS_AUDITED, Never, None),
         };
         CommandRow {
             name,

@@ -5,7 +5,7 @@ use crate::{
     access::Mode,
     audit::{AuditRecord, AuditRetention, AuditTrail, changed_items},
     codec,
-    command::Request,
+    command::{Command, Request},
     limits,
     outcome::Outcome,
     table::row_digest,
@@ -24,11 +24,15 @@ impl State {
         if items.is_empty() {
             return;
         }
+        let command = match &request.command {
+            Command::Operation(operation) => operation.name(),
+            other => other.name(),
+        };
         let record = AuditRecord {
             index: w.index,
             wall: w.wall,
             author: request.authorization.author.clone(),
-            command: request.command.name().into(),
+            command: command.into(),
             items,
         };
         self.audit.append(&record, self.time);

@@ -33,7 +33,7 @@ fn every_command_and_every_rejection_is_in_a_script() {
         .collect();
     let commands = first_column(include_str!("../../src/command/row.rs"));
     let codes = first_column(include_str!("../../src/outcome.rs"));
-    assert_eq!((commands.len(), codes.len()), (38, 27), "the sources were read");
+    assert_eq!((commands.len(), codes.len()), (39, 27), "the sources were read");
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use goldenscript::ArgumentConsumer;
 use spine_core::{
-    AuditFilter, AuditPage, AuditRecords, Index, KeyRange, Query, State,
+    AuditFilter, AuditPage, AuditRecords, Index, KeyRange, NodeName, Operation, Query, State,
     audit::{AuditRecord, AuditRetention, ChainVerifier},
 };
 
@@ -79,4 +79,19 @@ fn record(record: &AuditRecord) -> String {
         record.command,
         items.join(", ")
     )
+}
+
+/// Parses `remove|force_remove|leave|agent_leave NAME`, `transfer [NAME]` and `rotate_seal`.
+pub(super) fn operation(args: &mut ArgumentConsumer<'_>) -> Result<Operation, Box<dyn Error>> {
+    let kind = args.next_pos().ok_or("operation not given")?.to_owned();
+    let server = args.next_pos().map(NodeName::parse).transpose()?;
+    Ok(match (&*kind, server) {
+        ("remove", Some(name)) => Operation::Remove(name),
+        ("force_remove", Some(name)) => Operation::ForceRemove(name),
+        ("leave", Some(name)) => Operation::Leave(name),
+        ("agent_leave", Some(name)) => Operation::AgentLeave(name),
+        ("rotate_seal", None) => Operation::RotateSeal,
+        ("transfer", name) => Operation::Transfer(name),
+        _ => return Err(format!("no operation {kind:?} with these arguments").into()),
+    })
 }

@@ -144,6 +144,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
         "rules_raise" => Command::RulesRaise(pos(args)?.parse()?),
         "governance" => Command::Governance(Box::new(super::governance::update(args)?)),
         "audit_keep" => Command::AuditKeep(super::audit::retention(args)?),
+        "operation" => Command::Operation(super::audit::operation(args)?),
         "secret" => Command::Secret(Box::new(super::secret::update(args)?)),
         "config_entry" => Command::ConfigEntry(Box::new(super::config_entry::update(args)?)),
         "event_fire" => Command::EventFire(Box::new(super::stored::event(args)?)),

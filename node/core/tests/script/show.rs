@@ -61,6 +61,7 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
         Outcome::HoldLimitSet(limit) => format!("hold limit {limit}"),
         Outcome::HoldReleased { suspects } => format!("hold released with {suspects} suspects"),
         Outcome::Governance(done) => governance(*done),
+        Outcome::OperationRecorded => "operation recorded".into(),
         Outcome::AuditKept => "audit records kept".into(),
         Outcome::Secret(done) => super::secret::done(*done),
         Outcome::Stored(done) => super::stored::done(done),

@@ -1,4 +1,4 @@
-//! `/v1/agent/`: data about this server's machine, its log, and control of the server.
+//! `/v1/agent/`: data about this server's machine, and control of the server.
 //!
 //! The server process does these things, and [`Process`] is its interface. Members join and leave through the registry, as
 //! with every other API.
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, stream::BoxStream};
+use futures::stream::BoxStream;
 use http::StatusCode;
 use serde::Serialize;
 use spine_core::{
@@ -30,7 +30,7 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::consul) static ROUTES: &[Route] = route_table! {
     "/v1/agent/host" GET host;
-    "/v1/agent/monitor" GET monitor;
+    "/v1/agent/monitor" GET super::monitor::follow;
     "/v1/agent/reload" PUT reload;
     "/v1/agent/leave" PUT leave;
     "/v1/agent/join/" PUT join;
@@ -152,7 +152,7 @@ pub struct DiskSpace {
 }
 
 impl Call {
-    fn process(&self) -> Result<Arc<dyn Process>, Failure> {
+    pub(super) fn process(&self) -> Result<Arc<dyn Process>, Failure> {
         let embedded =
             || Failure::Unsupported("this server is part of another program, which controls it".into());
         self.settings().host.process().ok_or_else(embedded)
@@ -164,7 +164,7 @@ impl Call {
     }
 
     /// Checks the right to control this server.
-    fn require_agent_write(&self) -> Result<(), Failure> {
+    pub(super) fn require_agent_write(&self) -> Result<(), Failure> {
         let node = self.settings().node.as_str();
         self.require(Need::named(Access::Write, Resource::Agent, node))
     }
@@ -175,34 +175,6 @@ async fn host(call: Call) -> HandlerResult {
     call.require(Need::unnamed(Access::Read, Resource::Operator))?;
     let process = call.process()?;
     Ok(call.json(&process.machine()))
-}
-
-/// Sends the lines of this server's log, until the client leaves or the server stops.
-async fn monitor(call: Call) -> HandlerResult {
-    call.require_agent(&call.settings().node)?;
-    let level = match call.params.text("loglevel") {
-        None => Level::INFO,
-        Some(word) => {
-            level(word).ok_or_else(|| Failure::bad_request(format!("Unknown log level: {word}")))?
-        }
-    };
-    let json = call.params.switch("logjson")?.unwrap_or(false);
-    let lines = call.process()?.log(level, json)?;
-    let registry = call.dialect.registry.clone();
-    let lines = lines.take_until(async move { registry.stopping().await });
-    Ok(Reply::stream("text/plain; charset=utf-8", lines.map(Ok)))
-}
-
-/// Parses a level by Consul's names.
-fn level(word: &str) -> Option<Level> {
-    Some(match word.to_ascii_lowercase().as_str() {
-        "trace" => Level::TRACE,
-        "debug" => Level::DEBUG,
-        "info" => Level::INFO,
-        "warn" => Level::WARN,
-        "err" | "error" => Level::ERROR,
-        _ => return None,
-    })
 }
 
 /// Reads the settings again that can change while the server runs.

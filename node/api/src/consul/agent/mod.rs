@@ -13,6 +13,7 @@ pub(super) mod control;
 pub(super) mod health;
 pub(super) mod host;
 pub(super) mod maintenance;
+mod monitor;
 pub(super) mod sender;
 pub(super) mod server;
 pub(super) mod service;

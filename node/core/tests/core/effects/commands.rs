@@ -130,6 +130,7 @@ generators! {
     Mirror: 1, Client, "mirror (start shared by=<lease> overwrite=yes|copy \"put <key> value=3\" by=<lease>|end)";
     NestedTxn: 4, Client, "nested_txn( \"<plain op>\"){1,2}";
     Etcd: 2, Client, "etcd (lease <lease> 60s|add 7 'http://h:1'|alarm 1|token 1 60s)";
+    Operation: 1, Client, "operation (remove s1|agent_leave s1|transfer|rotate_seal)";
 }
 
 struct Generator {

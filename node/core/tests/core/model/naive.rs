@@ -207,6 +207,7 @@ impl Model {
             | Command::Mirror(_)
             | Command::NestedTxn(_)
             | Command::Etcd(_)
+            | Command::Operation(_)
             | Command::KeysRestore(_) => {
                 unreachable!("the steps have no such command")
             }
