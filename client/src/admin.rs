@@ -69,8 +69,19 @@ impl Admin {
     pub async fn mirror(&self) -> Result<Option<v1::MirrorStatus>> {
         let request = v1::GetMirrorRequest {
             consistency: self.0.consistency(),
+            check_catalog: false,
         };
         Ok(self.0.pool.call(Kind::Read, request).await?.status)
+    }
+
+    /// Fails unless this client may read all services and all nodes, as the mirror must. Returns false if the server is too
+    /// old to check that.
+    pub async fn check_mirror_rights(&self) -> Result<bool> {
+        let request = v1::GetMirrorRequest {
+            consistency: self.0.consistency(),
+            check_catalog: true,
+        };
+        Ok(self.0.pool.call(Kind::Read, request).await?.catalog_checked)
     }
 
     /// Sends a request of the mirror, or of its operator.

@@ -35,7 +35,7 @@ const CHANGES_PER_MOVE: u64 = 5;
 pub struct Operator {
     /// Native API of a server.
     pub spine: SocketAddr,
-    /// Kind, address and options of the old registry, as words of a command.
+    /// Kind, address and options of the old registry, as words of a command. A word `NAME=VALUE` sets a variable.
     pub old: String,
 }
 
@@ -69,20 +69,39 @@ impl Operator {
         );
     }
 
-    /// Starts a mirror with further options, and doesn't wait for it.
+    /// Waits until the mirror holds deletions with this text in their description, and returns the id of their plan.
+    #[track_caller]
+    pub fn held_plan(&self, text: &str) -> String {
+        self.awaits("mirror status", text);
+        let status: serde_json::Value =
+            serde_json::from_str(&self.run("mirror status --output json").1).expect("the status is JSON");
+        status["held"][0]["plan"]
+            .as_str()
+            .expect("a plan is held")
+            .to_owned()
+    }
+
+    /// Starts a mirror with further options, and doesn't wait for it. Its exports go beside its log.
     pub fn start_mirror(&self, log: &Path, options: &str) -> Process {
         let mut mirror = Process::new("mirror", log.to_owned());
         mirror
-            .start(&mut self.command(&format!("mirror OLD {options}")))
+            .start(
+                self.command(&format!("mirror OLD {options}"))
+                    .current_dir(log.with_file_name(".")),
+            )
             .expect("the binary under test starts");
         mirror
     }
 
     fn command(&self, words: &str) -> Command {
         let mut command = Command::new(spine_process::binary());
-        command
-            .args(words.replace("OLD", &self.old).split_whitespace())
-            .env("SPINE_ADDR", self.spine.to_string());
+        command.env("SPINE_ADDR", self.spine.to_string());
+        for word in words.replace("OLD", &self.old).split_whitespace() {
+            match word.split_once('=') {
+                Some((name, value)) => command.env(name, value),
+                None => command.arg(word),
+            };
+        }
         command
     }
 }

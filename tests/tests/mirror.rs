@@ -1,4 +1,10 @@
-//! `spine mirror` between Spine and a real etcd, and a second Spine that stands in for Consul. Run by `cargo x compat`.
+//! `spine mirror` between Spine and a real etcd, a real Consul, and a second Spine that stands in for Consul. Run by
+//! `cargo x compat`.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+#[path = "mirror/safeguards.rs"]
+mod safeguards;
 
 use std::{path::Path, process::Command};
 
@@ -268,7 +274,7 @@ fn keys_move_from_etcd_and_back() {
         spine: new.grpc,
         old: format!("etcd {url} --old-user root:pw"),
     };
-    let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    let mut mirror = operator.start_mirror(&place.path().join("mirror"), "");
     operator.awaits("mirror compare OLD", "keys: 3, instances: 0, differences: 0");
     operator.sees("mirror compare OLD", 0, "lease 0000000000000007");
     operator.sees("kv get /app/leased", 3, "");
@@ -278,6 +284,11 @@ fn keys_move_from_etcd_and_back() {
     as_client("put /app/a second");
     operator.awaits("kv get /app/a", "second");
 
+    operator.sees(
+        &format!("mirror etcd ETCDCTL_USER=app ETCDCTL_PASSWORD=pw ETCDCTL_ENDPOINTS={url}"),
+        1,
+        "the user may not read all keys under \"\"",
+    );
     operator.sees("mirror cutover /app/", 0, "locked or leased: \"/app/leased\"");
     assert_eq!(as_client("put /app/a refused"), "");
     operator.sees("kv put /app/a third", 0, "");
@@ -289,4 +300,9 @@ fn keys_move_from_etcd_and_back() {
         as_client("put /app/a fourth") == "OK\n"
     });
     operator.awaits("kv get /app/a", "fourth");
+
+    as_client(&format!("put /app/{} 1", "k".repeat(5_000)));
+    operator.awaits("mirror status", "1 can't be copied");
+    mirror.stop(PATIENCE).unwrap();
+    operator.sees("mirror end", REFUSED, "1 can't be copied, such as \"/app/kkk");
 }

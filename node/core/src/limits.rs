@@ -236,6 +236,8 @@ pub const USER_EVENT_BYTES_MAX: usize = bound(4 << 10, 128);
 pub const MIRROR_PREFIXES_MAX: usize = bound(256, 2);
 /// Greatest size of a request that changes the record of the mirror, in bytes.
 pub const MIRROR_UPDATE_BYTES_MAX: usize = bound(64 << 10, 64);
+/// Greatest size of all safeguards of the mirror, in bytes.
+pub const MIRROR_SAFEGUARDS_BYTES_MAX: usize = bound(1 << 20, 64);
 /// Greatest size of a value that a nested transaction writes, in bytes. Limit of etcd for a whole request.
 pub const LARGE_VALUE_BYTES_MAX: usize = 1_536 << 10;
 /// Greatest number of operations that a nested transaction executes and of rows that it compares, sorts or returns.

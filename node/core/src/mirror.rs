@@ -8,18 +8,26 @@
 //!                       ◄──FinishCutover── nobody writes ◄──BeginCutover──
 //! ```
 //!
+//! The mirror's [`Safeguards`] are stored beside the record, so that a mirror on any machine continues with them.
+//!
 //! Invariants:
+//! - A confirmation belongs to the plan that it names, and ends with that plan.
 //! - Clients of this cluster can't write a key that the old registry owns, or one whose cutover has begun.
 //! - The mirror can write only keys that the old registry owns, and only while it holds the lock.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     command::Txn,
     id::{Key, LeaseId},
     kv::KeyRange,
+    rules::MIRROR_KEEPS_SAFEGUARDS,
     time::WallTime,
 };
 
@@ -117,6 +125,39 @@ impl Ownership {
     }
 }
 
+/// State with which the mirror guards against wrong answers of a registry. It ends with the record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Safeguards {
+    /// Safeguard of each subject that has one.
+    pub by_subject: BTreeMap<Subject, Safeguard>,
+    /// Subjects whose present plan an operator has confirmed.
+    pub confirmed: BTreeSet<Subject>,
+    /// True if the cutover under way is to complete even if keys are missing or held.
+    pub is_cutover_forced: bool,
+}
+
+/// Part of the mirror's work that has a safeguard of its own.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Subject {
+    /// Identity of the old registry.
+    Cluster,
+    /// Copies of instances.
+    Catalog,
+    /// Keys with a prefix.
+    Keys(Key),
+}
+
+/// Safeguard of one subject.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Safeguard {
+    /// Data that only the mirror interprets, such as its count of deletions.
+    pub memory: Bytes,
+    /// Id of the deletions that wait for a confirmation.
+    pub plan: Option<Arc<str>>,
+    /// Description for people: of the plan, or of the old registry.
+    pub summary: Arc<str>,
+}
+
 /// Request of the mirror, or of its operator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum MirrorUpdate {
@@ -153,6 +194,24 @@ pub enum MirrorUpdate {
     },
     /// Remove the record of a mirror that doesn't run. All keys stay, and clients may write them.
     End,
+    /// Replace a safeguard. An empty one is removed.
+    Remember {
+        /// Lease that holds the lock.
+        lease: LeaseId,
+        /// Subject of the safeguard.
+        subject: Subject,
+        /// New content.
+        safeguard: Safeguard,
+    },
+    /// Let the mirror carry out held deletions.
+    Confirm {
+        /// Subject of the plan.
+        subject: Subject,
+        /// Id of the plan, which must be the present one.
+        plan: Arc<str>,
+    },
+    /// Ask the running mirror for a cutover that completes even if keys are missing or held.
+    ForceCutover(Cutover),
 }
 
 /// Start of a mirror.
@@ -169,24 +228,44 @@ pub struct MirrorStart {
 }
 
 impl MirrorUpdate {
-    /// Prefixes whose owner the request may set.
+    /// First rules that support the request.
+    pub(crate) const fn rules(&self) -> u32 {
+        match self {
+            Self::Start(_)
+            | Self::Copy { .. }
+            | Self::Report { .. }
+            | Self::BeginCutover(_)
+            | Self::FinishCutover { .. }
+            | Self::End => 6,
+            Self::Remember { .. } | Self::Confirm { .. } | Self::ForceCutover(_) => MIRROR_KEEPS_SAFEGUARDS,
+        }
+    }
+
+    /// Prefixes whose owner the request may set, or about whose deletions it decides.
     pub(crate) fn prefixes(&self) -> &[Key] {
         match self {
             Self::Start(start) => &start.prefixes,
-            Self::BeginCutover(cutover) | Self::FinishCutover { cutover, .. } => {
-                std::slice::from_ref(&cutover.prefix)
-            }
+            Self::BeginCutover(cutover)
+            | Self::ForceCutover(cutover)
+            | Self::FinishCutover { cutover, .. } => std::slice::from_ref(&cutover.prefix),
+            Self::Remember { subject, .. } | Self::Confirm { subject, .. } => match subject {
+                Subject::Keys(prefix) => std::slice::from_ref(prefix),
+                Subject::Cluster | Subject::Catalog => &[],
+            },
             Self::Copy { .. } | Self::Report { .. } | Self::End => &[],
         }
     }
 
-    /// True if the request makes the state grow by more than the record, which has a small bound.
+    /// True if the request makes the state grow by more than the record and the safeguards, which have small bounds.
     pub(crate) fn grows(&self) -> bool {
         matches!(self, Self::Copy { txn, .. } if txn.grows())
     }
 
-    /// True if the request changes who holds the lock or may write, which the audit trail records.
+    /// True if the request changes who holds the lock or may write, or confirms deletions, which the audit trail records.
     pub(crate) fn changes_ownership(&self) -> bool {
-        !matches!(self, Self::Copy { .. } | Self::Report { .. })
+        !matches!(
+            self,
+            Self::Copy { .. } | Self::Report { .. } | Self::Remember { .. }
+        )
     }
 }

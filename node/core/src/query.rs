@@ -48,7 +48,7 @@ pub use self::{
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
     mesh::{IntentionsFor, MayCall, MeshCa, MeshEndpoints},
-    mirror::{MirrorStatus, MirrorView},
+    mirror::{MirrorSafeguards, MirrorStatus, MirrorView, SafeguardsView},
     newest::{NewestAuditRecords, NewestEvents, NewestRows},
     prepared_queries::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, OnePreparedQuery, ResolvePreparedQuery,

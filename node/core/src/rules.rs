@@ -72,6 +72,9 @@ pub(crate) const DELETES_ARCHIVE_LATER: u32 = 3;
 /// First rules under which the node of a server has `lan_ipv4` and `wan_ipv4`, or the same for IPv6, as Consul's agents have.
 pub(crate) const NODES_TAGGED_BY_IP_VERSION: u32 = 3;
 
+/// First rules under which the mirror's safeguards are stored, and an operator can confirm deletions or force a cutover.
+pub(crate) const MIRROR_KEEPS_SAFEGUARDS: u32 = 8;
+
 /// First rules under which entries are written in format 2, with the authorizations of their requests.
 pub(crate) const ENTRIES_HOLD_AUTHORIZATIONS: u32 = 4;
 

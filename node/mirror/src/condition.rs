@@ -22,7 +22,6 @@ pub(crate) struct Condition {
     progress: Mutex<Progress>,
 }
 
-#[derive(Default)]
 struct Progress {
     is_synced: bool,
     /// Number of errors since the copies were last up to date.
@@ -34,7 +33,11 @@ impl Condition {
     pub(crate) fn new(subject: String) -> Self {
         Self {
             subject,
-            progress: Mutex::default(),
+            progress: Mutex::new(Progress {
+                is_synced: false,
+                failures: 0,
+                notes: vec!["the first comparison isn't finished".to_owned()],
+            }),
         }
     }
 
@@ -46,6 +49,15 @@ impl Condition {
         }
         *progress = Progress {
             is_synced: true,
+            failures: 0,
+            notes,
+        };
+    }
+
+    /// Records that the copies are up to date, apart from held deletions and what the notes say.
+    pub(crate) fn holding(&self, notes: Vec<String>) {
+        *self.progress.lock() = Progress {
+            is_synced: false,
             failures: 0,
             notes,
         };

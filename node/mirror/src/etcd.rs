@@ -16,7 +16,8 @@ use tokio::time::timeout;
 use crate::{
     Error, Result,
     http::{self, Http, WATCH_TIME, from_base64, to_base64},
-    keys::{Content, Entry, KeyStore, Keys, Listing, OldKeyStore, Update, Write, quoted, rule_name},
+    identity::Identity,
+    keys::{Content, Entry, KeyStore, Keys, Listing, OldKeyStore, Update, Write, probe, quoted, rule_name},
 };
 
 /// Keys in one page of a list. etcd counts all remaining keys for each page, so small pages are slow.
@@ -128,6 +129,23 @@ impl KeyStore for Etcd {
         }
     }
 
+    async fn check_reads(&self, prefixes: &[Key]) -> Result<()> {
+        for prefix in prefixes {
+            // etcd checks the rights for both branches of a transaction, and reads nothing for the one that it doesn't take.
+            let request = json!({"failure": [{"request_range": interval(prefix)}]});
+            match self.call("/v3/kv/txn", &request).await {
+                Err(Error::Refused { status, .. }) if status == StatusCode::FORBIDDEN => {
+                    return Err(Error::Unusable(format!(
+                        "the user may not read all keys under {}; give it that right, or mirror less with --prefix",
+                        quoted(prefix)
+                    )));
+                }
+                checked => checked?,
+            };
+        }
+        Ok(())
+    }
+
     async fn get(&self, key: &Key) -> Result<Option<Entry>> {
         let mut found = self.range(&json!({"key": to_base64(key)})).await?;
         Ok(found.kvs.pop().map(|row| row.decode().1))
@@ -165,6 +183,20 @@ impl KeyStore for Etcd {
 
 #[async_trait]
 impl OldKeyStore for Etcd {
+    async fn identity(&self) -> Result<Identity> {
+        let answer = self.call("/v3/kv/txn", &json!({})).await?;
+        let id = answer["header"]["cluster_id"].as_str().map(str::to_owned);
+        Ok(Identity {
+            id: id.into_iter().collect(),
+            ..Identity::default()
+        })
+    }
+
+    async fn position(&self, prefix: &Key) -> Result<u64> {
+        let found = self.range(&json!({"key": to_base64(&probe(prefix))})).await?;
+        Ok(found.header.revision)
+    }
+
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
         if self.login.is_none() {
             return Ok(false);

@@ -24,6 +24,8 @@ pub struct TlsPem {
     pub ca: Option<Vec<u8>>,
     /// Certificate and private key of the mirror.
     pub identity: Option<Vec<u8>>,
+    /// True if an address without a scheme means TLS, even without these certificates.
+    pub is_required: bool,
 }
 
 /// Client of one server.
@@ -35,7 +37,11 @@ pub(crate) struct Http {
 
 impl Http {
     pub(crate) fn new(address: &str, default_port: u16, tls: &TlsPem) -> Result<Self> {
-        let base = base_url(address, default_port, tls.ca.is_some() || tls.identity.is_some())?;
+        let base = base_url(
+            address,
+            default_port,
+            tls.is_required || tls.ca.is_some() || tls.identity.is_some(),
+        )?;
         // This fails if the process has a provider already, which works as well.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let unusable = |_| Error::Usage("a certificate or key for the old registry isn't valid PEM".into());
@@ -70,8 +76,8 @@ impl Http {
 }
 
 /// Completes `HOST`, `HOST:PORT` or a URL. An error doesn't repeat the address, which may hold a password.
-fn base_url(address: &str, default_port: u16, has_certificates: bool) -> Result<String> {
-    let scheme = if has_certificates { "https" } else { "http" };
+fn base_url(address: &str, default_port: u16, has_tls: bool) -> Result<String> {
+    let scheme = if has_tls { "https" } else { "http" };
     let has_port = address
         .rsplit_once(':')
         .is_some_and(|(_, port)| !port.ends_with(']'));

@@ -5,32 +5,49 @@
 //!  consul, etcd ◄─┤                                                            ├─► spine
 //!                 └── services: both ways, under nodes of the mirror ──────────┘
 //!  run:      holds the lock, runs the copiers, and reports their condition
-//!  operate:  cutover, comparison and end, for the operator
+//!  operate:  cutover, confirmation, comparison and end, for the operator
 //! ```
 //!
-//! The mirror is a client of both registries, and stores nothing itself. Its lock and the owners of the keys are in Spine's
-//! state ([`spine_core::mirror`]). After an error a copier reads both sides again, so every write may be repeated, and the
-//! process may be killed at any time. The modules `plan` decide what to write, without I/O.
+//! The mirror is a client of both registries, and stores nothing itself. Its lock, the owners of the keys and its safeguards
+//! are in Spine's state ([`spine_core::mirror`]). After an error a copier reads both sides again, so every write may be repeated,
+//! and the process may be killed at any time. The modules `plan` decide what to write, and the modules `guard` which deletions
+//! are held, without I/O.
+//!
+//! Invariant: no key vanishes from both sides unless a client has deleted it, or an operator has confirmed its deletion.
 
 mod condition;
 mod consul;
 mod error;
 mod etcd;
 mod http;
+mod identity;
+mod inspector;
 mod keys;
 mod operate;
 mod pair;
+mod record;
 mod run;
 mod services;
 mod spine;
 
 use std::sync::Arc;
 
-use self::{consul::Consul, etcd::Etcd, http::Http, keys::OldKeyStore, services::Catalog};
+use spine_core::{Key, mirror::Subject};
+
+use self::{
+    consul::Consul,
+    etcd::Etcd,
+    http::Http,
+    identity::KnownCluster,
+    keys::{KeyStore, OldKeyStore},
+    record::Record,
+    services::{Catalog, Catalogs},
+    spine::Spine,
+};
 pub use self::{
     error::{Error, Result},
     http::TlsPem,
-    operate::{Comparison, CutoverOutcome, Finding, compare, cut_over, end},
+    operate::{Comparison, CutoverOutcome, Finding, compare, confirm, cut_over, end},
     run::{Settings, run},
 };
 
@@ -79,5 +96,26 @@ impl OldRegistry {
             catalog: None,
             ..self
         }
+    }
+
+    /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record.
+    async fn check(
+        &self,
+        spine: &Spine,
+        roots: &[Key],
+        record: &Record,
+        accepted: Option<&str>,
+    ) -> Result<()> {
+        self.keys.check_reads(roots).await?;
+        KeyStore::check_reads(spine, roots).await?;
+        for root in roots {
+            self.keys.position(root).await?;
+        }
+        if let Some(old) = self.catalog.as_deref() {
+            Catalogs { old, spine }.check_reads().await?;
+            old.services().await?;
+        }
+        let mut known: KnownCluster = record.memory(&Subject::Cluster).unwrap_or_default();
+        known.meet(self.keys.identity().await?, accepted)
     }
 }

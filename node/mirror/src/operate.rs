@@ -1,4 +1,4 @@
-//! Commands of the operator: cutover, comparison and end.
+//! Commands of the operator: cutover, confirmation, comparison and end.
 //!
 //! The functions return boxed futures, so that their machine code is in this crate.
 
@@ -15,7 +15,7 @@ use spine_client::{
 };
 use spine_core::{
     Key,
-    mirror::{Cutover, Side},
+    mirror::{Cutover, Ownership, Side},
 };
 use tokio::time::sleep;
 
@@ -23,9 +23,12 @@ use crate::{
     Error, OldRegistry, Result,
     keys::{
         KeyStore,
+        copier::LATE_WRITES,
         plan::{KnownKeys, Verdict},
+        quoted,
     },
     pair::{self, Pair, SIDES},
+    record::RecordStore,
     run::POLL_INTERVAL,
     services::{Catalog, Catalogs, plan},
     spine::{self, Spine},
@@ -33,6 +36,8 @@ use crate::{
 
 /// Services that are read at the same time.
 const READS_AT_ONCE: usize = 16;
+/// Missing keys that a refusal names.
+const EXAMPLES: usize = 5;
 
 /// Result of a cutover.
 #[derive(Debug)]
@@ -44,18 +49,24 @@ pub struct CutoverOutcome {
 }
 
 /// Asks the running mirror to give a prefix to a side, and waits for the result. `None` is the side that doesn't own it.
+/// With `force` the owner changes even if keys are missing or held.
 ///
 /// # Errors
 /// No mirror runs, the prefix isn't mirrored, or another cutover is under way.
-pub fn cut_over(client: Client, prefix: Key, to: Option<Side>) -> BoxFuture<'static, Result<CutoverOutcome>> {
+pub fn cut_over(
+    client: Client,
+    prefix: Key,
+    to: Option<Side>,
+    force: bool,
+) -> BoxFuture<'static, Result<CutoverOutcome>> {
     let waiting = async move {
         let spine = Spine::without_lock(client);
-        let other = spine.ownership().await?.owner(&prefix).map(Side::other);
+        let other = spine.record().await?.ownership.owner(&prefix).map(Side::other);
         let cutover = Cutover {
             prefix,
             to: to.or(other).unwrap_or(Side::Spine),
         };
-        spine.begin_cutover(&cutover).await?;
+        spine.begin_cutover(&cutover, force).await?;
         let unknown = |why: &str| {
             let text = format!(
                 "the cutover has begun, but {why}. A mirror will finish it: see `spine mirror status`"
@@ -89,6 +100,30 @@ pub fn cut_over(client: Client, prefix: Key, to: Option<Side>) -> BoxFuture<'sta
     waiting.boxed()
 }
 
+/// Lets the mirror carry out the held plan with this id. Returns its description.
+///
+/// # Errors
+/// No such plan is held.
+pub fn confirm(client: Client, plan: String) -> BoxFuture<'static, Result<String>> {
+    let confirming = async move {
+        let spine = Spine::without_lock(client);
+        let mut safeguards = spine.status().await?.safeguards.into_iter();
+        let Some(held) = safeguards.find(|held| !plan.is_empty() && held.plan == plan) else {
+            return Err(Error::Conflict(format!(
+                "no plan {plan:?} is held; it may have changed: see `spine mirror status`"
+            )));
+        };
+        let request = v1::MirrorSafeguard {
+            subject: held.subject,
+            plan,
+            ..Default::default()
+        };
+        spine.update(Update::Confirm(request)).await?;
+        Ok(held.summary)
+    };
+    confirming.boxed()
+}
+
 /// Result of comparing both registries.
 #[derive(Debug, Default, Serialize)]
 pub struct Comparison {
@@ -116,12 +151,14 @@ pub struct Finding {
 /// Compares the mirrored keys and all services. It writes nothing, and needs no running mirror.
 ///
 /// # Errors
-/// A registry can't be read, or none is mirrored.
+/// A registry can't be read completely, the old one is another cluster, or none is mirrored.
 pub fn compare(client: Client, old: OldRegistry) -> BoxFuture<'static, Result<Comparison>> {
     let comparing = async move {
         let spine = &Spine::without_lock(client);
         let mut comparison = Comparison::default();
-        comparison.add_keys(&*old.keys, spine).await?;
+        let record = spine.record().await?;
+        old.check(spine, &record.ownership.roots(), &record, None).await?;
+        comparison.add_keys(&*old.keys, spine, &record.ownership).await?;
         if let Some(old) = old.catalog.as_deref() {
             comparison.add_services(Catalogs { old, spine }).await?;
         }
@@ -137,8 +174,7 @@ pub fn compare(client: Client, old: OldRegistry) -> BoxFuture<'static, Result<Co
 }
 
 impl Comparison {
-    async fn add_keys(&mut self, old: &dyn KeyStore, spine: &Spine) -> Result<()> {
-        let ownership = spine.ownership().await?;
+    async fn add_keys(&mut self, old: &dyn KeyStore, spine: &Spine, ownership: &Ownership) -> Result<()> {
         for root in ownership.roots() {
             let (old, spine) = tokio::try_join!(old.list(&root), spine.list(&root))?;
             let known = KnownKeys(Pair {
@@ -152,7 +188,7 @@ impl Comparison {
                     name: String::from_utf8_lossy(&key).into(),
                     state,
                 };
-                match known.judge(&ownership, &key) {
+                match known.judge(ownership, &key) {
                     Verdict::Equal => {}
                     Verdict::Held => self
                         .not_copied
@@ -176,7 +212,11 @@ impl Comparison {
                     .filter(|instance| instance.is_original())
                     .count();
                 let plan = plan::plan(side, found);
-                for (copies, has_original) in [(plan.register, true), (plan.remove, false)] {
+                for (copies, has_original) in [
+                    (plan.register, true),
+                    (plan.replaced, false),
+                    (plan.vanished, false),
+                ] {
                     self.differences.extend(copies.iter().map(|copy| Finding {
                         kind: "instance",
                         name: format!("{}/{}", copy.node, copy.service.id),
@@ -202,10 +242,20 @@ fn difference(side: Side, has_original: bool) -> String {
 /// the number of these copies. It may be repeated.
 ///
 /// # Errors
-/// The mirror still runs, or a registry can't be used.
-pub fn end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
+/// The mirror still runs, or a registry can't be used. Without `force` also if anything is missing or held.
+pub fn end(client: Client, old: Option<OldRegistry>, force: bool) -> BoxFuture<'static, Result<usize>> {
     let ending = async move {
         let spine = Spine::without_lock(client);
+        // Spine itself refuses while a mirror runs.
+        if let Some(status) = spine
+            .client
+            .admin
+            .mirror()
+            .await?
+            .filter(|status| !status.running && !force)
+        {
+            check_nothing_is_missing(&spine, &status, old.as_ref()).await?;
+        }
         spine.update(Update::End(v1::MirrorEnd {})).await?;
         let mut removed = remove_copies(&spine, Side::Spine).await?;
         if let Some(old) = old.and_then(|old| old.catalog) {
@@ -214,6 +264,57 @@ pub fn end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Resul
         Ok(removed)
     };
     ending.boxed()
+}
+
+/// Judges by a comparison if the old registry is given, and else by the last report of the mirror.
+async fn check_nothing_is_missing(
+    spine: &Spine,
+    status: &v1::MirrorStatus,
+    old: Option<&OldRegistry>,
+) -> Result<()> {
+    let mut obstacles = unfinished_work(status);
+    if let Some(old) = old {
+        let (record, mut comparison) = (spine::record(status), Comparison::default());
+        old.check(spine, &record.ownership.roots(), &record, None).await?;
+        comparison.add_keys(&*old.keys, spine, &record.ownership).await?;
+        let differences = comparison.differences;
+        let examples = differences.iter().take(EXAMPLES);
+        obstacles.extend(examples.map(|Finding { name, state, .. }| format!("the key {name:?} is {state}")));
+        let more = differences.len().saturating_sub(EXAMPLES);
+        obstacles.extend((more > 0).then(|| format!("{more} more keys differ")));
+    } else {
+        obstacles.extend(reported_problems(status));
+    }
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Conflict(format!(
+        "the move isn't complete: {}. Resolve that and let the mirror catch up, or add --force",
+        obstacles.join("; ")
+    )))
+}
+
+/// Held plans, and a cutover that has begun.
+fn unfinished_work(status: &v1::MirrorStatus) -> Vec<String> {
+    let held = status.safeguards.iter().filter(|held| !held.plan.is_empty());
+    let held = held.map(|held| format!("the plan {} is held: {}", held.plan, held.summary));
+    let cutover = status.cutover.iter();
+    let cutover =
+        cutover.map(|cutover| format!("the cutover of {} hasn't finished", quoted(&cutover.prefix)));
+    held.chain(cutover).collect()
+}
+
+/// Problems in the last report. A late write is none: it was undone, or is held.
+fn reported_problems(status: &v1::MirrorStatus) -> Vec<String> {
+    let notes = status
+        .notes
+        .iter()
+        .filter(|note| !note.contains(&format!(": {LATE_WRITES}: ")));
+    let incomplete = status
+        .age_ms
+        .is_none()
+        .then(|| "the first copy isn't complete".to_owned());
+    notes.cloned().chain(incomplete).collect()
 }
 
 async fn remove_copies(catalog: &dyn Catalog, side: Side) -> Result<usize> {

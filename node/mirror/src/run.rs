@@ -1,6 +1,6 @@
 //! The running mirror: takes the lock, runs the copiers while it holds it, and reports their condition.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use futures::{
     FutureExt,
@@ -10,7 +10,10 @@ use spine_client::{
     Client, Lease,
     proto::{self as v1, update_mirror_request::Update},
 };
-use spine_core::Key;
+use spine_core::{
+    Key,
+    mirror::{Safeguard, Subject},
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -19,9 +22,15 @@ use tokio::{
 use crate::{
     Error, OldRegistry, Result,
     condition::{self, Condition},
-    keys::{copier::KeyCopier, quoted},
+    inspector::Inspector,
+    keys::{
+        copier::{KeyCopier, Stores},
+        export::ExportDirectory,
+        quoted,
+    },
+    record::{Record, RecordStore},
     services::{self, Catalogs},
-    spine::Spine,
+    spine::{self, Spine},
 };
 
 /// Time after which the lock of a killed mirror is free.
@@ -38,12 +47,17 @@ pub struct Settings {
     pub prefixes: Option<Vec<Key>>,
     /// True if keys of Spine may be lost: those under a new prefix, and the copies from another address.
     pub overwrite: bool,
+    /// Name of a cluster that may replace the one from which the copies are.
+    pub old_cluster: Option<String>,
+    /// Directory for exports of the old registry's keys. `None`: the current one, or else the temporary one.
+    pub export_dir: Option<PathBuf>,
 }
 
 /// Mirrors until `stop` completes. While another mirror runs, this one waits to take its place.
 ///
 /// # Errors
-/// A registry can't be used at the start, or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
+/// At the start, a registry can't be used, a credential can't read all that is mirrored, or the old registry is another cluster.
+/// Or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
 pub fn run(
     client: Client,
     old: OldRegistry,
@@ -53,7 +67,7 @@ pub fn run(
     let running = async move {
         let mut lease = None;
         let result = tokio::select! {
-            result = keep_running(&client, &old, settings, &mut lease) => result,
+            result = keep_running(&client, &old, &settings, &mut lease) => result,
             () = stop => Ok(()),
         };
         if let Some(lease) = lease {
@@ -68,32 +82,35 @@ pub fn run(
 async fn keep_running(
     client: &Client,
     old: &OldRegistry,
-    settings: Settings,
+    settings: &Settings,
     lease: &mut Option<Lease>,
 ) -> Result<()> {
-    let is_first = client.admin.mirror().await?.is_none();
+    let before = client.admin.mirror().await?;
+    let is_first = before.is_none();
+    let before = before.as_ref().map(spine::record).unwrap_or_default();
     let start = v1::MirrorStart {
         origin: old.origin.clone(),
         prefixes: settings
             .prefixes
+            .clone()
             .unwrap_or_else(|| is_first.then(Key::new).into_iter().collect()),
         overwrite: settings.overwrite,
     };
-    // A wrong address must show before Spine begins to refuse writes.
-    for prefix in &start.prefixes {
-        old.keys
-            .get(&[prefix, &b"spine-mirror"[..]].concat().into())
-            .await?;
-    }
-    if let Some(catalog) = old.catalog.as_ref().filter(|_| is_first) {
-        catalog.services().await?;
-    }
+    // A wrong address or credential must show before Spine begins to refuse writes.
+    let roots = [before.ownership.roots(), start.prefixes.clone()].concat();
+    old.check(
+        &Spine::without_lock(client.clone()),
+        &roots,
+        &before,
+        settings.old_cluster.as_deref(),
+    )
+    .await?;
     let condition = Condition::new("lock".to_owned());
     loop {
         let error = match take_lock(client, &start).await {
-            Ok((held, spine)) => tokio::select! {
+            Ok((held, spine, earlier_roots)) => tokio::select! {
                 _ = lease.insert(held).lost() => spine_client::Error::LeaseLost.into(),
-                error = copy(&spine, old) => error,
+                error = copy(&spine, old, settings, &earlier_roots) => error,
             },
             Err(error @ Error::Spine(spine_client::Error::Refused(_))) => return Err(error),
             Err(error) => error,
@@ -103,68 +120,89 @@ async fn keep_running(
     }
 }
 
-async fn take_lock(client: &Client, start: &v1::MirrorStart) -> Result<(Lease, Spine)> {
-    check_lock_is_free(client).await?;
+/// Takes the lock. Also returns the roots that were mirrored before.
+async fn take_lock(client: &Client, start: &v1::MirrorStart) -> Result<(Lease, Spine, Vec<Key>)> {
+    let earlier_roots = check_lock_is_free(client).await?;
     let lease = client.lease.grant(LOCK_TTL).await?;
-    let spine = Spine {
-        client: client.clone(),
-        lease: lease.id().into(),
-    };
+    let spine = Spine::new(client.clone(), lease.id().into());
     if let Err(error) = spine.update(Update::Start(start.clone())).await {
         check_lock_is_free(client).await?;
         return Err(error);
     }
     tracing::info!("mirroring {}", start.origin);
-    Ok((lease, spine))
+    Ok((lease, spine, earlier_roots))
 }
 
-async fn check_lock_is_free(client: &Client) -> Result<()> {
+/// Fails if a mirror runs. Returns the mirrored roots.
+async fn check_lock_is_free(client: &Client) -> Result<Vec<Key>> {
     match client.admin.mirror().await? {
         Some(status) if status.running => Err(Error::Conflict("another mirror runs".into())),
-        Some(_) | None => Ok(()),
+        Some(status) => Ok(spine::ownership(&status).roots()),
+        None => Ok(Vec::new()),
     }
 }
 
 /// Runs all copiers, until Spine refuses this mirror.
-async fn copy(spine: &Spine, old: &OldRegistry) -> Error {
-    let roots = match spine.ownership().await {
-        Ok(ownership) => ownership.roots(),
+async fn copy(spine: &Spine, old: &OldRegistry, settings: &Settings, earlier_roots: &[Key]) -> Error {
+    let record = match current_record(spine, old).await {
+        Ok(record) => record,
         Err(error) => return error,
+    };
+    let roots = record.ownership.roots();
+    let inspector = &Inspector::new(&*old.keys, spine, &record, settings.old_cluster.as_deref());
+    let stores = Stores {
+        old: &*old.keys,
+        spine,
+        inspector,
+        exports: &ExportDirectory(settings.export_dir.clone()),
     };
     let of_keys: Vec<_> = roots
         .iter()
         .map(|root| Condition::new(format!("keys under {}", quoted(root))))
         .collect();
     let of_services = Condition::new("services".to_owned());
-    let cutovers = watch::Sender::new(());
+    let requests = watch::Sender::new(());
     let (mut copiers, mut conditions) = (Vec::new(), Vec::new());
     for (root, condition) in roots.iter().zip(&of_keys) {
-        copiers.push(
-            KeyCopier::new(root, &*old.keys, spine, condition)
-                .run(cutovers.subscribe())
-                .boxed(),
-        );
+        let has_earlier_copies = earlier_roots.iter().any(|earlier| earlier.starts_with(root));
+        let copier = KeyCopier::new(root, stores, &record, has_earlier_copies);
+        copiers.push(copier.run(condition, requests.subscribe()).boxed());
         conditions.push(condition);
     }
     if let Some(old) = old.catalog.as_deref() {
-        copiers.push(services::copier::run(Catalogs { old, spine }, &of_services).boxed());
+        copiers.push(
+            services::copier::run(Catalogs { old, spine }, inspector, spine, &record, &of_services).boxed(),
+        );
         conditions.push(&of_services);
     }
     tokio::select! {
-        error = keep_record(spine, &conditions, &cutovers) => error,
+        error = keep_record(spine, &conditions, &requests) => error,
         // Copiers never end, so there are none.
         _ = join_all(copiers) => Error::Usage("neither keys nor services are selected".into()),
     }
 }
 
-/// Reports the condition of the copiers, and wakes them while a cutover waits. Ends when a report is refused.
-async fn keep_record(spine: &Spine, conditions: &[&Condition], cutovers: &watch::Sender<()>) -> Error {
+/// Reads the record, and removes the safeguards for which this mirror has no copier. Nobody would carry out their plans.
+async fn current_record(spine: &Spine, old: &OldRegistry) -> Result<Record> {
+    let record = spine.record().await?;
+    let roots = record.ownership.roots();
+    for subject in record.safeguards.by_subject.keys() {
+        let is_used = match subject {
+            Subject::Cluster => true,
+            Subject::Catalog => old.catalog.is_some(),
+            Subject::Keys(root) => roots.contains(root),
+        };
+        if !is_used {
+            spine.remember(subject, &Safeguard::default()).await?;
+        }
+    }
+    Ok(record)
+}
+
+/// Reports the condition of the copiers, and wakes them while a cutover or a confirmation waits. Ends when a report is refused.
+async fn keep_record(spine: &Spine, conditions: &[&Condition], requests: &watch::Sender<()>) -> Error {
     let (mut reported, mut due) = (v1::MirrorReport::default(), Instant::now());
     loop {
-        sleep(POLL_INTERVAL).await;
-        if spine.status().await.is_ok_and(|status| status.cutover.is_some()) {
-            cutovers.send_replace(());
-        }
         let report = condition::report(conditions);
         if report != reported || due <= Instant::now() {
             match spine.update(Update::Report(report.clone())).await {
@@ -173,6 +211,12 @@ async fn keep_record(spine: &Spine, conditions: &[&Condition], cutovers: &watch:
                 // If Spine stays unreachable, the lease is lost.
                 Err(_) => {}
             }
+        }
+        sleep(POLL_INTERVAL).await;
+        let has_request =
+            |record: Record| record.ownership.cutover.is_some() || !record.safeguards.confirmed.is_empty();
+        if spine.record().await.is_ok_and(has_request) {
+            requests.send_replace(());
         }
     }
 }

@@ -1,18 +1,18 @@
 //! `spine mirror`: moves from Consul or etcd while both run. The crate `spine-mirror` does the work.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+mod old;
+
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use futures::FutureExt;
 use serde::Serialize;
 use spine_client::{Client, proto as v1};
 use spine_core::mirror::Side;
-use spine_mirror::{Finding, OldRegistry, Settings, TlsPem};
+use spine_mirror::{Finding, OldRegistry, Settings};
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::old::{OldKind, OldOptions};
 use super::{
     Connection, Format, Printing, Streams,
     exit::Failure,
@@ -42,7 +42,7 @@ enum MirrorCommand {
     Consul(MirrorRun),
     /// Mirror the keys of etcd, until this command is stopped
     Etcd(MirrorRun),
-    /// Show whether the mirror runs, the age of the copies, and the owner of each prefix
+    /// Show whether the mirror runs, the age of the copies, the owner of each prefix, and held deletions
     Status,
     /// Make the other side the owner of a prefix. The same command goes back
     Cutover {
@@ -51,23 +51,33 @@ enum MirrorCommand {
         /// New owner, for scripts that may be repeated [default: the side that doesn't own the prefix]
         #[arg(long, value_enum)]
         to: Option<KeyOwner>,
+        /// Change the owner even if keys are missing or held
+        #[arg(long)]
+        force: bool,
+    },
+    /// Let the mirror carry out deletions that it holds
+    Confirm {
+        /// Id of the plan, as `spine mirror status` shows it
+        plan: String,
     },
     /// Compare both sides, and list what isn't copied. The exit code is 1 if they differ
     Compare {
         /// Kind of the old registry
         kind: OldKind,
-        /// Address of the old registry
-        url: String,
+        /// Address of the old registry [default: the one in the variables of its own command line]
+        url: Option<String>,
         #[command(flatten)]
         old: OldOptions,
     },
     /// After the move: let clients write all keys in Spine, and remove the copies of services
     End {
-        /// Kind of the old registry, if the copies there are to be removed, too
-        #[arg(requires = "url")]
+        /// Kind of the old registry, if the keys are to be compared, and the copies there to be removed, too
         kind: Option<OldKind>,
-        /// Address of the old registry
+        /// Address of the old registry [default: the one in the variables of its own command line]
         url: Option<String>,
+        /// End even if keys are missing or held
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         old: OldOptions,
     },
@@ -75,8 +85,8 @@ enum MirrorCommand {
 
 #[derive(Args, Debug)]
 struct MirrorRun {
-    /// Address of the old registry: HOST, HOST:PORT or a URL
-    url: String,
+    /// Address of the old registry: HOST, HOST:PORT or a URL [default: the one in the variables of its own command line]
+    url: Option<String>,
     /// Prefix of the keys to mirror; may be repeated [default: all keys at the first start, later the same as before]
     #[arg(long)]
     prefix: Vec<String>,
@@ -86,43 +96,14 @@ struct MirrorRun {
     /// Replace the keys that Spine has under a new prefix, or that were copied from another address
     #[arg(long)]
     overwrite: bool,
+    /// Accept this cluster in the place of the one from which the copies are. The refusal of a start gives its name
+    #[arg(long, value_name = "NAME")]
+    old_cluster: Option<String>,
+    /// Directory for the export of the old registry's keys [default: the current one, or else the temporary one]
+    #[arg(long, value_name = "DIRECTORY")]
+    export_dir: Option<PathBuf>,
     #[command(flatten)]
     old: OldOptions,
-}
-
-/// Options for the old registry.
-#[derive(Args, Debug)]
-#[command(next_help_heading = "Old registry")]
-struct OldOptions {
-    /// Leave out Consul's services
-    #[arg(long)]
-    no_services: bool,
-    /// Token for Consul
-    #[arg(long, env = "CONSUL_HTTP_TOKEN", hide_env_values = true, value_name = "TOKEN")]
-    old_token: Option<String>,
-    /// User of etcd
-    #[arg(
-        long,
-        env = "ETCDCTL_USER",
-        hide_env_values = true,
-        value_name = "NAME:PASSWORD"
-    )]
-    old_user: Option<String>,
-    /// File with the CAs that sign its certificate [default: the CAs of this machine]
-    #[arg(long, value_name = "FILE")]
-    old_ca_file: Option<PathBuf>,
-    /// File with a certificate that it may ask for
-    #[arg(long, value_name = "FILE", requires = "old_client_key")]
-    old_client_cert: Option<PathBuf>,
-    /// File with the private key of that certificate
-    #[arg(long, value_name = "FILE", requires = "old_client_cert")]
-    old_client_key: Option<PathBuf>,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum OldKind {
-    Consul,
-    Etcd,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -143,24 +124,30 @@ impl Mirror {
                 let status = status.ok_or_else(|| Failure::NotFound("no registry is mirrored".into()))?;
                 print_report(streams, format, &MirrorReport::of(status))
             }
-            MirrorCommand::Cutover { prefix, to } => {
-                cut_over(connection.lasting_client()?, prefix, to, streams).await
+            MirrorCommand::Cutover { prefix, to, force } => {
+                cut_over(connection.lasting_client()?, prefix, to, force, streams).await
+            }
+            MirrorCommand::Confirm { plan } => {
+                let summary = spine_mirror::confirm(connection.client(streams).await?, plan).await?;
+                Ok(print::line(streams, &[format!("confirmed: {summary}")])?)
             }
             MirrorCommand::Compare { kind, url, old } => {
                 compare(
                     connection.client(streams).await?,
-                    old.open(kind, &url)?,
+                    old.open(kind, url)?,
                     format,
                     streams,
                 )
                 .await
             }
-            MirrorCommand::End { kind, url, old } => {
-                let old = kind
-                    .zip(url)
-                    .map(|(kind, url)| old.open(kind, &url))
-                    .transpose()?;
-                let removed = spine_mirror::end(connection.lasting_client()?, old).await?;
+            MirrorCommand::End {
+                kind,
+                url,
+                force,
+                old,
+            } => {
+                let old = kind.map(|kind| old.open(kind, url)).transpose()?;
+                let removed = spine_mirror::end(connection.lasting_client()?, old, force).await?;
                 Ok(writeln!(
                     streams.out,
                     "Spine owns all keys; copies of instances removed: {removed}"
@@ -175,11 +162,13 @@ impl MirrorRun {
         if self.no_keys && matches!(kind, OldKind::Etcd) {
             return Err(Failure::Usage("etcd has only keys: leave out --no-keys".into()));
         }
-        let (client, old) = (connection.lasting_client()?, self.old.open(kind, &self.url)?);
+        let (client, old) = (connection.lasting_client()?, self.old.open(kind, self.url)?);
         let is_chosen = self.no_keys || !self.prefix.is_empty();
         let settings = Settings {
             prefixes: is_chosen.then(|| self.prefix.into_iter().map(Into::into).collect()),
             overwrite: self.overwrite,
+            old_cluster: self.old_cluster,
+            export_dir: self.export_dir,
         };
         telemetry::init_logging(LogLevel::default(), LogFormat::default())
             .map_err(|error| Failure::Usage(error.to_string()))?;
@@ -195,35 +184,11 @@ impl MirrorRun {
     }
 }
 
-impl OldOptions {
-    fn open(self, kind: OldKind, url: &str) -> Result<OldRegistry, Failure> {
-        let read = |path: &Path| {
-            std::fs::read(path)
-                .map_err(|error| Failure::Usage(format!("can't read {}: {error}", path.display())))
-        };
-        let tls = TlsPem {
-            ca: self.old_ca_file.as_deref().map(read).transpose()?,
-            identity: match self.old_client_cert.zip(self.old_client_key) {
-                Some((certificate, key)) => Some([read(&certificate)?, read(&key)?].join(&b'\n')),
-                None => None,
-            },
-        };
-        let old = match kind {
-            OldKind::Consul => OldRegistry::consul(url, &tls, self.old_token)?,
-            OldKind::Etcd => OldRegistry::etcd(url, &tls, self.old_user.as_deref())?,
-        };
-        Ok(if self.no_services {
-            old.without_services()
-        } else {
-            old
-        })
-    }
-}
-
 async fn cut_over(
     client: Client,
     prefix: String,
     to: Option<KeyOwner>,
+    force: bool,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let to = to.map(|owner| match owner {
@@ -233,7 +198,7 @@ async fn cut_over(
     let outcome = progress::during(
         streams,
         "waiting for the mirror",
-        spine_mirror::cut_over(client, prefix.clone().into(), to),
+        spine_mirror::cut_over(client, prefix.clone().into(), to, force),
     )
     .await?;
     for note in outcome.notes {
@@ -304,13 +269,58 @@ struct MirrorReport {
     owners: std::collections::BTreeMap<String, &'static str>,
     cutover: Option<String>,
     problems: Vec<String>,
+    /// Name of the cluster from which the copies are.
+    old_cluster: Option<String>,
+    held: Vec<HeldPlan>,
+}
+
+/// Deletions that wait for a confirmation.
+#[derive(Serialize)]
+pub(super) struct HeldPlan {
+    plan: String,
+    summary: String,
+    confirmed: bool,
+}
+
+impl HeldPlan {
+    pub(super) fn all(status: &v1::MirrorStatus) -> Vec<Self> {
+        let held = status.safeguards.iter().filter(|held| !held.plan.is_empty());
+        held.map(|held| Self {
+            plan: held.plan.clone(),
+            summary: held.summary.clone(),
+            confirmed: held.confirmed,
+        })
+        .collect()
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let Self {
+            plan,
+            summary,
+            confirmed,
+        } = self;
+        if *confirmed {
+            format!("{summary}; confirmed, and waiting for the mirror")
+        } else {
+            format!("{summary}; to delete them, run `spine mirror confirm {plan}`")
+        }
+    }
 }
 
 impl MirrorReport {
     fn of(status: v1::MirrorStatus) -> Self {
         let prefix = |row: &v1::PrefixOwner| String::from_utf8_lossy(&row.prefix).into_owned();
         let owners = status.owners.iter();
+        let is_cluster = |row: &&v1::MirrorSafeguard| {
+            matches!(row.subject, Some(v1::mirror_safeguard::Subject::Cluster(_)))
+        };
         Self {
+            old_cluster: status
+                .safeguards
+                .iter()
+                .find(is_cluster)
+                .map(|row| row.summary.clone()),
+            held: HeldPlan::all(&status),
             owners: owners
                 .map(|row| (prefix(row), if row.spine { "spine" } else { "old" }))
                 .collect(),
@@ -340,6 +350,8 @@ impl Report for MirrorReport {
                 .iter()
                 .map(|prefix| Fact::new("cutover under way", &format!("{prefix:?}"))),
         );
+        facts.extend(self.old_cluster.iter().map(|name| Fact::new("old cluster", name)));
+        facts.extend(self.held.iter().map(|held| Fact::new("held", &held.describe())));
         facts.extend(self.problems.iter().map(|problem| Fact::new("problem", problem)));
         facts
     }

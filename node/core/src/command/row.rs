@@ -98,7 +98,7 @@ impl Command {
             Self::KeysRestore(restore) => ("keys_restore", restore.rules(), Always, None),
             // A root whose key was stolen must be replaceable in a full cluster, too.
             Self::Ca(_) => ("ca", MESH_RULES, Never, None),
-            Self::Mirror(update) => ("mirror", 6, Growth::of(update.grows()), None),
+            Self::Mirror(update) => ("mirror", update.rules(), Growth::of(update.grows()), None),
             Self::NestedTxn(txn) => ("nested_txn", ETCD_RULES, Growth::of(txn.grows()), None),
             Self::Etcd(EtcdUpdate::GrantLongLease(_)) => ("lease_grant", ETCD_RULES, Always, None),
             // Operators must be able to log in to a full cluster, and to administer it.

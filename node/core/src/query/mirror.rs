@@ -1,4 +1,4 @@
-//! Query of the mirror's record.
+//! Queries of the mirror's record and safeguards.
 
 use std::sync::Arc;
 
@@ -6,8 +6,10 @@ use super::{Answer, Query};
 use crate::{
     access::{Access, Need, Reader, Resource},
     event::Topic,
-    mirror::Mirror,
+    mirror::{Mirror, Safeguards},
+    rules::MIRROR_KEEPS_SAFEGUARDS,
     state::State,
+    time::Time,
 };
 
 /// Record of the mirror, if a registry is mirrored.
@@ -31,6 +33,36 @@ impl Query for MirrorStatus {
             mirror: mirror.clone(),
             is_running: state.running_mirror().is_some(),
         });
+        Answer::new(state, vec![Topic::All], view)
+    }
+
+    fn restrict(&self, view: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        reader.require(Need::unnamed(Access::Read, Resource::Operator))?;
+        Ok(view)
+    }
+}
+
+/// Safeguards of the mirror.
+#[derive(Clone, Copy, Debug)]
+pub struct MirrorSafeguards;
+
+/// Safeguards of the mirror, with the time by which it counts deletions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SafeguardsView {
+    /// Stored safeguards. `None` while the rules in force can't store them.
+    pub safeguards: Option<Arc<Safeguards>>,
+    /// Cluster time.
+    pub time: Time,
+}
+
+impl Query for MirrorSafeguards {
+    type Value = SafeguardsView;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let view = SafeguardsView {
+            safeguards: (state.rules() >= MIRROR_KEEPS_SAFEGUARDS).then(|| state.mirror_safeguards().clone()),
+            time: state.time(),
+        };
         Answer::new(state, vec![Topic::All], view)
     }
 

@@ -8,7 +8,7 @@ use crate::{
     etcd::EtcdCluster,
     id::{Index, NodeName},
     mesh::CaState,
-    mirror::Mirror,
+    mirror::{Mirror, Safeguards},
     tagged::tagged_fields,
     time::{Time, Ttl},
 };
@@ -34,5 +34,7 @@ tagged_fields! {
         etcd: Arc<EtcdCluster> => Etcd,
         /// Service to which the present hold is limited. Since rules 8.
         held_service: Option<HeldService> => HeldService,
+        /// Safeguards of the mirror.
+        mirror_safeguards: Arc<Safeguards> => MirrorSafeguards,
     }
 }

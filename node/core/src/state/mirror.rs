@@ -7,12 +7,16 @@ use super::State;
 use crate::{
     access::{Access, NamePattern, Needs, Resource},
     catalog::Instance,
+    codec,
     command::{Command, Status, Txn, TxnOp},
     event::Change,
     id::{InstanceKey, Key, LeaseId},
     kv::KeyRange,
     limits,
-    mirror::{Cutover, Mirror, MirrorStart, MirrorUpdate, NODE_PREFIX, ORIGIN_MARK, Ownership, Side},
+    mirror::{
+        Cutover, Mirror, MirrorStart, MirrorUpdate, NODE_PREFIX, ORIGIN_MARK, Ownership, Safeguard,
+        Safeguards, Side, Subject,
+    },
     outcome::{Outcome, Rejection},
     query::Endpoint,
     writer::Writer,
@@ -22,6 +26,10 @@ impl State {
     /// Record of the mirror. `None` if no registry is mirrored.
     pub(crate) fn mirror(&self) -> Option<&Arc<Mirror>> {
         self.late.mirror.as_ref()
+    }
+
+    pub(crate) fn mirror_safeguards(&self) -> &Arc<Safeguards> {
+        &self.late.mirror_safeguards
     }
 
     /// Record of the mirror, if one holds the lock.
@@ -53,7 +61,7 @@ impl State {
                 mirror.notes.clone_from(notes);
                 Some(mirror)
             }
-            MirrorUpdate::BeginCutover(cutover) => {
+            MirrorUpdate::BeginCutover(cutover) | MirrorUpdate::ForceCutover(cutover) => {
                 let missing = || conflict("no mirror runs: start `spine mirror consul|etcd URL` first");
                 let mut mirror = self.running_mirror().ok_or_else(missing)?.clone();
                 begin_cutover(&mut mirror.ownership, cutover)?;
@@ -74,6 +82,15 @@ impl State {
                 return Err(conflict("the mirror still runs: stop it first"));
             }
             MirrorUpdate::End => None,
+            MirrorUpdate::Remember {
+                lease,
+                subject,
+                safeguard,
+            } => {
+                self.mirror_of(*lease)?;
+                return self.remember(subject, safeguard);
+            }
+            MirrorUpdate::Confirm { subject, plan } => return self.confirm(subject, plan),
         };
         if next
             .as_ref()
@@ -84,7 +101,53 @@ impl State {
                 limits::MIRROR_PREFIXES_MAX,
             ));
         }
+        match &next {
+            Some(next) => {
+                let safeguards = Arc::make_mut(&mut self.late.mirror_safeguards);
+                safeguards.is_cutover_forced |= matches!(update, MirrorUpdate::ForceCutover(_));
+                safeguards.is_cutover_forced &= next.ownership.cutover.is_some();
+            }
+            None => self.late.mirror_safeguards = Arc::default(),
+        }
         self.late.mirror = next.map(Arc::new);
+        Ok(Outcome::MirrorUpdated)
+    }
+
+    fn remember(&mut self, subject: &Subject, safeguard: &Safeguard) -> Result<Outcome, Rejection> {
+        let mut next = Safeguards::clone(&self.late.mirror_safeguards);
+        let before = if *safeguard == Safeguard::default() {
+            next.by_subject.remove(subject)
+        } else {
+            next.by_subject.insert(subject.clone(), safeguard.clone())
+        };
+        if before.is_none_or(|before| before.plan != safeguard.plan) {
+            next.confirmed.remove(subject);
+        }
+        // One for each prefix, the cluster and the catalog.
+        let count_max = limits::MIRROR_PREFIXES_MAX + 2;
+        if next.by_subject.len() > count_max {
+            return Err(Rejection::too_many("safeguards of the mirror", count_max));
+        }
+        let (size, limit) = (
+            codec::encoded_len(&next.by_subject),
+            limits::MIRROR_SAFEGUARDS_BYTES_MAX as u64,
+        );
+        if size > limit {
+            let what = "the mirror's memory".into();
+            return Err(Rejection::TooLarge { what, size, limit });
+        }
+        self.late.mirror_safeguards = Arc::new(next);
+        Ok(Outcome::MirrorUpdated)
+    }
+
+    fn confirm(&mut self, subject: &Subject, plan: &str) -> Result<Outcome, Rejection> {
+        let held = self.late.mirror_safeguards.by_subject.get(subject);
+        if held.and_then(|held| held.plan.as_deref()) != Some(plan) {
+            return Err(conflict(format!("no plan {plan:?} is held; it may have changed")));
+        }
+        Arc::make_mut(&mut self.late.mirror_safeguards)
+            .confirmed
+            .insert(subject.clone());
         Ok(Outcome::MirrorUpdated)
     }
 

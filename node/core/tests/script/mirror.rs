@@ -4,14 +4,14 @@ use std::error::Error;
 
 use goldenscript::ArgumentConsumer;
 use spine_core::{
-    LeaseId, MirrorView,
-    mirror::{Cutover, MirrorStart, MirrorUpdate, Side},
+    LeaseId, MirrorView, SafeguardsView,
+    mirror::{Cutover, MirrorStart, MirrorUpdate, Safeguard, Side, Subject},
 };
 
 use super::parse::pos;
 
-/// Parses `start PREFIX…`, `copy OPERATION…`, `report`, `begin PREFIX`, `finish PREFIX` or `end`. The lease is 1 unless `by`
-/// names another one.
+/// Parses `start PREFIX…`, `copy OPERATION…`, `report`, `begin PREFIX`, `force PREFIX`, `finish PREFIX`, `end`,
+/// `remember SUBJECT` or `confirm SUBJECT PLAN`. The lease is 1 unless `by` names another one.
 pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Box<dyn Error>> {
     let lease = LeaseId(args.take_key("by").unwrap_or("1").parse()?);
     let notes = args.take_key("note").map(Into::into).into_iter().collect();
@@ -40,8 +40,30 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Bo
             notes,
         },
         "end" => MirrorUpdate::End,
+        "force" => MirrorUpdate::ForceCutover(cutover(args)?),
+        "remember" => MirrorUpdate::Remember {
+            lease,
+            subject: subject(pos(args)?),
+            safeguard: Safeguard {
+                memory: args.take_key("memory").unwrap_or_default().to_owned().into(),
+                plan: args.take_key("plan").map(Into::into),
+                summary: args.take_key("summary").unwrap_or_default().into(),
+            },
+        },
+        "confirm" => MirrorUpdate::Confirm {
+            subject: subject(pos(args)?),
+            plan: pos(args)?.into(),
+        },
         other => return Err(format!("a mirror has no request {other:?}").into()),
     })
+}
+
+fn subject(word: &str) -> Subject {
+    match word {
+        "cluster" => Subject::Cluster,
+        "catalog" => Subject::Catalog,
+        prefix => Subject::Keys(prefix.to_owned().into()),
+    }
 }
 
 fn cutover(args: &mut ArgumentConsumer<'_>) -> Result<Cutover, Box<dyn Error>> {
@@ -61,4 +83,9 @@ pub(super) fn show(MirrorView { mirror, is_running }: &MirrorView) -> String {
         "running={is_running} synced={synced:?} notes={:?} {:?}",
         mirror.notes, mirror.ownership
     )
+}
+
+pub(super) fn show_safeguards(view: &SafeguardsView) -> String {
+    let shown = view.safeguards.as_ref().map(|all| format!("{all:?}"));
+    shown.unwrap_or_else(|| "not kept".into())
 }

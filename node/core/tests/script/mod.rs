@@ -315,6 +315,7 @@ impl Script {
                 .value
                 .as_ref()
                 .map_or("none".into(), mirror::show),
+            "mirror-safeguards" => mirror::show_safeguards(&spine_core::MirrorSafeguards.ask(state).value),
             "members" => show::answer(&Members.ask(state), |all| show::lines(all, show::member)),
             "roots" => show::answer(&CaRoots.ask(state), |all| {
                 show::lines(all, |root| {

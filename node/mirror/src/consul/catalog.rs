@@ -10,13 +10,17 @@ use futures::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 use serde_json::json;
 use spine_client::proto as v1;
+use spine_core::access::Need;
 
-use super::{Consul, escaped};
+use super::{Consul, escaped, rights::TokenRules};
 use crate::{
-    Result,
+    Error, Result,
     services::{CHECK_NAME, Catalog, Hint, Instance},
 };
 
@@ -32,6 +36,21 @@ type TagsByService = BTreeMap<String, Option<BTreeSet<String>>>;
 
 #[async_trait]
 impl Catalog for Consul {
+    async fn check_reads(&self, needs: &[Need]) -> Result<()> {
+        if self.check_needs(needs).await? != TokenRules::Unknown {
+            return Ok(());
+        }
+        for list in [SERVICES, NODES] {
+            if self.read::<IgnoredAny>(list).await?.is_filtered {
+                return Err(Error::Unusable(
+                    "the token may not read all services and nodes; give it that right, or add --no-services"
+                        .into(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
     async fn services(&self) -> Result<Vec<String>> {
         let services: TagsByService = self.read(SERVICES).await?.value;
         Ok(services.into_keys().collect())

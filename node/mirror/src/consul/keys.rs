@@ -3,16 +3,19 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
-use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use spine_core::Key;
+use spine_core::{
+    Key, KeyRange,
+    access::{Access, Need},
+};
 
 use super::{Answer, Consul, escaped};
 use crate::{
     Error, Result,
-    http::{self, from_base64, to_base64},
-    keys::{Content, Entry, KeyStore, Keys, Listing, OldKeyStore, Update, Write, quoted, rule_name},
+    http::{from_base64, to_base64},
+    identity::Identity,
+    keys::{Content, Entry, KeyStore, Keys, Listing, OldKeyStore, Update, Write, probe, quoted, rule_name},
 };
 
 #[derive(Deserialize)]
@@ -43,6 +46,13 @@ impl KeyStore for Consul {
             position: answer.index,
             keys: keys(answer)?,
         })
+    }
+
+    async fn check_reads(&self, prefixes: &[Key]) -> Result<()> {
+        let need = |prefix: &Key| Need::keys(Access::Read, &KeyRange::prefix(prefix.clone()));
+        self.check_needs(&prefixes.iter().map(need).collect::<Vec<_>>())
+            .await
+            .map(drop)
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Entry>> {
@@ -87,6 +97,34 @@ impl KeyStore for Consul {
 
 #[async_trait]
 impl OldKeyStore for Consul {
+    async fn identity(&self) -> Result<Identity> {
+        // A cluster may have no CA, and a token may not see the servers.
+        let optional = |path: &'static str| async move {
+            match self.fetch::<Value>(path).await {
+                Err(Error::Refused { .. }) => Ok(Value::Null),
+                fetched => fetched,
+            }
+        };
+        let (roots, servers, addresses) = tokio::try_join!(
+            optional("/v1/connect/ca/roots"),
+            optional("/v1/catalog/service/consul"),
+            self.fetch::<Option<_>>("/v1/status/peers")
+        )?;
+        let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+        let servers = servers.as_array().into_iter().flatten();
+        Ok(Identity {
+            id: text(&roots["TrustDomain"]).into_iter().collect(),
+            servers: servers.filter_map(|server| text(&server["ID"])).collect(),
+            addresses: addresses.unwrap_or_default(),
+        })
+    }
+
+    async fn position(&self, prefix: &Key) -> Result<u64> {
+        // The index of a list falls when Consul drops its tombstones. That of a missing key is the index of all keys.
+        let path = format!("/v1/kv/{}?consistent", escaped(&probe(prefix)));
+        Ok(self.read::<Vec<KeyWire>>(&path).await?.index)
+    }
+
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
         match self.switch_policy(prefix, is_allowed).await {
             // Consul has no access control, or the token may not manage it.
@@ -116,13 +154,12 @@ impl OldKeyStore for Consul {
 impl Consul {
     /// Changes the policy of a prefix. A policy with any further rule isn't the mirror's, and stays as it is.
     async fn switch_policy(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
-        let policies: Vec<NamedWire> =
-            http::json(self.request(Method::GET, "/v1/acl/policies").send().await?).await?;
+        let policies: Vec<NamedWire> = self.fetch("/v1/acl/policies").await?;
         let Some(found) = policies.iter().find(|policy| policy.name == rule_name(prefix)) else {
             return Ok(false);
         };
         let path = format!("/v1/acl/policy/{}", found.id);
-        let mut policy: Value = http::json(self.request(Method::GET, &path).send().await?).await?;
+        let mut policy: Value = self.fetch(&path).await?;
         let compact = |rules: &str| rules.split_whitespace().collect::<String>();
         let present = compact(policy["Rules"].as_str().unwrap_or_default());
         if present != compact(&rules(prefix, !is_allowed)) {

@@ -2,6 +2,8 @@
 
 mod catalog;
 mod keys;
+mod policy;
+mod rights;
 
 use std::time::Duration;
 
@@ -50,6 +52,11 @@ impl Consul {
         // The connection is used again only if the body was read.
         http::successful(response).await?.bytes().await?;
         Ok(())
+    }
+
+    /// Reads something that is no list of rows with an index.
+    async fn fetch<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        http::json(self.request(Method::GET, path).send().await?).await
     }
 
     async fn read<T: DeserializeOwned + Default>(&self, path: &str) -> Result<Answer<T>> {

@@ -1,45 +1,72 @@
 //! Keeps the keys under one prefix equal on both sides, and carries out the cutovers there.
 //!
 //! One task does all of it, step by step, so no write of the mirror is under way while it reads or compares.
+//!
+//! A deletion passes three checks: the [inspector](crate::inspector) finds the right cluster and all rights, the
+//! [guard](super::guard) admits it, and the owner says that this very key is gone. A list leaves out what a credential may not
+//! read, but a read of one key fails.
+
+mod cutover;
+#[cfg(test)]
+mod property;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, future::try_join_all};
 use spine_core::{
     Key,
-    mirror::{Cutover, Ownership, Side},
+    mirror::{Cutover, Ownership, Side, Subject},
 };
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval},
+};
 
 use super::{
-    Changes, Entry, KeyStore, OldKeyStore, Update, Write,
+    Changes, Content, Entry, KeyStore, OldKeyStore, SpineKeyStore, Update, Write,
+    export::Exports,
+    guard::Guard,
     plan::{self, KnownKeys, Verdict},
-    quoted, rule_name,
+    quoted,
 };
 use crate::{
     Error, Result,
     condition::Condition,
-    pair::{Pair, SIDES},
-    spine::Spine,
+    inspector::{Age, CHECK_INTERVAL, Inspector},
+    pair::{self, Pair, SIDES},
+    record::{Record, Slot},
 };
 
 /// Requests that are sent to a registry at the same time.
 const REQUESTS_AT_ONCE: usize = 8;
-/// Comparisons after which a cutover is given up, if each has found new changes.
-const COMPARISONS_MAX: usize = 5;
+/// Revisions by which the guard's revision may lag. Spine keeps a hundred times as many by default.
+const REVISION_LAG: u64 = 1_000;
+/// Beginning of the note about late writes.
+pub(crate) const LATE_WRITES: &str = "late writes in the old registry";
+
+/// Everything that the copiers of keys share.
+#[derive(Clone, Copy)]
+pub(crate) struct Stores<'a> {
+    pub(crate) old: &'a dyn OldKeyStore,
+    pub(crate) spine: &'a dyn SpineKeyStore,
+    pub(crate) inspector: &'a Inspector<'a>,
+    pub(crate) exports: &'a dyn Exports,
+}
 
 /// Copier of the keys under one prefix.
 pub(crate) struct KeyCopier<'a> {
     root: &'a Key,
-    old: &'a dyn OldKeyStore,
-    spine: &'a Spine,
-    condition: &'a Condition,
+    stores: Stores<'a>,
     ownership: Ownership,
     known: KnownKeys,
+    guard: Guard,
+    slot: Slot<'a>,
     /// True once both sides were read. Before that, a late write looks like an outdated copy.
     has_read: bool,
+    /// True if every key of the root was judged since the last error.
+    is_complete: bool,
     /// Keys that aren't copied, because they are locked or leased.
-    held: BTreeSet<Key>,
+    locked: BTreeSet<Key>,
     /// Keys that the other side can't store, with the reason.
     unfit: BTreeMap<Key, &'static str>,
     /// Number of late writes, and the key of the last one.
@@ -50,94 +77,184 @@ pub(crate) struct KeyCopier<'a> {
 struct Pass {
     positions: Pair<u64>,
     compared: usize,
-    written: usize,
+    /// Number of keys that were copied or deleted, or had changed since the list.
+    changed: usize,
 }
 
 impl<'a> KeyCopier<'a> {
-    pub(crate) fn new(
-        root: &'a Key,
-        old: &'a dyn OldKeyStore,
-        spine: &'a Spine,
-        condition: &'a Condition,
-    ) -> Self {
+    /// Creates a copier. `has_earlier_copies` is true if an earlier mirror has worked under this root.
+    pub(crate) fn new(root: &'a Key, stores: Stores<'a>, record: &Record, has_earlier_copies: bool) -> Self {
+        let subject = Subject::Keys(root.clone());
         Self {
             root,
-            old,
-            spine,
-            condition,
+            stores,
             ownership: Ownership::default(),
             known: KnownKeys::default(),
+            guard: Guard::new(record.memory(&subject), has_earlier_copies),
+            slot: Slot::new(stores.spine, subject),
             has_read: false,
-            held: BTreeSet::new(),
+            is_complete: false,
+            locked: BTreeSet::new(),
             unfit: BTreeMap::new(),
             late_writes: (0, Key::new()),
         }
     }
 
-    /// Copies until it is dropped. `cutovers` wakes it when a cutover may be waiting.
-    pub(crate) async fn run(mut self, mut cutovers: watch::Receiver<()>) {
+    /// Copies until it is dropped. `requests` wakes it when a cutover or a confirmation may be waiting.
+    pub(crate) async fn run(mut self, condition: &Condition, mut requests: watch::Receiver<()>) {
         loop {
-            if let Err(error) = self.copy_until_cutover(&mut cutovers).await {
-                self.condition.failed(error).await;
+            if let Err(error) = self.copy_until_cutover(condition, &mut requests).await {
+                self.is_complete = false;
+                condition.failed(error).await;
             }
         }
     }
 
-    async fn copy_until_cutover(&mut self, cutovers: &mut watch::Receiver<()>) -> Result<()> {
-        if let Some(cutover) = self.read_ownership().await? {
-            return self.cut_over(&cutover).await;
-        }
-        self.set_access_rules(self.root).await?;
-        let mut pass = self.catch_up(self.root).await?;
-        if pass.written > 0 {
-            tracing::info!("{} keys under {} were copied", pass.written, quoted(self.root));
-            // Otherwise the watches would begin with all of these writes.
-            pass = self.catch_up(self.root).await?;
-        }
-        let [mut old, mut spine] = SIDES.map(|side| self.store(side).follow(self.root, pass.positions[side]));
+    async fn copy_until_cutover(
+        &mut self,
+        condition: &Condition,
+        requests: &mut watch::Receiver<()>,
+    ) -> Result<()> {
+        let Some(positions) = self.begin().await? else {
+            return Ok(());
+        };
+        let [mut old, mut spine] = SIDES.map(|side| self.store(side).follow(self.root, positions[side]));
+        let mut checks = interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            self.condition.synced(self.notes());
+            if self.guard.plan().is_some() {
+                condition.holding(self.notes());
+            } else {
+                condition.synced(self.notes());
+            }
             tokio::select! {
                 Some(update) = old.next() => self.handle(Side::Old, update?).await?,
                 Some(update) = spine.next() => self.handle(Side::Spine, update?).await?,
-                Ok(()) = cutovers.changed() => if self.read_ownership().await?.is_some() {
+                _ = checks.tick() => self.check().await?,
+                Ok(()) = requests.changed() => if self.take_requests().await? {
                     return Ok(());
                 },
             }
         }
     }
 
-    /// Reads the owners, and returns the cutover that waits for this copier.
-    async fn read_ownership(&mut self) -> Result<Option<Cutover>> {
-        self.ownership = self.spine.ownership().await?;
-        Ok(self
-            .ownership
-            .cutover
-            .clone()
-            .filter(|cutover| cutover.prefix.starts_with(self.root)))
+    /// Catches up, and returns the positions from which to follow. Returns `None` after a cutover that was waiting.
+    async fn begin(&mut self) -> Result<Option<Pair<u64>>> {
+        let record = self.read_record().await?;
+        if let Some(cutover) = self.cutover().cloned() {
+            self.cut_over(&cutover, record.safeguards.is_cutover_forced)
+                .await?;
+            return Ok(None);
+        }
+        self.set_access_rules(self.root).await?;
+        let mut pass = self.catch_up(self.root).await?;
+        if pass.changed > 0 {
+            // Otherwise the watches would begin with all of these writes.
+            pass = self.catch_up(self.root).await?;
+        }
+        Ok(Some(pass.positions))
+    }
+
+    /// Carries out a confirmed plan. Returns true if a cutover waits.
+    async fn take_requests(&mut self) -> Result<bool> {
+        let record = self.read_record().await?;
+        if let Some(id) = record.confirmed(&self.slot.subject) {
+            let released = self.guard.confirm(id);
+            self.copy(released).await?;
+        }
+        Ok(self.cutover().is_some())
+    }
+
+    async fn read_record(&mut self) -> Result<Record> {
+        let record = self.stores.spine.record().await?;
+        self.ownership.clone_from(&record.ownership);
+        Ok(record)
+    }
+
+    /// Cutover that waits for this copier.
+    fn cutover(&self) -> Option<&Cutover> {
+        let cutover = self.ownership.cutover.as_ref();
+        cutover.filter(|cutover| cutover.prefix.starts_with(self.root))
+    }
+
+    /// Repeats the checks, and keeps the guard's revision within Spine's history.
+    async fn check(&mut self) -> Result<()> {
+        self.inspect(Age::Recent).await?;
+        let mut owners = self.ownership.owners.iter();
+        if owners.any(|(prefix, owner)| *owner == Side::Spine && prefix.starts_with(self.root)) {
+            let revision = self.stores.spine.revision(self.root).await?;
+            if revision > self.guard.memory.revision + REVISION_LAG {
+                self.guard.memory.revision = revision;
+            }
+        }
+        self.save().await
+    }
+
+    async fn inspect(&mut self, age: Age) -> Result<()> {
+        let checked = self.stores.inspector.check_keys(age).await;
+        if matches!(checked, Err(Error::Conflict(_))) {
+            // The last updates may have come from the other cluster already.
+            self.forget();
+        }
+        if self.guard.enter(checked?) {
+            self.forget();
+            return Err(Error::Unusable(
+                "it was restored or replaced, so all keys are read again".into(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Forgets what was read. A difference to it wouldn't prove that a client has deleted a key.
+    fn forget(&mut self) {
+        self.known = KnownKeys::default();
+        self.guard = Guard::new(Some(self.guard.memory.clone()), true);
+        (self.has_read, self.is_complete) = (false, false);
+    }
+
+    async fn save(&mut self) -> Result<()> {
+        let plan = self.guard.plan().map(|plan| plan.id.as_str());
+        self.slot
+            .save(&self.guard.memory, plan, self.guard.summary())
+            .await
     }
 
     /// Reads a prefix on both sides, and copies what differs.
     async fn catch_up(&mut self, prefix: &Key) -> Result<Pass> {
+        let is_complete = std::mem::take(&mut self.is_complete) || prefix == self.root;
+        let listings = [
+            self.stores.old.list(prefix).await?,
+            self.stores.spine.list(prefix).await?,
+        ];
+        self.inspect(Age::Fresh).await?;
         let mut positions = Pair::default();
-        for side in SIDES {
-            let listing = self.store(side).list(prefix).await?;
+        for (side, listing) in SIDES.into_iter().zip(listings) {
             positions[side] = listing.position;
             self.learn(side, self.known.news(side, prefix, Update::All(listing.keys)));
         }
         self.has_read |= prefix == self.root;
-        self.held.retain(|key| !key.starts_with(prefix));
+        self.locked.retain(|key| !key.starts_with(prefix));
         self.unfit.retain(|key, _| !key.starts_with(prefix));
         let keys = self.known.names(prefix);
+        self.guard.settle_absent(prefix, &keys);
+        let (compared, Written { copied, changed }) = (keys.len(), self.copy(keys).await?);
+        if copied > 0 {
+            tracing::info!("{copied} keys under {} were copied", quoted(prefix));
+        }
+        self.is_complete = is_complete;
         Ok(Pass {
             positions,
-            compared: keys.len(),
-            written: self.copy(keys).await?,
+            compared,
+            changed,
         })
     }
 
     async fn handle(&mut self, side: Side, update: Update) -> Result<()> {
         let mut news = self.known.news(side, self.root, update);
+        if news.is_empty() {
+            return Ok(());
+        }
+        self.inspect(Age::Recent).await?;
         // The update may be older than the mirror's last write of a copy, so a copy that seems changed is read again.
         let copies: Vec<_> = news
             .keys()
@@ -165,112 +282,155 @@ impl<'a> KeyCopier<'a> {
             }
         }
         for (key, entry) in changes {
+            if entry.is_none() && self.known.has(side, &key) && self.ownership.owner(&key) == Some(side) {
+                self.guard.witness(key.clone());
+            }
             self.known.set(side, key, entry);
         }
     }
 
-    /// Writes the outdated copies of these keys, and returns their number.
-    async fn copy(&mut self, keys: BTreeSet<Key>) -> Result<usize> {
+    /// Writes the outdated copies of these keys.
+    async fn copy(&mut self, keys: BTreeSet<Key>) -> Result<Written> {
         let mut writes = Pair::<Vec<Write>>::default();
-        for key in keys {
-            self.held.remove(&key);
-            self.unfit.remove(&key);
-            match self.known.judge(&self.ownership, &key) {
-                Verdict::Equal => {}
-                Verdict::Held => self.held.extend([key]),
-                Verdict::Outdated(side, content) => {
-                    match content
-                        .as_ref()
-                        .and_then(|content| self.store(side).objection(&key, content))
-                    {
-                        Some(reason) => self.unfit.extend([(key, reason)]),
-                        None => writes[side].push((key, content)),
-                    }
-                }
-            }
+        let deletions = self.judge(keys, &mut writes);
+        if !deletions.is_empty() {
+            self.inspect(Age::Fresh).await?;
         }
+        self.consult_history(&deletions).await?;
+        let now = self.stores.spine.now();
+        let allowed = self.guard.admit(deletions, &self.known, &self.ownership, now);
+        let present = self.find_present(&allowed).await?;
+        self.judge(present.clone(), &mut writes);
+        let copied = writes.old.len() + writes.spine.len();
+        let changed = copied + allowed.len();
+        for (side, key) in allowed.into_iter().filter(|(_, key)| !present.contains(key)) {
+            self.guard.count(&key, &self.ownership, now);
+            writes[side].push((key, None));
+        }
+        if !writes.old.is_empty() && !self.guard.memory.is_exported {
+            self.export().await?;
+        }
+        if writes
+            .old
+            .iter()
+            .any(|(key, content)| content.is_none() || !self.known.has(Side::Old, key))
+        {
+            self.guard.memory.revision = self.stores.spine.revision(self.root).await?;
+        }
+        // The count is durable before the deletions are sent, so no crash resets it.
+        self.guard.review(self.expects_unproven());
+        self.save().await?;
         for side in SIDES {
-            for batches in plan::batches(&writes[side]).chunks(REQUESTS_AT_ONCE) {
-                try_join_all(batches.iter().map(|batch| self.store(side).write(batch))).await?;
-                for (key, content) in batches.concat() {
-                    self.known.set(side, key, content.map(Entry::Plain));
-                }
-            }
+            self.write(side, &writes[side]).await?;
         }
-        Ok(writes.old.len() + writes.spine.len())
+        Ok(Written { copied, changed })
     }
 
-    /// Completes a cutover. After an error it is given up, so that clients can write again.
-    async fn cut_over(&mut self, cutover: &Cutover) -> Result<()> {
-        let mut notes = Vec::new();
-        let prepared = self.prepare_cutover(cutover, &mut notes).await;
-        notes.extend(prepared.as_ref().err().map(Error::to_string));
-        tracing::info!("cutover of {}: {}", quoted(&cutover.prefix), notes.join("; "));
-        self.spine.finish_cutover(cutover, prepared.is_ok(), notes).await
-    }
-
-    /// Stops the writes in the old registry, and catches up until a comparison finds no difference.
-    async fn prepare_cutover(
-        &mut self,
-        Cutover { prefix, to }: &Cutover,
-        notes: &mut Vec<String>,
-    ) -> Result<()> {
-        let has_rule = self.set_access_rules(prefix).await?;
-        notes.push(match to {
-            Side::Old => "Spine refuses writes".to_owned(),
-            Side::Spine if has_rule => format!("the old registry refuses writes that rest on {}", rule_name(prefix)),
-            Side::Spine => format!(
-                "can't make the old registry refuse writes, so late ones are reported and undone. To refuse them, {}",
-                self.old.rule_advice(prefix)
-            ),
-        });
-        for _ in 0..COMPARISONS_MAX {
-            let pass = self.catch_up(prefix).await?;
-            if let Some((key, reason)) = self.unfit.iter().find(|(key, _)| key.starts_with(prefix)) {
-                return Err(Error::Conflict(format!(
-                    "{} can't be copied: {reason}",
-                    quoted(key)
-                )));
+    /// Adds the puts that these keys need to `writes`. Returns the deletions, each with the side that has the key.
+    fn judge(&mut self, keys: BTreeSet<Key>, writes: &mut Pair<Vec<Write>>) -> Vec<(Side, Key)> {
+        let mut deletions = Vec::new();
+        for key in keys {
+            self.locked.remove(&key);
+            self.unfit.remove(&key);
+            let verdict = self.known.judge(&self.ownership, &key);
+            if !matches!(verdict, Verdict::Outdated(_, None)) {
+                self.guard.settle(&key);
             }
-            if pass.written == 0 {
-                let held: Vec<_> = self.held.iter().filter(|key| key.starts_with(prefix)).collect();
-                notes.push(format!(
-                    "equal on both sides: {} keys",
-                    pass.compared - held.len()
-                ));
-                notes.extend(
-                    held.iter()
-                        .map(|key| format!("not copied, because it is locked or leased: {}", quoted(key))),
-                );
-                return Ok(());
+            match verdict {
+                Verdict::Equal => {}
+                Verdict::Held => self.locked.extend([key]),
+                Verdict::Outdated(side, None) => deletions.push((side, key)),
+                Verdict::Outdated(side, Some(content)) => match self.store(side).objection(&key, &content) {
+                    Some(reason) => self.unfit.extend([(key, reason)]),
+                    None => writes[side].push((key, Some(content))),
+                },
             }
         }
-        Err(Error::Conflict(
-            "clients keep changing keys in the old registry: stop them first".into(),
-        ))
+        deletions
     }
 
-    /// Sets the old registry's access rules for a prefix and for those within it. Returns true if the prefix itself has one.
-    async fn set_access_rules(&self, prefix: &Key) -> Result<bool> {
-        let mut has_rule = false;
-        for within in self.ownership.owners.keys() {
-            if within.starts_with(prefix) {
-                let is_allowed = self.ownership.is_writable(Side::Old, within);
-                has_rule |= self.old.allow_writes(within, is_allowed).await? && within == prefix;
+    /// Finds the keys that clients have deleted in Spine while no mirror was watching.
+    async fn consult_history(&mut self, deletions: &[(Side, Key)]) -> Result<()> {
+        let (spine, revision) = (self.stores.spine, self.guard.memory.revision);
+        let unknown: Vec<_> = deletions
+            .iter()
+            .filter(|(side, key)| *side == Side::Old && revision > 0 && self.guard.is_unknown(key))
+            .collect();
+        for deletions in unknown.chunks(REQUESTS_AT_ONCE) {
+            let answers = try_join_all(deletions.iter().map(|(_, key)| spine.had(key, revision))).await?;
+            for ((_, key), _) in deletions.iter().zip(answers).filter(|(_, had)| *had) {
+                self.guard.witness(key.clone());
             }
         }
-        Ok(has_rule)
+        Ok(())
+    }
+
+    /// Asks the owners for each key, and returns those that exist after all.
+    async fn find_present(&mut self, deletions: &[(Side, Key)]) -> Result<BTreeSet<Key>> {
+        // A name that a registry can't store can't be asked for either.
+        let can_ask = |(side, key): &&(Side, Key)| {
+            self.store(side.other())
+                .objection(key, &Content::default())
+                .is_none()
+        };
+        let asked: Vec<_> = deletions.iter().filter(can_ask).collect();
+        let mut present = BTreeSet::new();
+        for deletions in asked.chunks(REQUESTS_AT_ONCE) {
+            let entries = try_join_all(
+                deletions
+                    .iter()
+                    .map(|(side, key)| self.store(side.other()).get(key)),
+            )
+            .await?;
+            for ((side, key), entry) in deletions.iter().zip(entries).filter(|(_, entry)| entry.is_some()) {
+                self.known.set(side.other(), key.clone(), entry);
+                present.insert(key.clone());
+            }
+        }
+        Ok(present)
+    }
+
+    /// True if Spine has or may get keys that the old registry owns and lacks, beside the held ones.
+    fn expects_unproven(&self) -> bool {
+        let is_only_here =
+            |key: &Key| self.ownership.owner(key) == Some(Side::Old) && !self.known.has(Side::Old, key);
+        self.cutover().is_some() || self.locked.iter().any(is_only_here)
+    }
+
+    /// Exports the old registry's keys, and returns a note that names the file.
+    async fn export(&mut self) -> Result<String> {
+        let path = self.stores.exports.write(self.root, &self.known.0.old).await?;
+        self.guard.memory.is_exported = true;
+        let note = format!(
+            "the old registry's keys under {} are exported to {}",
+            quoted(self.root),
+            path.display()
+        );
+        tracing::info!("{note}");
+        Ok(note)
+    }
+
+    async fn write(&mut self, side: Side, writes: &[Write]) -> Result<()> {
+        for batches in plan::batches(writes).chunks(REQUESTS_AT_ONCE) {
+            try_join_all(batches.iter().map(|batch| self.store(side).write(batch))).await?;
+            let written = batches.concat();
+            let mut deleted = written.iter().filter(|(_, content)| content.is_none());
+            if let Some((first, _)) = deleted.next() {
+                let (count, side) = (1 + deleted.count(), pair::name(side));
+                tracing::info!("{count} keys were deleted in {side}, such as {}", quoted(first));
+            }
+            for (key, content) in written {
+                self.guard.settle(&key);
+                self.known.set(side, key, content.map(Entry::Plain));
+            }
+        }
+        Ok(())
     }
 
     /// Problems that an operator should know.
     fn notes(&self) -> Vec<String> {
         let (count, last) = &self.late_writes;
-        let late = (*count > 0).then(|| {
-            format!(
-                "late writes in the old registry: {count}, the last one to {}",
-                quoted(last)
-            )
-        });
+        let late = (*count > 0).then(|| format!("{LATE_WRITES}: {count}, the last one to {}", quoted(last)));
         let unfit = self.unfit.first_key_value().map(|(key, reason)| {
             format!(
                 "{} can't be copied, such as {}: {reason}",
@@ -278,13 +438,22 @@ impl<'a> KeyCopier<'a> {
                 quoted(key)
             )
         });
-        late.into_iter().chain(unfit).collect()
+        [unfit, self.slot.unstored_plan(), late]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     fn store(&self, side: Side) -> &'a dyn KeyStore {
         match side {
-            Side::Old => self.old,
-            Side::Spine => self.spine,
+            Side::Old => self.stores.old,
+            Side::Spine => self.stores.spine,
         }
     }
+}
+
+/// Numbers of the keys that one step has copied, and of all that it has found changed.
+struct Written {
+    copied: usize,
+    changed: usize,
 }

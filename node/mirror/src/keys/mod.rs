@@ -1,6 +1,8 @@
 //! Keys: each one is copied from its owner to the other side.
 
 pub(crate) mod copier;
+pub(crate) mod export;
+mod guard;
 pub(crate) mod plan;
 
 use std::collections::BTreeMap;
@@ -8,9 +10,12 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use spine_core::Key;
+use spine_core::{Key, mirror::Cutover};
 
-use crate::Result;
+use crate::{Result, identity::Identity, record::RecordStore};
+
+/// Name that nobody uses. A read of it shows rights and positions, and returns no data.
+pub(crate) const PROBE: &str = "spine-mirror-probe";
 
 /// Keys of one registry.
 #[async_trait]
@@ -18,7 +23,10 @@ pub(crate) trait KeyStore: Send + Sync {
     /// Reads all keys with a prefix at one moment, with every acknowledged write.
     async fn list(&self, prefix: &Key) -> Result<Listing>;
 
-    /// Reads one key, with every acknowledged write.
+    /// Fails unless the rules of the credential let it read every key with these prefixes.
+    async fn check_reads(&self, prefixes: &[Key]) -> Result<()>;
+
+    /// Reads one key, with every acknowledged write. Fails if the credential may not read it.
     async fn get(&self, key: &Key) -> Result<Option<Entry>>;
 
     /// Follows a prefix from the position of a listing. The stream misses nothing, or fails.
@@ -34,6 +42,12 @@ pub(crate) trait KeyStore: Send + Sync {
 /// Keys of the old registry, with its access control.
 #[async_trait]
 pub(crate) trait OldKeyStore: KeyStore {
+    /// Reads the marks of the cluster. It needs no right to keys.
+    async fn identity(&self) -> Result<Identity>;
+
+    /// Reads a number that never falls while the cluster keeps its data, with the right to read a prefix.
+    async fn position(&self, prefix: &Key) -> Result<u64>;
+
     /// Sets the [access rule](rule_name) of a prefix to write or to read. Returns false if the operator has created none.
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool>;
 
@@ -42,6 +56,19 @@ pub(crate) trait OldKeyStore: KeyStore {
 
     /// Names of the sessions or leases. They aren't copied.
     async fn sessions(&self) -> Result<Vec<String>>;
+}
+
+/// Keys of Spine, with their history and the mirror's record.
+#[async_trait]
+pub(crate) trait SpineKeyStore: KeyStore + RecordStore {
+    /// Reads the present revision, with the right to read a prefix.
+    async fn revision(&self, prefix: &Key) -> Result<u64>;
+
+    /// True if a key existed at a revision. False if that revision is compacted.
+    async fn had(&self, key: &Key, revision: u64) -> Result<bool>;
+
+    /// Completes a cutover, or gives it up.
+    async fn finish_cutover(&self, cutover: &Cutover, completes: bool, notes: Vec<String>) -> Result<()>;
 }
 
 /// State of a key that exists.
@@ -64,7 +91,7 @@ impl Entry {
 }
 
 /// Part of a key that is copied.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) value: Bytes,
     pub(crate) flags: u64,
@@ -98,6 +125,11 @@ pub(crate) fn rule_name(prefix: &[u8]) -> String {
         "" => "spine-mirror".to_owned(),
         words => format!("spine-mirror-{words}"),
     }
+}
+
+/// Key that nobody uses, with a prefix.
+pub(crate) fn probe(prefix: &Key) -> Key {
+    [prefix, PROBE.as_bytes()].concat().into()
 }
 
 /// Key in quotes, for messages.

@@ -69,6 +69,15 @@ impl KnownKeys {
         };
     }
 
+    pub(crate) fn has(&self, side: Side, key: &Key) -> bool {
+        self.0[side].contains_key(key)
+    }
+
+    /// Keys with a prefix on one side.
+    pub(crate) fn names_on(&self, side: Side, prefix: &Key) -> impl Iterator<Item = &Key> {
+        under(&self.0[side], prefix)
+    }
+
     /// Keys with a prefix that exist on either side.
     pub(crate) fn names(&self, prefix: &Key) -> BTreeSet<Key> {
         under(&self.0.old, prefix)

@@ -1,6 +1,7 @@
 //! Services: each instance is copied from the registry at which it is registered to the other one.
 
 pub(crate) mod copier;
+mod guard;
 pub(crate) mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,12 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use spine_client::proto as v1;
+use spine_core::access::{Access, Need, Resource};
 
 use crate::{Result, pair::Pair};
 
 /// Nodes and services of one registry.
 #[async_trait]
 pub(crate) trait Catalog: Send + Sync {
+    /// Fails unless the rules of the credential meet these needs to read services and nodes.
+    async fn check_reads(&self, needs: &[Need]) -> Result<()>;
+
     async fn services(&self) -> Result<Vec<String>>;
 
     async fn nodes(&self) -> Result<BTreeMap<String, v1::NodeDefinition>>;
@@ -34,6 +39,12 @@ pub(crate) trait Catalog: Send + Sync {
 pub(crate) type Catalogs<'a> = Pair<&'a dyn Catalog>;
 
 impl Catalogs<'_> {
+    /// Fails unless both credentials read all services and nodes.
+    pub(crate) async fn check_reads(&self) -> Result<()> {
+        let all = [Resource::Service, Resource::Node].map(|resource| Need::all(Access::Read, resource));
+        tokio::try_join!(self.old.check_reads(&all), self.spine.check_reads(&all)).map(drop)
+    }
+
     /// Names of the services on either side, in lower case.
     pub(crate) async fn services(&self) -> Result<BTreeSet<String>> {
         let (old, spine) = tokio::try_join!(self.old.services(), self.spine.services())?;

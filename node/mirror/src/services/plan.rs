@@ -16,7 +16,10 @@ use crate::pair::Pair;
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) register: Vec<Instance>,
-    pub(crate) remove: Vec<Instance>,
+    /// Copies whose client has registered on this side.
+    pub(crate) replaced: Vec<Instance>,
+    /// Copies whose original is gone. The [guard](super::guard) decides about them.
+    pub(crate) vanished: Vec<Instance>,
 }
 
 /// Plans the writes to one side.
@@ -48,7 +51,8 @@ pub(crate) fn plan(side: Side, found: &Pair<Vec<Instance>>) -> Plan {
             match wanted {
                 Some(wanted) if wanted == *present => {}
                 Some(wanted) => plan.register.push(wanted),
-                None => plan.remove.push(present.clone()),
+                None if registered.contains(&present.identity()) => plan.replaced.push(present.clone()),
+                None => plan.vanished.push(present.clone()),
             }
         }
     }
@@ -146,15 +150,20 @@ mod tests {
         }
     }
 
-    /// Planned writes to the old registry and to Spine, as `+NODE` and `-NODE`.
+    /// Planned writes to the old registry and to Spine, as `+NODE`, `-NODE` if replaced, and `?NODE` if vanished.
     fn writes(old: &[&Instance], spine: &[&Instance]) -> [String; 2] {
         let [old, spine] = [old, spine].map(|all| all.iter().copied().cloned().collect());
         let found = Pair { old, spine };
         crate::pair::SIDES.map(|side| {
-            let Plan { register, remove } = plan(side, &found);
+            let Plan {
+                register,
+                replaced,
+                vanished,
+            } = plan(side, &found);
             let registered = register.iter().map(|copy| format!("+{}", copy.node));
             registered
-                .chain(remove.iter().map(|copy| format!("-{}", copy.node)))
+                .chain(replaced.iter().map(|copy| format!("-{}", copy.node)))
+                .chain(vanished.iter().map(|copy| format!("?{}", copy.node)))
                 .collect()
         })
     }
@@ -166,7 +175,7 @@ mod tests {
         assert_eq!(writes(&[&a], &[&b]), ["+mirror-b", "+mirror-a"]);
         assert_eq!(writes(&[&a], &[&copy]), ["", ""]);
         assert_eq!(writes(&[&web("a", 1, Critical)], &[&copy]), ["", "+mirror-a"]);
-        assert_eq!(writes(&[], &[&copy]), ["", "-mirror-a"]);
+        assert_eq!(writes(&[], &[&copy]), ["", "?mirror-a"]);
     }
 
     #[test]

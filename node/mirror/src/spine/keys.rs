@@ -7,12 +7,12 @@ use spine_client::{
     Batch, KeyRange, Topic, WatchStream,
     proto::{self as v1, event::Change, txn_op::Op, update_mirror_request},
 };
-use spine_core::{Key, limits};
+use spine_core::{Key, limits, mirror::Cutover};
 
-use super::Spine;
+use super::{Spine, encode};
 use crate::{
-    Result,
-    keys::{Content, Entry, KeyStore, Keys, Listing, Update, Write},
+    Result, condition,
+    keys::{Content, Entry, KeyStore, Keys, Listing, SpineKeyStore, Update, Write, probe},
 };
 
 #[async_trait]
@@ -28,6 +28,14 @@ impl KeyStore for Spine {
             keys,
             position: header.unwrap_or_default().applied_index,
         })
+    }
+
+    async fn check_reads(&self, prefixes: &[Key]) -> Result<()> {
+        for prefix in prefixes {
+            // Spine refuses a page of a range unless the rules allow all of it.
+            self.first_page(KeyRange::Prefix(prefix.clone())).await?;
+        }
+        Ok(())
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Entry>> {
@@ -75,6 +83,47 @@ impl KeyStore for Spine {
             ..Default::default()
         };
         self.update(update_mirror_request::Update::Copy(txn)).await
+    }
+}
+
+#[async_trait]
+impl SpineKeyStore for Spine {
+    async fn revision(&self, prefix: &Key) -> Result<u64> {
+        Ok(self.first_page(KeyRange::Key(probe(prefix))).await?.revision)
+    }
+
+    async fn had(&self, key: &Key, revision: u64) -> Result<bool> {
+        match self.client.kv.get_at(key.clone(), Some(revision)).await {
+            Err(spine_client::Error::Compacted { .. }) => Ok(false),
+            Err(spine_client::Error::Refused(refusal))
+                if matches!(&*refusal.code, "compacted" | "future_revision") =>
+            {
+                Ok(false)
+            }
+            found => Ok(found?.kv.is_some()),
+        }
+    }
+
+    async fn finish_cutover(&self, cutover: &Cutover, completes: bool, notes: Vec<String>) -> Result<()> {
+        let result = v1::CutoverResult {
+            cutover: Some(encode(cutover)),
+            equal: completes,
+            notes: condition::bounded(notes),
+        };
+        self.update(update_mirror_request::Update::FinishCutover(result))
+            .await
+    }
+}
+
+impl Spine {
+    async fn first_page(&self, range: KeyRange) -> Result<v1::ListResponse> {
+        let request = v1::ListRequest {
+            range: Some(range.into()),
+            limit: 1,
+            keys_only: true,
+            ..Default::default()
+        };
+        Ok(self.client.kv.page(request).await?)
     }
 }
 

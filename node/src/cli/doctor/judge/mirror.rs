@@ -1,12 +1,12 @@
 //! Findings about the mirror of another registry.
 
 use super::{ClusterFacts, Finding};
-use crate::cli::mirror::age_of_copies;
+use crate::cli::mirror::{HeldPlan, age_of_copies};
 
 /// Age of the copies that causes a warning. The mirror reports every 5 s.
 const AGE_WARN_MS: u64 = 30_000;
 
-/// Checks the age of the copies. There is no finding if no registry is mirrored.
+/// Checks the age of the copies, and names held deletions. There is no finding if no registry is mirrored.
 pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(mirror) = &facts.mirror else {
         return Vec::new();
@@ -23,6 +23,12 @@ pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
     } else {
         Finding::ok("mirror", age)
     }];
+    let check = "check that these deletions are wanted; `spine mirror compare` lists them";
+    findings.extend(
+        HeldPlan::all(mirror)
+            .iter()
+            .map(|held| warn(&format!("held: {}", held.describe()), check)),
+    );
     findings.extend(mirror.notes.iter().map(|note| warn(note, "see the mirror's log")));
     findings
 }

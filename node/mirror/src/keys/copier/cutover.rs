@@ -1,0 +1,118 @@
+//! Steps of a cutover.
+
+use spine_core::{
+    Key,
+    mirror::{Cutover, Side},
+};
+
+use super::KeyCopier;
+use crate::{
+    Error, Result,
+    inspector::Age,
+    keys::{quoted, rule_name},
+};
+
+/// Comparisons after which a cutover is given up, if each has found new changes.
+const COMPARISONS_MAX: usize = 5;
+
+impl KeyCopier<'_> {
+    /// Completes a cutover. After an error it is given up, so that clients can write again, unless it is forced.
+    pub(super) async fn cut_over(&mut self, cutover: &Cutover, is_forced: bool) -> Result<()> {
+        let mut notes = Vec::new();
+        let prepared = self.prepare_cutover(cutover, &mut notes).await;
+        if let Err(error) = &prepared {
+            self.is_complete = false;
+            notes.push(if is_forced {
+                format!("forced, although: {error}")
+            } else {
+                format!("{error}. --force changes the owner anyway")
+            });
+        }
+        let completes = prepared.is_ok() || is_forced;
+        if completes {
+            if prepared.is_err() {
+                self.forget();
+                self.guard.memory.is_exported &= cutover.to == Side::Old;
+            }
+            match cutover.to {
+                Side::Old => self.guard.memory.is_wary = true,
+                Side::Spine => self.guard.memory.revision = self.stores.spine.revision(self.root).await?,
+            }
+            self.save().await?;
+        }
+        tracing::info!("cutover of {}: {}", quoted(&cutover.prefix), notes.join("; "));
+        self.stores.spine.finish_cutover(cutover, completes, notes).await
+    }
+
+    /// Stops the writes in the old registry, and catches up until a comparison finds no difference.
+    async fn prepare_cutover(
+        &mut self,
+        Cutover { prefix, to }: &Cutover,
+        notes: &mut Vec<String>,
+    ) -> Result<()> {
+        let has_rule = self.set_access_rules(prefix).await?;
+        notes.push(match to {
+            Side::Old => "Spine refuses writes".to_owned(),
+            Side::Spine if has_rule => format!("the old registry refuses writes that rest on {}", rule_name(prefix)),
+            Side::Spine => format!(
+                "can't make the old registry refuse writes, so late ones are reported, and undone or held. To refuse them, {}",
+                self.stores.old.rule_advice(prefix)
+            ),
+        });
+        if !self.is_complete {
+            self.catch_up(self.root).await?;
+        }
+        for _ in 0..COMPARISONS_MAX {
+            let pass = self.catch_up(prefix).await?;
+            self.check_nothing_is_missing(prefix)?;
+            if pass.changed == 0 {
+                if *to == Side::Spine {
+                    notes.push(self.export().await?);
+                }
+                let locked: Vec<_> = self.locked.iter().filter(|key| key.starts_with(prefix)).collect();
+                notes.push(format!(
+                    "equal on both sides: {} keys",
+                    pass.compared - locked.len()
+                ));
+                notes.extend(
+                    locked
+                        .iter()
+                        .map(|key| format!("not copied, because it is locked or leased: {}", quoted(key))),
+                );
+                return Ok(());
+            }
+        }
+        Err(Error::Conflict(
+            "clients keep changing keys in the old registry: stop them first".into(),
+        ))
+    }
+
+    fn check_nothing_is_missing(&self, prefix: &Key) -> Result<()> {
+        let mut unfit = self.unfit.iter().filter(|(key, _)| key.starts_with(prefix));
+        let unfit = unfit.next().map(|(key, reason)| match unfit.count() {
+            0 => format!("{} can't be copied: {reason}", quoted(key)),
+            more => format!("{} and {more} more keys can't be copied: {reason}", quoted(key)),
+        });
+        let plan = self.guard.plan().filter(|_| self.guard.holds_under(prefix));
+        let held = plan.map(|plan| format!("the plan {} is held: {}", plan.id, self.guard.summary()));
+        let obstacles: Vec<_> = unfit.into_iter().chain(held).collect();
+        if obstacles.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Conflict(obstacles.join("; ")))
+    }
+
+    /// Sets the old registry's access rules for a prefix and for those within it. Returns true if the prefix itself has one.
+    pub(super) async fn set_access_rules(&mut self, prefix: &Key) -> Result<bool> {
+        // The rules of another cluster must stay as they are.
+        self.inspect(Age::Recent).await?;
+        let mut has_rule = false;
+        for within in self.ownership.owners.keys() {
+            if within.starts_with(prefix) {
+                let is_allowed = self.ownership.is_writable(Side::Old, within);
+                has_rule |= self.stores.old.allow_writes(within, is_allowed).await? && within == prefix;
+            }
+        }
+        Ok(has_rule)
+    }
+}

@@ -1,0 +1,522 @@
+//! Random histories of the real copier between two registries in memory, of which the old one gives wrong answers.
+//!
+//! After each step:
+//! - No key has vanished from both sides, unless a client has deleted it or an operator has confirmed its deletion.
+//! - No copy was deleted because of a wrong answer that can be recognized.
+//! - The old registry's keys weren't changed without an export, and those of another cluster not at all.
+//!
+//! In the end, right answers and confirmations make both sides equal.
+
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use futures::{executor::block_on, stream::BoxStream};
+use parking_lot::Mutex;
+use proptest::prelude::*;
+use spine_core::mirror::Safeguard;
+
+use super::*;
+use crate::{
+    identity::Identity,
+    keys::{Keys, Listing},
+    record::RecordStore,
+};
+
+const PREFIXES: [&str; 3] = ["", "a/", "a/b/"];
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// Clients create keys at their owner, or too late in the old registry.
+    Create {
+        prefix: usize,
+        count: usize,
+        kind: Kind,
+        is_late: bool,
+    },
+    Delete {
+        prefix: usize,
+        count: usize,
+    },
+    ReleaseLocks,
+    Backup,
+    Answer(Fault),
+    /// The mirror's request with this number, from now, fails.
+    FailAfter(u8),
+    Copy,
+    Cutover {
+        prefix: usize,
+        is_forced: bool,
+    },
+    Confirm,
+    Restart,
+    Wait,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Plain,
+    Locked,
+    /// The other side can't store it.
+    Unfit,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Fault {
+    #[default]
+    None,
+    /// The credential for a side may not read a prefix. Its rules may say so or not.
+    Filtered {
+        side: Side,
+        prefix: usize,
+        is_in_rules: bool,
+    },
+    /// The old registry denies all keys. Nothing tells that from their deletion.
+    Empty,
+    Older,
+    OtherCluster,
+}
+
+#[derive(Default)]
+struct World {
+    keys: Pair<Keys>,
+    /// Number of changes on each side.
+    positions: Pair<u64>,
+    /// Revisions at which each key of Spine was created and deleted.
+    history: BTreeMap<Key, Vec<u64>>,
+    backup: (Keys, u64),
+    other_cluster: Keys,
+    record: Record,
+    /// False under the rules before 8.
+    keeps_safeguards: bool,
+    now: u64,
+    fault: Fault,
+    fail_after: Option<u8>,
+    has_export: bool,
+    created: usize,
+    /// Keys that no client has deleted and no confirmed plan names.
+    protected: BTreeSet<Key>,
+}
+
+impl World {
+    fn set(&mut self, side: Side, key: &Key, entry: Option<Entry>) {
+        self.positions[side] += 1;
+        if side == Side::Spine && entry.is_some() != self.keys.spine.contains_key(key) {
+            self.history
+                .entry(key.clone())
+                .or_default()
+                .push(self.positions.spine);
+        }
+        match entry {
+            Some(entry) => self.keys[side].insert(key.clone(), entry),
+            None => self.keys[side].remove(key),
+        };
+    }
+
+    /// Side at which a client can write a key now.
+    fn writable(&self, key: &Key) -> Option<Side> {
+        SIDES
+            .into_iter()
+            .find(|side| self.record.ownership.is_writable(*side, key))
+    }
+
+    fn create(&mut self, prefix: usize, kind: Kind, is_late: bool) {
+        self.created += 1;
+        let name = format!("{}{}", PREFIXES[prefix], self.created);
+        let Some(side) = is_late
+            .then_some(Side::Old)
+            .or(self.writable(&name.clone().into()))
+        else {
+            return;
+        };
+        let key = Key::from(if kind == Kind::Unfit {
+            format!("{name} only in {side:?}")
+        } else {
+            name
+        });
+        self.set(side, &key, Some(Entry::new(key.clone(), 0, kind == Kind::Locked)));
+        self.protected.insert(key);
+    }
+
+    fn delete(&mut self, prefix: usize, count: usize) {
+        let keys = self
+            .protected
+            .iter()
+            .filter(|key| key.starts_with(PREFIXES[prefix].as_bytes()));
+        for key in keys.take(count).cloned().collect::<Vec<_>>() {
+            if let Some(side) = self
+                .writable(&key)
+                .filter(|side| self.keys[*side].contains_key(&key))
+            {
+                self.set(side, &key, None);
+                self.protected.remove(&key);
+            }
+        }
+    }
+
+    fn release_locks(&mut self) {
+        for side in SIDES {
+            for (key, _) in self.keys[side]
+                .clone()
+                .iter()
+                .filter(|(_, entry)| **entry == Entry::Held)
+            {
+                self.set(side, key, Some(Entry::new(key.clone(), 0, false)));
+            }
+        }
+    }
+
+    fn begin_cutover(&mut self, prefix: usize, is_forced: bool) {
+        let (prefix, ownership) = (Key::from(PREFIXES[prefix]), &mut self.record.ownership);
+        if ownership.cutover.is_none() {
+            let owner = ownership.owner(&prefix).unwrap();
+            ownership.owners.insert(prefix.clone(), owner);
+            ownership.cutover = Some(Cutover {
+                prefix,
+                to: owner.other(),
+            });
+            self.record.safeguards.is_cutover_forced = is_forced && self.keeps_safeguards;
+        }
+    }
+
+    fn answer(&self, side: Side) -> Keys {
+        match (side, self.fault) {
+            (Side::Old, Fault::Empty) => Keys::new(),
+            (Side::Old, Fault::Older) => self.backup.0.clone(),
+            (Side::Old, Fault::OtherCluster) => self.other_cluster.clone(),
+            _ => self.keys[side].clone(),
+        }
+    }
+
+    fn hides(&self, asked: Side, key: &Key) -> bool {
+        matches!(self.fault, Fault::Filtered { side, prefix, .. } if side == asked && key.starts_with(PREFIXES[prefix].as_bytes()))
+    }
+
+    fn request(&mut self) -> Result<()> {
+        let fails = self.fail_after == Some(0);
+        self.fail_after = self.fail_after.and_then(|left| left.checked_sub(1));
+        refuse_if(fails)
+    }
+}
+
+fn refuse_if(is_refused: bool) -> Result<()> {
+    if is_refused {
+        Err(Error::Unusable("refused".into()))
+    } else {
+        Ok(())
+    }
+}
+
+struct Registry<'a>(Side, &'a Mutex<World>);
+
+#[async_trait]
+impl KeyStore for Registry<'_> {
+    async fn list(&self, prefix: &Key) -> Result<Listing> {
+        let mut world = self.1.lock();
+        world.request()?;
+        let mut keys = world.answer(self.0);
+        // Spine refuses a list that it would have to filter.
+        refuse_if(self.0 == Side::Spine && keys.keys().any(|key| world.hides(self.0, key)))?;
+        keys.retain(|key, _| key.starts_with(prefix) && !world.hides(self.0, key));
+        Ok(Listing { keys, position: 0 })
+    }
+
+    async fn check_reads(&self, _: &[Key]) -> Result<()> {
+        refuse_if(
+            matches!(self.1.lock().fault, Fault::Filtered { side, is_in_rules: true, .. } if side == self.0),
+        )
+    }
+
+    async fn get(&self, key: &Key) -> Result<Option<Entry>> {
+        let world = self.1.lock();
+        refuse_if(world.hides(self.0, key))?;
+        Ok(world.answer(self.0).remove(key))
+    }
+
+    fn follow<'a>(&'a self, _: &'a Key, _: u64) -> BoxStream<'a, Result<Update>> {
+        unreachable!("the test hands the updates over")
+    }
+
+    fn objection(&self, key: &Key, _: &Content) -> Option<&'static str> {
+        key.ends_with(format!("only in {:?}", self.0.other()).as_bytes())
+            .then_some("unfit")
+    }
+
+    async fn write(&self, batch: &[Write]) -> Result<()> {
+        let mut world = self.1.lock();
+        for (key, content) in batch {
+            let entry = content.clone().map(Entry::Plain);
+            assert_eq!(world.record.ownership.owner(key), Some(self.0.other()));
+            assert!(
+                self.0 == Side::Spine || world.has_export,
+                "{key:?} changes without an export"
+            );
+            let is_misled = world.fault == Fault::OtherCluster;
+            assert!(
+                !is_misled || !world.keeps_safeguards,
+                "{key:?} is written for another cluster"
+            );
+            let is_wanted = world.protected.contains(key) && world.keys[self.0.other()].contains_key(key);
+            assert!(
+                entry.is_some() || !is_wanted || world.fault == Fault::Empty,
+                "the copy of {key:?} is deleted"
+            );
+            match entry {
+                Some(entry) if self.0 == Side::Old && is_misled => {
+                    drop(world.other_cluster.insert(key.clone(), entry))
+                }
+                None if self.0 == Side::Old && is_misled => drop(world.other_cluster.remove(key)),
+                entry => world.set(self.0, key, entry),
+            }
+        }
+        // A write that fails may have been applied.
+        world.request()
+    }
+}
+
+#[async_trait]
+impl OldKeyStore for Registry<'_> {
+    async fn identity(&self) -> Result<Identity> {
+        let is_other = self.1.lock().fault == Fault::OtherCluster;
+        Ok(Identity {
+            id: [is_other.to_string()].into(),
+            ..Identity::default()
+        })
+    }
+
+    async fn position(&self, _: &Key) -> Result<u64> {
+        let world = self.1.lock();
+        Ok(if world.fault == Fault::Older {
+            world.backup.1
+        } else {
+            world.positions.old
+        })
+    }
+
+    async fn allow_writes(&self, _: &Key, _: bool) -> Result<bool> {
+        Ok(false)
+    }
+
+    fn rule_advice(&self, _: &Key) -> String {
+        String::new()
+    }
+
+    async fn sessions(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+}
+
+#[async_trait]
+impl SpineKeyStore for Registry<'_> {
+    async fn revision(&self, _: &Key) -> Result<u64> {
+        Ok(self.1.lock().positions.spine)
+    }
+
+    async fn had(&self, key: &Key, revision: u64) -> Result<bool> {
+        let world = self.1.lock();
+        Ok(world
+            .history
+            .get(key)
+            .into_iter()
+            .flatten()
+            .filter(|at| **at <= revision)
+            .count()
+            % 2
+            == 1)
+    }
+
+    async fn finish_cutover(&self, cutover: &Cutover, completes: bool, _: Vec<String>) -> Result<()> {
+        let mut world = self.1.lock();
+        world.request()?;
+        world.record.ownership.cutover = None;
+        for (prefix, owner) in &mut world.record.ownership.owners {
+            if completes && prefix.starts_with(&cutover.prefix) {
+                *owner = cutover.to;
+            }
+        }
+        world.request()
+    }
+}
+
+#[async_trait]
+impl RecordStore for Registry<'_> {
+    async fn record(&self) -> Result<Record> {
+        Ok(self.1.lock().record.clone())
+    }
+
+    async fn remember(&self, subject: &Subject, safeguard: &Safeguard) -> Result<bool> {
+        let mut world = self.1.lock();
+        world.request()?;
+        if world.keeps_safeguards {
+            let all = &mut world.record.safeguards;
+            if all
+                .by_subject
+                .insert(subject.clone(), safeguard.clone())
+                .is_none_or(|before| before.plan != safeguard.plan)
+            {
+                all.confirmed.remove(subject);
+            }
+        }
+        Ok(world.keeps_safeguards)
+    }
+
+    fn now(&self) -> u64 {
+        self.1.lock().now
+    }
+}
+
+#[async_trait]
+impl Exports for Registry<'_> {
+    async fn write(&self, _: &Key, _: &Keys) -> Result<PathBuf> {
+        let mut world = self.1.lock();
+        world.request()?;
+        world.has_export = true;
+        Ok(PathBuf::new())
+    }
+}
+
+/// One round of the copier's loop. Returns true if it follows both sides afterwards.
+async fn round(copier: &mut KeyCopier<'_>, is_following: bool) -> Result<bool> {
+    if is_following {
+        for side in SIDES {
+            let keys = copier.store(side).list(copier.root).await?.keys;
+            copier.handle(side, Update::All(keys)).await?;
+        }
+        copier.check().await?;
+    } else if copier.begin().await?.is_none() {
+        return Ok(false);
+    }
+    if copier.take_requests().await? {
+        return Ok(copier.begin().await?.is_some());
+    }
+    Ok(true)
+}
+
+/// Plays the life of one process of the mirror.
+fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
+    let (old, spine) = (&Registry(Side::Old, shared), &Registry(Side::Spine, shared));
+    let (root, record) = (Key::new(), shared.lock().record.clone());
+    let inspector = &Inspector::new(old, spine, &record, None);
+    let mut copier = KeyCopier::new(
+        &root,
+        Stores {
+            old,
+            spine,
+            inspector,
+            exports: old,
+        },
+        &record,
+        !is_first,
+    );
+    let mut is_following = false;
+    for step in steps {
+        let mut world = shared.lock();
+        world.now += 1_000;
+        match *step {
+            Step::Create {
+                prefix,
+                count,
+                kind,
+                is_late,
+            } => (0..count).for_each(|_| world.create(prefix, kind, is_late)),
+            Step::Delete { prefix, count } => world.delete(prefix, count),
+            Step::ReleaseLocks => world.release_locks(),
+            Step::Backup if world.fault != Fault::Older => {
+                world.backup = (world.keys.old.clone(), world.positions.old)
+            }
+            Step::Answer(fault) => world.fault = fault,
+            Step::FailAfter(requests) => world.fail_after = Some(requests),
+            Step::Cutover { prefix, is_forced } => world.begin_cutover(prefix, is_forced),
+            Step::Confirm => {
+                let stored = world
+                    .record
+                    .safeguards
+                    .by_subject
+                    .get(&copier.slot.subject)
+                    .and_then(|held| held.plan.clone());
+                if let Some(plan) = copier
+                    .guard
+                    .plan()
+                    .filter(|plan| stored.as_deref() == Some(&plan.id))
+                {
+                    world.protected.retain(|key| !plan.keys.contains(key));
+                    world
+                        .record
+                        .safeguards
+                        .confirmed
+                        .insert(copier.slot.subject.clone());
+                }
+            }
+            Step::Wait => world.now += 11 * 60_000,
+            Step::Copy | Step::Restart | Step::Backup => {}
+        }
+        drop(world);
+        if matches!(step, Step::Copy | Step::Cutover { .. } | Step::Confirm) {
+            let outcome = block_on(round(&mut copier, is_following));
+            copier.is_complete &= outcome.is_ok();
+            is_following = outcome.unwrap_or(false);
+        }
+        let world = shared.lock();
+        for key in &world.protected {
+            assert!(
+                SIDES.iter().any(|side| world.keys[*side].contains_key(key)),
+                "{key:?} has vanished"
+            );
+        }
+    }
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let (prefix, count) = (
+        || 0..PREFIXES.len(),
+        || prop_oneof![3 => 1..4_usize, 1 => 8..20_usize],
+    );
+    let kind = prop_oneof![6 => Just(Kind::Plain), 1 => Just(Kind::Locked), 1 => Just(Kind::Unfit)];
+    let side = prop_oneof![3 => Just(Side::Old), 1 => Just(Side::Spine)];
+    let fault = prop_oneof![
+        5 => Just(Fault::None),
+        2 => (side, prefix(), any::<bool>()).prop_map(|(side, prefix, is_in_rules)| Fault::Filtered { side, prefix, is_in_rules }),
+        1 => Just(Fault::Empty),
+        1 => Just(Fault::Older),
+        1 => Just(Fault::OtherCluster),
+    ];
+    let (rarely, sometimes) = (prop::bool::weighted(0.1), prop::bool::weighted(0.3));
+    prop_oneof![
+        5 => (prefix(), count(), kind, rarely).prop_map(|(prefix, count, kind, is_late)| Step::Create { prefix, count, kind, is_late }),
+        2 => (prefix(), count()).prop_map(|(prefix, count)| Step::Delete { prefix, count }),
+        5 => fault.prop_map(Step::Answer),
+        1 => (0..8_u8).prop_map(Step::FailAfter),
+        8 => Just(Step::Copy),
+        4 => (prefix(), sometimes).prop_map(|(prefix, is_forced)| Step::Cutover { prefix, is_forced }),
+        3 => Just(Step::Restart),
+        4 => prop::sample::select(vec![Step::ReleaseLocks, Step::Backup, Step::Confirm, Step::Wait]),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn no_key_vanishes_from_both_sides_unless_a_client_has_deleted_it(
+        steps in prop::collection::vec(step(), 0..60),
+        keeps_safeguards in prop::bool::weighted(0.8),
+    ) {
+        let mut world = World { keeps_safeguards, ..World::default() };
+        world.record.ownership.owners.insert(Key::new(), Side::Old);
+        world.other_cluster.insert("a/foreign".into(), Entry::new("v".into(), 0, false));
+        (0..PREFIXES.len()).for_each(|prefix| world.create(prefix, Kind::Plain, false));
+        let shared = Mutex::new(world);
+        let steps = [vec![Step::Copy], steps].concat();
+        for (number, life) in steps.split(|step| matches!(step, Step::Restart)).enumerate() {
+            play(&shared, life, number == 0);
+        }
+
+        let mut world = shared.lock();
+        (world.fault, world.fail_after, world.keeps_safeguards) = (Fault::None, None, true);
+        world.release_locks();
+        drop(world);
+        play(&shared, &[vec![Step::Copy; 3], vec![Step::Confirm; 3]].concat(), false);
+        let Pair { mut old, mut spine } = shared.into_inner().keys;
+        for keys in [&mut old, &mut spine] {
+            keys.retain(|key, _| !String::from_utf8_lossy(key).contains("only in"));
+        }
+        prop_assert_eq!(old, spine);
+    }
+}

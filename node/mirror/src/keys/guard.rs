@@ -1,0 +1,377 @@
+//! Decisions about deletions of keys: which ones go ahead, and which are held until an operator confirms them.
+//!
+//! The copy of a key is to be deleted when its owner lacks it. Two kinds of such deletions are held:
+//! - **Unproven ones.** Nobody saw the owner lose the key, so the copy may be the only one. The old registry has such keys
+//!   after a late write, or if it hid them during a cutover. Spine has them only while the guard is wary.
+//! - **Too many.** They exceed a tenth of a prefix within ten minutes. Later ones join them, however long they wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use spine_core::{
+    Key,
+    mirror::{Ownership, Side},
+};
+
+use super::{plan::KnownKeys, quoted};
+use crate::{pair, record::short_id};
+
+/// Deletions count for this many whole minutes after the one in which they happen.
+const WINDOW_MINUTES: u64 = 10;
+/// Fewer deletions within the window are never too many.
+const MASS_DELETION_KEYS: usize = 10;
+/// More than one of this many keys are too many.
+const SHARE: usize = 10;
+/// Keys that a summary names for each kind.
+const EXAMPLES: usize = 3;
+
+/// Guard of the keys under one root.
+#[derive(Debug, Default)]
+pub(crate) struct Guard {
+    pub(crate) memory: Memory,
+    /// Keys that their owner was seen to have, and then to lack.
+    witnessed: BTreeSet<Key>,
+    /// Deletions that are counted or confirmed, and not done yet.
+    admitted: BTreeSet<Key>,
+    held: BTreeMap<Key, Hold>,
+    plan: Option<Plan>,
+}
+
+/// Part of the guard that outlives the process.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Memory {
+    /// Numbers of deletions by minute, for each prefix by its short id.
+    deleted: BTreeMap<String, BTreeMap<u64, usize>>,
+    /// True while deletions are held as too many.
+    is_holding: bool,
+    /// True while Spine may have keys that the old registry owns and has never had, or has lost without a client's request.
+    pub(crate) is_wary: bool,
+    /// True if a file has the old registry's keys from before the mirror changed them.
+    pub(crate) is_exported: bool,
+    /// Revision of Spine since which only clients have deleted the keys that it owns. 0 if none is known.
+    pub(crate) revision: u64,
+    /// [Epoch](crate::identity::KnownCluster::epoch) to which all this belongs.
+    epoch: Option<u64>,
+}
+
+/// Reason why a deletion is held, with the side that has the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hold {
+    Unproven(Side),
+    TooMany(Side),
+}
+
+/// Held deletions that one confirmation releases.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) id: String,
+    pub(crate) keys: BTreeSet<Key>,
+}
+
+impl Guard {
+    /// Continues with the memory of an earlier mirror. Without one, copies of an earlier mirror are reason to be wary.
+    pub(crate) fn new(memory: Option<Memory>, has_earlier_copies: bool) -> Self {
+        let unknown = Memory {
+            is_wary: has_earlier_copies,
+            ..Memory::default()
+        };
+        Self {
+            memory: memory.unwrap_or(unknown),
+            ..Self::default()
+        }
+    }
+
+    /// Takes note of the epoch. Returns true if it is a new one.
+    pub(crate) fn enter(&mut self, epoch: u64) -> bool {
+        let is_new = self
+            .memory
+            .epoch
+            .replace(epoch)
+            .is_some_and(|before| before != epoch);
+        if is_new {
+            (self.memory.is_wary, self.memory.is_exported) = (true, false);
+        }
+        is_new
+    }
+
+    /// Records that the owner of a key had it, and has lost it.
+    pub(crate) fn witness(&mut self, key: Key) {
+        self.witnessed.insert(key);
+    }
+
+    /// True if the guard knows nothing about this deletion yet.
+    pub(crate) fn is_unknown(&self, key: &Key) -> bool {
+        !self.witnessed.contains(key) && !self.admitted.contains(key) && !self.held.contains_key(key)
+    }
+
+    /// Records that a key isn't to be deleted any more.
+    pub(crate) fn settle(&mut self, key: &Key) {
+        self.witnessed.remove(key);
+        self.admitted.remove(key);
+        self.held.remove(key);
+    }
+
+    /// Settles the keys with a prefix that exist on neither side.
+    pub(crate) fn settle_absent(&mut self, prefix: &Key, existing: &BTreeSet<Key>) {
+        let stays = |key: &Key| !key.starts_with(prefix) || existing.contains(key);
+        self.witnessed.retain(stays);
+        self.admitted.retain(stays);
+        self.held.retain(|key, _| stays(key));
+    }
+
+    /// Decides about deletions, each with the side that has the key. Returns those that may go ahead, and holds the others.
+    pub(crate) fn admit(
+        &mut self,
+        deletions: Vec<(Side, Key)>,
+        known: &KnownKeys,
+        ownership: &Ownership,
+        now: u64,
+    ) -> Vec<(Side, Key)> {
+        self.memory.deleted.retain(|_, by_minute| {
+            by_minute.retain(|then, _| then + WINDOW_MINUTES >= minute(now));
+            !by_minute.is_empty()
+        });
+        let (mut allowed, mut by_prefix) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for (side, key) in deletions {
+            self.held.remove(&key);
+            if self.admitted.contains(&key) {
+                allowed.push((side, key));
+            } else if !self.witnessed.contains(&key) && (side == Side::Old || self.memory.is_wary) {
+                self.held.insert(key, Hold::Unproven(side));
+            } else {
+                by_prefix
+                    .entry(prefix_of(ownership, &key))
+                    .or_default()
+                    .push((side, key));
+            }
+        }
+        for (prefix, deletions) in by_prefix {
+            let counted = self.memory.deleted.get(&short_id([&prefix]));
+            let before: usize = counted.into_iter().flat_map(BTreeMap::values).sum();
+            let all = before + deletions.len();
+            let copies = known.names_on(deletions[0].0, &prefix);
+            let copies = copies.filter(|key| prefix_of(ownership, key) == prefix);
+            self.memory.is_holding |=
+                all >= MASS_DELETION_KEYS && all * SHARE > before + copies.take(all * SHARE).count();
+            if self.memory.is_holding {
+                self.held.extend(
+                    deletions
+                        .into_iter()
+                        .map(|(side, key)| (key, Hold::TooMany(side))),
+                );
+            } else {
+                allowed.extend(deletions);
+            }
+        }
+        allowed
+    }
+
+    /// Counts a deletion that is about to be sent. It counts once, however often it is sent.
+    pub(crate) fn count(&mut self, key: &Key, ownership: &Ownership, now: u64) {
+        if self.admitted.insert(key.clone()) {
+            let by_minute = self.memory.deleted.entry(short_id([prefix_of(ownership, key)]));
+            *by_minute.or_default().entry(minute(now)).or_default() += 1;
+        }
+    }
+
+    /// Updates the plan, and ends a hold that has no keys left. All keys of the root must have been judged.
+    ///
+    /// `expects_unproven` is true if Spine may get keys that the old registry owns and lacks.
+    pub(crate) fn review(&mut self, expects_unproven: bool) {
+        self.memory.is_holding = self.held.values().any(|hold| matches!(hold, Hold::TooMany(_)));
+        self.memory.is_wary &= expects_unproven
+            || self
+                .held
+                .values()
+                .any(|hold| *hold == Hold::Unproven(Side::Spine));
+        let planned = self.plan.as_mut().map_or(0, |plan| {
+            plan.keys.retain(|key| self.held.contains_key(key));
+            plan.keys.len()
+        });
+        // A few later deletions stay outside of the plan. Otherwise its id could change faster than anybody can type it.
+        if self.held.is_empty() {
+            self.plan = None;
+        } else if (self.held.len() - planned) * SHARE > planned {
+            let sides = self.held.values().map(|hold| pair::name(hold.side()).as_bytes());
+            self.plan = Some(Plan {
+                id: short_id(self.held.keys().map(|key| &key[..]).chain(sides)),
+                keys: self.held.keys().cloned().collect(),
+            });
+        }
+    }
+
+    /// Releases the plan with this id, and counts anew. Returns the keys to judge again.
+    pub(crate) fn confirm(&mut self, id: &str) -> BTreeSet<Key> {
+        let Some(plan) = self.plan.take_if(|plan| plan.id == id) else {
+            return BTreeSet::new();
+        };
+        self.admitted.extend(plan.keys);
+        self.memory.deleted.clear();
+        self.memory.is_holding = false;
+        self.held.keys().cloned().collect()
+    }
+
+    pub(crate) fn plan(&self) -> Option<&Plan> {
+        self.plan.as_ref()
+    }
+
+    /// True if the deletion of a key with this prefix is held.
+    pub(crate) fn holds_under(&self, prefix: &Key) -> bool {
+        self.held.keys().any(|key| key.starts_with(prefix))
+    }
+
+    /// Description of the plan, for people. Empty without one.
+    pub(crate) fn summary(&self) -> String {
+        let Some(plan) = &self.plan else {
+            return String::new();
+        };
+        let kinds = pair::SIDES.map(|side| [Hold::TooMany(side), Hold::Unproven(side)]);
+        let mut parts = Vec::new();
+        for hold in kinds.concat() {
+            let keys = || plan.keys.iter().filter(|key| self.held.get(*key) == Some(&hold));
+            let examples: Vec<_> = keys()
+                .take(EXAMPLES)
+                .map(|key| quoted(&key[..key.len().min(80)]))
+                .collect();
+            let owner = pair::name(hold.side().other());
+            let reason = match hold {
+                Hold::TooMany(_) => {
+                    format!("{owner} has lost more than a tenth of a prefix within ten minutes")
+                }
+                Hold::Unproven(_) => {
+                    format!("{owner} lacks them, but no client is known to have deleted them")
+                }
+            };
+            if !examples.is_empty() {
+                parts.push(format!(
+                    "deletion of {} keys in {}, such as {}: {reason}",
+                    keys().count(),
+                    pair::name(hold.side()),
+                    examples.join(", ")
+                ));
+            }
+        }
+        let later = self.held.len().saturating_sub(plan.keys.len());
+        parts.extend((later > 0).then(|| format!("{later} later deletions wait behind this plan")));
+        parts.join("; ")
+    }
+}
+
+impl Hold {
+    const fn side(self) -> Side {
+        match self {
+            Self::Unproven(side) | Self::TooMany(side) => side,
+        }
+    }
+}
+
+/// Longest prefix of a key that has an owner of its own.
+fn prefix_of(ownership: &Ownership, key: &Key) -> Key {
+    let mut longest_first = ownership.owners.keys().rev();
+    longest_first
+        .find(|prefix| key.starts_with(prefix))
+        .cloned()
+        .unwrap_or_default()
+}
+
+const fn minute(time_ms: u64) -> u64 {
+    time_ms / 60_000
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+    use crate::keys::Entry;
+
+    /// Copies in Spine, with their guard. The old registry owns `a/`, and the rest as a prefix of its own.
+    struct Copies(Guard, KnownKeys);
+
+    fn key(number: usize) -> Key {
+        format!("a/{number}").into()
+    }
+
+    impl Copies {
+        fn new(count: usize) -> Self {
+            let mut known = KnownKeys::default();
+            let others = (0..5_000).map(|number| Key::from(format!("z/{number}")));
+            for key in (0..count).map(key).chain(others) {
+                known.set(Side::Spine, key, Some(Entry::new("v".into(), 0, false)));
+            }
+            Self(Guard::default(), known)
+        }
+
+        /// Returns the number of deletions that go ahead.
+        fn delete(&mut self, numbers: Range<usize>, minute: u64) -> usize {
+            let ownership = Ownership {
+                owners: [("".into(), Side::Old), ("a/".into(), Side::Old)].into(),
+                cutover: None,
+            };
+            let deletions = numbers.map(|number| (Side::Spine, key(number))).collect();
+            let allowed = self.0.admit(deletions, &self.1, &ownership, minute * 60_000);
+            for (side, key) in &allowed {
+                self.0.count(key, &ownership, minute * 60_000);
+                self.0.settle(key);
+                self.1.set(*side, key.clone(), None);
+            }
+            self.0.review(false);
+            allowed.len()
+        }
+
+        fn restart(&mut self) {
+            let stored = serde_json::to_vec(&self.0.memory).unwrap();
+            self.0 = Guard::new(serde_json::from_slice(&stored).ok(), true);
+        }
+
+        fn plan(&self) -> String {
+            self.0.plan().unwrap().id.clone()
+        }
+    }
+
+    #[test]
+    fn more_than_a_tenth_and_at_least_ten_keys_are_held() {
+        for (copies, deleted, allowed) in [
+            (9, 9, 9),
+            (10, 10, 0),
+            (100, 10, 10),
+            (99, 10, 0),
+            (200, 20, 20),
+            (200, 21, 0),
+        ] {
+            assert_eq!(
+                Copies::new(copies).delete(0..deleted, 0),
+                allowed,
+                "{deleted} of {copies}"
+            );
+        }
+    }
+
+    #[test]
+    fn deletions_count_for_ten_minutes_and_across_restarts() {
+        for (minute, allowed) in [(10, 0), (11, 6)] {
+            let mut copies = Copies::new(200);
+            assert_eq!(copies.delete(0..15, 0), 15);
+            copies.restart();
+            assert_eq!(copies.delete(15..21, minute), allowed);
+        }
+    }
+
+    #[test]
+    fn a_hold_ends_only_with_the_confirmation_of_its_plan() {
+        let mut copies = Copies::new(200);
+        assert_eq!((copies.delete(0..19, 0), copies.delete(19..22, 1)), (19, 0));
+        let plan = copies.plan();
+        copies.restart();
+        assert_eq!((copies.delete(19..22, 600), copies.plan()), (0, plan.clone()));
+        assert_eq!(copies.delete(22..100, 600), 0);
+        assert!(copies.0.confirm(&plan).is_empty());
+
+        let plan = copies.plan();
+        assert_eq!((copies.delete(100..101, 600), copies.plan()), (0, plan.clone()));
+        assert_eq!(copies.0.confirm(&plan).len(), 82);
+        assert_eq!(copies.delete(19..101, 600), 82);
+        assert!(copies.0.plan().is_none());
+    }
+}
