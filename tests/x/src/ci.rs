@@ -49,7 +49,7 @@ fn clients(workspace: &Workspace) -> Plan {
         &["--skip", "libraries::", "--skip", "patroni::"],
     );
     Parallel(vec![
-        sequence(&["host_agent", "tutorial", "demo"]),
+        sequence(&["host_agent", "tenants", "tutorial", "demo"]),
         Sequence(vec![etcd.into(), sequence(&["consul_compat", "envoy"])]),
         sequence(&["guide", "mirror", "monitoring", "dns", "backups", "upgrade"]),
     ])

@@ -85,6 +85,7 @@ pub(crate) fn system() -> Stage {
 /// demo and the packages.
 const COMPAT: &[&str] = &[
     "host_agent",
+    "tenants",
     "tutorial",
     "demo",
     "dns",
