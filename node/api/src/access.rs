@@ -77,6 +77,13 @@ pub struct Sender<'a> {
 }
 
 impl Sender<'_> {
+    fn author(self, principal: Result<&Principal, Reason>) -> RequestAuthor {
+        match principal {
+            Ok(principal) => principal.author(self.dialect, self.peer.cloned()),
+            Err(_) => self.unnamed_author(),
+        }
+    }
+
     /// Author of a request without a valid credential.
     fn unnamed_author(self) -> RequestAuthor {
         RequestAuthor::new(self.dialect, self.peer.cloned())
@@ -243,6 +250,11 @@ impl AccessControl {
         Ok(authorization)
     }
 
+    /// Author of a sender's requests. It has no principal if the credential isn't accepted.
+    pub fn author(&self, state: &State, sender: Sender<'_>) -> RequestAuthor {
+        sender.author(principal(&self.holders.find(state, sender)))
+    }
+
     fn authorize_needs(
         &self,
         state: &State,
@@ -272,10 +284,7 @@ impl AccessControl {
         }
         let holder = self.holders.find(state, sender);
         let principal = principal(&holder);
-        let author = match principal {
-            Ok(principal) => principal.author(sender.dialect, sender.peer.cloned()),
-            Err(_) => sender.unnamed_author(),
-        };
+        let author = sender.author(principal);
         if is_open || !write.needs_credential() {
             return Ok(authorization(author, Vec::new()));
         }

@@ -58,7 +58,7 @@ impl<'a> From<&'a Requester> for Sender<'a> {
 }
 
 impl NodeRegistry {
-    /// Checks that the request session that a client names is a client's. In a server's session it could store outcomes
+    /// Checks that the request session that a client names is its own. In a server's session it could store outcomes
     /// under the numbers of other clients' writes, which would then be answered without being applied.
     pub(super) async fn check_named_session(&self, cx: &Context) -> Result<(), Error> {
         let Some(RequestId { session, .. }) = cx.request.filter(|_| !cx.dialect.is_cluster()) else {
@@ -73,7 +73,10 @@ impl NodeRegistry {
             };
             state = self.view(&cx).await?;
         }
-        Ok(state.check_clients_session(session)?)
+        state.check_clients_session(session)?;
+        // Under rules before 8, the leader may not know the owner.
+        let author = self.access.author(&state, Sender::from(cx));
+        Ok(state.check_session_owner(session, &author)?)
     }
 
     /// Submits a request of this node's own client, and waits for the answer.

@@ -155,7 +155,7 @@ impl State {
     pub(super) fn check_alarms(&self, request: &Request) -> Result<(), Rejection> {
         let is_administration = match &request.command {
             Command::Etcd(update) => update.setting().is_some(),
-            command => matches!(command, Command::Governance(_)),
+            command => matches!(command, Command::Governance(_) | Command::Operation(_)),
         };
         if request.authorization.author.dialect != Dialect::Etcd || is_administration {
             return Ok(());

@@ -9,7 +9,8 @@
 
 use super::State;
 use crate::{
-    access::{Authorization, Need, Needs, Owner, RequestAuthor},
+    access::{Authorization, AuthorizedRange, NamePattern, Need, Needs, Owner, RequestAuthor},
+    codec,
     command::{Dialect, Request, RequestId},
     deadline::DeadlineKey,
     dedup::Sessions,
@@ -78,7 +79,17 @@ impl State {
         if self.rules < SESSIONS_HAVE_OWNERS || !self.is_governed() || !request.id.is_some_and(is_clients) {
             return Vec::new();
         }
-        Needs::at_apply(&request.authorization.author, self).command(&request.command)
+        let needs = Needs::at_apply(&request.authorization.author, self).command(&request.command);
+        if codec::encoded_len(&needs) <= limits::SESSION_OUTCOME_BYTES_MAX as u64 {
+            return needs;
+        }
+        // The authorized intervals include all of the needs, and are usually few.
+        let need = |range: &AuthorizedRange| Need {
+            resource: range.resource,
+            names: NamePattern::of(range.names.clone()),
+            access: range.access,
+        };
+        request.authorization.ranges.iter().map(need).collect()
     }
 
     pub(super) fn open_session(&mut self, w: &Writer, author: &RequestAuthor) -> Result<Outcome, Rejection> {

@@ -486,7 +486,7 @@ pub(crate) fn range(args: &mut ArgumentConsumer<'_>) -> KeyRange {
         };
     }
     args.next_pos()
-        .map_or_else(KeyRange::all, |key| KeyRange::one(key.to_owned().into()))
+        .map_or_else(KeyRange::all, |key| KeyRange::one(expand(key).into()))
 }
 
 pub(crate) fn interest(args: &mut ArgumentConsumer<'_>) -> Vec<spine_core::Topic> {

@@ -1,11 +1,14 @@
 //! Needs of commands on the catalog: rows of nodes need the node, rows of instances and their checks need the service.
 
+use std::sync::Arc;
+
 use super::{Access, Need, Needs, Resource};
 use crate::{
     command::{
         CatalogKey, CheckDetails, CheckUpdate, Deregister, NodeDetails, Register, Registration, Target,
         UpdateSource,
     },
+    health::Check,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName},
     state::ReportTarget,
 };
@@ -42,18 +45,21 @@ impl Needs<'_> {
             let key = check_key(node, &check.id);
             self.add_check(Access::Write, &key);
             if self.follows_effects && state.health().check(&key).is_none() {
-                self.add_rows_hidden_by(&key);
+                self.add_rows_hidden_by(&key, check.service.is_none());
             }
         }
     }
 
     /// Adds the needs for the rows that calls by id reach now, and would miss once a new check has this id. A report
     /// names a check, or an instance whose check `service:ID` it means.
-    fn add_rows_hidden_by(&mut self, check: &CheckKey) {
+    fn add_rows_hidden_by(&mut self, check: &CheckKey, judges_node: bool) {
         let id = check.id.as_str();
         for node in self.state.nodes_sharing_ids(&check.node) {
-            if *node != check.node {
-                self.add_check(Access::Write, &check_key(node, &check.id));
+            let other = check_key(node, &check.id);
+            // Servers have the same checks of their machines, such as `disk`, and each reports to its own.
+            let is_twin = |other: &Arc<Check>| judges_node && other.judged().is_none();
+            if !self.state.health().check(&other).is_some_and(is_twin) {
+                self.add_check(Access::Write, &other);
             }
         }
         for id in [Some(id), id.strip_prefix("service:")].into_iter().flatten() {
