@@ -10,6 +10,8 @@ pub mod access;
 #[cfg(feature = "dialects")]
 mod client_address;
 #[cfg(feature = "dialects")]
+mod compiling;
+#[cfg(feature = "dialects")]
 pub mod consul;
 #[cfg(feature = "dialects")]
 pub mod dns;

@@ -92,6 +92,10 @@ pub const ISSUER_KEYS_MAX: usize = 64;
 pub const PREPARED_MAX: usize = 16;
 /// Reads with `?cached` that the Consul API remembers.
 pub const CACHED_READS_MAX: usize = 4_096;
+/// Regular expressions in the routes of one config entry.
+pub const ROUTE_REGEXES_MAX: usize = 1_000;
+/// Regular expressions in the filters of all subsets of one config entry.
+pub const SUBSET_REGEXES_MAX: usize = 32;
 /// Length of a filter expression in bytes.
 pub const FILTER_BYTES_MAX: usize = 8 << 10;
 /// Nesting depth of parentheses and `not` in a filter expression.

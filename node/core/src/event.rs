@@ -16,7 +16,7 @@ use crate::{
     kv::{DeletedKeys, KeyRange, KvRow},
     member::Liveness,
     state::State,
-    stored::StoredItem,
+    stored::{ConfigKey, ConfigKind, StoredItem},
 };
 
 /// Number of events of the change log that are scanned before looking at every node of a service instead.
@@ -160,6 +160,11 @@ pub enum Topic {
     UserEvents,
     /// Instances that are proxies for one service, without their checks.
     Proxies(ServiceName),
+    /// One config entry. The state doesn't store an index for this topic: it is that of the entry, or that of
+    /// [`Topic::ConfigEntries`] while there is none.
+    ConfigEntry(ConfigKey),
+    /// Config entries of one kind. Its index is that of [`Topic::ConfigEntries`].
+    ConfigKind(ConfigKind),
 }
 
 impl Topic {
@@ -185,6 +190,8 @@ impl Topic {
             | Self::Secrets
             | Self::PreparedQueries
             | Self::ConfigEntries
+            | Self::ConfigEntry(_)
+            | Self::ConfigKind(_)
             | Self::UserEvents
             | Self::All => self.clone(),
         }
@@ -242,11 +249,13 @@ impl Change {
             Self::CaRoots(_) => vec![Topic::CaRoots],
             Self::Governance(_) => vec![Topic::Governance],
             Self::Secret(_) => vec![Topic::Secrets],
-            Self::Stored(item, _) => vec![match item {
-                StoredItem::Query { .. } => Topic::PreparedQueries,
-                StoredItem::ConfigEntry(_) => Topic::ConfigEntries,
-                StoredItem::Event(_) => Topic::UserEvents,
-            }],
+            Self::Stored(StoredItem::Query { .. }, _) => vec![Topic::PreparedQueries],
+            Self::Stored(StoredItem::ConfigEntry(key), _) => vec![
+                Topic::ConfigEntries,
+                Topic::ConfigKind(key.kind),
+                Topic::ConfigEntry(key.clone()),
+            ],
+            Self::Stored(StoredItem::Event(_), _) => vec![Topic::UserEvents],
             Self::Hold(service, _) => vec![Topic::Instances, Topic::Service(service.clone())],
         }
     }
@@ -310,7 +319,12 @@ impl State {
     /// True if nothing in `interest` has changed after index `since`. Also false if the change log doesn't reach back
     /// that far, or if there are so many events that repeating the query is cheaper than scanning them.
     pub fn is_quiet(&self, interest: &[Topic], since: Index) -> bool {
-        if interest.contains(&Topic::Audit) && self.newest(&Topic::Audit) > since {
+        // The indexes of these topics also rise without an event that touches them.
+        let has_risen = |topic: &Topic| {
+            matches!(topic, Topic::Audit | Topic::ConfigEntry(_) | Topic::ConfigKind(_))
+                && self.newest(topic) > since
+        };
+        if interest.iter().any(has_risen) {
             return false;
         }
         let (log, from) = (self.changes(), since.next());

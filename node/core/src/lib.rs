@@ -71,6 +71,7 @@ pub mod time;
 pub mod touched;
 pub mod tree;
 mod validate;
+pub mod work;
 mod writer;
 
 pub use self::{

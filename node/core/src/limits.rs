@@ -207,7 +207,19 @@ pub const PREPARED_QUERIES_MAX: usize = bound(10_000, 3);
 /// Greatest encoded size of a prepared query, in bytes.
 pub const PREPARED_QUERY_BYTES_MAX: usize = bound(16 << 10, 256);
 /// Greatest size of the compiled regular expression of a query template, in bytes.
-pub const QUERY_REGEX_BYTES_MAX: usize = 256 << 10;
+pub const QUERY_REGEX_BYTES_MAX: usize = REGEX_COMPILED_BYTES_MAX;
+/// Greatest number of compiled regular expressions of query templates that a server keeps. It is no rule.
+pub const QUERY_REGEXES_KEPT_MAX: usize = bound(128, 3);
+/// Greatest size of a new prepared query's name, and of what may follow the name of a template, in bytes. It is no rule.
+pub const QUERY_NAME_BYTES_MAX: usize = 512;
+/// Greatest [work](crate::work) of one command, without its deletions, in steps.
+pub const COMMAND_WORK_MAX: u64 = 500_000;
+/// Greatest work of an entry with several requests, in steps. It is no rule: the leader keeps it.
+pub const ENTRY_WORK_MAX: u64 = 500_000;
+/// Greatest work of a plain transaction without writes, in steps. It is no rule.
+pub const READ_TXN_WORK_MAX: u64 = 20_000_000;
+/// Greatest number of targets of the resolvers in a discovery chain, failover included. Since rules 8.
+pub const CHAIN_TARGETS_MAX: usize = 10_000;
 /// Greatest length of a regular expression, in bytes. This limit and the next four are no rules: the server that gets a
 /// request checks them.
 pub const REGEX_BYTES_MAX: usize = 8 << 10;
@@ -220,7 +232,7 @@ pub const REGEX_CLASSES_MAX: usize = 64;
 pub const REGEX_FOLDED_MAX: usize = 1_500_000;
 /// Greatest size of a compiled regular expression, in bytes. Each repetition of `\w` takes 50 KB.
 pub const REGEX_COMPILED_BYTES_MAX: usize = 2 << 20;
-/// Greatest number of config entries. A change of one looks at all of them.
+/// Greatest number of config entries.
 pub const CONFIG_ENTRIES_MAX: usize = bound(10_000, 5);
 /// Greatest encoded size of a config entry, in bytes.
 pub const CONFIG_ENTRY_BYTES_MAX: usize = bound(256 << 10, 256);

@@ -47,7 +47,7 @@ pub use self::{
     hosts::{AgentProof, HostAgent, OldHostAgents},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
-    mesh::{IntentionsFor, MayCall, MeshCa, MeshEndpoints},
+    mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},
     mirror::{MirrorSafeguards, MirrorStatus, MirrorView, SafeguardsView},
     newest::{NewestAuditRecords, NewestEvents, NewestRows},
     prepared_queries::{
@@ -111,6 +111,9 @@ pub trait Query: Send + Sync {
 const LARGE_ROWS: usize = 32;
 /// Bytes of values above which an answer is large.
 const LARGE_BYTES: usize = 64 << 10;
+
+/// Steps of a transaction above which it delays other requests.
+const LARGE_STEPS: u64 = 40_000;
 
 /// True if there are so many rows that an answer with all of them is large.
 fn has_many_rows(mut rows: impl Iterator) -> bool {

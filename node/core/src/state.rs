@@ -33,6 +33,7 @@ mod stored;
 mod tables;
 mod takeover;
 mod txn;
+mod work;
 
 use std::sync::Arc;
 
@@ -284,7 +285,7 @@ impl State {
             Command::RulesRaise(rules) => self.raise_rules(*rules),
             Command::MemberStatus(report) => self.member_status(w, report),
             Command::MemberRemove(member) => self.member_remove(w, member),
-            Command::CatalogTxn(txn) => Ok(self.catalog_txn(w, txn)),
+            Command::CatalogTxn(txn) => self.catalog_txn(w, txn),
             Command::QuotaSet(bytes) => Ok(self.set_quota(*bytes)),
             Command::HoldLimitSet(limit) => Ok(self.set_hold_limit(w, *limit)),
             Command::MemberAddresses(addresses) => self.member_addresses(addresses),
@@ -497,6 +498,7 @@ impl State {
             // After a restore the floor is above all indexes that clients may have.
             Topic::Audit => self.audit.newest().max(self.touched.gone.floor),
             Topic::Endpoints(service) => self.newest_endpoint(service),
+            Topic::ConfigEntry(_) | Topic::ConfigKind(_) => self.newest_config(topic),
             other => self.touched.newest(&self.topic_key(other.clone())),
         }
     }

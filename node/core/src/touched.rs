@@ -25,6 +25,10 @@ pub struct Touched {
 impl Touched {
     /// Records a change of `topic` at `index`.
     pub fn touch(&mut self, topic: Topic, index: Index) {
+        // Their indexes follow from other rows. Storing them would change the digest of states under all rules.
+        if matches!(topic, Topic::ConfigEntry(_) | Topic::ConfigKind(_)) {
+            return;
+        }
         self.gone.raise(&topic);
         self.live.put(topic, index);
     }

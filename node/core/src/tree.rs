@@ -105,6 +105,8 @@ impl<K: Ord, V> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
+        #[cfg(test)]
+        crate::work::visits::count_one();
         self.root.get(key)
     }
 
@@ -138,6 +140,8 @@ impl<K: Ord, V> Tree<K, V> {
     where
         K: Borrow<Q>,
     {
+        #[cfg(test)]
+        crate::work::visits::count_one();
         let start = match range.start_bound() {
             Bound::Unbounded => 0,
             Bound::Included(key) => self.root.rank_before(key),

@@ -117,8 +117,13 @@ impl Admission {
             Write::Command(command) => check(command, state)?,
             Write::Renewal(_) => {}
         }
-        self.authorizer
-            .authorize(&client.envelope.requester, write, content.id(), state)
+        let authorization =
+            self.authorizer
+                .authorize(&client.envelope.requester, write, content.id(), state)?;
+        if let Write::Command(command) = write {
+            state.check_work(command)?;
+        }
+        Ok(authorization)
     }
 }
 

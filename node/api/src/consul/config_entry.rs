@@ -21,7 +21,10 @@ use super::{
     routes::{Route, route_table},
     unsupported,
 };
-use crate::registry::Error;
+use crate::{
+    compiling,
+    registry::{Consistency, Error},
+};
 
 pub(in crate::consul) static ROUTES: &[Route] = route_table! {
     "/v1/config/" GET get, PUT put, DELETE delete;
@@ -108,7 +111,9 @@ async fn put(call: Call) -> HandlerResult {
             "Kind and name of a config entry are in the body",
         ));
     }
-    let change = ConfigChange::Set(body::entry(&call.body)?);
+    let cx = call.context(Consistency::Linearizable);
+    let entry = compiling::config_entry(call.registry(), &cx, call.body.clone(), body::entry).await?;
+    let change = ConfigChange::Set(entry?);
     let done = change_entry(&call, change).await?;
     Ok(call.json(&(done == StoredDone::Stored)))
 }

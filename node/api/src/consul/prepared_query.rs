@@ -8,13 +8,15 @@ use http::{HeaderMap, StatusCode};
 use serde::Serialize;
 use spine_core::{
     AllPreparedQueries, Command, ExecutePreparedQuery, GovernanceStatus, OnePreparedQuery, Outcome,
-    PreparedQuery, PreparedQueryUpdate, Rejection, ResolvePreparedQuery, StoredDone, TokenBySecret,
-    access::Mode,
+    PreparedQuery, PreparedQueryUpdate, Query, Rejection, ResolvePreparedQuery, StoredDone, TokenBySecret,
+    access::{Access, Mode, Need, Resource},
+    limits::QUERY_NAME_BYTES_MAX,
 };
 use uuid::Uuid;
 
 use self::wire::{DnsWire, PreparedQueryWire, REDACTED};
 use super::{
+    blocking::QueryResult,
     call::{Call, HandlerResult},
     error::Failure,
     reply::Reply,
@@ -22,7 +24,7 @@ use super::{
     session,
     wire::{EndpointWire, session_text},
 };
-use crate::access::hash_secret;
+use crate::{access::hash_secret, compiling, read::Read, registry::Consistency};
 
 pub(in crate::consul) static ROUTES: &[Route] = route_table! {
     "/v1/query/" GET get, POST create, PUT update, DELETE delete;
@@ -89,9 +91,9 @@ async fn execute(call: &Call, name: &str) -> HandlerResult {
         datacenter: call.settings().datacenter.clone(),
         wall: call.settings().host.wall(),
     };
-    let found = call.query(&query).await?;
+    let found = call.query_apart(query).await?;
     let Some(execution) = found.value else {
-        return Ok(not_found(found.headers));
+        return check_name(name).map(|()| not_found(found.headers));
     };
     let limit = if limit == 0 {
         usize::MAX
@@ -118,14 +120,23 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
     struct ExplanationWire {
         query: PreparedQueryWire,
     }
-    let found = call.query(&ResolvePreparedQuery(name.into())).await?;
+    let found = call.query_apart(ResolvePreparedQuery(name.into())).await?;
     let Some(row) = found.value else {
-        return Ok(not_found(found.headers));
+        return check_name(name).map(|()| not_found(found.headers));
     };
     let explanation = ExplanationWire {
         query: PreparedQueryWire::from(&row),
     };
     Ok(call.json(&explanation).with_all(found.headers))
+}
+
+fn check_name(name: &str) -> Result<(), Failure> {
+    if name.len() > QUERY_NAME_BYTES_MAX {
+        return Err(Failure::bad_request(format!(
+            "The name of a prepared query may have at most {QUERY_NAME_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(())
 }
 
 /// Response to a read of an unknown prepared query. Some clients need the index in it.
@@ -194,6 +205,7 @@ async fn change(call: &Call, update: PreparedQueryUpdate) -> Result<(), Failure>
 async fn definition(call: &Call, id: &str, body: PreparedQueryWire) -> Result<PreparedQuery, Failure> {
     let (token, session) = (body.token.clone(), body.session.clone());
     let mut query = body.definition()?;
+    check_name(&query.name)?;
     query.id = id.into();
     if !session.is_empty() {
         let session = session::parse(&session).ok_or_else(|| Failure::Session(session::invalid(&session)))?;
@@ -216,6 +228,35 @@ async fn definition(call: &Call, id: &str, body: PreparedQueryWire) -> Result<Pr
             Some(token)
         }
     };
-    query.check_regex().map_err(Failure::bad_request)?;
-    Ok(query)
+    if query
+        .template
+        .as_ref()
+        .is_none_or(|template| template.regex.is_empty())
+    {
+        return Ok(query);
+    }
+    let cx = call.context(Consistency::Linearizable);
+    let view = call.registry().consistent_view(&cx).await?;
+    view.require(Need::named(Access::Write, Resource::Query, &query.name))?;
+    let checked = compiling::run(move || query.check_regex().map(|()| query)).await;
+    checked.map_err(Failure::bad_request)
+}
+
+impl Call {
+    /// Runs a query with the options of the request, on another thread if it has to compile something.
+    async fn query_apart<Q: Query + 'static>(&self, query: Q) -> Result<QueryResult<Q::Value>, Failure> {
+        let requested = self.requested_view(&|view| view.head(&query)).await?;
+        let view = requested.view.clone();
+        let answer = if view.is_large(&query) {
+            compiling::run(move || view.ask(&query)).await?
+        } else {
+            view.ask(&query)?
+        };
+        let mut headers = requested.headers(answer.index, &self.registry().status());
+        headers.extend(self.restriction(answer.is_restricted));
+        Ok(QueryResult {
+            value: answer.value,
+            headers,
+        })
+    }
 }

@@ -17,6 +17,7 @@ use super::{
     page,
 };
 use crate::{
+    compiling,
     mesh::{self, ca},
     read::Read,
     registry::{Consistency, Context, Error},
@@ -52,7 +53,8 @@ impl Mesh for Api {
         let (cx, request) = self.open_numbered(request);
         let unsupported = || Error::Unsupported("this program stores no config entries".into());
         let decode = self.settings.config_decoder.ok_or_else(unsupported)?;
-        let change = ConfigChange::Set(decode(request.json.as_bytes())?);
+        let entry = compiling::config_entry(&*self.registry, &cx, request.json.into(), decode).await?;
+        let change = ConfigChange::Set(entry?);
         let (index, stored) = self.change_config(&cx, change, request.expected_index).await?;
         Ok(Response::new(v1::PutConfigEntryResponse { index, stored }))
     }

@@ -3,6 +3,7 @@
 
 mod bounds;
 mod certificates;
+mod config_costs;
 mod consul;
 mod consul_strangers;
 mod dns;

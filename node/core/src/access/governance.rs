@@ -64,6 +64,9 @@ pub struct Governance {
     bootstrapped: Option<Index>,
     pub(crate) policies: GovernanceTable<Policy>,
     pub(crate) roles: GovernanceTable<Role>,
+    /// Names of the policies, and of the roles. Derived from them.
+    policy_names: Tree<Arc<str>, ()>,
+    role_names: Tree<Arc<str>, ()>,
     pub(crate) tokens: GovernanceTable<Token>,
     /// Accessor ids by the hashes of their secrets. Derived from the tokens.
     by_secret: Tree<(SecretHash, Arc<str>), ()>,

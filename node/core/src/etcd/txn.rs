@@ -4,7 +4,11 @@
 //! rows that it replaces, and has no condition of its own. All conditions, those of inner transactions too, are judged on the
 //! keys as they were before the request. No key is written twice.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -130,6 +134,23 @@ impl NestedTxn {
         !self.has(|op| matches!(op, KeyOp::Put(_) | KeyOp::Delete(_)))
     }
 
+    /// Reads that name a revision, those of inner transactions too.
+    pub(crate) fn past_reads(&self) -> Vec<&RangeRead> {
+        let mut reads = Vec::new();
+        self.add_past_reads(&mut reads);
+        reads
+    }
+
+    fn add_past_reads<'a>(&'a self, reads: &mut Vec<&'a RangeRead>) {
+        for op in self.ops() {
+            match op {
+                KeyOp::Read(read) if read.revision.is_some() => reads.push(read),
+                KeyOp::Txn(inner) => inner.add_past_reads(reads),
+                KeyOp::Read(_) | KeyOp::Put(_) | KeyOp::Delete(_) => {}
+            }
+        }
+    }
+
     pub(crate) fn grows(&self) -> bool {
         self.has(|op| matches!(op, KeyOp::Put(_)))
     }
@@ -160,11 +181,13 @@ impl NestedTxn {
     }
 }
 
-/// Keys that operations may write.
+/// Keys that operations may write. Two of these are compared and merged in the time that the smaller one takes, so that
+/// deep nesting doesn't multiply the work.
 #[derive(Default)]
 struct Writes<'a> {
     put: BTreeSet<&'a Key>,
-    deleted: Vec<&'a KeyRange>,
+    /// End of each deleted interval by its start. Overlapping intervals are merged.
+    deleted: BTreeMap<&'a Key, Option<&'a Key>>,
 }
 
 impl<'a> Writes<'a> {
@@ -185,7 +208,8 @@ impl<'a> Writes<'a> {
                     }
                     next.put.insert(&put.key);
                 }
-                KeyOp::Delete(delete) => next.deleted.push(&delete.range),
+                KeyOp::Delete(delete) if delete.range.is_empty() => continue,
+                KeyOp::Delete(delete) => next.delete(&delete.range.start, delete.range.end.as_ref()),
                 KeyOp::Txn(inner) => next = inner.writes(ops_max)?,
             }
             if !all.put.is_disjoint(&next.put) || all.deletes_any(&next.put) || next.deletes_any(&all.put) {
@@ -196,15 +220,113 @@ impl<'a> Writes<'a> {
         Ok(all)
     }
 
-    fn add(&mut self, other: Self) {
+    fn add(&mut self, mut other: Self) {
+        if self.put.len() < other.put.len() {
+            mem::swap(&mut self.put, &mut other.put);
+        }
         self.put.extend(other.put);
-        self.deleted.extend(other.deleted);
+        if self.deleted.len() < other.deleted.len() {
+            mem::swap(&mut self.deleted, &mut other.deleted);
+        }
+        for (start, end) in other.deleted {
+            self.delete(start, end);
+        }
+    }
+
+    fn delete(&mut self, start: &'a Key, mut end: Option<&'a Key>) {
+        let start = self.deletion_of(start).unwrap_or(start);
+        while let Some((&next, &next_end)) = self.deleted.range::<Key, _>(start..).next()
+            && is_before(next, end)
+        {
+            end = end.zip(next_end).map(|(one, other)| one.max(other));
+            self.deleted.remove(next);
+        }
+        self.deleted.insert(start, end);
+    }
+
+    /// Start of the deleted interval that contains a key.
+    fn deletion_of(&self, key: &Key) -> Option<&'a Key> {
+        let (start, end) = self.deleted.range::<Key, _>(..=key).next_back()?;
+        is_before(key, *end).then_some(*start)
     }
 
     fn deletes_any(&self, keys: &BTreeSet<&'a Key>) -> bool {
-        self.deleted.iter().any(|range| {
-            let first = keys.range::<Key, _>(&range.start..).next();
-            first.is_some_and(|key| range.contains(key))
+        if keys.len() < self.deleted.len() {
+            return keys.iter().any(|key| self.deletion_of(key).is_some());
+        }
+        self.deleted.iter().any(|(start, end)| {
+            let first = keys.range::<Key, _>(*start..).next();
+            first.is_some_and(|key| is_before(key, *end))
         })
+    }
+}
+
+/// True if a key lies before the end of an interval.
+fn is_before(key: &Key, end: Option<&Key>) -> bool {
+    end.is_none_or(|end| key < end)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn op() -> impl Strategy<Value = KeyOp> {
+        let key = || (1..40_u8).prop_map(|byte| Key::from(vec![byte]));
+        let put = key().prop_map(|key| {
+            KeyOp::Put(KeyPut {
+                key,
+                value: None,
+                lease: LeaseChoice::Keep,
+                returns_previous: false,
+            })
+        });
+        let delete = (key(), prop::option::weighted(0.95, 0..6_u8)).prop_map(|(start, length)| {
+            let end = length.map(|length| vec![start[0] + length - 1].into());
+            KeyOp::Delete(KeyDelete {
+                range: KeyRange { start, end },
+                returns_previous: false,
+            })
+        });
+        prop_oneof![1 => put, 3 => delete].prop_recursive(3, 20, 4, |op| {
+            let list = || prop::collection::vec(op.clone(), 0..4);
+            (list(), list()).prop_map(|(then, otherwise)| {
+                let when = Vec::new();
+                KeyOp::Txn(NestedTxn {
+                    when,
+                    then,
+                    otherwise,
+                })
+            })
+        })
+    }
+
+    /// True if both operations may write a key, and one of them puts it.
+    fn collide(one: &KeyOp, other: &KeyOp) -> bool {
+        match (one, other) {
+            (KeyOp::Txn(txn), op) | (op, KeyOp::Txn(txn)) => txn.ops().any(|inner| collide(inner, op)),
+            (KeyOp::Put(one), KeyOp::Put(other)) => one.key == other.key,
+            (KeyOp::Put(put), KeyOp::Delete(delete)) | (KeyOp::Delete(delete), KeyOp::Put(put)) => {
+                delete.range.contains(&put.key)
+            }
+            _ => false,
+        }
+    }
+
+    fn has_collision(ops: &[KeyOp]) -> bool {
+        ops.iter().enumerate().any(|(at, op)| {
+            ops[..at].iter().any(|other| collide(op, other))
+                || matches!(op, KeyOp::Txn(txn) if has_collision(&txn.then) || has_collision(&txn.otherwise))
+        })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn duplicate_keys_are_those_of_any_two_operations(ops in prop::collection::vec(op(), 0..5)) {
+            assert_eq!(Writes::of(&ops, usize::MAX).is_err(), has_collision(&ops));
+        }
     }
 }

@@ -98,10 +98,17 @@ impl Kv {
     /// Number of keys in an interval at a readable revision. It corrects the present number by the changes since, unless
     /// counting the keys is less work.
     pub(super) fn count_at(&self, range: &KeyRange, at: Revision) -> u64 {
-        let present = self.count(range);
-        if self.revisions.count((at.next(), 0)..) as u64 > present {
+        if at == self.revision {
+            return self.count(range);
+        }
+        if self.correction_steps(range, at) > self.scan_steps(range) {
             return self.rows_at(range, at).count() as u64;
         }
+        self.corrected_count(range, at)
+    }
+
+    pub(super) fn corrected_count(&self, range: &KeyRange, at: Revision) -> u64 {
+        let present = self.count(range);
         let changed = self.changed_keys(at.next()).map(|(_, key)| key);
         let changed: BTreeSet<_> = changed.filter(|key| range.contains(key)).collect();
         let existing = |at| {
@@ -111,5 +118,15 @@ impl Kv {
                 .count() as u64
         };
         present + existing(at) - existing(self.revision)
+    }
+
+    /// Steps to correct the present number of keys in an interval by the changes after a revision.
+    pub(super) fn correction_steps(&self, range: &KeyRange, at: Revision) -> u64 {
+        let since = (at.next(), 0)..;
+        let deleted = self.deletions.range(since.clone());
+        let changes =
+            self.revisions.count(since) + deleted.map(|(_, deletion)| deletion.rows.len()).sum::<usize>();
+        let keys = (changes as u64).min(self.versions_in(range));
+        changes as u64 + 2 * (1 + keys) * self.search_steps()
     }
 }

@@ -109,10 +109,7 @@ impl DeletedKeys {
             _ => None,
         });
         let ranges: Vec<_> = ranges.collect();
-        let cover = ranges.iter().cloned().reduce(|one, other| KeyRange {
-            start: one.start.min(other.start),
-            end: one.end.zip(other.end).map(|(one, other)| one.max(other)),
-        });
+        let cover = ranges.iter().cloned().reduce(KeyRange::spanning);
         let Some(cover) = cover else { return Vec::new() };
         let rows = self.rows.range(cover.bounds());
         let touched = rows.filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
@@ -255,7 +252,7 @@ mod tests {
     use super::*;
     use crate::{
         command::{Command, Delete, Entry, Guard, Put, Repeat, Request},
-        kv::RangeRead,
+        kv::{PastIndex, RangeRead},
         rules::RULES_KNOWN,
         state::State,
         time::{Time, WallTime},
@@ -491,6 +488,27 @@ mod tests {
             }
         }
 
+        /// Checks that counts, pages and the index of the past agree with a scan.
+        fn check_past_reads(&self) {
+            let kv = &self.kv;
+            let reads = (kv.compacted().0..=kv.revision().0).flat_map(|at| {
+                [KeyRange::all(), range(2, 9), range(7, 3)].map(|range| RangeRead {
+                    revision: Some(Revision(at)),
+                    ..RangeRead::of(range)
+                })
+            });
+            let reads: Vec<_> = reads.collect();
+            let index = PastIndex::new(kv, &reads.iter().collect::<Vec<_>>());
+            for RangeRead { range, revision, .. } in &reads {
+                let at = revision.unwrap();
+                let rows: Vec<_> = kv.rows_at(range, at).collect();
+                assert_eq!(index.rows(range, at), rows);
+                let page = kv.list_at(range, at, Some(1)).unwrap();
+                let counts = [index.count(range, at), kv.corrected_count(range, at), page.count];
+                assert_eq!(counts, [rows.len() as u64; 3]);
+            }
+        }
+
         /// Checks that each key's newest index is that of its last change, or the floor of the tombstones.
         fn check_newest(&self, changed: &BTreeMap<Key, Index>) {
             for (key, index) in changed {
@@ -570,6 +588,7 @@ mod tests {
             }
             for store in [&mut later, &mut at_once] {
                 store.check_history();
+                store.check_past_reads();
                 store.take(&Step::CleanUp(usize::MAX, usize::MAX));
                 assert!(store.kv.is_swept());
             }

@@ -4,6 +4,7 @@ mod changes;
 mod deletion;
 mod mvcc;
 mod past;
+mod past_index;
 mod range;
 mod restored;
 mod selection;
@@ -23,6 +24,7 @@ pub use self::{
 pub(crate) use self::{
     deletion::{Deletion, DeletionRow},
     mvcc::OpenRevision,
+    past_index::PastIndex,
     txn::TxnBudget,
 };
 use crate::{

@@ -1,12 +1,18 @@
 //! Reads at older revisions: finds the newest version of each key up to a revision, in the table, in the history and in
 //! deletions that are not archived yet.
 
-use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    iter::Peekable,
+    ops::{Range, RangeBounds},
+    sync::Arc,
+};
 
-use super::{KeyRange, Kv, KvRow, Page};
+use super::{KeyRange, Kv, KvRow, Page, RangeRead, ReadContent};
 use crate::{
     id::{Key, Revision},
     outcome::Rejection,
+    work::LOOKUP,
 };
 
 /// Version of a key. `row` is `None` if it is a tombstone.
@@ -37,19 +43,17 @@ fn up_to<'a>(at: Revision, versions: impl Iterator<Item = KeyVersion<'a>> + 'a) 
 impl Kv {
     /// The rows of an interval as they were at a revision.
     pub fn list_at(&self, range: &KeyRange, at: Revision, limit: Option<usize>) -> Result<Page, Rejection> {
-        self.check_readable(at)?;
-        let mut page = Page {
-            revision: self.revision,
-            ..Page::default()
+        let rows = self.first_at(range, at, limit.unwrap_or(usize::MAX))?;
+        let count = match limit {
+            Some(limit) if rows.len() == limit => self.count_at(range, at),
+            _ => rows.len() as u64,
         };
-        for (key, row) in self.merged(range, at) {
-            page.count += 1;
-            if limit.is_none_or(|limit| page.rows.len() < limit) {
-                page.rows.push((key.clone(), row.clone()));
-            }
-        }
-        page.more = page.count > page.rows.len() as u64;
-        Ok(page)
+        Ok(Page {
+            more: count > rows.len() as u64,
+            rows,
+            count,
+            revision: self.revision,
+        })
     }
 
     /// First rows of an interval as they were at a revision. The remaining rows are not counted.
@@ -68,7 +72,7 @@ impl Kv {
     pub(crate) fn history_of(&self, key: &Key) -> Vec<(Revision, Option<Arc<KvRow>>)> {
         let mut versions = BTreeMap::new();
         for version in self
-            .versions(&KeyRange::one(key.clone()), self.revision)
+            .versions(&KeyRange::one(key.clone()), self.revision, self.revision)
             .into_iter()
             .flatten()
         {
@@ -110,7 +114,7 @@ impl Kv {
     }
 
     /// Rows of an interval at a readable revision.
-    pub(super) fn rows_at(
+    pub(crate) fn rows_at(
         &self,
         range: &KeyRange,
         at: Revision,
@@ -140,7 +144,7 @@ impl Kv {
 
     /// Keys with their rows as they were at a revision: merges the sources and takes the newest version of each key.
     fn merged(&self, range: &KeyRange, at: Revision) -> impl Iterator<Item = (&Key, &Arc<KvRow>)> + use<'_> {
-        let mut sources = self.versions(range, at);
+        let mut sources = self.versions(range, at, at);
         std::iter::from_fn(move || {
             loop {
                 let keys = sources.iter_mut().filter_map(|source| source.peek());
@@ -160,12 +164,81 @@ impl Kv {
         })
     }
 
-    /// All sources with versions of keys up to a revision. Each source is ordered by key and revision.
+    /// Passes each version in an interval to `visit`, by key, with the revisions in which it was the newest.
+    pub(super) fn each_lifetime<'a>(
+        &'a self,
+        range: &KeyRange,
+        mut visit: impl FnMut(&'a Key, &'a Arc<KvRow>, Range<Revision>),
+    ) {
+        let mut sources = self.versions(range, Revision(0), self.revision);
+        let mut versions = Vec::new();
+        loop {
+            let keys = sources.iter_mut().filter_map(|source| source.peek());
+            let Some(key) = keys.map(|version| version.key).min() else {
+                return;
+            };
+            versions.clear();
+            for source in &mut sources {
+                versions.extend(std::iter::from_fn(|| {
+                    source.next_if(|version| version.key == key)
+                }));
+            }
+            // The sort is stable, so the last source counts.
+            versions.sort_by_key(|version| version.revision);
+            let ends = versions.iter().skip(1).map(|next| next.revision);
+            for (version, end) in versions.iter().zip(ends.chain([self.revision.next()])) {
+                if let Some(row) = version.row {
+                    visit(key, row, version.revision..end);
+                }
+            }
+        }
+    }
+
+    /// Number of present rows, old versions and tombstones in an interval.
+    pub(super) fn versions_in(&self, range: &KeyRange) -> u64 {
+        let deleted = self
+            .deletions
+            .iter()
+            .map(|(_, deletion)| deletion.rows.count(range.bounds()));
+        (self.history.count(history_bounds(range)) + deleted.sum::<usize>()) as u64 + self.count(range)
+    }
+
+    /// Steps to find one key at an older revision.
+    pub(super) fn search_steps(&self) -> u64 {
+        LOOKUP * (2 + self.deletions.len() as u64)
+    }
+
+    /// Steps to look at all versions in an interval. Each unarchived deletion is one more source to merge.
+    pub(crate) fn scan_steps(&self, range: &KeyRange) -> u64 {
+        self.search_steps() + self.versions_in(range) * (1 + self.deletions.len() as u64 / 4)
+    }
+
+    /// Steps that a read needs because it is at an older revision.
+    pub(crate) fn past_steps(&self, read: &RangeRead) -> u64 {
+        let is_past = |at: &Revision| (self.compacted..self.revision).contains(at);
+        let Some(at) = read.revision.filter(is_past) else {
+            return 0;
+        };
+        if read.range.single_key().is_some() {
+            return self.search_steps();
+        }
+        let scan = self.scan_steps(&read.range);
+        let count = scan.min(self.correction_steps(&read.range, at));
+        let rows = if read.content == ReadContent::Count {
+            0
+        } else {
+            scan
+        };
+        count + rows + 2 * self.search_steps()
+    }
+
+    /// All sources with versions of keys, for reads from revision `from` up to `at`. Each source is ordered by key and
+    /// revision.
     ///
     /// A transaction may write a key more than once in one revision. Then the version of the last source counts.
     /// Versions written after a deletion are in the history or in the table. Rows that a deletion took out of the table
     /// are newer than those in the history.
-    fn versions(&self, range: &KeyRange, at: Revision) -> Vec<Peekable<Versions<'_>>> {
+    fn versions(&self, range: &KeyRange, from: Revision, at: Revision) -> Vec<Peekable<Versions<'_>>> {
         let next = (at.next(), 0);
         let tombstones = self.deletions.range(..next).map(|(&(revision, _), deletion)| {
             let rows = deletion.rows.range(range.bounds());
@@ -176,16 +249,16 @@ impl Kv {
             });
             up_to(at, versions)
         });
-        let (start, end) = range.bounds();
-        let from = start.map(|key| (key, Revision(0)));
-        let to = end.map(|key| (key, Revision(0)));
-        let history = self.history.range((from, to));
+        let history = self.history.range(history_bounds(range));
         let history = history.map(|((key, revision), version)| KeyVersion {
             key,
             revision: *revision,
             row: version.0.as_ref(),
         });
-        let deleted_later = self.deletions.range(next..).map(|(_, deletion)| &deletion.rows);
+        let deleted_later = self
+            .deletions
+            .range((from.next(), 0)..)
+            .map(|(_, deletion)| &deletion.rows);
         let deleted_later = deleted_later.map(|rows| rows.range(range.bounds()));
         let rows = deleted_later.chain([self.rows.range(range.bounds())]);
         tombstones
@@ -193,4 +266,13 @@ impl Kv {
             .chain(rows.map(|rows| up_to(at, rows.map(|(key, row)| KeyVersion::of_row(key, row)))))
             .collect()
     }
+}
+
+/// Bounds of the versions of an interval in the history.
+fn history_bounds(range: &KeyRange) -> impl RangeBounds<(Key, Revision)> + use<> {
+    let (start, end) = range.bounds();
+    (
+        start.map(|key| (key, Revision(0))),
+        end.map(|key| (key, Revision(0))),
+    )
 }

@@ -52,6 +52,14 @@ impl KeyRange {
         (rest == Some(b"\0")).then_some(&self.start)
     }
 
+    /// Smallest interval that includes both.
+    pub(crate) fn spanning(self, other: Self) -> Self {
+        Self {
+            start: self.start.min(other.start),
+            end: self.end.zip(other.end).map(|(one, other)| one.max(other)),
+        }
+    }
+
     /// True if the interval contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, ops::RangeInclusive, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{KeyRange, Kv, KvRow};
+use super::{KeyRange, Kv, KvRow, PastIndex};
 use crate::{
     id::{Key, Revision},
     outcome::Rejection,
@@ -151,6 +151,16 @@ impl Kv {
     /// # Errors
     /// The revision is compacted or in the future.
     pub fn select(&self, read: &RangeRead) -> Result<Selection, Rejection> {
+        self.select_if(read, None, |_| Ok(()))
+    }
+
+    /// Executes a read, if `allows` accepts the number of keys in its interval. `past` must have been made for this read.
+    pub(crate) fn select_if(
+        &self,
+        read: &RangeRead,
+        past: Option<&PastIndex<'_>>,
+        allows: impl FnOnce(u64) -> Result<(), Rejection>,
+    ) -> Result<Selection, Rejection> {
         let at = read.revision.unwrap_or(self.revision);
         self.check_readable(at)?;
         let limit = match read.content {
@@ -173,15 +183,25 @@ impl Kv {
                 copied(matching, limit),
             ));
         }
-        let count = self.count_at(&read.range, at);
-        let rows = self.rows_at(&read.range, at);
-        if read.visits_all() && limit > 0 {
+        let count = past.map_or_else(
+            || self.count_at(&read.range, at),
+            |past| past.count(&read.range, at),
+        );
+        allows(count)?;
+        if count.min(limit) == 0 {
+            return Ok(selection(count, count, copied(None, 0)));
+        }
+        let rows = match past {
+            Some(past) => Box::new(past.rows(&read.range, at).into_iter()),
+            None => self.rows_at(&read.range, at),
+        };
+        if read.visits_all() {
             let mut rows: Vec<_> = rows.filter(|(_, row)| read.accepts(row)).collect();
             rows.sort_by(|one, other| read.order.compare(*one, *other));
             return Ok(selection(count, rows.len() as u64, copied(rows, limit)));
         }
-        let source = if count.min(limit) <= COPIED_ROWS {
-            copied(rows, limit)
+        let source = if count.min(limit) <= COPIED_ROWS || past.is_some() {
+            copied(rows, count.min(limit))
         } else {
             let (kv, rest) = (Box::new(self.clone()), read.range.clone());
             RowSource::Store { kv, rest, at }

@@ -220,10 +220,16 @@ impl TxnBudget {
 
     /// Counts rows that are accessed.
     pub(crate) fn rows(&mut self, count: usize) -> Result<(), Rejection> {
-        if count > self.rows_max - self.rows {
+        self.has_room(count as u64)?;
+        self.rows += count;
+        Ok(())
+    }
+
+    /// Checks that this number of further rows may be accessed.
+    pub(crate) fn has_room(&self, count: u64) -> Result<(), Rejection> {
+        if count > (self.rows_max - self.rows) as u64 {
             return Err(Rejection::too_many("rows of one transaction", self.rows_max));
         }
-        self.rows += count;
         Ok(())
     }
 

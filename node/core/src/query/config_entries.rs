@@ -1,14 +1,24 @@
 //! Queries on config entries, and on the discovery chains that are compiled from them.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Answer, Query, has_many_rows};
 use crate::{
     access::{Access, Need, Reader, Resource},
-    event::Topic,
+    event::{Interest, Topic},
     state::State,
     stored::{ChainOptions, ConfigEntry, ConfigKey, ConfigKind, DiscoveryChain, StoredRow},
 };
+
+/// Kinds of a service's entries that chains are compiled from. All but the first can make a chain long.
+const SERVICE_KINDS: [ConfigKind; 4] = [
+    ConfigKind::ServiceDefaults,
+    ConfigKind::ServiceRouter,
+    ConfigKind::ServiceSplitter,
+    ConfigKind::ServiceResolver,
+];
+/// Number of services in a chain above which its watchers wait for any config entry, to keep their interest small.
+const WATCHED_SERVICES: usize = 64;
 
 /// Config entries of one kind, by name.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +33,7 @@ impl Query for ConfigEntriesOfKind {
     }
 
     fn head(&self, state: &State) -> Answer<()> {
-        Answer::new(state, vec![Topic::ConfigEntries], ())
+        Answer::new(state, vec![Topic::ConfigKind(self.0)], ())
     }
 
     fn is_large(&self, state: &State) -> bool {
@@ -45,7 +55,7 @@ impl Query for OneConfigEntry {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let row = state.stored().config.get(&self.0);
-        Answer::new(state, vec![Topic::ConfigEntries], row.cloned())
+        Answer::new(state, vec![Topic::ConfigEntry(self.0.clone())], row.cloned())
     }
 
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -76,7 +86,7 @@ impl Query for ChainOf {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let config = &state.stored().config;
-        let chain = config.compile(&self.0);
+        let (chain, sources) = config.compile_with_sources(&self.0);
         let services = chain.iter().flat_map(|chain| chain.targets.values());
         let services = services
             .map(|target| &target.target.to.service)
@@ -101,11 +111,39 @@ impl Query for ChainOf {
                 .map(|root| root.root.trust_domain.clone())
                 .unwrap_or_default(),
         };
-        Answer::new(state, vec![Topic::ConfigEntries, Topic::CaRoots], view)
+        Answer::new(state, chain_interest(&sources), view)
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        let has = |kind| {
+            state
+                .stored()
+                .config
+                .get(&ConfigKey::new(kind, &self.0.service))
+                .is_some()
+        };
+        SERVICE_KINDS[1..].iter().copied().any(has)
     }
 
     fn restrict(&self, view: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         reader.require(Need::named(Access::Read, Resource::Service, &self.0.service))?;
         Ok(view)
     }
+}
+
+/// Topics of a chain that was compiled from the entries of these services.
+fn chain_interest(services: &BTreeSet<Arc<str>>) -> Interest {
+    if services.len() > WATCHED_SERVICES {
+        return vec![Topic::ConfigEntries, Topic::CaRoots];
+    }
+    let keys = services
+        .iter()
+        .flat_map(|service| SERVICE_KINDS.map(|kind| ConfigKey::new(kind, service)));
+    let keys: BTreeSet<_> = keys
+        .chain([ConfigKey::new(ConfigKind::ProxyDefaults, "global")])
+        .collect();
+    keys.into_iter()
+        .map(Topic::ConfigEntry)
+        .chain([Topic::CaRoots])
+        .collect()
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Answer, Query};
+use super::{Answer, LARGE_STEPS, Query};
 use crate::{
     access::{Access, Need, Reader, Resource, Secrecy, SecretHash, UserLogin},
     etcd::{EtcdCluster, KeyOp, NestedTxn, TxnResult},
@@ -33,7 +33,8 @@ impl Query for RangeRead {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        (self.visits_all() || self.revision.is_some()) && state.kv().count(&self.range) > MANY_KEYS
+        state.kv().past_steps(self) > MANY_KEYS
+            || self.visits_all() && state.kv().count(&self.range) > MANY_KEYS
     }
 
     fn restrict(&self, selection: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
@@ -56,11 +57,7 @@ impl Query for NestedTxn {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        self.ops().any(|op| match op {
-            KeyOp::Read(read) => state.kv().count(&read.range) > MANY_KEYS,
-            KeyOp::Txn(inner) => inner.is_large(state),
-            KeyOp::Put(_) | KeyOp::Delete(_) => false,
-        })
+        state.nested_txn_exceeds(self, LARGE_STEPS)
     }
 
     fn restrict(&self, result: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

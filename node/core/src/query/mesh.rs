@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Answer, Endpoint, HoldsChecks, Query, VisitChecks, has_many_rows};
+use super::{Answer, ConfigEntriesOfKind, Endpoint, HoldsChecks, Query, VisitChecks, has_many_rows};
 use crate::{
     access::{Access, Mode, Need, Reader, Resource, Secrecy},
     event::Topic,
     id::ServiceName,
-    mesh::{CaView, Callers},
+    mesh::{ANY_SERVICE, CaView, Callers},
     state::State,
+    stored::{ConfigEntry, ConfigKey, ConfigKind, StoredRow},
 };
 
 /// Instances that take the mesh's connections for a service: its proxies, and its own instances that need none.
@@ -76,7 +77,8 @@ impl Query for IntentionsFor {
     }
 
     fn head(&self, state: &State) -> Answer<()> {
-        Answer::new(state, vec![Topic::ConfigEntries, Topic::Governance], ())
+        let entries = intention_keys(&self.0).into_iter().map(Topic::ConfigEntry);
+        Answer::new(state, entries.chain([Topic::Governance]).collect(), ())
     }
 
     // The proxies of a service enforce its intentions, so the right to be that service suffices.
@@ -84,6 +86,66 @@ impl Query for IntentionsFor {
         let as_proxy = reader.require(Need::named(Access::Write, Resource::Service, &self.0));
         as_proxy.or_else(|_| reader.require(Need::named(Access::Read, Resource::Intention, &self.0)))?;
         Ok(callers)
+    }
+}
+
+/// Keys of the entries with intentions for a destination.
+fn intention_keys(destination: &str) -> BTreeSet<ConfigKey> {
+    [destination, ANY_SERVICE]
+        .map(|name| ConfigKey::new(ConfigKind::ServiceIntentions, name))
+        .into()
+}
+
+/// Config entries `service-intentions` with an intention that matches a service, by name.
+#[derive(Clone, Debug)]
+pub enum MatchingIntentions {
+    /// The service is the source. The entries may have intentions for other sources as well.
+    Source(Arc<str>),
+    /// The service is the destination.
+    Destination(Arc<str>),
+}
+
+impl MatchingIntentions {
+    const ALL: ConfigEntriesOfKind = ConfigEntriesOfKind(ConfigKind::ServiceIntentions);
+
+    fn keys(&self, state: &State) -> BTreeSet<ConfigKey> {
+        match self {
+            Self::Destination(service) => intention_keys(service),
+            Self::Source(service) => {
+                let entries = |source| state.stored().config.referring_to(source, Self::ALL.0);
+                entries(service).chain(entries(ANY_SERVICE)).cloned().collect()
+            }
+        }
+    }
+}
+
+impl Query for MatchingIntentions {
+    type Value = Vec<Arc<StoredRow<ConfigEntry>>>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let keys = self.keys(state);
+        let rows = keys.iter().filter_map(|key| state.stored().config.get(key));
+        self.head(state).with(rows.cloned().collect())
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        match self {
+            // Any entry may get this source.
+            Self::Source(_) => Self::ALL.head(state),
+            Self::Destination(service) => {
+                let entries = intention_keys(service).into_iter().map(Topic::ConfigEntry);
+                Answer::new(state, entries.collect(), ())
+            }
+        }
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        let rows = self.ask(state).value;
+        has_many_rows(rows.iter().flat_map(|row| &row.content.intentions))
+    }
+
+    fn restrict(&self, rows: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        Self::ALL.restrict(rows, reader)
     }
 }
 

@@ -75,6 +75,14 @@ impl Query for ResolvePreparedQuery {
         AllPreparedQueries.head(state).with(resolve(state, &self.0))
     }
 
+    fn head(&self, state: &State) -> Answer<()> {
+        AllPreparedQueries.head(state)
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        state.stored().queries.needs_compiling(&self.0)
+    }
+
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         require_name(found.as_ref().map(|row| &row.content), reader)?;
         Ok(found)
@@ -90,7 +98,7 @@ fn resolve(state: &State, asked: &str) -> Option<StoredRow<PreparedQuery>> {
         asked
     };
     Some(StoredRow {
-        content: row.content.resolved(name),
+        content: row.content.resolved_with(name, &state.stored().queries.regexes),
         ..**row
     })
 }
@@ -170,6 +178,10 @@ impl Query for ExecutePreparedQuery {
             holder,
         };
         Answer::new(state, interest, Some(execution))
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        state.stored().queries.needs_compiling(&self.name)
     }
 
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

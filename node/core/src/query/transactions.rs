@@ -1,6 +1,6 @@
 //! Queries that are transactions without writes.
 
-use super::{Answer, HoldsChecks, Query, VisitChecks};
+use super::{Answer, HoldsChecks, LARGE_STEPS, Query, VisitChecks};
 use crate::{
     access::{Access, Need, Reader, Resource},
     command::{CatalogKey, CatalogOp, CatalogTxn, Txn},
@@ -19,6 +19,10 @@ impl Query for ReadTxn {
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let interest = self.0.ranges().map(Topic::Keys).collect();
         Answer::new(state, interest, state.read_txn(&self.0))
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        state.txn_exceeds(&self.0, LARGE_STEPS)
     }
 
     fn restrict(&self, outcome: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

@@ -1,7 +1,7 @@
 //! Catalog transactions. Each operation changes the tables like the corresponding command. If any operation fails, the
 //! previous state is restored.
 
-use super::State;
+use super::{State, work::WorkCounter};
 use crate::{
     codec,
     command::{CatalogKey, CatalogOp, CatalogRow, CatalogTxn, Command, Guard},
@@ -18,14 +18,15 @@ type OpResult = Result<CatalogDone, CatalogUnmet>;
 
 impl State {
     /// Executes a transaction completely, or not at all.
-    pub(super) fn catalog_txn(&mut self, w: &mut Writer, txn: &CatalogTxn) -> Outcome {
+    pub(super) fn catalog_txn(&mut self, w: &mut Writer, txn: &CatalogTxn) -> Result<Outcome, Rejection> {
+        self.bound_work(|counter| counter.catalog_txn(txn))?;
         let (before, events) = (self.clone(), w.events.len());
         let outcome = self.try_catalog_txn(w, txn);
         if matches!(outcome, Outcome::CatalogTxnUnmet { .. }) {
             *self = before;
             w.events.truncate(events);
         }
-        outcome
+        Ok(outcome)
     }
 
     /// Executes a read-only catalog transaction.
@@ -37,6 +38,7 @@ impl State {
             return Err(Rejection::invalid("the transaction is not read-only"));
         }
         Command::CatalogTxn(txn.clone()).check()?;
+        WorkCounter::new(self, limits::READ_TXN_WORK_MAX).catalog_txn(txn)?;
         let mut w = Writer::new(self.index, self.time, WallTime::default());
         // The clone is cheap, because it shares all data and nothing is written.
         Ok(self.clone().try_catalog_txn(&mut w, txn))

@@ -8,7 +8,7 @@ use crate::{
     command::{Guard, Put, Repeat},
     etcd::{EtcdRejection, KeyDelete, KeyOp, KeyOpResult, KeyPut, LeaseChoice, NestedTxn, TxnResult},
     id::Key,
-    kv::{Kv, KvRow, OpenRevision, RangeRead, Selection, TxnBudget},
+    kv::{Kv, KvRow, OpenRevision, PastIndex, RangeRead, Selection, TxnBudget},
     limits,
     outcome::Rejection,
     time::WallTime,
@@ -22,6 +22,8 @@ struct Execution<'a> {
     /// Keys before the transaction. `None` while nothing can follow the first write. That is the common case, in which
     /// the write needn't copy the nodes that this clone would share.
     before: Option<Kv>,
+    /// Index for its reads at older revisions, if there are many.
+    past: Option<&'a PastIndex<'a>>,
     open_revision: OpenRevision,
     budget: TxnBudget,
 }
@@ -29,6 +31,7 @@ struct Execution<'a> {
 impl State {
     /// Executes a transaction completely, or not at all.
     pub(super) fn nested_txn(&mut self, w: &mut Writer, txn: &NestedTxn) -> Result<TxnResult, Rejection> {
+        self.bound_work(|counter| counter.nested_txn(txn))?;
         let budget = TxnBudget::new(limits::NESTED_TXN_ROWS_MAX, limits::NESTED_TXN_ANSWER_BYTES_MAX);
         self.execute_within(budget, w, txn)
     }
@@ -51,10 +54,14 @@ impl State {
         txn: &NestedTxn,
     ) -> Result<TxnResult, Rejection> {
         let events = w.events.len();
+        let past_reads = txn.past_reads();
+        let indexed = self.kv.needs_index(&past_reads).then(|| self.kv.clone());
+        let past = indexed.as_ref().map(|kv| PastIndex::new(kv, &past_reads));
         let mut execution = Execution {
             state: self,
             w,
             before: None,
+            past: past.as_ref(),
             open_revision: OpenRevision::default(),
             budget,
         };
@@ -101,9 +108,12 @@ impl Execution<'_> {
     fn read(&mut self, read: &RangeRead) -> Result<KeyOpResult, Rejection> {
         // The revision that this transaction writes is still in the future.
         let before = self.before.as_ref().filter(|_| read.revision.is_some());
-        let selection = before.unwrap_or(&self.state.kv).select(read)?;
+        let past = self.past.filter(|_| read.revision.is_some());
+        let counts_all = read.visits_all() || read.revision.is_some();
+        let has_room = |count| self.budget.has_room(if counts_all { count } else { 0 });
+        let selection = before.unwrap_or(&self.state.kv).select_if(read, past, has_room)?;
         let Selection { count, more, .. } = selection;
-        if read.visits_all() || read.revision.is_some() {
+        if counts_all {
             let skipped = count - selection.remaining();
             self.budget.rows(usize::try_from(skipped).unwrap_or(usize::MAX))?;
         }
@@ -163,5 +173,80 @@ impl Execution<'_> {
         });
         self.budget.answer(bytes)?;
         Ok(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        id::{Index, Revision},
+        kv::{KeyRange, ReadContent, SortField},
+        time::Time,
+        work::visits,
+    };
+
+    const KEYS: u64 = 1_000;
+
+    fn key(number: u64) -> Key {
+        format!("{number:04}").into()
+    }
+
+    /// Executes reads after the keys were written, the last one first. Also returns the number of visited rows.
+    fn execute(
+        reads: impl Iterator<Item = RangeRead>,
+        rows_max: usize,
+    ) -> (Result<TxnResult, Rejection>, u64) {
+        let (mut state, mut w) = (State::new(), Writer::new(Index(1), Time(0), WallTime(0)));
+        for number in (0..KEYS).rev() {
+            let put = Put {
+                key: key(number),
+                value: Key::new(),
+                flags: 0,
+                lease: None,
+                guard: Guard::Always,
+                repeat: Repeat::Write,
+            };
+            state.kv.put(&mut w, &mut OpenRevision::default(), &put);
+        }
+        let txn = NestedTxn {
+            then: reads.map(KeyOp::Read).collect(),
+            ..NestedTxn::default()
+        };
+        visits::during(|| state.execute_within(TxnBudget::new(rows_max, usize::MAX), &mut w, &txn))
+    }
+
+    #[test]
+    fn many_reads_at_old_revisions_look_at_each_key_once() {
+        for (content, returned) in [(ReadContent::Count, 0), (ReadContent::Rows, 1)] {
+            let read = |number| RangeRead {
+                revision: Some(Revision(2 + number % 3)),
+                limit: Some(1),
+                content,
+                ..RangeRead::of(KeyRange {
+                    start: key(number / 2),
+                    end: None,
+                })
+            };
+            let (result, visited) = execute((0..KEYS).map(read), usize::MAX);
+            assert!(visited < 20 * KEYS, "{visited}");
+            for ((_, result), number) in result.unwrap().results.into_iter().zip(0..) {
+                let KeyOpResult::Read { rows, count, more } = result else {
+                    unreachable!("it is a read")
+                };
+                assert_eq!((count, rows.len()), (1 + number % 3, returned));
+                assert_eq!(more, returned == 1 && count > 1);
+                assert!(rows.iter().all(|(first, _)| *first == key(KEYS - count)));
+            }
+        }
+    }
+
+    #[test]
+    fn too_many_rows_are_refused_before_they_are_sorted() {
+        let mut read = RangeRead::of(KeyRange::all());
+        (read.order.by, read.limit) = (SortField::Value, Some(1));
+        let (result, visited) = execute([read].into_iter(), 100);
+        assert_eq!(result, Err(Rejection::too_many("rows of one transaction", 100)));
+        assert!(visited < 10, "{visited}");
     }
 }

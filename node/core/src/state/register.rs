@@ -211,8 +211,15 @@ impl State {
 
     /// Writes a check's row and sets its deadlines.
     pub(super) fn put_check(&mut self, w: &mut Writer, check: Check) {
+        let node = check.node.clone();
+        let affected = self.write_check(w, self.with_aliased_health(w, check));
+        self.update_aliases(w, &node, affected.as_ref());
+    }
+
+    /// Stores a check, and leaves the alias checks as they are. Returns the instance whose aliases are affected, or `None` if
+    /// those of the whole node are.
+    fn write_check(&mut self, w: &mut Writer, check: Check) -> Option<InstanceId> {
         let key = check.key();
-        let check = self.with_aliased_health(w, check);
         self.set_check_deadlines(w, &key, &check);
         self.deadlines.clear(&DeadlineKey::Output(key.clone()));
         let service = self.service_of(&check);
@@ -232,7 +239,7 @@ impl State {
         if !is_critical {
             self.record_check_recovery(w, &key);
         }
-        self.update_aliases(w, &key.node, affected.as_ref());
+        affected
     }
 
     /// Sets the deadlines of a check. A TTL check that isn't critical needs another report in time. A critical check

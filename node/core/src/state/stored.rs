@@ -3,10 +3,11 @@
 use super::State;
 use crate::{
     command::Guard,
-    event::Change,
-    id::LeaseId,
+    event::{Change, Topic},
+    id::{Index, LeaseId},
     limits,
     outcome::{Outcome, Rejection},
+    rules::WORK_IS_BOUNDED,
     stored::{
         ConfigChange, ConfigUpdate, PreparedQuery, PreparedQueryUpdate, Stored, StoredDone, StoredItem,
         UserEvent,
@@ -95,6 +96,7 @@ impl State {
         if !holds {
             return Ok(Outcome::Stored(StoredDone::GuardFailed));
         }
+        let changes_chains = config.changes_chains(&update.change);
         let done = match &update.change {
             ConfigChange::Set(entry) if before.is_some_and(|row| row.content == *entry) => {
                 return Ok(Outcome::Stored(StoredDone::Stored));
@@ -104,13 +106,17 @@ impl State {
             }
             ConfigChange::Set(entry) => {
                 config.put(entry, w.index);
-                config.check_chains(&key).map_err(Rejection::invalid)?;
+                if changes_chains && self.rules >= WORK_IS_BOUNDED {
+                    config.check_bounded_chains(&key)?;
+                } else if changes_chains {
+                    config.check_chains(&key).map_err(Rejection::invalid)?;
+                }
                 StoredDone::Stored
             }
             ConfigChange::Remove(_) if before.is_none() => return Ok(Outcome::Stored(StoredDone::Missing)),
             ConfigChange::Remove(_) => {
-                config.rows.remove(&key);
-                if let Err(reason) = config.check_chains(&key) {
+                config.remove(&key);
+                if changes_chains && let Err(reason) = config.check_chains(&key) {
                     return Ok(Outcome::Stored(StoredDone::Needed(reason.into())));
                 }
                 StoredDone::Removed
@@ -122,6 +128,18 @@ impl State {
             done == StoredDone::Stored,
         ));
         Ok(Outcome::Stored(done))
+    }
+
+    /// Index of the last change of a config entry, or of those of a kind. A removal leaves no row, so a missing entry has
+    /// the index of the last change of any.
+    pub(super) fn newest_config(&self, topic: &Topic) -> Index {
+        if let Topic::ConfigEntry(key) = topic
+            && let Some(row) = self.stored.config.get(key)
+        {
+            // After a restore the floor is above all indexes that clients may have.
+            return row.modify_index.max(self.touched.gone.floor);
+        }
+        self.touched.newest(&Topic::ConfigEntries)
     }
 
     /// Adds a user event.

@@ -136,8 +136,10 @@ tables! { state:
     DeletedKeys = 25, Some(0), None, EncodedWithDeletions, |key, row| state.kv.load_deleted(key, row)?;
     GovernanceScalars = 26, Some(12), None, state.governance,
         |(), scalars| state.governance.load_scalars(scalars);
-    Policies = 27, Some(13), Some("policies"), state.governance.policies;
-    Roles = 28, Some(14), Some("roles"), state.governance.roles;
+    Policies = 27, Some(13), Some("policies"), state.governance.policies,
+        |id, row| state.governance.load_policy(id, row);
+    Roles = 28, Some(14), Some("roles"), state.governance.roles,
+        |id, row| state.governance.load_role(id, row);
     Tokens = 29, Some(15), Some("tokens"), state.governance.tokens,
         |accessor, row| state.governance.load_token(accessor, row);
     Users = 30, Some(16), Some("users"), state.governance.users;
@@ -154,7 +156,8 @@ tables! { state:
     BindingRules = 39, Some(25), Some("binding rules"), state.governance.binding_rules;
     PreparedQueries = 40, Some(26), Some("prepared queries"), state.stored.queries.rows,
         |id, row| state.stored.queries.load(id, row);
-    ConfigEntries = 41, Some(27), Some("config entries"), state.stored.config.rows;
+    ConfigEntries = 41, Some(27), Some("config entries"), state.stored.config.rows,
+        |key, row| state.stored.config.load(key, row);
     UserEvents = 42, Some(28), Some("user events"), state.stored.events.rows;
     UserTokens = 43, Some(29), Some("tokens of users"), state.user_tokens;
     SessionOwners = 44, Some(30), None, state.sessions.owners;

@@ -1,6 +1,6 @@
 //! Key transactions: the parts that involve keys, leases and deadlines together.
 
-use super::State;
+use super::{State, work::WorkCounter};
 use crate::{
     command::{Locking, Put, Txn, TxnOp},
     deadline::DeadlineKey,
@@ -15,6 +15,7 @@ use crate::{
 impl State {
     /// Executes a transaction completely, or not at all.
     pub(super) fn txn(&mut self, w: &mut Writer, txn: &Txn) -> Result<Outcome, Rejection> {
+        self.bound_work(|counter| counter.txn(txn))?;
         let (before, events) = (self.kv.clone(), w.events.len());
         let outcome = self.try_txn(w, txn);
         if !matches!(outcome, Ok(Outcome::Txn { .. })) {
@@ -33,6 +34,7 @@ impl State {
             return Err(Rejection::invalid("the transaction is not read-only"));
         }
         crate::command::Command::Txn(txn.clone()).check()?;
+        WorkCounter::new(self, limits::READ_TXN_WORK_MAX).txn(txn)?;
         let mut w = Writer::new(self.index, self.time, WallTime::default());
         // The clone is cheap, because it shares all data and nothing is written.
         self.clone().try_txn(&mut w, txn)

@@ -1,7 +1,10 @@
 //! Config entries: settings of services and of the service mesh. Most of their content is only stored and returned. What the
 //! registry itself needs, to compile [discovery chains](super::discovery_chain), is also stored in typed form.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +20,8 @@ use crate::{
     table::Table,
     tagged::tagged_fields,
     time::Ttl,
+    tree::Tree,
+    work::LOOKUP,
 };
 
 /// Declares the kinds of config entries with their names.
@@ -412,7 +417,7 @@ impl ConfigEntry {
         if splits.is_empty() {
             return Err("no splits configured".into());
         }
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for ServiceSplit { to, .. } in splits {
             let service = if to.service.is_empty() {
                 &self.name
@@ -453,12 +458,20 @@ impl ConfigEntry {
         let services = destinations.map(|to| &to.service);
         services.filter(|service| !self.is_own(service))
     }
+
+    /// Services that the entry refers to: its destinations, or the sources of its intentions.
+    fn references(&self) -> impl Iterator<Item = &Arc<str>> {
+        let sources = self.intentions.iter().map(|intention| &intention.source);
+        self.destinations().chain(sources)
+    }
 }
 
 /// Table of config entries.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigEntries {
     pub(crate) rows: Table<ConfigKey, Arc<StoredRow<ConfigEntry>>>,
+    /// Names of services in lower case, each with an entry that refers to it. Derived from the rows.
+    by_reference: Tree<(Arc<str>, ConfigKey), ()>,
 }
 
 impl ConfigEntries {
@@ -474,6 +487,31 @@ impl ConfigEntries {
             .map(|(_, row)| row)
     }
 
+    /// Entries of a kind that refer to a service, by name.
+    pub(crate) fn referring_to(
+        &self,
+        service: &str,
+        kind: ConfigKind,
+    ) -> impl Iterator<Item = &ConfigKey> + use<'_> {
+        let service = Arc::<str>::from(service.to_ascii_lowercase());
+        let rows = self
+            .by_reference
+            .range((service.clone(), ConfigKey::new(kind, ""))..);
+        rows.take_while(move |((to, key), ())| *to == service && key.kind == kind)
+            .map(|((_, key), ())| key)
+    }
+
+    /// Steps to update the derived table for a change.
+    pub(crate) fn index_steps(&self, change: &ConfigChange) -> u64 {
+        let before = self.get(&change.key()).map(|row| &row.content);
+        let after = match change {
+            ConfigChange::Set(entry) => Some(entry),
+            ConfigChange::Remove(_) => None,
+        };
+        let references = before.into_iter().chain(after).flat_map(ConfigEntry::references);
+        LOOKUP * references.count() as u64
+    }
+
     /// Part of an entry for discovery chains.
     pub(super) fn part(&self, kind: ConfigKind, name: &str) -> Option<&ChainPart> {
         let row = self.get(&ConfigKey::new(kind, name))?;
@@ -483,12 +521,29 @@ impl ConfigEntries {
     /// Stores an entry.
     pub(crate) fn put(&mut self, entry: &ConfigEntry, index: Index) {
         let key = entry.key();
-        let before = self.get(&key);
+        let before = self.remove(&key);
         let row = StoredRow {
             content: entry.clone(),
             create_index: before.map_or(index, |before| before.create_index),
             modify_index: index,
         };
-        self.rows.put(key, row.into());
+        self.load(key, row.into());
+    }
+
+    pub(crate) fn load(&mut self, key: ConfigKey, row: Arc<StoredRow<ConfigEntry>>) {
+        for service in row.content.references() {
+            self.by_reference
+                .insert((service.to_ascii_lowercase().into(), key.clone()), ());
+        }
+        self.rows.put(key, row);
+    }
+
+    pub(crate) fn remove(&mut self, key: &ConfigKey) -> Option<Arc<StoredRow<ConfigEntry>>> {
+        let row = self.rows.remove(key)?;
+        for service in row.content.references() {
+            self.by_reference
+                .remove(&(service.to_ascii_lowercase().into(), key.clone()));
+        }
+        Some(row)
     }
 }

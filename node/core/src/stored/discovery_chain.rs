@@ -13,11 +13,16 @@ use std::{
     sync::Arc,
 };
 
+use super::chain_check::{ChainCheck, FailoverUse};
 use super::config_entry::{
-    ChainPart, ConfigEntries, ConfigKey, ConfigKind, ServiceResolver, ServiceSplit, ServiceSubset,
-    ServiceTarget, SubsetDefinition, WHOLE,
+    ChainPart, ConfigEntries, ConfigKind, ServiceResolver, ServiceSplit, ServiceSubset, ServiceTarget,
+    SubsetDefinition, WHOLE,
 };
-use crate::{limits, time::Ttl};
+use crate::{
+    limits,
+    time::Ttl,
+    work::{LOOKUP, ROW_READ},
+};
 
 /// Time limit for new connections if no config entry sets one.
 const CONNECT_TIMEOUT_DEFAULT: Ttl = Ttl::seconds(5);
@@ -172,24 +177,38 @@ impl ConfigEntries {
     /// # Errors
     /// Text that says why the config entries don't fit together.
     pub fn compile(&self, options: &ChainOptions) -> Result<DiscoveryChain, String> {
-        let protocol = self.protocol(&options.service);
-        let mut compiler = Compiler {
-            entries: self,
-            options,
-            protocol,
-            chain: DiscoveryChain::default(),
-            open: Vec::new(),
-        };
+        self.compile_with_sources(options).0
+    }
+
+    /// Compiles the chain of a service. Also returns the services whose entries were read for it, or looked for.
+    pub(crate) fn compile_with_sources(
+        &self,
+        options: &ChainOptions,
+    ) -> (Result<DiscoveryChain, String>, BTreeSet<Arc<str>>) {
+        let mut compiler = Compiler::new(self, options, None);
+        let protocol = compiler.protocol;
         let is_redefined = |to: &Arc<str>| has_requests(to) != has_requests(protocol);
         let start = if options.protocol.as_ref().is_some_and(is_redefined) {
-            compiler.resolver(compiler.target(&options.service, ""))?
+            compiler.resolver(compiler.target(&options.service, ""))
         } else {
-            compiler.start()?
+            compiler.start()
         };
-        let mut chain = compiler.chain;
-        chain.start = start;
-        chain.protocol = options.protocol.clone().unwrap_or_else(|| protocol.into());
-        Ok(chain)
+        let chain = start.map(|start| DiscoveryChain {
+            start,
+            protocol: options.protocol.clone().unwrap_or_else(|| protocol.into()),
+            ..compiler.chain
+        });
+        (chain, compiler.sources)
+    }
+
+    /// Checks that the chain of a service compiles, without making its targets.
+    pub(super) fn check_chain(&self, service: Arc<str>, check: &mut ChainCheck) -> Result<(), String> {
+        check.add(2 * LOOKUP)?;
+        let options = ChainOptions {
+            service,
+            ..ChainOptions::default()
+        };
+        Compiler::new(self, &options, Some(check)).start().map(drop)
     }
 
     /// Protocol of a service.
@@ -202,80 +221,78 @@ impl ConfigEntries {
         own.or_else(|| protocol(ConfigKind::ProxyDefaults, "global"))
             .unwrap_or(PROTOCOL_DEFAULT)
     }
-
-    /// Compiles all chains that a changed entry is part of.
-    ///
-    /// # Errors
-    /// The first chain that doesn't compile.
-    pub(crate) fn check_chains(&self, changed: &ConfigKey) -> Result<(), String> {
-        for service in self.chains_with(changed) {
-            self.compile(&ChainOptions {
-                service,
-                ..ChainOptions::default()
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Services in whose chains an entry may be.
-    fn chains_with(&self, changed: &ConfigKey) -> BTreeSet<Arc<str>> {
-        if !changed.kind.is_in_chains() {
-            return BTreeSet::new();
-        }
-        let kinds = [
-            ConfigKind::ServiceRouter,
-            ConfigKind::ServiceSplitter,
-            ConfigKind::ServiceResolver,
-        ];
-        let entries = || kinds.into_iter().flat_map(|kind| self.of_kind(kind));
-        if changed.kind == ConfigKind::ProxyDefaults {
-            return entries().map(|row| row.content.key().name).collect();
-        }
-        let mut senders: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
-        for entry in entries().map(|row| &row.content) {
-            for service in entry.destinations() {
-                senders
-                    .entry(service.to_ascii_lowercase())
-                    .or_default()
-                    .push(entry.key().name);
-            }
-        }
-        let (mut found, mut open) = (BTreeSet::new(), vec![changed.name.clone()]);
-        while let Some(service) = open.pop() {
-            open.extend(senders.remove(&*service).unwrap_or_default());
-            found.insert(service);
-        }
-        found
-    }
 }
 
-/// Chain while it is compiled.
+/// Chain while it is compiled. Each destination, splitter and resolver is compiled once, however many ways lead to it.
 struct Compiler<'a> {
     entries: &'a ConfigEntries,
     options: &'a ChainOptions,
     protocol: &'a str,
+    /// Set if the chain is only checked. It gets no targets then.
+    check: Option<&'a mut ChainCheck>,
     chain: DiscoveryChain,
+    /// Services whose entries were looked for. Empty if the chain is only checked.
+    sources: BTreeSet<Arc<str>>,
     /// Splitters whose shares are being compiled, from the outermost on.
     open: Vec<Arc<str>>,
+    /// Greatest length of `open` since the innermost of them was opened.
+    deepest: usize,
+    /// Shares of each compiled splitter, with the number of splitters that follow one another from it on.
+    splitters: BTreeMap<Arc<str>, (Vec<ChainSplit>, usize)>,
+    /// Ids of the compiled resolvers, by their targets.
+    resolvers: BTreeMap<ServiceTarget, Arc<str>>,
+    /// Number of targets of these resolvers, failover included.
+    targets: usize,
 }
 
 impl<'a> Compiler<'a> {
+    fn new(entries: &'a ConfigEntries, options: &'a ChainOptions, check: Option<&'a mut ChainCheck>) -> Self {
+        Self {
+            entries,
+            options,
+            protocol: entries.protocol(&options.service),
+            check,
+            chain: DiscoveryChain::default(),
+            sources: BTreeSet::new(),
+            open: Vec::new(),
+            deepest: 0,
+            splitters: BTreeMap::new(),
+            resolvers: BTreeMap::new(),
+            targets: 0,
+        }
+    }
+
+    /// Counts steps before they are done.
+    fn count(&mut self, steps: u64) -> Result<(), String> {
+        self.check.as_mut().map_or(Ok(()), |check| check.add(steps))
+    }
+
+    /// Part of a service's entry.
+    fn part(&mut self, kind: ConfigKind, service: &Arc<str>) -> Result<Option<&'a ChainPart>, String> {
+        self.count(LOOKUP)?;
+        if self.check.is_none() {
+            self.sources.insert(service.clone());
+        }
+        Ok(self.entries.part(kind, service))
+    }
+
     /// Adds all nodes, and returns the id of the first one.
     fn start(&mut self) -> Result<Arc<str>, String> {
         let service = &self.options.service;
-        let Some(ChainPart::Router(destinations)) = self.entries.part(ConfigKind::ServiceRouter, service)
-        else {
+        let Some(ChainPart::Router(destinations)) = self.part(ConfigKind::ServiceRouter, service)? else {
             return self.splitter_or_resolver(service);
         };
         self.check_splittable()?;
-        let mut routes = Vec::new();
+        self.count(ROW_READ * destinations.len() as u64)?;
+        let (mut routes, mut compiled) = (Vec::new(), BTreeMap::new());
         for (position, ServiceSubset { service: to, subset }) in destinations.iter().enumerate() {
             let to = if to.is_empty() { service } else { to };
-            let next = if subset.is_empty() {
-                self.splitter_or_resolver(to)?
-            } else {
-                self.resolver(self.target(to, subset))?
+            let next = match compiled.get(&(to, subset)) {
+                Some(id) => self.reuse(id)?,
+                None if subset.is_empty() => self.splitter_or_resolver(to)?,
+                None => self.resolver(self.target(to, subset))?,
             };
+            compiled.insert((to, subset), next.clone());
             let definition = Some(position);
             routes.push(ChainRoute { definition, next });
         }
@@ -289,12 +306,23 @@ impl<'a> Compiler<'a> {
     }
 
     fn add(&mut self, node: ChainNode) -> Result<Arc<str>, String> {
-        if self.chain.nodes.len() >= limits::CHAIN_NODES_MAX {
-            return Err(self.too_large());
-        }
+        self.count(LOOKUP)?;
+        self.check_room()?;
         let id = node.id();
         self.chain.nodes.insert(id.clone(), node);
         Ok(id)
+    }
+
+    /// Refers to a node once more. By the rules, that needs room for a node as well.
+    fn reuse(&self, id: &Arc<str>) -> Result<Arc<str>, String> {
+        self.check_room().map(|()| id.clone())
+    }
+
+    fn check_room(&self) -> Result<(), String> {
+        if self.chain.nodes.len() >= limits::CHAIN_NODES_MAX {
+            return Err(self.too_large());
+        }
+        Ok(())
     }
 
     fn too_large(&self) -> String {
@@ -343,10 +371,18 @@ impl<'a> Compiler<'a> {
     /// Shares of a service's splitter. Those of further splitters behind it are multiplied with its own. Empty if there is no
     /// splitter.
     fn splits(&mut self, service: &Arc<str>) -> Result<Vec<ChainSplit>, String> {
-        let Some(ChainPart::Splitter(splits)) = self.entries.part(ConfigKind::ServiceSplitter, service)
-        else {
+        let Some(ChainPart::Splitter(splits)) = self.part(ConfigKind::ServiceSplitter, service)? else {
             return Ok(Vec::new());
         };
+        // A splitter that has compiled is in no circle. Where it would be too deep, compiling it again finds the error.
+        if let Some((found, depth)) = self.splitters.get(service)
+            && self.open.len() + depth <= limits::CHAIN_DEPTH_MAX
+        {
+            let found = found.clone();
+            self.deepest = self.deepest.max(self.open.len() + depth);
+            self.count(found.len() as u64)?;
+            return self.check_room().map(|()| found);
+        }
         self.check_splittable()?;
         self.check_protocol(service)?;
         if self.open.iter().any(|open| open.eq_ignore_ascii_case(service)) {
@@ -359,6 +395,7 @@ impl<'a> Compiler<'a> {
             return Err(self.too_deep());
         }
         self.open.push(service.clone());
+        let deepest_outside = std::mem::replace(&mut self.deepest, self.open.len());
         let mut found = Vec::new();
         for ServiceSplit { weight, to } in splits {
             let is_other = !to.service.is_empty() && !to.service.eq_ignore_ascii_case(service);
@@ -388,6 +425,10 @@ impl<'a> Compiler<'a> {
             }
         }
         self.open.pop();
+        self.count(found.len() as u64)?;
+        let depth = self.deepest - self.open.len();
+        self.splitters.insert(service.clone(), (found.clone(), depth));
+        self.deepest = self.deepest.max(deepest_outside);
         Ok(found)
     }
 
@@ -406,24 +447,59 @@ impl<'a> Compiler<'a> {
     /// Adds a resolver and its targets.
     fn resolver(&mut self, asked: ServiceTarget) -> Result<Arc<str>, String> {
         let (target, resolver) = self.add_target(asked)?;
-        let id = target.id();
-        let mut node = ChainResolver {
-            target: id.clone(),
+        if let Some(id) = self.resolvers.get(&target) {
+            return self.reuse(id);
+        }
+        let node = ChainResolver {
+            target: target.id(),
             is_default: resolver.is_none(),
             connect_timeout: self.connect_timeout(resolver),
             request_timeout: resolver.and_then(|resolver| resolver.request_timeout),
-            failover: Vec::new(),
+            failover: self.failover(&target, resolver)?,
         };
+        let id = self.add(ChainNode::Resolver(node))?;
+        self.resolvers.insert(target, id.clone());
+        Ok(id)
+    }
+
+    /// Adds the targets that replace another one, and returns their ids. A check returns none.
+    fn failover(
+        &mut self,
+        target: &ServiceTarget,
+        resolver: Option<&ServiceResolver>,
+    ) -> Result<Vec<Arc<str>>, String> {
         let by_subset = resolver.map(|resolver| &resolver.failover);
-        let replacements = by_subset.and_then(|all| all.get(&target.to.subset).or_else(|| all.get("*")));
-        for replacement in replacements.into_iter().flatten() {
-            let (replacement, _) = self.add_target(redirected(&target, replacement))?;
-            let replacement = replacement.id();
-            if replacement != id && !node.failover.contains(&replacement) {
-                node.failover.push(replacement);
+        let list = by_subset.and_then(|all| {
+            all.get_key_value(&target.to.subset)
+                .or_else(|| all.get_key_value("*"))
+        });
+        self.targets += 1 + list.map_or(0, |(_, replacements)| replacements.len());
+        if let Some(check) = &mut self.check {
+            check.check_targets(&self.options.service, self.targets)?;
+        }
+        let Some((name, replacements)) = list else {
+            return Ok(Vec::new());
+        };
+        if let Some(check) = &mut self.check {
+            let mut used = FailoverUse {
+                list: target.clone(),
+                peer_subset: (!target.peer.is_empty()).then(|| target.to.subset.clone()),
+                protocol: self.protocol.into(),
+            };
+            used.list.to.service = target.to.service.to_ascii_lowercase().into();
+            used.list.to.subset = name.clone();
+            // If the list doesn't compile, the whole check ends.
+            if !check.valid_failovers.insert(used) {
+                return Ok(Vec::new());
             }
         }
-        self.add(ChainNode::Resolver(node))
+        let (mut ids, mut seen) = (Vec::new(), BTreeSet::from([target.id()]));
+        for replacement in replacements {
+            let (replacement, _) = self.add_target(redirected(target, replacement))?;
+            let id = self.check.is_none().then(|| replacement.id());
+            ids.extend(id.filter(|id| seen.insert(id.clone())));
+        }
+        Ok(ids)
     }
 
     fn connect_timeout(&self, resolver: Option<&ServiceResolver>) -> Ttl {
@@ -439,11 +515,10 @@ impl<'a> Compiler<'a> {
         &mut self,
         asked: ServiceTarget,
     ) -> Result<(ServiceTarget, Option<&'a ServiceResolver>), String> {
-        let entries = self.entries;
         let (mut target, mut seen) = (asked, Vec::new());
         let resolver = loop {
             let Some(ChainPart::Resolver(resolver)) =
-                entries.part(ConfigKind::ServiceResolver, &target.to.service)
+                self.part(ConfigKind::ServiceResolver, &target.to.service)?
             else {
                 break None;
             };
@@ -484,12 +559,14 @@ impl<'a> Compiler<'a> {
                 ));
             }
         }
-        let row = ChainTarget {
-            target: target.clone(),
-            subset,
-            connect_timeout: self.connect_timeout(resolver),
-        };
-        self.chain.targets.insert(target.id(), row);
+        if self.check.is_none() {
+            let row = ChainTarget {
+                target: target.clone(),
+                subset,
+                connect_timeout: self.connect_timeout(resolver),
+            };
+            self.chain.targets.insert(target.id(), row);
+        }
         Ok((target, resolver))
     }
 }

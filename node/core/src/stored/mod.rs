@@ -1,9 +1,11 @@
 //! Items that clients store for others to use: prepared queries, config entries and user events. They are part of Consul's
 //! API, and each kind has a table of its own.
 
+mod chain_check;
 mod config_entry;
 mod discovery_chain;
 mod prepared_query;
+mod regex_cache;
 mod template;
 mod user_event;
 

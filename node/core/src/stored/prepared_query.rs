@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{StoredRow, template::MatchedName};
+use super::{StoredRow, regex_cache::RegexCache, template::MatchedName};
 use crate::{
     access::SecretHash,
     codec,
     id::{CheckId, Index, LeaseId},
     limits,
     outcome::Rejection,
+    regex_bounds,
     table::Table,
     tagged::tagged_fields,
     time::Ttl,
@@ -134,10 +135,14 @@ impl PreparedQuery {
     /// Query for a name that it answers to, with all references replaced.
     #[must_use]
     pub fn resolved(&self, name: &str) -> Self {
+        self.resolved_with(name, &RegexCache::default())
+    }
+
+    pub(crate) fn resolved_with(&self, name: &str, regexes: &RegexCache) -> Self {
         let Some(template) = &self.template else {
             return self.clone();
         };
-        let matched = MatchedName::new(&self.name, name, &template.regex);
+        let matched = regexes.with(&template.regex, |regex| MatchedName::new(&self.name, name, regex));
         let mut resolved = self.clone();
         resolved.target = matched.expand_all(&self.target);
         if template.removes_empty_tags {
@@ -177,8 +182,11 @@ impl PreparedQuery {
     /// # Errors
     /// Text with the reason.
     pub fn check_regex(&self) -> Result<(), String> {
-        let template = self.template.as_ref();
-        template.map_or(Ok(()), |template| MatchedName::check_regex(&template.regex))
+        let Some(template) = &self.template else {
+            return Ok(());
+        };
+        let compiled = regex_bounds::compile(&template.regex);
+        compiled.map(drop).map_err(|error| format!("Bad Regexp: {error}"))
     }
 }
 
@@ -189,6 +197,7 @@ pub(crate) struct PreparedQueries {
     /// Names in lower case, each with the id of its query. A template may have the empty name.
     by_name: Tree<(Arc<str>, Arc<str>), ()>,
     by_session: Tree<(LeaseId, Arc<str>), ()>,
+    pub(crate) regexes: RegexCache,
 }
 
 impl PreparedQueries {
@@ -198,6 +207,7 @@ impl PreparedQueries {
     }
 
     /// Query that answers to an id or a name. A template with a longer name takes precedence over one with a shorter name.
+    /// It doesn't answer to names that are much longer than its own, because each of its references copies the name.
     pub(crate) fn find(&self, asked: &str) -> Option<&Arc<StoredRow<PreparedQuery>>> {
         if asked.is_empty() {
             return None;
@@ -206,14 +216,29 @@ impl PreparedQueries {
         if let Some(found) = self.get(&folded) {
             return Some(found);
         }
-        let lengths = (0..=folded.len())
-            .rev()
-            .filter(|length| folded.is_char_boundary(*length));
-        let mut queries = lengths.filter_map(|length| {
-            let row = self.named(&folded[..length])?;
-            (length == folded.len() || row.content.template.is_some()).then_some(row)
-        });
-        queries.next()
+        let mut prefix = folded.as_str();
+        while folded.len() - prefix.len() <= limits::QUERY_NAME_BYTES_MAX {
+            let named = self.named(prefix);
+            if let Some(row) =
+                named.filter(|row| prefix.len() == folded.len() || row.content.template.is_some())
+            {
+                return Some(row);
+            }
+            // A name that is a shorter prefix is also one of the name that comes before in the table.
+            let ((before, _), ()) = self.by_name.range(..(prefix.into(), "".into())).next_back()?;
+            let shared = before
+                .bytes()
+                .zip(prefix.bytes())
+                .take_while(|(one, other)| one == other);
+            prefix = &prefix[..prefix.floor_char_boundary(shared.count())];
+        }
+        None
+    }
+
+    /// True if the query that answers to a name has a regular expression that isn't compiled yet.
+    pub(crate) fn needs_compiling(&self, asked: &str) -> bool {
+        let template = self.find(asked).and_then(|row| row.content.template.as_ref());
+        template.is_some_and(|template| !self.regexes.has(&template.regex))
     }
 
     fn named(&self, folded: &str) -> Option<&Arc<StoredRow<PreparedQuery>>> {
@@ -284,5 +309,82 @@ impl PreparedQueries {
             self.by_session.remove(&(session, id.clone()));
         }
         Some(row)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{limits, work::visits};
+
+    fn table<'a>(names: impl IntoIterator<Item = (&'a String, &'a bool)>) -> PreparedQueries {
+        let mut queries = PreparedQueries::default();
+        for (name, is_template) in names {
+            let query = PreparedQuery {
+                id: format!("id-{name}").into(),
+                name: name.as_str().into(),
+                template: is_template.then(NameTemplate::default),
+                ..PreparedQuery::default()
+            };
+            queries.put(&query, Index(1));
+        }
+        queries
+    }
+
+    #[test]
+    fn a_long_name_takes_few_searches() {
+        let long = "x".repeat(4 * limits::QUERY_NAME_BYTES_MAX);
+        let queries = table([(&String::new(), &true), (&long, &false)]);
+        assert!(queries.find(&long).is_some());
+        let (found, visited) = visits::during(|| queries.find(&"x".repeat(60_000)));
+        assert!(found.is_none() && visited < 10, "{visited}");
+    }
+
+    #[test]
+    fn a_template_compiles_its_expression_once_and_within_bounds() {
+        let mut query = table([(&"x-".to_owned(), &true)])
+            .find("x-")
+            .unwrap()
+            .content
+            .clone();
+        query.target.service = "${match(1)}".into();
+        query.template.as_mut().unwrap().regex = r"^x-(\w{1,20})$".into();
+        assert_eq!(query.check_regex(), Ok(()));
+        let mut queries = PreparedQueries::default();
+        queries.put(&query, Index(1));
+        assert!(queries.needs_compiling("x-web"));
+        assert_eq!(
+            &*query
+                .resolved_with("x-web", &queries.clone().regexes)
+                .target
+                .service,
+            "web"
+        );
+        assert!(!queries.needs_compiling("x-db"));
+
+        // An expression that an earlier release has stored works beyond the limits on its text.
+        query.template.as_mut().unwrap().regex = r"(?i)x-(\p{Any}\p{Any})".into();
+        assert!(query.check_regex().is_err());
+        assert_eq!(&*query.resolved("x-web").target.service, "we");
+
+        let repeats = limits::QUERY_REGEX_BYTES_MAX / 20_000;
+        query.template.as_mut().unwrap().regex = format!(r"\w{{{repeats}}}").into();
+        assert!(query.check_regex().is_err());
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn the_longest_name_answers(
+            names in prop::collection::btree_map("[aäö]{0,4}", any::<bool>(), 0..12),
+            asked in "[aäö]{1,5}",
+        ) {
+            let answers = |(name, is_template): &(&String, &bool)| **name == asked || **is_template && asked.starts_with(*name);
+            let expected = names.iter().rfind(answers).map(|(name, _)| name.as_str());
+            assert_eq!(table(&names).find(&asked).map(|row| &*row.content.name), expected);
+        }
     }
 }

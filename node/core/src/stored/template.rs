@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 
 use super::prepared_query::QueryTarget;
-use crate::limits;
 
 /// Name that was asked for, as the texts of a template refer to it.
 pub(super) struct MatchedName<'a> {
@@ -27,9 +26,8 @@ enum Part<'a> {
 
 impl<'a> MatchedName<'a> {
     /// Compares a name with a template.
-    pub(super) fn new(prefix: &'a str, full: &'a str, regex: &str) -> Self {
-        let regex = (!regex.is_empty()).then(|| compile(regex).ok()).flatten();
-        let captures = regex.as_ref().and_then(|regex| regex.captures(full));
+    pub(super) fn new(prefix: &'a str, full: &'a str, regex: Option<&Regex>) -> Self {
+        let captures = regex.and_then(|regex| regex.captures(full));
         let groups = captures.iter().flat_map(|captures| captures.iter());
         Self {
             full,
@@ -38,13 +36,6 @@ impl<'a> MatchedName<'a> {
                 .map(|group| group.map_or("", |group| group.as_str()))
                 .collect(),
         }
-    }
-
-    /// Checks that this release accepts a regular expression.
-    pub(super) fn check_regex(regex: &str) -> Result<(), String> {
-        compile(regex)
-            .map(|_| ())
-            .map_err(|error| format!("Bad Regexp: {error}"))
     }
 
     /// Checks the references in all texts of a target.
@@ -96,12 +87,6 @@ fn map_texts(target: &QueryTarget, mut change: impl FnMut(&Arc<str>) -> Arc<str>
     changed
 }
 
-fn compile(regex: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(regex)
-        .size_limit(limits::QUERY_REGEX_BYTES_MAX)
-        .build()
-}
-
 /// Splits a text into its parts. `$${` stands for `${`.
 fn parse(text: &str) -> Result<Vec<Part<'_>>, String> {
     let mut parts = Vec::new();
@@ -143,8 +128,9 @@ mod tests {
     use super::*;
 
     fn expand(text: &str) -> String {
-        let name = MatchedName::new("geo-", "Geo-web-eu", "^geo-(.*?)-([^-]+?)$");
-        let lower = MatchedName::new("geo-", "geo-web-eu", "^geo-(.*?)-([^-]+?)$");
+        let regex = Regex::new("^geo-(.*?)-([^-]+?)$").unwrap();
+        let name = MatchedName::new("geo-", "Geo-web-eu", Some(&regex));
+        let lower = MatchedName::new("geo-", "geo-web-eu", Some(&regex));
         assert_eq!(name.expand("${match(1)}"), "");
         lower.expand(text)
     }
@@ -179,13 +165,5 @@ mod tests {
         ] {
             assert!(parse(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn a_regular_expression_has_a_greatest_size() {
-        assert!(MatchedName::check_regex("(").is_err());
-        let longest = "x".repeat(limits::QUERY_REGEX_BYTES_MAX);
-        assert!(MatchedName::check_regex(&longest).is_err());
-        assert!(MatchedName::check_regex("^geo-(.*)$").is_ok());
     }
 }

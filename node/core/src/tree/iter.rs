@@ -38,6 +38,8 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
         if self.front.len() == 0 {
             self.front = self.root.leaf_entries_from(self.ranks.start);
         }
+        #[cfg(test)]
+        crate::work::visits::count_one();
         let entry = self.front.next()?;
         self.ranks.start += 1;
         Some(entry)

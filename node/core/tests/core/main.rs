@@ -13,3 +13,4 @@ mod model;
 mod regex_bounds;
 mod revocation;
 mod scripts;
+mod work;

@@ -208,6 +208,8 @@ fn topic(topic: &Topic) -> String {
         Topic::Secrets => "secrets".into(),
         Topic::PreparedQueries => "prepared-queries".into(),
         Topic::ConfigEntries => "config-entries".into(),
+        Topic::ConfigEntry(key) => format!("config-entry[{}/{}]", key.kind.as_str(), key.name),
+        Topic::ConfigKind(kind) => format!("config-entries[{}]", kind.as_str()),
         Topic::UserEvents => "user-events".into(),
         Topic::Proxies(service) => format!("proxies[{service}]"),
         Topic::All => "all".into(),

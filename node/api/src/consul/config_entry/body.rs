@@ -24,7 +24,10 @@ use crate::consul::{
     filter::{ENDPOINT, Filter},
     unsupported,
 };
-use crate::gateway::{Gateway, JwtProvider};
+use crate::{
+    gateway::{Gateway, JwtProvider},
+    limits,
+};
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -78,7 +81,7 @@ struct SplitBody {
     service_subset: Arc<str>,
 }
 
-/// Decodes a config entry.
+/// Decodes a config entry. That compiles the filters of a resolver and the regular expressions of a router.
 pub(in crate::consul) fn entry(body: &[u8]) -> Result<ConfigEntry, Failure> {
     let mut fields = NAMES.parse(body)?;
     let missing = "Payload does not contain a kind/Kind key at the top level";
@@ -184,6 +187,17 @@ fn resolver(body: ResolverBody) -> Result<ChainPart, Failure> {
                 "Bad {name} '{duration}', must be >= 0"
             )));
         }
+    }
+    // Each regular expression follows this word, so they are counted before any is compiled.
+    let regexes = body
+        .subsets
+        .values()
+        .map(|subset| subset.filter.matches("matches").count());
+    if regexes.sum::<usize>() > limits::SUBSET_REGEXES_MAX {
+        return Err(Failure::bad_request(format!(
+            "The filters of all subsets have the word 'matches' more than {} times",
+            limits::SUBSET_REGEXES_MAX
+        )));
     }
     let mut resolver = ServiceResolver::default();
     for (name, SubsetBody { filter, only_passing }) in body.subsets {

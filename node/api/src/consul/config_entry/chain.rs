@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use spine_core::{
     ChainOf, ChainView,
+    access::{Access, Need, Resource},
     stored::{
         ChainNode, ChainOptions, ChainResolver, ChainTarget, ConfigKey, ConfigKind, DiscoveryChain,
         ServiceSubset, ServiceTarget,
@@ -13,6 +14,7 @@ use spine_core::{
 };
 
 use super::fields;
+use crate::compiling;
 use crate::consul::{
     call::{Call, HandlerResult},
     duration::GoDuration,
@@ -102,28 +104,53 @@ pub(super) async fn get(call: Call) -> HandlerResult {
         connect_timeout: body.connect_timeout.ttl(),
     };
     let query = ChainOf(options);
-    let found = call.query(&query).await?;
-    let chain = found
-        .value
-        .chain
-        .as_ref()
-        .map_err(|reason| Failure::Config(reason.clone()))?;
-    let wire = ChainEncoder {
-        options: &query.0,
-        body: &body,
-        view: &found.value,
+    let requested = call.requested_view(&|view| view.head(&query)).await?;
+    let is_large = requested.view.is_large(&query);
+    if is_large {
+        // The query itself checks the right only after it has compiled the chain.
+        let need = Need::named(Access::Read, Resource::Service, &query.0.service);
+        requested.view.require(need)?;
+    }
+    let respond = move || {
+        let found = requested.view.ask(&query)?;
+        let view = &found.value;
+        let chain = view
+            .chain
+            .as_ref()
+            .map_err(|reason| Failure::Config(reason.clone()))?;
+        let wire = ChainEncoder::new(&query.0, &body, view);
+        let reply = call.json(&json!({ "Chain": wire.chain(chain) }));
+        Ok(reply.with_all(requested.headers(found.index, &call.registry().status())))
     };
-    let reply = call.json(&json!({ "Chain": wire.chain(chain) }));
-    Ok(reply.with_all(found.headers))
+    if is_large {
+        compiling::run(respond).await
+    } else {
+        respond()
+    }
 }
 
 struct ChainEncoder<'a> {
     options: &'a ChainOptions,
     body: &'a OptionsBody,
     view: &'a ChainView,
+    /// Field `LoadBalancer` of each resolver that has one. Many nodes may share a resolver.
+    balancers: BTreeMap<ConfigKey, Value>,
 }
 
 impl<'a> ChainEncoder<'a> {
+    fn new(options: &'a ChainOptions, body: &'a OptionsBody, view: &'a ChainView) -> Self {
+        let entries = view.entries.iter().map(|row| &row.content);
+        let resolvers = entries.filter(|entry| entry.kind == ConfigKind::ServiceResolver);
+        let balancers =
+            resolvers.filter_map(|entry| Some((entry.key(), fields(entry).remove("LoadBalancer")?)));
+        Self {
+            options,
+            body,
+            view,
+            balancers: balancers.collect(),
+        }
+    }
+
     fn chain(&self, chain: &'a DiscoveryChain) -> ChainWire<'a> {
         let defaults = self.entry(ConfigKind::ServiceDefaults, &self.options.service);
         let meta = defaults.and_then(|mut fields| fields.remove("Meta"));
@@ -198,9 +225,9 @@ impl<'a> ChainEncoder<'a> {
             ChainNode::Resolver(resolver) => {
                 let mut node = json!({"Type": "resolver", "Name": name, "Resolver": resolver_wire(resolver)});
                 let service = self.service_of(&resolver.target);
-                let entry = service.and_then(|service| self.entry(ConfigKind::ServiceResolver, &service));
-                if let Some(balancer) = entry.and_then(|mut entry| entry.remove("LoadBalancer")) {
-                    node["LoadBalancer"] = balancer;
+                let key = service.map(|service| ConfigKey::new(ConfigKind::ServiceResolver, &service));
+                if let Some(balancer) = key.and_then(|key| self.balancers.get(&key)) {
+                    node["LoadBalancer"] = balancer.clone();
                 }
                 node
             }

@@ -7,8 +7,8 @@ use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use spine_core::{
-    Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, IntentionsFor, MayCall,
-    MeshCa, OneConfigEntry, Outcome, StoredDone, StoredRow,
+    Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, IntentionsFor,
+    MatchingIntentions, MayCall, MeshCa, OneConfigEntry, Outcome, StoredDone, StoredRow,
     mesh::{ANY_SERVICE, spiffe_id},
     stored::{ConfigChange, ConfigKey},
 };
@@ -121,19 +121,23 @@ pub(super) async fn matching(call: Call) -> HandlerResult {
     if call.params.all("name").count() > 1 {
         return Err(unsupported::error("several names in one request for intentions"));
     }
-    let name = service(&call, "name")?;
-    let found = call.query(&ConfigEntriesOfKind(KIND)).await?;
-    let mut all = intentions(&found.value);
-    all.retain(|wire| {
-        let own = if by_source {
-            wire.source_name
-        } else {
-            wire.destination_name
-        };
-        own == ANY_SERVICE || own.eq_ignore_ascii_case(name)
-    });
-    let asked = call.params.text("name").unwrap_or(name);
-    Ok(call.json(&BTreeMap::from([(asked, all)])).with_all(found.headers))
+    let name = Arc::<str>::from(service(&call, "name")?);
+    let query = if by_source {
+        MatchingIntentions::Source(name.clone())
+    } else {
+        MatchingIntentions::Destination(name.clone())
+    };
+    call.respond(query, move |call, rows| {
+        let mut all = intentions(&rows);
+        if by_source {
+            all.retain(|wire| {
+                wire.source_name == ANY_SERVICE || wire.source_name.eq_ignore_ascii_case(&name)
+            });
+        }
+        let asked = call.params.text("name").unwrap_or(&name);
+        call.json(&BTreeMap::from([(asked, all)]))
+    })
+    .await
 }
 
 /// Says whether a source may call a destination.

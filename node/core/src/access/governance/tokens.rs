@@ -11,6 +11,7 @@ use crate::{
     limits,
     outcome::Rejection,
     time::WallTime,
+    tree::Tree,
 };
 
 impl Governance {
@@ -39,8 +40,9 @@ impl Governance {
         if is_builtin_policy(&policy.id) {
             return Err(Rejection::invalid("the built-in policy can't be changed"));
         }
-        let mut others = self.policies.iter().filter(|(id, _)| **id != policy.id);
-        if others.any(|(_, row)| row.content.name == policy.name) {
+        let (name, before) = (policy.name.clone(), self.policies.get(&policy.id));
+        let before = before.map(|row| row.content.name.clone());
+        if before.as_ref() != Some(&name) && self.policy_names.contains_key(&name) {
             return Err(name_taken("policy", &policy.name));
         }
         let id = policy.id.clone();
@@ -51,14 +53,26 @@ impl Governance {
             policy,
             ("policies", limits::GOVERNANCE_ROWS_MAX),
         )?;
+        rename(&mut self.policy_names, before.as_ref(), Some(name));
         self.revision = index;
         Ok(())
     }
 
+    /// Loads a policy from a snapshot.
+    pub(crate) fn load_policy(&mut self, id: Arc<str>, row: Arc<GovernanceRow<Policy>>) {
+        self.policy_names.insert(row.content.name.clone(), ());
+        self.policies.put(id, row);
+    }
+
     /// Removes a policy. Tokens and roles that are linked to it lose its rules. Returns false if it doesn't exist.
     pub fn remove_policy(&mut self, index: Index, id: &Arc<str>) -> bool {
-        let found = self.policies.remove(id).is_some();
-        self.record_link_removal(index, found)
+        let row = self.policies.remove(id);
+        rename(
+            &mut self.policy_names,
+            row.as_ref().map(|row| &row.content.name),
+            None,
+        );
+        self.record_link_removal(index, row.is_some())
     }
 
     /// Creates or replaces a role.
@@ -69,8 +83,9 @@ impl Governance {
         check_name("role ID", &role.id)?;
         check_name("role name", &role.name)?;
         self.check_policy_links(&role.links)?;
-        let mut others = self.roles.iter().filter(|(id, _)| **id != role.id);
-        if others.any(|(_, row)| row.content.name == role.name) {
+        let (name, before) = (role.name.clone(), self.roles.get(&role.id));
+        let before = before.map(|row| row.content.name.clone());
+        if before.as_ref() != Some(&name) && self.role_names.contains_key(&name) {
             return Err(name_taken("role", &role.name));
         }
         let id = role.id.clone();
@@ -81,14 +96,26 @@ impl Governance {
             role,
             ("roles", limits::GOVERNANCE_ROWS_MAX),
         )?;
+        rename(&mut self.role_names, before.as_ref(), Some(name));
         self.revision = index;
         Ok(())
     }
 
+    /// Loads a role from a snapshot.
+    pub(crate) fn load_role(&mut self, id: Arc<str>, row: Arc<GovernanceRow<Role>>) {
+        self.role_names.insert(row.content.name.clone(), ());
+        self.roles.put(id, row);
+    }
+
     /// Removes a role. Tokens that are linked to it lose its rules. Returns false if it doesn't exist.
     pub fn remove_role(&mut self, index: Index, id: &Arc<str>) -> bool {
-        let found = self.roles.remove(id).is_some();
-        self.record_link_removal(index, found)
+        let row = self.roles.remove(id);
+        rename(
+            &mut self.role_names,
+            row.as_ref().map(|row| &row.content.name),
+            None,
+        );
+        self.record_link_removal(index, row.is_some())
     }
 
     /// Creates or replaces a token.
@@ -235,6 +262,41 @@ fn secrets(token: &Token) -> Vec<SecretHash> {
     }
 }
 
+/// Replaces a name in a derived table.
+fn rename(names: &mut Tree<Arc<str>, ()>, before: Option<&Arc<str>>, after: Option<Arc<str>>) {
+    if let Some(before) = before {
+        names.remove(before);
+    }
+    names.extend(after.map(|name| (name, ())));
+}
+
 fn name_taken(what: &str, name: &str) -> Rejection {
     Rejection::invalid(format!("another {what} has the name {name:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::work::visits;
+
+    #[test]
+    fn the_name_of_a_policy_is_compared_with_no_other_row() {
+        let policy = |id: usize, name: usize| Policy {
+            id: id.to_string().into(),
+            name: name.to_string().into(),
+            ..Policy::default()
+        };
+        let visited = |count| {
+            let mut tables = Governance::default();
+            for content in (0..count).map(|number| policy(number, number)) {
+                let row = GovernanceRow {
+                    content,
+                    ..GovernanceRow::default()
+                };
+                tables.load_policy(row.content.id.clone(), row.into());
+            }
+            visits::during(|| tables.set_policy(Index(1), policy(0, count)).unwrap()).1
+        };
+        assert_eq!(visited(500), visited(2));
+    }
 }

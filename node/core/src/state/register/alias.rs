@@ -1,7 +1,7 @@
 //! Alias checks: they copy the health of an instance or a node, as Consul's do. They are updated in the entry that changes that
 //! health. Alias checks don't count towards it, so two of them can't keep each other critical.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     command::Status,
@@ -12,6 +12,12 @@ use crate::{
     writer::Writer,
 };
 
+/// Instance on a node, or the node itself.
+type Place = (NodeName, Option<InstanceId>);
+
+/// Worst check of each place that was looked at. It stays valid while only alias checks change.
+type WorstChecks = BTreeMap<Place, Option<Arc<Check>>>;
+
 impl State {
     /// Updates the alias checks of an instance, or else those of a node and all its instances. Each sidecar has one, and
     /// the node of a server may have thousands of sidecars.
@@ -21,30 +27,47 @@ impl State {
         node: &NodeName,
         instance: Option<&InstanceId>,
     ) {
-        let aliases: Vec<_> = self.health.aliases_of(node, instance).cloned().collect();
-        for key in aliases {
+        if self.health.aliases_of(node, instance).next().is_none() {
+            return;
+        }
+        // The aliases at the place of a changed alias are updated before the next one. The order of the events is part of
+        // the rules. Each place has one list of those that are left, so none is looked at again and again.
+        let (mut left, mut worst) = (BTreeMap::new(), WorstChecks::new());
+        let mut open: Vec<Place> = vec![(node.clone(), instance.cloned())];
+        while let Some(place) = open.last() {
+            let aliases = left.entry(place.clone()).or_insert_with(|| {
+                let aliases: Vec<_> = self
+                    .health
+                    .aliases_of(&place.0, place.1.as_ref())
+                    .cloned()
+                    .collect();
+                aliases.into_iter()
+            });
+            let Some(key) = aliases.next() else {
+                open.pop();
+                continue;
+            };
             let Some(check) = self.health.check(&key).cloned() else {
                 continue;
             };
-            let after = self.with_aliased_health(w, Check::clone(&check));
+            let mut after = self.copy_health(w, Check::clone(&check), &mut worst);
             if after.status != check.status {
-                self.put_check(
-                    w,
-                    Check {
-                        modify_index: w.index,
-                        ..after
-                    },
-                );
+                after.modify_index = w.index;
+                open.push((key.node, self.write_check(w, after)));
             }
         }
     }
 
     /// Sets the status of an alias check to that of its target. Another check stays as it is.
     pub(super) fn with_aliased_health(&self, w: &Writer, check: Check) -> Check {
+        self.copy_health(w, check, &mut WorstChecks::new())
+    }
+
+    fn copy_health(&self, w: &Writer, check: Check, worst: &mut WorstChecks) -> Check {
         let Some(node) = check.aliased_node() else {
             return check;
         };
-        let (status, output) = self.aliased_health(node, &check);
+        let (status, output) = self.aliased_health(node, &check, worst);
         check.with_report(w, status, &output)
     }
 
@@ -63,7 +86,7 @@ impl State {
         }
     }
 
-    fn aliased_health(&self, node: &NodeName, alias: &Check) -> (Status, Arc<str>) {
+    fn aliased_health(&self, node: &NodeName, alias: &Check, worst: &mut WorstChecks) -> (Status, Arc<str>) {
         let service = alias.details.alias_service.as_ref();
         let exists = match service {
             Some(id) => self
@@ -82,13 +105,19 @@ impl State {
             );
             return (Status::Critical, format!("{target} is not registered").into());
         }
-        let own = service.into_iter().flat_map(|id| self.health.of(node, Some(id)));
-        let checks = self.health.of(node, None).chain(own);
-        let worst = checks
-            .filter(|check| !check.details.is_alias())
-            .max_by_key(|check| check.status);
-        match worst {
-            Some(check) if check.status != Status::Passing && !self.may_copy_texts(alias, check) => {
+        let mut worst_of = |instance: Option<&InstanceId>| {
+            let known = worst.entry((node.clone(), instance.cloned())).or_insert_with(|| {
+                let checks = self
+                    .health
+                    .of(node, instance)
+                    .filter(|check| !check.details.is_alias());
+                checks.max_by_key(|check| check.status).cloned()
+            });
+            known.clone()
+        };
+        let checks = [worst_of(None), service.and_then(|id| worst_of(Some(id)))];
+        match checks.into_iter().flatten().max_by_key(|check| check.status) {
+            Some(check) if check.status != Status::Passing && !self.may_copy_texts(alias, &check) => {
                 let text = format!("an aliased check is {}", check.status.as_str());
                 (check.status, text.into())
             }

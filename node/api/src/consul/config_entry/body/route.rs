@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use regex::bytes::RegexBuilder;
-use spine_core::stored::{ChainPart, ServiceSubset};
+use spine_core::{
+    regex_bounds::{self, RegexError},
+    stored::{ChainPart, ServiceSubset},
+};
 
 use crate::{
     consul::error::Failure,
+    limits,
     mesh::settings::{Destination, Route, Router, ValueMatch},
 };
 
@@ -14,11 +17,15 @@ const METHODS: &str = "GET HEAD POST PUT PATCH DELETE CONNECT OPTIONS TRACE";
 /// Reasons for a retry that Consul accepts.
 const RETRY_REASONS: &str = "5xx gateway-error reset connect-failure envoy-ratelimited retriable-4xx refused-stream cancelled \
                              deadline-exceeded internal resource-exhausted unavailable";
-/// Size of a compiled regular expression, in bytes, beyond which no proxy would accept it.
-const REGEX_BYTES: usize = 1 << 16;
 
 /// Checks the routes and returns their destinations.
 pub(super) fn router(body: Router) -> Result<ChainPart, Failure> {
+    if body.routes.iter().flat_map(Route::regexes).count() > limits::ROUTE_REGEXES_MAX {
+        return Err(Failure::bad_request(format!(
+            "Routes have more than {} regular expressions",
+            limits::ROUTE_REGEXES_MAX
+        )));
+    }
     let mut destinations = Vec::new();
     for (position, route) in body.routes.into_iter().enumerate() {
         route
@@ -33,6 +40,13 @@ pub(super) fn router(body: Router) -> Result<ChainPart, Failure> {
 }
 
 impl Route {
+    fn regexes(&self) -> impl Iterator<Item = &String> {
+        let http = &self.condition.http;
+        let values = http.header.iter().chain(&http.query_param);
+        let all = values.map(|value| &value.regex).chain([&http.path_regex]);
+        all.filter(|regex| !regex.is_empty())
+    }
+
     fn check(&self) -> Result<(), String> {
         let http = &self.condition.http;
         let paths = [&http.path_exact, &http.path_prefix, &http.path_regex];
@@ -109,11 +123,11 @@ fn is_listed(words: &str, word: &str) -> bool {
 }
 
 fn check_regex(text: &str) -> Result<(), String> {
-    let compiled = RegexBuilder::new(text)
-        .unicode(false)
-        .size_limit(REGEX_BYTES)
-        .build();
-    compiled
-        .map(drop)
-        .map_err(|_| format!("has a regular expression that is invalid or too large: {text:?}"))
+    if text.is_empty() {
+        return Ok(());
+    }
+    regex_bounds::check_for_proxy(text).map_err(|error| match error {
+        RegexError::Syntax(_) => format!("has a regular expression that is invalid or too large: {text:?}"),
+        limit => format!("exceeds a limit: {limit}"),
+    })
 }

@@ -1,0 +1,63 @@
+//! Threads for requests that compile something: regular expressions, filters and long discovery chains. That may take a
+//! second, for which the threads that serve all clients must not wait.
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use spine_core::{
+    ConfigKind,
+    access::{Access, Need, Resource},
+    stored::ConfigKey,
+};
+use tokio::{sync::Semaphore, task::JoinError};
+
+use crate::{
+    read::Read,
+    registry::{Context, Error, Registry},
+};
+
+/// Number of requests that compile at the same time. With a second one, a slow request doesn't stop all others.
+const THREADS: usize = 2;
+
+static TURNS: Semaphore = Semaphore::const_new(THREADS);
+
+/// Runs `work` on another thread, once it is its turn. Callers check the sender's rights first.
+pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let turn = TURNS.acquire().await;
+    let done = tokio::task::spawn_blocking(move || (work(), turn).0).await;
+    match done.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and this task ends with it.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+/// Decodes a config entry in JSON with `decode`, if the sender may write it.
+pub(crate) async fn config_entry<T: Send + 'static>(
+    registry: &dyn Registry,
+    cx: &Context,
+    json: Bytes,
+    decode: fn(&[u8]) -> T,
+) -> Result<T, Error> {
+    // The leader authorizes the decoded entry. This check only keeps strangers from causing work.
+    let need = config_key(&json).map_or_else(
+        || Need::unnamed(Access::Write, Resource::Mesh),
+        |key| key.write_need(),
+    );
+    registry.consistent_view(cx).await?.require(need)?;
+    Ok(run(move || decode(&json)).await)
+}
+
+fn config_key(json: &[u8]) -> Option<ConfigKey> {
+    let fields: Map<String, Value> = serde_json::from_slice(json).ok()?;
+    let text = |wanted| {
+        let mut named = fields
+            .iter()
+            .filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        named.find_map(|(_, value)| value.as_str())
+    };
+    Some(ConfigKey::new(
+        ConfigKind::parse(text("Kind")?)?,
+        text("Name").unwrap_or_default(),
+    ))
+}

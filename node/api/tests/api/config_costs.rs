@@ -1,0 +1,181 @@
+//! Costs of config entries and prepared queries: what is compiled for whom, and whom a change wakes.
+
+#![expect(clippy::unwrap_used, reason = "all of this is tests")]
+
+use axum::body::Body;
+use http::{Request, StatusCode};
+use http_body_util::BodyExt;
+use serde_json::{Map, Value, json};
+use spine_api::{Context, Read, Registry, limits};
+use spine_core::{Dialect, MatchingIntentions, access::Mode, limits::QUERY_NAME_BYTES_MAX};
+use tower::ServiceExt;
+
+use crate::governance::Governed;
+
+async fn send(server: &Governed, method: &str, path: &str, body: &Value) -> (StatusCode, String) {
+    let request = Request::builder().method(method).uri(path);
+    let request = request.body(Body::from(body.to_string())).unwrap();
+    let (head, body) = server.router.clone().oneshot(request).await.unwrap().into_parts();
+    let body = body.collect().await.unwrap().to_bytes();
+    (head.status, String::from_utf8(body.to_vec()).unwrap())
+}
+
+async fn set(server: &Governed, entry: Value) {
+    let answer = send(server, "PUT", "/v1/config", &entry).await;
+    assert_eq!(answer.0, StatusCode::OK, "{answer:?}");
+}
+
+fn resolver(subsets: usize, regex: &str) -> Value {
+    let subset = |n| {
+        (
+            format!("s{n}"),
+            json!({"Filter": format!("Service.Service matches `{regex}`")}),
+        )
+    };
+    let subsets: Map<_, _> = (0..subsets).map(subset).collect();
+    json!({"Kind": "service-resolver", "Name": "web", "Subsets": subsets})
+}
+
+fn router(routes: usize, regex: &str) -> Value {
+    let routes = vec![json!({"Match": {"HTTP": {"PathRegex": regex}}}); routes];
+    json!({"Kind": "service-router", "Name": "web", "Routes": routes})
+}
+
+fn template(name: &str, regex: &str) -> Value {
+    json!({"Name": name, "Template": {"Type": "name_prefix_match", "Regexp": regex}, "Service": {"Service": "${match(1)}"}})
+}
+
+fn intention(source: &str, destination: &str) -> Value {
+    json!({"Kind": "service-intentions", "Name": destination, "Sources": [{"Name": source, "Action": "allow"}]})
+}
+
+#[tokio::test]
+async fn nothing_is_compiled_without_the_right() {
+    for (mode, status) in [
+        (Mode::Open, StatusCode::BAD_REQUEST),
+        (Mode::All, StatusCode::FORBIDDEN),
+    ] {
+        let server = Governed::start(mode, false).await;
+        for (method, path, body) in [
+            ("PUT", "/v1/config", resolver(1, "(")),
+            ("PUT", "/v1/config", router(1, "(")),
+            ("POST", "/v1/query", template("q", "(")),
+        ] {
+            assert_eq!(send(&server, method, path, &body).await.0, status, "{body}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_entry_has_a_greatest_number_of_regular_expressions() {
+    let server = Governed::start(Mode::Open, false).await;
+    set(
+        &server,
+        json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"}),
+    )
+    .await;
+    for limit in [limits::SUBSET_REGEXES_MAX, limits::ROUTE_REGEXES_MAX] {
+        let entry = if limit == limits::SUBSET_REGEXES_MAX {
+            resolver
+        } else {
+            router
+        };
+        set(&server, entry(limit, "a")).await;
+        let (status, text) = send(&server, "PUT", "/v1/config", &entry(limit + 1, "a")).await;
+        assert_eq!(status, StatusCode::BAD_REQUEST);
+        assert!(text.contains(&format!("more than {limit} ")), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn templates_take_ordinary_expressions_and_names() {
+    let server = Governed::start(Mode::Open, false).await;
+    let create =
+        async |name: &str, regex: &str| send(&server, "POST", "/v1/query", &template(name, regex)).await;
+    assert_eq!(create("x-", r"^x-(\w{1,20})$").await.0, StatusCode::OK);
+    assert_eq!(create("six", &r"(\w+)-".repeat(6)).await.0, StatusCode::OK);
+    let (status, text) = create("slow", &format!("(?i){}", r"\p{Any}".repeat(300))).await;
+    assert!(
+        status == StatusCode::BAD_REQUEST && text.contains("ignores case"),
+        "{text}"
+    );
+    let long = "x".repeat(QUERY_NAME_BYTES_MAX + 1);
+    assert_eq!(create(&long, "").await.0, StatusCode::BAD_REQUEST);
+    for call in ["execute", "explain"] {
+        let found = server.get(&format!("/v1/query/x-web/{call}"), None).await;
+        assert!(found.2.contains(r#""Service":"web""#), "{found:?}");
+        let (status, _, text, _) = server.get(&format!("/v1/query/x-{long}/{call}"), None).await;
+        assert!(
+            status == StatusCode::BAD_REQUEST && text.contains("at most 512 bytes"),
+            "{text}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_match_of_intentions_reads_only_its_entries() {
+    let server = Governed::start(Mode::Open, false).await;
+    for (source, destination) in [("a", "x"), ("b", "x"), ("A", "y"), ("*", "z"), ("c", "*")] {
+        set(&server, intention(source, destination)).await;
+    }
+    let view = server.local.newest_view(&Context::new(Dialect::Consul));
+    for (query, expected) in [
+        (MatchingIntentions::Source("a".into()), ["y", "z"]),
+        (MatchingIntentions::Destination("X".into()), ["*", "x"]),
+    ] {
+        let rows = view.ask(&query).unwrap().value;
+        assert_eq!(
+            rows.iter().map(|row| &*row.content.name).collect::<Vec<_>>(),
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_config_entry_wakes_only_those_who_wait_for_it() {
+    let of = |kind, name| json!({"Kind": kind, "Name": name});
+    let redirect = json!({"Kind": "service-resolver", "Name": "web", "Redirect": {"Service": "db"}});
+    let timeout = json!({"Kind": "service-resolver", "Name": "web", "ConnectTimeout": "1s"});
+    for (path, change) in [
+        ("/v1/config/service-resolver/web?", timeout),
+        ("/v1/config/service-resolver/db?", of("service-resolver", "DB")),
+        ("/v1/config/service-resolver?", of("service-resolver", "db")),
+        ("/v1/discovery-chain/web?", of("service-resolver", "db")),
+        ("/v1/discovery-chain/web?", of("proxy-defaults", "global")),
+        (
+            "/v1/connect/intentions/match?by=destination&name=web&",
+            intention("a", "*"),
+        ),
+        (
+            "/v1/connect/intentions/match?by=source&name=web&",
+            intention("web", "db"),
+        ),
+        (
+            "/v1/connect/intentions/check?source=a&destination=web&",
+            intention("a", "web"),
+        ),
+    ] {
+        let server = Governed::start(Mode::Open, false).await;
+        set(&server, redirect.clone()).await;
+        let index = server.get(path, None).await.1;
+        let blocking = format!("{path}index={index}");
+        let mut waiting = Box::pin(server.get(&blocking, None));
+        assert!(futures::poll!(&mut waiting).is_pending(), "{path}");
+        set(&server, of("service-defaults", "unrelated")).await;
+        assert!(futures::poll!(&mut waiting).is_pending(), "{path}");
+        assert_eq!(server.local.hub().waiting(), 1, "{path}");
+        set(&server, change).await;
+        assert!(waiting.await.1 > index, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_shared_answer_has_the_index_that_ends_its_wait() {
+    let server = Governed::start(Mode::Open, false).await;
+    let path = "/v1/config/service-resolver?index=";
+    set(&server, json!({"Kind": "service-resolver", "Name": "web"})).await;
+    let first = server.get(&format!("{path}1"), None).await.1;
+    set(&server, intention("a", "b")).await;
+    // Otherwise a client would ask with the same index again and again.
+    assert!(server.get(&format!("{path}{first}"), None).await.1 > first);
+}
