@@ -261,7 +261,7 @@ fn deletions(f: &Fixture) -> [Case; 4] {
     };
     let all = || Command::Delete(delete(first_keys(f.keys)));
     // Beyond this number of deletions that wait for their archiving, the next one archives its rows itself.
-    let waiting = (0..=limits::DELETIONS_UNARCHIVED_MAX + 1).map(|n| slice(n, f.scaled(1_000)));
+    let waiting = (0..limits::DELETIONS_UNARCHIVED_MAX).map(|n| slice(n, f.scaled(1_000)));
     [
         f.once("all keys", all()),
         f.case("all keys, while 64 deletions wait", f.after(waiting), [all()]),
@@ -452,7 +452,7 @@ fn nested_transactions(f: &Fixture) -> Vec<Case> {
             with_put((0..count).map(|n| key_put(large_key(n), None)).collect())
         }),
         f.largest("count of # keys at an old revision", f.keys, |keys| {
-            with_put(vec![KeyOp::Read(count_at(first_keys(keys), f.past))])
+            with_put(vec![KeyOp::Read(count_at(first_keys(keys), Revision(1)))])
         }),
         f.largest("# counts at old revisions", most, |count| {
             let read = |n| KeyOp::Read(count_at(first_keys(1_000), Revision(1 + n as u64 % 2)));
