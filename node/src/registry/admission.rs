@@ -8,14 +8,20 @@
 //! | that a client names no server's request session | on the server that received the request, which alone knows who chose the number |
 //! | pause near the quota | on the server that received the request. The leader answers all requests of a call together, so a pause there would also delay those that never wait |
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{collections::VecDeque, fmt::Debug, sync::Arc, time::Duration};
 
 use spine_api::{Error, access::Write};
 use spine_core::{
-    Command, Rejection, RenewalRequest, Request, RequestId, State, access::Authorization, codec,
+    Command, Rejection, RenewalRequest, Request, RequestId, State,
+    access::Authorization,
+    codec,
+    work::{EntryWork, Work},
 };
 
-use super::{ask::Pending, requester::Requester};
+use super::{
+    ask::{Pending, put_back},
+    requester::Requester,
+};
 use crate::leader::Quota;
 
 /// Decides who the author of a write is, and whether the write is allowed.
@@ -87,18 +93,29 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Judges requests that get into the next entry. Answers the clients of those that are refused, and returns the
-    /// others with their authors and rights. A request that returns to the queue is judged again.
+    /// others with their authors and rights. Those beyond the work of one entry return to `waiting`. A request that returns
+    /// to the queue is judged again.
     pub(super) fn admit<Q: Authorized, A>(
         &self,
         batch: Vec<Pending<Q, A>>,
         state: &State,
+        waiting: &mut VecDeque<Pending<Q, A>>,
     ) -> Vec<Pending<Q, A>> {
-        let mut admitted = Vec::with_capacity(batch.len());
-        for mut pending in batch {
+        let (mut admitted, mut entry_work) = (Vec::with_capacity(batch.len()), EntryWork::default());
+        let mut batch = batch.into_iter();
+        while let Some(mut pending) = batch.next() {
             match self.judge(&pending, state) {
-                Ok(authorization) => {
+                Ok((authorization, work)) if entry_work.admit(work) => {
                     pending.content.set_authorization(authorization);
                     admitted.push(pending);
+                }
+                Ok(_) => {
+                    let rest: Vec<_> = std::iter::once(pending).chain(batch).collect();
+                    for pending in &rest {
+                        pending.client.not_proposed();
+                    }
+                    put_back(waiting, rest);
+                    break;
                 }
                 Err(rejection) => pending.client.refuse(Error::Refused(rejection)),
             }
@@ -110,7 +127,7 @@ impl Admission {
         &self,
         Pending { content, client }: &Pending<Q, A>,
         state: &State,
-    ) -> Result<Authorization, Rejection> {
+    ) -> Result<(Authorization, Work), Rejection> {
         check_size(client.envelope.content_bytes, self.request_bytes_max)?;
         let write = content.write();
         match write {
@@ -120,10 +137,12 @@ impl Admission {
         let authorization =
             self.authorizer
                 .authorize(&client.envelope.requester, write, content.id(), state)?;
-        if let Write::Command(command) = write {
-            state.check_work(command)?;
-        }
-        Ok(authorization)
+        let work = match write {
+            Write::Command(command) => state.check_work(command)?,
+            // The number of renewals in an entry bounds their work.
+            Write::Renewal(_) => Work(0),
+        };
+        Ok((authorization, work))
     }
 }
 
@@ -264,7 +283,7 @@ mod tests {
                 batch.push(pending);
                 answers.push((answer, refusal));
             }
-            let admitted = admission().admit(batch, &State::new());
+            let admitted = admission().admit(batch, &State::new(), &mut VecDeque::new());
             assert_eq!(admitted.len(), 1);
             assert_eq!(&*admitted[0].content.authorization.author.principal, "ann");
             for (answer, refusal) in answers {
@@ -299,6 +318,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn requests_beyond_the_work_of_an_entry_wait_in_their_order() {
+        // Each of these counts as a quarter of an entry.
+        let request =
+            |rules| pending::<_, Applied>(command(Command::RulesRaise(rules)), Some("ann"), 10, false).0;
+        let mut waiting = VecDeque::from([request(7)]);
+        let admitted = admission().admit((1..=6).map(request).collect(), &State::new(), &mut waiting);
+        assert_eq!(admitted.len(), 4);
+        let left: Vec<_> = waiting
+            .into_iter()
+            .map(|pending| pending.content.command)
+            .collect();
+        assert_eq!(left, [5, 6, 7].map(Command::RulesRaise));
+    }
+
+    #[tokio::test]
     async fn renewals_need_rights_as_well() {
         let renewal = || RenewalRequest {
             authorization: Authorization::default(),
@@ -306,7 +340,7 @@ mod tests {
         };
         let (allowed, _answer) = pending::<_, (Index, Renewed)>(renewal(), Some("ann"), 10, false);
         let (refused, answer) = pending::<_, (Index, Renewed)>(renewal(), None, 10, true);
-        let admitted = admission().admit(vec![refused, allowed], &State::new());
+        let admitted = admission().admit(vec![refused, allowed], &State::new(), &mut VecDeque::new());
         assert_eq!(admitted.len(), 1);
         assert_eq!(&*admitted[0].content.authorization.author.principal, "ann");
         assert!(matches!(answer.answer().await, Err(Error::Refused(_))));

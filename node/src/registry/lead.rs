@@ -194,7 +194,9 @@ impl LeaderWriter {
             if batch.is_empty() {
                 break;
             }
-            let mut admitted = self.admission.admit(batch, &self.hub.newest());
+            let mut admitted = self
+                .admission
+                .admit(batch, &self.hub.newest(), &mut batcher.queue.commands);
             if admitted.is_empty() {
                 continue;
             }
@@ -256,7 +258,9 @@ impl LeaderWriter {
             if batch.is_empty() {
                 return;
             }
-            let mut admitted = self.admission.admit(batch, &self.hub.newest());
+            let mut admitted = self
+                .admission
+                .admit(batch, &self.hub.newest(), &mut batcher.queue.renewals);
             if !admitted.is_empty() {
                 let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
                 put_back(&mut batcher.queue.renewals, excess);
