@@ -138,7 +138,7 @@ impl<R: Registry + ?Sized> Read for R {
             let head = head(view)?;
             Ok((head.index <= floor).then_some(head.interest))
         };
-        match self.view_when(view, until, &awaits).await? {
+        match self.view_when(view.before_wait(floor), until, &awaits).await? {
             Some(view) => Ok(view),
             None => self.consistent_view(&cx.with_default_deadline()).await,
         }

@@ -23,6 +23,8 @@ pub struct View {
     state: Arc<State>,
     cx: Context,
     access: Arc<AccessControl>,
+    /// Index that the client has, if this is the first view of a blocking query.
+    waits_beyond: Option<Index>,
 }
 
 impl View {
@@ -31,7 +33,14 @@ impl View {
             state,
             cx: cx.clone(),
             access: access.clone(),
+            waits_beyond: None,
         }
+    }
+
+    /// Marks the first view of a query that waits for an index above `floor`.
+    pub(crate) fn before_wait(mut self, floor: Index) -> Self {
+        self.waits_beyond = Some(floor);
+        self
     }
 
     /// Answers a query, without the rows that the sender may not read, and without the secrets of checks that it may not write.
@@ -53,19 +62,21 @@ impl View {
     /// Answers a query without the value, to see if there is something new.
     ///
     /// # Errors
-    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any more, or if the
-    /// answer is small and the sender may not read it at all.
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any more, or if it is
+    /// about to begin a wait for a small answer that it may not read at all.
     pub fn head<Q: Query>(&self, query: &Q) -> Result<Answer<()>, Error> {
         let head = query.head(&self.state);
         match self.access.reading(&self.state, &self.cx, query) {
             None => Ok(head),
             Some(rights) => {
+                let head = rights.head(&self.state, head)?;
                 // A request that would be refused mustn't wait first: it would take the place of another, and learn when the
-                // answer changes.
-                if !self.state.governance().settings().content.dry_run && !self.is_large(query) {
+                // answer changes. Only the first view checks that, so a wake-up costs no answer.
+                let will_wait = self.waits_beyond.is_some_and(|floor| head.index <= floor);
+                if will_wait && !self.state.governance().settings().content.dry_run && !self.is_large(query) {
                     rights.restrict(query, &self.state, query.ask(&self.state))?;
                 }
-                rights.head(&self.state, head)
+                Ok(head)
             }
         }
     }
