@@ -3,6 +3,7 @@
 //! Most tests with real servers spend much of their time waiting. So several run at once, and the lints use the processor time
 //! that they leave. All programs are built before they begin, because a build would disturb them.
 
+use crate::programs::{Lane, Program};
 use crate::run::Plan::{self, Idle, Parallel, Sequence};
 use crate::stages::{self, GOVERNED_KEYS, part_of, staged};
 use crate::workspace::Workspace;
@@ -42,30 +43,31 @@ fn preparation(workspace: &Workspace) -> Plan {
 
 /// Third-party clients, tutorials and upgrades, in three lists of about the same time.
 fn clients(workspace: &Workspace) -> Plan {
-    let sequence = |tests: &[&str]| Plan::from(staged(workspace, tests));
-    let etcd = part_of(
-        workspace,
-        "etcd_compat",
-        &["--skip", "libraries::", "--skip", "patroni::"],
-    );
-    Parallel(vec![
-        sequence(&["host_agent", "tenants", "tutorial", "demo"]),
-        Sequence(vec![etcd.into(), sequence(&["consul_compat", "envoy"])]),
-        sequence(&["guide", "mirror", "monitoring", "dns", "backups", "upgrade"]),
-    ])
+    let lanes = [Lane::Clients1, Lane::Clients2, Lane::Clients3];
+    Parallel(lanes.map(|one| lane(workspace, one)).into())
+}
+
+/// Programs of a lane, one after another.
+fn lane(workspace: &Workspace, lane: Lane) -> Plan {
+    let stages = |program: &Program| match program.skipped_in_ci {
+        [] => staged(workspace, &[program.name]),
+        skipped => {
+            let selection: Vec<_> = skipped.iter().flat_map(|module| ["--skip", module]).collect();
+            vec![part_of(workspace, program.name, &selection)]
+        }
+    };
+    lane.programs().flat_map(stages).collect::<Vec<_>>().into()
 }
 
 fn faults(workspace: &Workspace) -> Plan {
-    let sequence = |tests: &[&str]| Plan::from(staged(workspace, tests));
     // The time is enough for one fault of each kind, whatever the seed.
     let keys = stages::jepsen(workspace, "kill,pause,partition,power_cut", GOVERNED_KEYS, "40s");
     Sequence(vec![
         Parallel(vec![
-            sequence(&["crash"]),
-            sequence(&["powercut_storage", "runbooks"]),
+            lane(workspace, Lane::Faults1),
+            lane(workspace, Lane::Faults2),
         ]),
-        // It measures elections.
-        sequence(&["failover"]),
+        lane(workspace, Lane::Elections),
         Parallel(vec![
             vec![keys, stages::jepsen_on_services(workspace)].into(),
             stages::jepsen_on_mesh(workspace).into(),

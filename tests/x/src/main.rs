@@ -30,6 +30,7 @@ mod ci;
 mod debian;
 mod install;
 mod packaging;
+mod programs;
 mod run;
 mod stages;
 mod tally;

@@ -8,6 +8,7 @@ use spine_x::cargo::cargo;
 
 use crate::debian;
 use crate::install;
+use crate::programs::Suite;
 use crate::run::Stage;
 use crate::workspace::Workspace;
 
@@ -81,52 +82,23 @@ pub(crate) fn system() -> Stage {
     Stage::prepared("system packages", debian::packages)
 }
 
-/// Test programs with unmodified third-party clients, which they install by name from their registries, both tutorials, the
-/// demo and the packages.
-const COMPAT: &[&str] = &[
-    "host_agent",
-    "tenants",
-    "tutorial",
-    "demo",
-    "dns",
-    "backups",
-    "etcd_compat",
-    "consul_compat",
-    "envoy",
-    "packages",
-    "guide",
-    "mirror",
-    "monitoring",
-    "browser",
-];
-
+/// Unmodified third-party clients, both tutorials, the demo and the packages.
 pub(crate) fn compat(workspace: &Workspace) -> Vec<Stage> {
     let mut stages = vec![programs(workspace)];
-    stages.extend(staged(workspace, COMPAT));
+    stages.extend(staged(workspace, &Suite::Compat.programs()));
     stages
 }
 
 /// Upgrades of servers of earlier releases, with the data that they have written.
 pub(crate) fn upgrade(workspace: &Workspace) -> Vec<Stage> {
     let mut stages = vec![programs(workspace)];
-    stages.extend(staged(workspace, &["upgrade"]));
+    stages.extend(staged(workspace, &Suite::Upgrade.programs()));
     stages
 }
 
-/// Test programs that kill servers, cut the power of disks and slow them down.
-const FAULTS: &[&str] = &[
-    "powercut_storage",
-    "crash",
-    "life",
-    "runbooks",
-    "failover",
-    "slow_disk",
-    "starved",
-];
-
 /// Kills, partitions and power cuts. They mount loop devices and cut their power, which needs root.
 pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
-    let mut breakdowns = stage_tests(workspace, FAULTS);
+    let mut breakdowns = stage_tests(workspace, &Suite::Faults.programs());
     breakdowns.env("SPINE_ROUNDS", "5");
     let mut stages = vec![programs(workspace), Stage::tests("faults", breakdowns)];
     stages.extend(jepsen_itself(workspace));
