@@ -218,6 +218,9 @@ impl Registry for Local {
         if cx.consistency == Consistency::Linearizable {
             self.check_leader()?;
         }
+        self.access
+            .prepare(&self.hub.newest(), cx.credential.as_ref())
+            .await;
         Ok(self.hub.newest())
     }
 

@@ -1,13 +1,18 @@
 //! Rights that don't depend on the log: whether this server takes writes of clients at all, and who may administer it.
 
+use std::time::Duration;
+
 use spine_api::{
     AdminCommand, Consistency, Context, Error, Registry,
     access::{Sender, Write},
 };
 use spine_core::{Command, Index, access::Mode};
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use super::{NodeRegistry, requester::Requester};
+
+/// Time for which a read that may need no credential waits for the keys of a JWT's issuer.
+const KEYS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 impl NodeRegistry {
     /// Refuses a client's write while this server is configured more strictly than its cluster. Changes of the governance
@@ -48,10 +53,19 @@ impl NodeRegistry {
         self.access.prepare(&state, cx.credential.as_ref()).await;
     }
 
-    /// Does the same for a read, if reads need a credential.
+    /// Does the same for a read.
     pub(super) async fn prepare_read(&self, cx: &Context) {
-        if self.hub.newest().governance().settings().content.mode == Mode::All {
-            self.prepare(cx).await;
+        let Some(credential) = &cx.credential else { return };
+        let state = self.hub.newest();
+        match state.governance().settings().content.mode {
+            Mode::Open => {}
+            // Only some reads need a credential, such as those of secrets. An issuer that is down must not stop the others,
+            // so the wait is short, and the fetch continues in the background.
+            Mode::Writes => {
+                self.access.begin_to_prepare(&state, &credential.0);
+                let _ = timeout(KEYS_AWAITED_FOR, self.prepare(cx)).await;
+            }
+            Mode::All => self.prepare(cx).await,
         }
     }
 
@@ -75,6 +89,7 @@ impl NodeRegistry {
             return Ok(());
         }
         let state = if is_local {
+            self.prepare(cx).await;
             newest
         } else {
             // Nobody may use a credential whose revocation was acknowledged.

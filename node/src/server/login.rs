@@ -1,19 +1,29 @@
 //! Requests to the systems whose credentials are accepted, for logins.
 //!
 //! An operator configures their addresses, so these aren't restricted as those of health checks are. Redirects aren't followed:
-//! no other address is contacted.
+//! no other address is contacted, apart from the proxy that `HTTPS_PROXY` names.
 
 use std::{
-    fs, io,
+    fmt::Display,
+    fs,
+    future::ready,
+    io,
     path::PathBuf,
     sync::{Arc, OnceLock},
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, header};
+use futures::{TryFutureExt, future::BoxFuture};
+use http::{HeaderValue, Method, Request, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use hyper_util::{
+    client::{
+        legacy::connect::proxy::Tunnel,
+        proxy::matcher::{Intercept, Matcher},
+    },
+    rt::TokioIo,
+};
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
@@ -28,12 +38,19 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
-use url::Position;
+use tower::{ServiceExt, service_fn};
+use url::{Host, Position};
 
 use crate::{
     limits, tls,
-    world::{World, net::Stream},
+    world::{
+        World,
+        net::{Net, Stream},
+    },
 };
+
+/// Types of the responses. Kubernetes sends its keys only as the second one.
+const ACCEPTED: &str = "application/json, application/jwk-set+json";
 
 /// Functions of this server for logins.
 pub(super) struct LoginClient {
@@ -42,6 +59,8 @@ pub(super) struct LoginClient {
     kubernetes_token: Option<PathBuf>,
     /// TLS with the root certificates of this machine.
     system: OnceLock<Arc<ClientConfig>>,
+    /// Proxies that the environment names.
+    proxies: Matcher,
 }
 
 impl LoginClient {
@@ -50,36 +69,59 @@ impl LoginClient {
             world,
             kubernetes_token,
             system: OnceLock::new(),
+            proxies: Matcher::from_env(),
         }
     }
 
     async fn exchange(&self, request: &LoginRequest) -> Result<Bytes, String> {
         let url = &request.url;
         let host = url.host_str().ok_or("the address has no host")?;
-        let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = url.port_or_known_default().ok_or("the address has no port")?;
-        let stream = self.connect(host, port).await?;
+        let stream = match self.proxy_for(request) {
+            Some(proxy) => self.tunnel(&proxy, host, port).await?,
+            None => connect(&*self.world.net, host, port).await?,
+        };
         let message = message(request)?;
         if url.scheme() == "http" {
             return send(stream, message).await;
         }
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+        let name =
+            ServerName::try_from(without_brackets(host).to_owned()).map_err(|error| error.to_string())?;
         let connector = TlsConnector::from(self.tls(&request.ca)?);
         let stream = connector.connect(name, stream).await;
         send(stream.map_err(|error| format!("TLS: {error}"))?, message).await
     }
 
-    async fn connect(&self, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
-        let net = &self.world.net;
-        let addresses = net.resolve(host, port).await;
-        let mut failed = format!("{host} has no address");
-        for address in addresses.map_err(|error| format!("can't resolve {host}: {error}"))? {
-            match net.connect(address).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => failed = format!("{address}: {error}"),
-            }
+    /// Proxy for a request. There is none for plain HTTP, where a proxy could replace the keys, and none for requests with this
+    /// server's token, which go to its Kubernetes API.
+    fn proxy_for(&self, request: &LoginRequest) -> Option<Intercept> {
+        let is_loopback = match request.url.host()? {
+            Host::Domain(name) => name == "localhost",
+            Host::Ipv4(address) => address.is_loopback(),
+            Host::Ipv6(address) => address.is_loopback(),
+        };
+        if is_loopback || request.url.scheme() != "https" || request.bearer.is_some() {
+            return None;
         }
-        Err(failed)
+        self.proxies.intercept(&request.url.as_str().parse().ok()?)
+    }
+
+    /// Connects to a host through a proxy.
+    async fn tunnel(&self, proxy: &Intercept, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
+        // The address has no password: that is in `basic_auth`.
+        let address = proxy.uri();
+        let failed = |error: &dyn Display| format!("the proxy {address}: {error}");
+        let (Some("http"), Some(name)) = (address.scheme_str(), address.host()) else {
+            return Err(failed(
+                &"only http:// proxies are supported; change HTTPS_PROXY or NO_PROXY",
+            ));
+        };
+        let stream = connect(&*self.world.net, name, address.port_u16().unwrap_or(80)).await;
+        let stream = stream.map_err(|error| failed(&error))?;
+        let target = Uri::try_from(format!("https://{host}:{port}")).map_err(|error| failed(&error))?;
+        open_tunnel(stream, proxy, target)
+            .await
+            .map_err(|error| failed(&error))
     }
 
     /// TLS with these root certificates, or with those of this machine.
@@ -96,6 +138,40 @@ impl LoginClient {
             certificates.map_err(|error| format!("the CA certificate: {error}"))?,
         ))
     }
+}
+
+async fn connect(net: &dyn Net, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
+    let addresses = net.resolve(without_brackets(host), port).await;
+    let mut failed = format!("{host} has no address");
+    for address in addresses.map_err(|error| format!("can't resolve {host}: {error}"))? {
+        match net.connect(address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failed = format!("{address}: {error}"),
+        }
+    }
+    Err(failed)
+}
+
+/// Asks a proxy to connect the stream to a target. As an `async fn`, the compiler couldn't prove that it is `Send`.
+fn open_tunnel(
+    stream: Box<dyn Stream>,
+    proxy: &Intercept,
+    target: Uri,
+) -> BoxFuture<'static, Result<Box<dyn Stream>, String>> {
+    let mut stream = Some(TokioIo::new(stream));
+    let connector =
+        service_fn(move |_: Uri| ready(stream.take().ok_or_else(|| io::Error::other("it is in use"))));
+    let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
+    if let Some(credential) = proxy.basic_auth() {
+        tunnel = tunnel.with_auth(credential.clone());
+    }
+    let opened = tunnel.oneshot(target).map_ok(TokioIo::into_inner);
+    Box::pin(opened.map_err(|error| error.to_string()))
+}
+
+/// Host of a URL, without the brackets around an IPv6 address.
+fn without_brackets(host: &str) -> &str {
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 fn config(certificates: Vec<CertificateDer<'static>>) -> Arc<ClientConfig> {
@@ -119,7 +195,7 @@ fn message(request: &LoginRequest) -> Result<Request<Full<Bytes>>, String> {
         .uri(&url[Position::BeforePath..Position::AfterQuery])
         .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort])
         .header(header::USER_AGENT, "Spine")
-        .header(header::ACCEPT, "application/json")
+        .header(header::ACCEPT, ACCEPTED)
         .header(header::CONNECTION, "close");
     if request.body.is_some() {
         builder = builder.header(header::CONTENT_TYPE, "application/json");

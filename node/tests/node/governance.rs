@@ -417,3 +417,25 @@ async fn a_forwarded_write_waits_until_the_leader_can_judge_its_jwt() {
         cluster.stop().await;
     }
 }
+
+/// In the mode `writes`, reads of secrets need a credential, and most others don't.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_fetches_keys_and_is_answered_while_the_issuer_is_silent() {
+    let cluster = governed_cluster(Mode::Writes).await;
+    let registry = cluster.registry(cluster.leader_among(&ALL).await);
+    let issuer = Issuer::new(false, Reason::KeysUnavailable);
+    registry.access().accept_identities(issuer.clone());
+    let job = || Context {
+        consistency: spine_api::Consistency::Stale,
+        ..client(Some(JWT))
+    };
+    registry.view(&job()).await.unwrap();
+    assert!(!issuer.has_keys.load(Ordering::Acquire));
+
+    // One answer for the fetch in the background, and one for that of the next read.
+    issuer.refused.notify_one();
+    issuer.refused.notify_one();
+    registry.view(&job()).await.unwrap();
+    assert!(issuer.has_keys.load(Ordering::Acquire));
+    cluster.stop().await;
+}

@@ -31,7 +31,9 @@ pub(super) fn bind(
     let kind = row.content.kind;
     let (mut links, mut roles) = (PolicyLinks::default(), Vec::new());
     for rule in rules.filter(|rule| rule.method == *method && selects(rule, identity, kind, notation)) {
-        let name = name(rule, &identity.variables)?;
+        let Some(name) = name(rule, &identity.variables)? else {
+            continue;
+        };
         match rule.kind {
             BindingKind::Service => add(
                 &mut links.services,
@@ -119,7 +121,7 @@ pub(super) fn check(
     }
     let sample = variables
         .into_iter()
-        .map(|name| (name, "fake".to_owned()))
+        .map(|name| (name, Some("fake".to_owned())))
         .collect();
     name(rule, &sample).map(drop)
 }
@@ -130,12 +132,19 @@ fn selects(rule: &BindingRule, identity: &Identity, kind: AuthMethodKind, notati
         || (notation.selector)(&rule.selector, kind).is_ok_and(|selects| selects(&identity.fields))
 }
 
-/// Name of the service, node, role or policy, with the values of the credential.
-fn name(rule: &BindingRule, variables: &HashMap<String, String>) -> Result<String, IdentityError> {
+/// Name of the service, node, role or policy, with the values of the credential. `None` if the credential lacks one of them:
+/// the rest of `admin${value.team}` names somebody else's role.
+///
+/// # Errors
+/// The name is invalid. As in Consul, that holds also for the rest of a name.
+fn name(
+    rule: &BindingRule,
+    variables: &HashMap<String, Option<String>>,
+) -> Result<Option<String>, IdentityError> {
     let invalid = |text: String| {
         IdentityError::Configuration(format!("Invalid Binding Rule: invalid BindName: {text}"))
     };
-    let mut name = String::new();
+    let (mut name, mut is_complete) = (String::new(), true);
     let mut rest = &*rule.name;
     while let Some((before, behind)) = rest.split_once("${") {
         let (variable, after) = behind
@@ -144,7 +153,8 @@ fn name(rule: &BindingRule, variables: &HashMap<String, String>) -> Result<Strin
         let value = variables.get(variable.trim());
         let value = value.ok_or_else(|| invalid(format!("unknown variable {:?}", variable.trim())))?;
         name.push_str(before);
-        name.push_str(value);
+        name.push_str(value.as_deref().unwrap_or_default());
+        is_complete &= value.is_some();
         rest = after;
     }
     name.push_str(rest);
@@ -153,7 +163,7 @@ fn name(rule: &BindingRule, variables: &HashMap<String, String>) -> Result<Strin
         BindingKind::Role | BindingKind::Policy => is_link_name(&name),
     };
     if is_valid {
-        Ok(name)
+        Ok(is_complete.then_some(name))
     } else {
         Err(invalid(format!("{name:?}")))
     }

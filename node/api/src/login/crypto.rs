@@ -67,6 +67,15 @@ impl Algorithm {
 }
 
 impl PublicKey {
+    /// False for a key on another curve than P-256 and P-384.
+    pub(super) fn is_supported(&self) -> bool {
+        match self {
+            // One byte for the form, and two coordinates of 32 or 48 bytes.
+            Self::Ecdsa(point) => matches!(point.len(), 65 | 97),
+            Self::RsaDer(_) | Self::Rsa { .. } | Self::Ed25519(_) => true,
+        }
+    }
+
     /// True if the key has signed a message. A key of another kind than the algorithm's never has.
     pub(super) fn has_signed(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         let verified = match self {

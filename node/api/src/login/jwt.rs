@@ -131,8 +131,8 @@ fn check_audience(config: &JwtConfig, claims: &Claims) -> Result<(), IdentityErr
     };
     let bound = &config.audiences;
     if bound.is_empty() {
-        // An OIDC provider names the client as audience. Otherwise a token for somebody else would be accepted.
-        return if audiences.is_empty() || config.is_discovered() {
+        // A token with an audience is meant for somebody else.
+        return if audiences.is_empty() || config.accepts_any_audience() {
             Ok(())
         } else {
             Err(unacceptable(
@@ -191,40 +191,35 @@ fn seconds(value: &Value) -> Option<u64> {
 
 /// Holder with the claims that the auth method maps to names.
 fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityError> {
-    let claim = |name: &str| match name.strip_prefix('/') {
-        Some(_) => claims.pointer(name),
-        None => claims.get(name),
+    let claim = |name: &str| {
+        let found = match name.strip_prefix('/') {
+            Some(_) => claims.pointer(name),
+            None => claims.get(name),
+        };
+        found.filter(|value| !value.is_null())
     };
     let unusable =
         |name: &str| IdentityError::Unacceptable(format!("the claim {name:?} is no text, number or boolean"));
-    let mut values = Map::new();
+    let (mut values, mut variables) = (Map::new(), HashMap::new());
     for (name, target) in &config.claim_mappings {
-        let value = match claim(name) {
-            None | Some(Value::Null) => String::new(),
-            Some(value) => text(value).ok_or_else(|| unusable(name))?,
-        };
-        values.insert(target.clone(), value.into());
+        let value = claim(name).map(|value| text(value).ok_or_else(|| unusable(name)));
+        let value = value.transpose()?;
+        values.insert(target.clone(), value.clone().unwrap_or_default().into());
+        variables.insert(format!("value.{target}"), value);
     }
     let mut lists = Map::new();
     for (name, target) in &config.list_claim_mappings {
         let elements = match claim(name) {
-            None | Some(Value::Null) => &[],
+            None => &[],
             Some(Value::Array(list)) => &list[..],
             Some(one) => std::slice::from_ref(one),
         };
         let elements: Option<Vec<_>> = elements.iter().map(text).collect();
-        let elements = elements.ok_or_else(|| unusable(name))?;
+        let mut elements = elements.ok_or_else(|| unusable(name))?;
+        // As in Consul. Otherwise `list.NAME is not empty` would hold for an empty text.
+        elements.retain(|element| !element.is_empty());
         lists.insert(target.clone(), elements.into());
     }
-    let variables: HashMap<_, _> = values
-        .iter()
-        .map(|(name, value)| {
-            (
-                format!("value.{name}"),
-                value.as_str().unwrap_or_default().to_owned(),
-            )
-        })
-        .collect();
     let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
     Ok(Identity {
         subject: Arc::from(subject),

@@ -2,20 +2,16 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
-use spki::{
-    SubjectPublicKeyInfoRef,
-    der::{Decode, pem},
-};
 use tokio::time::Instant;
 use url::Url;
 
 use super::{
     LoginHost, LoginRequest,
     crypto::PublicKey,
+    key_format::{Jwk, from_pem},
     method::{JwtConfig, KeyAddress, KeySource},
 };
 use crate::{access::IdentityError, limits::ISSUER_KEYS_MAX};
@@ -27,6 +23,13 @@ const USED_FOR: Duration = Duration::from_hours(1);
 /// Shortest time between two attempts to fetch the same keys. Otherwise tokens with invented key ids would make a server ask
 /// the issuer all the time.
 const RETRIED_AFTER: Duration = Duration::from_secs(10);
+
+/// Names of the Kubernetes API inside its own cluster.
+const OWN_KUBERNETES: [&str; 3] = [
+    "kubernetes.default",
+    "kubernetes.default.svc",
+    "kubernetes.default.svc.cluster.local",
+];
 
 /// Public keys of an issuer.
 #[derive(Clone, Debug, Default)]
@@ -77,6 +80,11 @@ impl KeySet {
         Some(Self(keys.take(ISSUER_KEYS_MAX).collect()))
     }
 
+    /// Position of the first key that no supported algorithm can use.
+    pub(super) fn first_unsupported(&self) -> Option<usize> {
+        self.0.iter().position(|key| !key.key.is_supported())
+    }
+
     /// Keys that may have signed a token with this key id.
     pub(super) fn candidates(&self, id: Option<&str>) -> impl Iterator<Item = &PublicKey> {
         let fits = move |key: &&Key| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
@@ -89,61 +97,6 @@ impl KeySet {
                 .0
                 .iter()
                 .any(|key| key.id.is_none() || key.id.as_deref() == id)
-    }
-}
-
-/// Key of a JWKS document. Which fields it has depends on its kind.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Jwk {
-    kty: String,
-    kid: Option<String>,
-    #[serde(rename = "use")]
-    usage: Option<String>,
-    crv: String,
-    n: String,
-    e: String,
-    x: String,
-    y: String,
-}
-
-impl Jwk {
-    fn public_key(&self) -> Option<PublicKey> {
-        let part = |text: &str| BASE64_URL_SAFE_NO_PAD.decode(text).ok();
-        if self.usage.as_deref().is_some_and(|usage| usage != "sig") {
-            return None;
-        }
-        match (self.kty.as_str(), self.crv.as_str()) {
-            ("RSA", _) => Some(PublicKey::Rsa {
-                n: part(&self.n)?,
-                e: part(&self.e)?,
-            }),
-            ("EC", "P-256" | "P-384") => {
-                // An uncompressed point begins with 4.
-                let point = [vec![4], part(&self.x)?, part(&self.y)?];
-                Some(PublicKey::Ecdsa(point.concat()))
-            }
-            ("OKP", "Ed25519") => Some(PublicKey::Ed25519(part(&self.x)?)),
-            _ => None,
-        }
-    }
-}
-
-/// Reads a public key in PEM format.
-fn from_pem(text: &str) -> Option<PublicKey> {
-    let (label, der) = pem::decode_vec(text.trim().as_bytes()).ok()?;
-    if label == "RSA PUBLIC KEY" {
-        return Some(PublicKey::RsaDer(der));
-    }
-    let key = SubjectPublicKeyInfoRef::from_der(&der)
-        .ok()
-        .filter(|_| label == "PUBLIC KEY")?;
-    let bits = key.subject_public_key.as_bytes()?.to_vec();
-    match key.algorithm.oid.to_string().as_str() {
-        "1.2.840.113549.1.1.1" => Some(PublicKey::RsaDer(bits)),
-        "1.2.840.10045.2.1" => Some(PublicKey::Ecdsa(bits)),
-        "1.3.101.112" => Some(PublicKey::Ed25519(bits)),
-        _ => None,
     }
 }
 
@@ -254,11 +207,17 @@ impl Keys {
     }
 
     async fn fetch(&self, address: &KeyAddress) -> Result<KeySet, String> {
+        // By default, Kubernetes shows its keys only to service accounts. No other issuer may get the server's token.
+        let bearer = if is_own_kubernetes(&address.url) {
+            self.host.kubernetes_token()?
+        } else {
+            None
+        };
         let get = |url: Url| {
             self.host.send(LoginRequest {
                 url,
                 ca: address.ca.clone(),
-                bearer: None,
+                bearer: bearer.clone(),
                 body: None,
             })
         };
@@ -278,6 +237,11 @@ impl Fetched {
         let (keys, at) = newest.as_ref()?;
         (at.elapsed() < for_time).then(|| keys.clone())
     }
+}
+
+/// True for an address of the Kubernetes cluster in which this server runs.
+fn is_own_kubernetes(url: &Url) -> bool {
+    url.scheme() == "https" && url.host_str().is_some_and(|host| OWN_KUBERNETES.contains(&host))
 }
 
 /// Address of an OIDC provider's configuration.
@@ -306,6 +270,12 @@ fn keys_of_provider(provider: &Url, configuration: &[u8]) -> Result<Url, String>
         return Err(format!("the provider says that it is {:?}", found.issuer));
     }
     let keys = Url::parse(&found.jwks_uri).map_err(|error| format!("the address of its keys: {error}"))?;
+    if is_own_kubernetes(provider) {
+        // Kubernetes names the address of one API server. Each of them has the keys.
+        let mut own = provider.clone();
+        own.set_path(keys.path());
+        return Ok(own);
+    }
     if keys.origin() != provider.origin() {
         return Err(format!(
             "its keys are on another server; set JWKSURL to {} and BoundIssuer to {} instead of OIDCDiscoveryURL",

@@ -117,7 +117,7 @@ pub(super) async fn verify(
     Ok(Identity {
         fields: json!({ "serviceaccount": HashMap::from(variables) }),
         variables: variables
-            .map(|(field, value)| (format!("serviceaccount.{field}"), value.to_owned()))
+            .map(|(field, value)| (format!("serviceaccount.{field}"), Some(value.to_owned())))
             .into(),
         subject: Arc::from(username.as_str()),
         not_before: None,

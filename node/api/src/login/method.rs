@@ -137,14 +137,33 @@ impl JwtConfig {
         })
     }
 
+    /// Checks what is required of a configuration that is written now. Stored ones work without it.
+    pub(super) fn check_new(&self) -> Result<(), IdentityError> {
+        if self.accepts_any_audience() {
+            return Err(invalid(
+                "'BoundAudiences' must be set with 'OIDCDiscoveryURL'; otherwise every service that gets a JWT of this \
+                 provider could use it here. Set it to the claim \"aud\" of the JWTs that are meant for this cluster",
+            ));
+        }
+        if let KeySource::Static(keys) = &self.source
+            && let Some(at) = keys.first_unsupported()
+        {
+            return Err(invalid(&format!(
+                "JWTValidationPubKeys[{at}] is on an unsupported curve; use P-256, P-384, Ed25519 or RSA"
+            )));
+        }
+        Ok(())
+    }
+
     /// Issuer whose tokens are accepted. `None` if the method accepts all that its keys have signed.
     pub(super) fn issuer(&self) -> Option<&str> {
         Some(self.bound_issuer.as_str()).filter(|issuer| !issuer.is_empty())
     }
 
-    /// True if an OIDC provider names the keys.
-    pub(super) fn is_discovered(&self) -> bool {
-        matches!(&self.source, KeySource::Remote(address) if address.is_discovery)
+    /// True for a method with discovery and without audiences, which only release 0.4.0 stored.
+    pub(super) fn accepts_any_audience(&self) -> bool {
+        self.audiences.is_empty()
+            && matches!(&self.source, KeySource::Remote(address) if address.is_discovery)
     }
 }
 

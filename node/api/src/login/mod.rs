@@ -11,6 +11,7 @@ mod binding;
 mod crypto;
 pub(crate) mod exchange;
 mod jwt;
+mod key_format;
 mod keys;
 mod kubernetes;
 mod method;
@@ -88,8 +89,8 @@ struct Identity {
     subject: Arc<str>,
     /// Fields that selectors can use.
     fields: Value,
-    /// Values that names of binding rules can contain, by the name in the template.
-    variables: HashMap<String, String>,
+    /// Values that names of binding rules can contain, by the name in the template. `None`: the credential lacks the claim.
+    variables: HashMap<String, Option<String>>,
     not_before: Option<WallTime>,
     expires: Option<WallTime>,
 }
@@ -305,12 +306,24 @@ impl ExternalIdentities for Identities {
     }
 
     fn check_method(&self, method: &AuthMethod) -> Result<(), IdentityError> {
-        MethodConfig::parse(method, self.notation).map(drop)
+        let config = MethodConfig::parse(method, self.notation)?;
+        config.jwt().map_or(Ok(()), JwtConfig::check_new)
     }
 
     fn check_rule(&self, method: &AuthMethod, rule: &BindingRule) -> Result<(), IdentityError> {
         binding::check(&MethodConfig::parse(method, self.notation)?, rule, self.notation)
     }
+}
+
+/// Names of the auth methods that accept JWTs for any audience, and so those that were issued for other services.
+pub fn methods_for_any_audience(governance: &Governance, notation: Notation) -> Vec<String> {
+    let accepts_any = |method| {
+        let config = MethodConfig::parse(method, notation);
+        config.is_ok_and(|config| config.jwt().is_some_and(JwtConfig::accepts_any_audience))
+    };
+    let methods = governance.auth_methods().iter();
+    let methods = methods.filter(|(_, row)| accepts_any(&row.content));
+    methods.map(|(name, _)| name.to_string()).collect()
 }
 
 /// True if a credential may be a JWT: three parts, of which the first is a JSON object. Tokens and grants aren't.

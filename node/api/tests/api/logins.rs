@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
 mod issuer;
+mod key_formats;
+mod missing_claims;
 mod random;
 mod refused;
 mod remote;
@@ -167,6 +169,26 @@ impl Registered {
             applied.unwrap().result,
             Ok(Outcome::Governance(GovernanceDone::Stored))
         );
+    }
+
+    /// Replaces the configuration of the auth method without the checks of the API, as an old log or a snapshot does.
+    async fn store_unchecked(&self, config: &Value) {
+        let state = self.local.hub().newest();
+        let mut method = state
+            .governance()
+            .auth_methods()
+            .get(&"idp".into())
+            .unwrap()
+            .content
+            .clone();
+        method.config = config.to_string().into();
+        let update = GovernanceUpdate::always(GovernanceChange::SetAuthMethod(method));
+        let cx = Context::new(Dialect::Internal);
+        let applied = self
+            .local
+            .propose(&cx, Command::Governance(Box::new(update)))
+            .await;
+        applied.unwrap().result.unwrap();
     }
 
     /// Writes a key with a credential.

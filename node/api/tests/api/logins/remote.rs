@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use spine_api::{
     Registry,
     access::{ExternalIdentities, IdentityError},
+    consul::NOTATION,
     limits,
+    login::methods_for_any_audience,
 };
 use spine_core::access::Reason;
 
@@ -20,7 +22,7 @@ async fn with_jwks() -> Registered {
 }
 
 impl Registered {
-    fn answer(&self, url: &str, response: Value) {
+    pub(super) fn answer(&self, url: &str, response: Value) {
         self.host.responses.lock().insert(url.to_owned(), Ok(response));
     }
 
@@ -134,6 +136,71 @@ async fn an_oidc_provider_names_keys_on_its_own_server_only() {
         let error = registered.verify(&token).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(registered.count_requests(), 1, "nothing else is contacted");
+    }
+}
+
+#[tokio::test]
+async fn discovery_needs_audiences_unless_the_auth_method_is_stored_already() {
+    let registered = Registered::with_keys(json!({ "OIDCDiscoveryURL": "https://idp.example" })).await;
+    registered.answer(JWKS, json!({ "keys": [registered.issuer.jwk()] }));
+    registered.answer(
+        "https://idp.example/.well-known/openid-configuration",
+        json!({ "issuer": "https://idp.example", "jwks_uri": JWKS }),
+    );
+    let for_others = registered.issuer.sign(&with("aud", "storage.example"));
+    let named = || methods_for_any_audience(registered.local.hub().newest().governance(), NOTATION);
+    assert!(registered.verify(&for_others).await.is_err());
+    assert_eq!(named(), [""; 0]);
+
+    let config = json!({ "OIDCDiscoveryURL": "https://idp.example", "ClaimMappings": { "team": "team" } });
+    for name in ["new", "idp"] {
+        let method = json!({ "Name": name, "Type": "jwt", "Config": config });
+        let (status, text) = registered.put("auth-method", &method).await;
+        assert!(
+            status == 500 && text.contains("'BoundAudiences' must be set"),
+            "{status} {text}"
+        );
+    }
+
+    registered.store_unchecked(&config).await;
+    registered.verify(&for_others).await.unwrap();
+    assert_eq!(named(), ["idp"]);
+}
+
+#[tokio::test]
+async fn only_its_own_kubernetes_gets_the_token_of_the_server() {
+    for (issuer, named_by_it, bearer) in [
+        (
+            "https://kubernetes.default.svc.cluster.local",
+            "https://10.0.0.1:6443",
+            Some("own"),
+        ),
+        (
+            "http://kubernetes.default.svc",
+            "http://kubernetes.default.svc",
+            None,
+        ),
+        (
+            "https://kubernetes.default.svc.example",
+            "https://kubernetes.default.svc.example",
+            None,
+        ),
+    ] {
+        let registered = Registered::with_keys(json!({ "OIDCDiscoveryURL": issuer })).await;
+        *registered.host.kubernetes_token.lock() = Some("own".into());
+        registered.answer(
+            &format!("{issuer}/.well-known/openid-configuration"),
+            json!({ "issuer": issuer, "jwks_uri": format!("{named_by_it}/openid/v1/jwks") }),
+        );
+        let keys = json!({ "keys": [registered.issuer.jwk()] });
+        registered.answer(&format!("{issuer}/openid/v1/jwks"), keys);
+        registered
+            .verify(&registered.issuer.sign(&with("iss", issuer)))
+            .await
+            .unwrap();
+        let requests = registered.host.requests.lock();
+        let sent: Vec<_> = requests.iter().map(|(_, bearer, _)| bearer.as_deref()).collect();
+        assert_eq!(sent, [bearer; 2], "{issuer}");
     }
 }
 
