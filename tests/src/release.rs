@@ -62,8 +62,9 @@ impl Release {
             // features that the tests have.
             .args(["build", "--workspace", "--bin", "spine", "--example", "lookup"])
             .current_dir(&tree)
-            // The same flag as in .cargo/config.toml, for the same reason.
-            .env("CARGO_BUILD_RUSTFLAGS", "--cfg tokio_unstable")
+            // The same flag as in .cargo/config.toml, for the same reason. This variable replaces the flags of all such files.
+            // Cargo would join them, and compile every third-party crate again.
+            .env("RUSTFLAGS", "--cfg tokio_unstable")
             // Incremental compilation doesn't help a single build.
             .env("CARGO_INCREMENTAL", "0");
         let built = cargo.status().expect("cargo starts");
