@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
-use spine_api::{Registry, Role, native};
+use spine_api::{Registry, Role, consul::NOTATION, login, native};
 use spine_core::{Index, OldHostAgents, Query, RULES_KNOWN};
 use spine_proto::v1;
 use tokio::{sync::Semaphore, time::timeout};
@@ -161,6 +161,7 @@ impl native::Host for Host {
                 .map(ToString::to_string)
                 .collect(),
             old_agents_count: old_agents.len() as u64,
+            methods_for_any_audience: login::methods_for_any_audience(state.governance(), NOTATION),
             suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
             // Measured last, so that the client can tell the time spent here from that on the network.
             took_us: micros(self.clock.monotonic().saturating_sub(arrived)),

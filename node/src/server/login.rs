@@ -327,14 +327,50 @@ mod tests {
     }
 
     async fn answer(mut stream: Box<dyn Stream>, response: Option<&str>) {
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") {
-            head.push(stream.read_u8().await.unwrap());
-        }
+        head(&mut stream).await;
         match response {
             // The client may have read enough before the end.
             Some(response) => drop(stream.write_all(response.as_bytes()).await),
             None => std::future::pending().await,
+        }
+    }
+
+    /// Reads the head of a request.
+    async fn head(stream: &mut Box<dyn Stream>) -> String {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        String::from_utf8(head).unwrap()
+    }
+
+    /// TLS of a server with this name.
+    fn acceptor(authority: &Authority, name: &str) -> TlsAcceptor {
+        let issued = authority.server("idp", &[name.to_owned()], 1).unwrap();
+        let chain = CertificateDer::pem_slice_iter(issued.certificate.as_bytes());
+        let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
+        let config = ServerConfig::builder_with_provider(tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain.collect::<Result<_, _>>().unwrap(), key);
+        TlsAcceptor::from(Arc::new(config.unwrap()))
+    }
+
+    fn behind(proxy: &str) -> LoginClient {
+        LoginClient {
+            proxies: Matcher::builder()
+                .all(proxy.to_owned())
+                .no(".internal.test")
+                .build(),
+            ..client()
+        }
+    }
+
+    fn request_for_keys(url: &str) -> LoginRequest {
+        LoginRequest {
+            bearer: None,
+            ..request(url)
         }
     }
 
@@ -386,22 +422,90 @@ mod tests {
     async fn only_the_configured_authority_vouches_for_a_server() {
         let now = World::real().clock.wall();
         let (own, other) = (Authority::create(now).unwrap(), Authority::create(now).unwrap());
-        let issued = own.server("idp", &["127.0.0.1".to_owned()], 1).unwrap();
-        let chain = CertificateDer::pem_slice_iter(issued.certificate.as_bytes());
-        let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
-        let config = ServerConfig::builder_with_provider(tls::provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(chain.collect::<Result<_, _>>().unwrap(), key);
-        let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
-        let address = serve(Some(ok("{}")), Some(acceptor)).await;
+        let address = serve(Some(ok("{}")), Some(acceptor(&own, "127.0.0.1"))).await;
         for (authority, is_accepted) in [(&own, true), (&other, false)] {
             let request = LoginRequest {
                 ca: authority.own().unwrap().certificate.into(),
                 ..request(&format!("https://{address}/"))
             };
             assert_eq!(client().send(request).await.is_ok(), is_accepted);
+        }
+    }
+
+    #[test]
+    fn the_type_of_the_keys_of_kubernetes_is_accepted() {
+        let message = message(&request("https://k8s/openid/v1/jwks")).unwrap();
+        let accepted = message.headers()[header::ACCEPT].to_str().unwrap();
+        assert!(
+            accepted
+                .split(", ")
+                .any(|kind| kind == "application/jwk-set+json")
+        );
+    }
+
+    #[test]
+    fn only_keys_from_other_machines_pass_the_proxy() {
+        let client = behind("http://127.0.0.1:3128");
+        for (url, is_proxied) in [
+            ("https://idp.test/keys", true),
+            ("https://idp.internal.test/keys", false),
+            ("http://idp.test/keys", false),
+            ("https://localhost/keys", false),
+            ("https://127.0.0.1/keys", false),
+            ("https://[::1]/keys", false),
+        ] {
+            assert_eq!(
+                client.proxy_for(&request_for_keys(url)).is_some(),
+                is_proxied,
+                "{url}"
+            );
+            assert!(client.proxy_for(&request(url)).is_none(), "{url} with a token");
+        }
+    }
+
+    #[tokio::test]
+    async fn keys_are_fetched_through_a_tunnel_with_tls_to_the_issuer() {
+        let world = World::real();
+        let authority = Authority::create(world.clock.wall()).unwrap();
+        let listener = world.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let client = behind(&format!("http://user:pw@{}", listener.address().unwrap()));
+        // The proxy plays the issuer, too.
+        let proxy = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let head = head(&mut stream).await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            let stream = acceptor(&authority, "idp.test").accept(stream).await.unwrap();
+            answer(Box::new(stream), Some(&ok("{}"))).await;
+            head
+        };
+        let request = LoginRequest {
+            ca: authority.own().unwrap().certificate.into(),
+            ..request_for_keys("https://idp.test/keys")
+        };
+        let (head, keys) = tokio::try_join!(async { Ok(proxy.await) }, client.send(request)).unwrap();
+        assert_eq!(keys, "{}");
+        assert!(head.starts_with("CONNECT idp.test:443 "), "{head}");
+        assert!(head.contains("Basic dXNlcjpwdw=="), "{head}");
+    }
+
+    #[tokio::test]
+    async fn an_error_names_the_proxy_without_its_password() {
+        let address = serve(
+            Some("HTTP/1.1 407 Proxy Authentication Required\r\n\r\n".into()),
+            None,
+        )
+        .await;
+        for (scheme, expected) in [("http", "authorization required"), ("socks5", "only http://")] {
+            let client = behind(&format!("{scheme}://user:hunter2@{address}"));
+            let error = client
+                .send(request_for_keys("https://idp.test/"))
+                .await
+                .unwrap_err();
+            assert!(
+                error.contains(&address.to_string()) && error.contains(expected),
+                "{error}"
+            );
+            assert!(!error.contains("hunter2"), "{error}");
         }
     }
 

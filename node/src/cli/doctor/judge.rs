@@ -4,8 +4,10 @@
 //! is none.
 
 mod agents;
+mod login;
 mod mirror;
 mod protection;
+mod rules;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -106,6 +108,8 @@ pub(in crate::cli) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
         open_files,
         versions,
         agents::old_agents,
+        rules::isolation,
+        login::audiences,
         ports,
         peer_tls,
         mass_failure,

@@ -20,8 +20,8 @@ fn server(number: u64) -> ServerFacts {
     let answer = v1::DiagnoseResponse {
         name: name.clone(),
         id: number,
-        rules: 1,
-        rules_known: 1,
+        rules: 8,
+        rules_known: 8,
         leader: "n1".to_owned(),
         role: v1::Role::Follower.into(),
         term: 3,
@@ -129,6 +129,39 @@ fn a_healthy_cluster_has_one_finding_per_check() {
     let checks: BTreeSet<_> = findings.iter().map(|finding| finding.check).collect();
     assert_eq!((checks.len(), findings.len()), (16, 16), "{findings:#?}");
     assert_eq!(problems(&three()), []);
+}
+
+#[test]
+fn rules_without_isolation_are_a_warning_with_the_next_step() {
+    assert_eq!(
+        problems_after(answer(|answer| answer.rules = 7)),
+        [],
+        "it lags behind"
+    );
+    for (known, advice) in [(8, "run `spine upgrade finalize`"), (7, "upgrade all servers")] {
+        let mut facts = three();
+        for server in &mut facts.servers {
+            answer(|answer| answer.rules = 7)(server);
+        }
+        answer(|answer| answer.rules_known = known)(&mut facts.servers[1]);
+        assert_eq!(problems(&facts), [all("rules", Warn)]);
+        let finding = &rules::isolation(&facts)[0];
+        assert!(
+            finding.measured.contains("request sessions have owners"),
+            "{finding:?}"
+        );
+        assert!(finding.remedy.starts_with(advice), "{finding:?}");
+    }
+}
+
+#[test]
+fn an_auth_method_for_any_audience_is_named_once() {
+    let mut facts = three();
+    for server in &mut facts.servers {
+        answer(|answer| answer.methods_for_any_audience = vec!["ci".to_owned()])(server);
+    }
+    assert_eq!(problems(&facts), [all("login", Warn)]);
+    assert!(login::audiences(&facts)[0].measured.contains("\"ci\""));
 }
 
 #[test]
@@ -316,7 +349,7 @@ fn each_fault_of_a_server_is_found() {
         [all("versions", Warn)]
     );
     assert_eq!(
-        problems_after(answer(|answer| answer.rules = 2)),
+        problems_after(answer(|answer| answer.rules = 9)),
         one("versions", Fail)
     );
 }

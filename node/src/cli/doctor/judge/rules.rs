@@ -1,0 +1,43 @@
+//! Findings about protections that the rules in force lack.
+
+use super::{ClusterFacts, Finding};
+
+/// First rules under which clients are isolated from each other.
+const ISOLATING_RULES: u32 = 8;
+
+/// Protections that come with these rules.
+const PROTECTIONS: [&str; 8] = [
+    "request sessions have owners",
+    "leases record their creator",
+    "reports are bound to the instance's own check",
+    "one service can't start a hold of all",
+    "bounds on work are replicated",
+    "the mirror's held deletions survive its restart",
+    "alias checks copy only what their author may read",
+    "all actions of operators are audited under their names",
+];
+
+/// Warns while an upgrade isn't final that isolates clients from each other. There is no finding after that.
+pub(super) fn isolation(facts: &ClusterFacts) -> Vec<Finding> {
+    // A server that lags behind reports older rules.
+    let newest = facts.reached().map(|(_, reached)| reached.answer.rules).max();
+    let Some(rules) = newest.filter(|rules| *rules < ISOLATING_RULES) else {
+        return Vec::new();
+    };
+    let all_know_them = facts
+        .reached()
+        .all(|(_, reached)| reached.answer.rules_known >= ISOLATING_RULES);
+    vec![Finding::warn(
+        "rules",
+        "",
+        format!(
+            "rules {rules} are in force; these protections need rules {ISOLATING_RULES}: {}",
+            PROTECTIONS.join(", ")
+        ),
+        if all_know_them {
+            "run `spine upgrade finalize`; after that there is no way back to the earlier release"
+        } else {
+            "upgrade all servers, then run `spine upgrade finalize`"
+        },
+    )]
+}
