@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 #![expect(clippy::print_stdout, reason = "what was done is part of what it shows")]
 
+mod governed;
 mod secure;
 
 use std::{

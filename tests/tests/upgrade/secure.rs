@@ -1,4 +1,4 @@
-//! Last steps of an upgrade from a release without access control: TLS between the servers, and credentials for writes.
+//! Last steps of an upgrade of a cluster without access control: TLS between the servers, and credentials for writes.
 
 use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
 
