@@ -6,23 +6,33 @@
 mod holder;
 mod identities;
 mod identity;
+mod precheck;
+mod principals;
 mod screening;
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    hash::{Hash, Hasher},
+    sync::{Arc, LazyLock, Weak},
+};
 
 use sha2::{Digest, Sha256};
 use spine_core::{
     Answer, Command, Dialect, GovernanceChange, Index, Query, Rejection, Renewal, RequestId, State, Topic,
     Ttl, WallTime,
     access::{
-        Authorization, CredentialId, Decision, Governance, Mode, Need, Needs, Principal, Reader, Reason,
-        Refusal, RequestAuthor, SecretHash, needs_no_credential, registered_addresses,
+        ANONYMOUS, Access, Authorization, CredentialId, Decision, Governance, Mode, Need, Needs, Principal,
+        Reader, Reason, Refusal, RequestAuthor, RuleSet, SecretHash, needs_no_credential,
+        registered_addresses,
     },
 };
 use tokio::sync::Semaphore;
 
 use self::holder::{Holder, Holders};
-pub use self::identities::{ExternalIdentities, IdentityError};
+pub use self::{
+    identities::{ExternalIdentities, IdentityError},
+    precheck::{Demand, precheck},
+};
 use crate::{
     limits::PREPARED_MAX,
     registry::{Context, Credential, Error},
@@ -405,30 +415,53 @@ pub(crate) struct ReadRights<'a> {
     holder: Result<Holder, Reason>,
 }
 
-/// Identity of the rights that restricted an answer. Two requests with equal ones get the same answers.
+/// Identity of the rights that restricted an answer. Two requests with equal ones get the same answers, whoever sends them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RightsId {
-    credentials: Vec<CredentialId>,
-    changed: Index,
+    /// `None` for a credential that isn't valid, in a dry run.
+    rules: Option<RulesAddress>,
+    /// Only a sender with a credential is told that rows were left out.
+    is_anonymous: bool,
+    /// Index of the last change of the settings.
+    settings: Index,
+    /// Credential, in a dry run: a refusal is reported only for the request that builds an answer.
+    reported: Option<Vec<CredentialId>>,
+}
+
+/// Rule set that is compared by its address. No other one gets that address while this value exists.
+#[derive(Clone, Debug)]
+struct RulesAddress(Weak<RuleSet>);
+
+impl PartialEq for RulesAddress {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+}
+
+impl Eq for RulesAddress {}
+
+impl Hash for RulesAddress {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.0.as_ptr().hash(hasher);
+    }
 }
 
 impl ReadRights<'_> {
-    /// Restricts an answer to what the sender may read.
-    pub(crate) fn restrict<Q: Query>(
-        &self,
-        query: &Q,
-        state: &State,
-        answer: Answer<Q::Value>,
-    ) -> Result<Answer<Q::Value>, Error> {
+    /// Answers a query with what the sender may read.
+    pub(crate) fn ask<Q: Query>(&self, query: &Q, state: &State) -> Result<Answer<Q::Value>, Error> {
         self.check_credential(state)?;
         let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
+        let reads_nothing = !rules.is_some_and(|rules| allows_any(rules, Access::Read));
+        if !self.is_dry_run && (reads_nothing || query.is_large(state)) {
+            self.refuse_without_rows(query, state)?;
+        }
         let reader = Reader::new(self.mode, rules);
         let Answer {
             value,
             index,
             interest,
             ..
-        } = answer;
+        } = query.ask(state);
         let restricted = query.restrict(value, &reader);
         if let Err(need) = &restricted {
             self.judge(state, std::slice::from_ref(need))?;
@@ -446,32 +479,59 @@ impl ReadRights<'_> {
         Ok(self.with_rights(state, answer))
     }
 
-    /// Checks the sender's credential, and adds the rights to the index and the interest of an answer's head.
-    pub(crate) fn head(&self, state: &State, head: Answer<()>) -> Result<Answer<()>, Error> {
-        if !self.is_dry_run {
-            self.check_credential(state)?;
+    /// Refuses a query that would be refused even if there were no rows, without reading them.
+    pub(crate) fn refuse_without_rows<Q: Query>(&self, query: &Q, state: &State) -> Result<(), Error> {
+        static EMPTY: LazyLock<State> = LazyLock::new(State::new);
+
+        let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
+        match query.restrict(query.ask(&EMPTY).value, &Reader::new(self.mode, rules)) {
+            Ok(_) => Ok(()),
+            Err(need) => self.judge(state, &[need]),
         }
-        Ok(self.with_rights(state, head))
+    }
+
+    /// Checks the sender's credential before a read without a value. A dry run reports a refusal only when the value is read.
+    pub(crate) fn check(&self, state: &State) -> Result<(), Error> {
+        if self.is_dry_run {
+            Ok(())
+        } else {
+            self.check_credential(state)
+        }
     }
 
     /// Identity of the rights.
-    pub(crate) fn id(&self, state: &State) -> Result<RightsId, Error> {
-        if !self.is_dry_run {
-            self.check_credential(state)?;
+    pub(crate) fn id(&self, state: &State) -> RightsId {
+        let principal = principal(&self.holder).ok();
+        RightsId {
+            rules: principal.map(|principal| RulesAddress(Arc::downgrade(&principal.rules))),
+            is_anonymous: principal.is_some_and(Principal::is_anonymous),
+            settings: state.governance().settings().modify_index,
+            reported: principal.filter(|_| self.is_dry_run).map(|principal| principal.credentials.clone()),
         }
-        let principal = principal(&self.holder);
-        Ok(RightsId {
-            credentials: principal.map_or_else(|_| Vec::new(), |principal| principal.credentials.clone()),
-            changed: principal.map_or(Index(0), |principal| changed(state, principal)),
-        })
+    }
+
+    /// Topic of the changes that may alter the sender's rights.
+    pub(crate) fn topic(&self) -> Topic {
+        match principal(&self.holder).map(|principal| principal.credentials.first()) {
+            Ok(Some(CredentialId::Token(accessor))) => Topic::Rights(accessor.clone()),
+            // No token with a secret concerns these senders.
+            Ok(
+                None | Some(CredentialId::User(_) | CredentialId::Grant(_) | CredentialId::Identity { .. }),
+            ) => {
+                static ANONYMOUS_ID: LazyLock<Arc<str>> = LazyLock::new(|| ANONYMOUS.into());
+                Topic::Rights(ANONYMOUS_ID.clone())
+            }
+            // Any new token may be the sender's.
+            Err(_) => Topic::Governance,
+        }
     }
 
     /// Makes the answer depend on the sender's rights, so that a waiting query ends when they change.
-    fn with_rights<T>(&self, state: &State, mut answer: Answer<T>) -> Answer<T> {
+    pub(crate) fn with_rights<T>(&self, state: &State, mut answer: Answer<T>) -> Answer<T> {
         if let Ok(principal) = principal(&self.holder) {
             answer.index = answer.index.max(changed(state, principal));
         }
-        answer.interest.push(Topic::Governance);
+        answer.interest.push(self.topic());
         answer
     }
 
@@ -487,6 +547,11 @@ impl ReadRights<'_> {
         let principal = principal(&self.holder);
         Ok(self.access.judge(state, self.dialect, principal, needs)?)
     }
+}
+
+/// True if the rules allow an access to at least one name.
+fn allows_any(rules: &RuleSet, access: Access) -> bool {
+    rules.rules().iter().any(|rule| rule.access.allows(access))
 }
 
 /// Index of the last change of a principal's rights, or of the settings.

@@ -22,7 +22,14 @@ static TURNS: Semaphore = Semaphore::const_new(THREADS);
 
 /// Runs `work` on another thread, once it is its turn. Callers check the sender's rights first.
 pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let turn = TURNS.acquire().await;
+    run_in_turn(TURNS.acquire().await, work).await
+}
+
+/// Runs `work` on another thread. `turn` is a permit, which is held until the work ends, even if its request is cancelled.
+pub(crate) async fn run_in_turn<T: Send + 'static>(
+    turn: impl Send + 'static,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     let done = tokio::task::spawn_blocking(move || (work(), turn).0).await;
     match done.map_err(JoinError::try_into_panic) {
         Ok(result) => result,

@@ -20,7 +20,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use spine_core::{Change, Event, Index, Revision, ServiceName, State, Topic};
+use spine_core::{Change, Event, GovernanceRowId, Index, Revision, ServiceName, State, Topic};
 use tokio::sync::Notify;
 
 use self::range_index::RangeIndex;
@@ -264,6 +264,20 @@ impl Waiters {
             for topic in event.change.topics() {
                 touch(self.by_topic.get(&topic.folded()));
             }
+        }
+        let mut concerns_all_rights = false;
+        for event in events {
+            match &event.change {
+                Change::Governance(GovernanceRowId::Token(accessor)) => {
+                    touch(self.by_topic.get(&Topic::Rights(accessor.clone())));
+                }
+                change => concerns_all_rights |= matches!(change, Change::Governance(_)),
+            }
+        }
+        if concerns_all_rights {
+            let from_first = self.by_topic.range(Topic::Rights("".into())..);
+            let rights = from_first.take_while(|(topic, _)| matches!(topic, Topic::Rights(_)));
+            rights.for_each(|(_, marks)| touch(Some(marks)));
         }
         if !self.by_service.is_empty() {
             for service in state.services_touched(events) {

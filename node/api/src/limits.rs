@@ -17,6 +17,9 @@ pub const BODY_DRAINED_TIMES: usize = 8;
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
 /// Size limit of a received gRPC message, in bytes: four times the largest value.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 2 << 20;
+/// Size in bytes above which a body or a message is decoded only if its credential allows something. A login with the
+/// longest JWT is smaller.
+pub const UNCHECKED_BYTES_MAX: usize = 32 << 10;
 /// Size in bytes above which a response is compressed if the client accepts it.
 pub const GZIP_BYTES_MIN: usize = 1 << 10;
 
@@ -103,7 +106,16 @@ pub const FILTER_DEPTH_MAX: usize = 64;
 /// Regular expressions in one filter.
 pub const FILTER_REGEXES_MAX: usize = 16;
 /// Size of one compiled regular expression of a filter, in bytes.
-pub const FILTER_REGEX_BYTES_MAX: usize = 256 << 10;
+pub const FILTER_REGEX_BYTES_MAX: usize = spine_core::limits::REGEX_COMPILED_BYTES_MAX;
+/// Large Unicode classes (`\w`, `\p`) in all regular expressions of a filter, with repetitions written out. Each takes about
+/// 50 KiB.
+pub const FILTER_CLASSES_MAX: usize = 128;
+/// Steps for evaluating the filter of one request on all elements. A step takes a few nanoseconds.
+pub const FILTER_STEPS_MAX: usize = 1 << 28;
+/// Bytes of the names in the rules of a policy, each counted once for each rule with it.
+pub const POLICY_NAMES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
+/// Length of the name in a binding rule, in bytes, before its variables are replaced.
+pub const BIND_NAME_BYTES_MAX: usize = 1 << 10;
 
 /// Size limit of a DNS answer in a datagram for a client that says how much it takes, in bytes. Longer datagrams are often
 /// lost on their way.

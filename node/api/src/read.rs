@@ -5,7 +5,7 @@
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use spine_core::{Answer, Dialect, EventsFrom, Index, Interest, Query, Topic};
+use spine_core::{Answer, Dialect, EventsFrom, Index, Interest, Query};
 pub use spine_core::{Compacted, EventBatch as Batch};
 use tokio::time::Instant;
 
@@ -291,11 +291,10 @@ impl Cursor<'_> {
     /// Topics of which a change concerns the cursor. If rights restrict it, a change of them may end it.
     fn interest(&self) -> Cow<'_, Interest> {
         let view = View::new(self.hub.newest(), &self.cx, self.access);
-        if !view.is_restricted(&self.rest) {
+        let Some(rights) = view.rights_topic(&self.rest) else {
             return Cow::Borrowed(&self.rest.interest);
-        }
-        let rights = std::iter::once(Topic::Governance);
-        Cow::Owned(self.rest.interest.iter().cloned().chain(rights).collect())
+        };
+        Cow::Owned(self.rest.interest.iter().cloned().chain([rights]).collect())
     }
 }
 

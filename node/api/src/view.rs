@@ -10,7 +10,7 @@ use spine_core::{
 };
 
 use crate::{
-    access::{AccessControl, RightsId},
+    access::{AccessControl, ReadRights, RightsId},
     registry::{Context, Error},
 };
 
@@ -48,10 +48,9 @@ impl View {
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at all.
     pub fn ask<Q: Query>(&self, query: &Q) -> Result<Answer<Q::Value>, Error> {
-        let answer = query.ask(&self.state);
         let mut answer = match self.access.reading(&self.state, &self.cx, query) {
-            None => answer,
-            Some(rights) => rights.restrict(query, &self.state, answer)?,
+            None => query.ask(&self.state),
+            Some(rights) => rights.ask(query, &self.state)?,
         };
         if let Some(visit) = query.checks() {
             self.conceal(&mut answer.value, visit);
@@ -63,22 +62,19 @@ impl View {
     ///
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any more, or if it is
-    /// about to begin a wait for a small answer that it may not read at all.
+    /// about to begin a wait for an answer that it may not read at all.
     pub fn head<Q: Query>(&self, query: &Q) -> Result<Answer<()>, Error> {
-        let head = query.head(&self.state);
-        match self.access.reading(&self.state, &self.cx, query) {
-            None => Ok(head),
-            Some(rights) => {
-                let head = rights.head(&self.state, head)?;
-                // A request that would be refused mustn't wait first: it would take the place of another, and learn when the
-                // answer changes. Only the first view checks that, so a wake-up costs no answer.
-                let will_wait = self.waits_beyond.is_some_and(|floor| head.index <= floor);
-                if will_wait && !self.state.governance().settings().content.dry_run && !self.is_large(query) {
-                    rights.restrict(query, &self.state, query.ask(&self.state))?;
-                }
-                Ok(head)
-            }
+        let reader = self.reader(query)?;
+        reader.own_head(query, reader.common_head(query))
+    }
+
+    /// Checks the sender's credential for a query, for answers that several senders share.
+    pub(crate) fn reader<Q: Query>(&self, query: &Q) -> Result<CheckedReader<'_>, Error> {
+        let rights = self.access.reading(&self.state, &self.cx, query);
+        if let Some(rights) = &rights {
+            rights.check(&self.state)?;
         }
+        Ok(CheckedReader { view: self, rights })
     }
 
     /// Checks a right to read something that isn't part of the state, such as data of this server.
@@ -112,16 +108,10 @@ impl View {
         self.access.explain(&self.state, (&self.cx).into(), need)
     }
 
-    /// True if the sender's rights restrict the answer to a query.
-    pub(crate) fn is_restricted<Q: Query>(&self, query: &Q) -> bool {
-        self.access.reading(&self.state, &self.cx, query).is_some()
-    }
-
-    /// Identity of the rights that restrict the answer to a query. `None` if nothing restricts it.
-    pub(crate) fn rights<Q: Query>(&self, query: &Q) -> Result<Option<RightsId>, Error> {
+    /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a query.
+    pub(crate) fn rights_topic<Q: Query>(&self, query: &Q) -> Option<Topic> {
         let rights = self.access.reading(&self.state, &self.cx, query);
-        let id = rights.map(|rights| rights.id(&self.state)).transpose()?;
-        Ok(id.or_else(|| self.rights_to_secrets(query)))
+        rights.map(|rights| rights.topic())
     }
 
     /// True if reading and encoding the answer may take so long that it would delay other requests noticeably.
@@ -173,5 +163,45 @@ impl View {
     /// Context of the request.
     pub(crate) fn context(&self) -> &Context {
         &self.cx
+    }
+}
+
+/// Sender of a query whose credential is valid, or isn't needed.
+pub(crate) struct CheckedReader<'a> {
+    view: &'a View,
+    rights: Option<ReadRights<'a>>,
+}
+
+impl CheckedReader<'_> {
+    /// Identity of the rights on which the answer depends. `None` if all senders get the same.
+    pub(crate) fn rights<Q: Query>(&self, query: &Q) -> Option<RightsId> {
+        match &self.rights {
+            Some(rights) => Some(rights.id(&self.view.state)),
+            None => self.view.rights_to_secrets(query),
+        }
+    }
+
+    /// Index and interest of the answer as far as they are the same for all senders.
+    pub(crate) fn common_head<Q: Query>(&self, query: &Q) -> Answer<()> {
+        query.head(&self.view.state)
+    }
+
+    /// Adds the sender's rights to them.
+    pub(crate) fn own_head<Q: Query>(&self, query: &Q, common: Answer<()>) -> Result<Answer<()>, Error> {
+        let (Some(rights), view) = (&self.rights, self.view) else {
+            return Ok(common);
+        };
+        let head = rights.with_rights(&view.state, common);
+        // A request that would be refused mustn't wait first: it would take the place of another, and learn when the answer
+        // changes. Only the first view checks that, so a wake-up costs no answer.
+        let will_wait = view.waits_beyond.is_some_and(|floor| head.index <= floor);
+        if will_wait && !view.state.governance().settings().content.dry_run {
+            if view.is_large(query) {
+                rights.refuse_without_rows(query, &view.state)?;
+            } else {
+                rights.ask(query, &view.state)?;
+            }
+        }
+        Ok(head)
     }
 }

@@ -165,6 +165,9 @@ pub enum Topic {
     ConfigEntry(ConfigKey),
     /// Config entries of one kind. Its index is that of [`Topic::ConfigEntries`].
     ConfigKind(ConfigKind),
+    /// Rights of the holder of the token with this accessor id: the governance tables without the other tokens. The state
+    /// doesn't store an index for this topic: it is that of [`Governance`](Self::Governance).
+    Rights(Arc<str>),
 }
 
 impl Topic {
@@ -193,6 +196,7 @@ impl Topic {
             | Self::ConfigEntry(_)
             | Self::ConfigKind(_)
             | Self::UserEvents
+            | Self::Rights(_)
             | Self::All => self.clone(),
         }
     }
@@ -277,6 +281,10 @@ impl Change {
             Topic::Keys(range) => match self {
                 Self::KeysDeleted(keys) => keys.any_in(range),
                 _ => self.key().is_some_and(|key| range.contains(key)),
+            },
+            Topic::Rights(accessor) => match self {
+                Self::Governance(GovernanceRowId::Token(changed)) => changed == accessor,
+                _ => matches!(self, Self::Governance(_)),
             },
             Topic::Endpoints(service) => {
                 let service = service.folded();

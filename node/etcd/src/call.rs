@@ -6,7 +6,11 @@ use std::{
 };
 
 use http::HeaderMap;
-use spine_api::{Consistency, Context, Error, Read, Registry, View, registry::Credential};
+use spine_api::{
+    Consistency, Context, Error, Read, Registry, View,
+    access::{Demand, precheck},
+    registry::Credential,
+};
 use spine_core::{
     Command, Dialect, Members, Outcome, Query, Revision, StoreStatus, StoreStatusView,
     access::{Access, Need, Resource},
@@ -18,6 +22,7 @@ use crate::{
     ClientConnection, Host, Settings,
     auth::{Logins, token_of},
     limits,
+    methods::MethodId,
     metrics::Counters,
     status::{self, CallError, Result},
 };
@@ -99,13 +104,19 @@ pub(crate) struct Call {
     pub(crate) cx: Context,
     /// Token as the client sent it.
     pub(crate) token: Option<Credential>,
+    pub(crate) method: MethodId,
     /// True if the client wants an error from a server without a leader.
     needs_leader: bool,
 }
 
 impl Call {
     /// Reads the metadata of a call. Its credential is still missing.
-    pub(crate) fn new(api: Arc<Api>, headers: &HeaderMap, connection: &ClientConnection) -> Result<Self> {
+    pub(crate) fn new(
+        api: Arc<Api>,
+        method: MethodId,
+        headers: &HeaderMap,
+        connection: &ClientConnection,
+    ) -> Result<Self> {
         let version = headers.get("client-api-version");
         if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
             return Err(status::invalid("invalid client api version"));
@@ -123,6 +134,7 @@ impl Call {
             api,
             cx,
             token: token_of(headers),
+            method,
             needs_leader,
         })
     }
@@ -140,6 +152,11 @@ impl Call {
         Ok(self
             .newest()
             .require(Need::unnamed(Access::Write, Resource::Operator))?)
+    }
+
+    /// Refuses the call before costly work for it, unless its credential meets the demand.
+    pub(crate) async fn precheck(&self, demand: &Demand) -> Result<()> {
+        Ok(precheck(&*self.api.registry, &self.cx, demand).await?)
     }
 
     /// Lets the call read this server's state without asking the leader, if `is_serializable`.

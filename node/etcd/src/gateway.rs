@@ -63,11 +63,15 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
         body: body.into_data_stream(),
         buffer: Vec::new(),
     };
-    let values = match shape {
-        Shape::Bidirectional => stream::try_unfold(reader, JsonReader::next).boxed(),
-        Shape::Unary | Shape::ServerStream => stream::once(reader.only()).boxed(),
+    let requests = match shape {
+        Shape::Bidirectional => {
+            let values = stream::try_unfold(reader, JsonReader::next);
+            Requests::new(values.map(move |value| from_json(&input, value?)).fuse().boxed())
+        }
+        Shape::Unary | Shape::ServerStream => {
+            Requests::converted(reader.whole(), move |text| from_json(&input, parse(&text)?))
+        }
     };
-    let requests = Requests(values.map(move |value| from_json(&input, value?)).fuse().boxed());
     // A browser shows its certificate for any page's request, so a certificate makes nobody a user here.
     let connection = ClientConnection {
         common_name: None,
@@ -96,17 +100,10 @@ struct JsonReader {
 }
 
 impl JsonReader {
-    /// Reads a whole body. An empty one is an empty message.
-    async fn only(mut self) -> Result<Value> {
+    /// Reads a whole body.
+    async fn whole(mut self) -> Result<Bytes> {
         while self.read_on(limits::JSON_BYTES_MAX).await? {}
-        let text = self
-            .buffer
-            .strip_prefix("\u{feff}".as_bytes())
-            .unwrap_or(&self.buffer);
-        if text.trim_ascii().is_empty() {
-            return Ok(json!({}));
-        }
-        serde_json::from_slice(text).map_err(malformed)
+        Ok(self.buffer.into())
     }
 
     /// Reads the next of several values.
@@ -137,6 +134,15 @@ impl JsonReader {
             .extend_from_slice(piece.as_deref().unwrap_or_default());
         Ok(piece.is_some())
     }
+}
+
+/// Parses a whole body. An empty one is an empty message.
+fn parse(body: &[u8]) -> Result<Value> {
+    let text = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    if text.trim_ascii().is_empty() {
+        return Ok(json!({}));
+    }
+    serde_json::from_slice(text).map_err(malformed)
 }
 
 fn malformed(error: impl std::fmt::Display) -> CallError {

@@ -8,11 +8,16 @@ use std::{
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, stream::BoxStream};
 use prost::Message;
+use spine_api::limits::UNCHECKED_BYTES_MAX;
 use spine_core::etcd::EtcdRejection;
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 use tonic::Status;
 
-use crate::{limits, status::Result};
+use crate::{
+    call::Call,
+    limits,
+    status::{CallError, Result},
+};
 
 const PREFIX_BYTES: usize = 5;
 /// Size from which on collected messages are sent.
@@ -100,34 +105,62 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Stream for Deframer<S> {
 }
 
 /// Encoded requests of a call.
-pub(crate) struct Requests(pub(crate) BoxStream<'static, Result<Bytes>>);
+pub(crate) struct Requests {
+    messages: BoxStream<'static, Result<Bytes>>,
+    /// Converts the only request of a call to protobuf, if it has another encoding.
+    convert: Option<Box<dyn FnOnce(Bytes) -> Result<Bytes> + Send>>,
+}
 
 impl Requests {
-    /// Next request, or `None` after the last one. Dropping the future loses nothing.
-    pub(crate) async fn next<T: Message + Default>(&mut self) -> Result<Option<T>> {
-        let Some(bytes) = self.0.next().await.transpose()? else {
-            return Ok(None);
-        };
-        if bytes.len() > limits::REQUEST_BYTES_MAX {
-            return Err(EtcdRejection::RequestTooLarge.into());
-        }
-        let malformed = |error| Status::internal(format!("grpc: error unmarshalling request: {error}"));
-        Ok(Some(T::decode(bytes).map_err(malformed)?))
+    pub(crate) fn new(messages: BoxStream<'static, Result<Bytes>>) -> Self {
+        let convert = None;
+        Self { messages, convert }
     }
 
-    /// The only request of a call.
-    pub(crate) async fn only<T: Message + Default>(mut self) -> Result<T> {
+    /// The only request of a call, in another encoding.
+    pub(crate) fn converted(
+        message: impl Future<Output = Result<Bytes>> + Send + 'static,
+        convert: impl FnOnce(Bytes) -> Result<Bytes> + Send + 'static,
+    ) -> Self {
+        Self {
+            messages: message.into_stream().boxed(),
+            convert: Some(Box::new(convert)),
+        }
+    }
+
+    /// Next request, or `None` after the last one. Dropping the future loses nothing.
+    pub(crate) async fn next<T: Message + Default>(&mut self) -> Result<Option<T>> {
+        self.messages.next().await.transpose()?.map(decode).transpose()
+    }
+
+    /// The only request of a call. A large one isn't decoded for a sender who may do nothing.
+    pub(crate) async fn only<T: Message + Default>(mut self, call: &Call) -> Result<T> {
         let reading = async {
-            let request = self.next().await?;
+            let request = self.messages.next().await.transpose()?;
             // Without its end read, the stream would be reset after the response.
-            match (request, self.0.next().await) {
+            match (request, self.messages.next().await) {
                 (Some(request), None) => Ok(request),
-                _ => Err(Status::internal("the call needs exactly one request").into()),
+                _ => Err(CallError(Status::internal("the call needs exactly one request"))),
             }
         };
         let late = |_| Status::deadline_exceeded("the request did not arrive in time");
-        timeout(limits::REQUEST_TIME_MAX, reading).await.map_err(late)?
+        let request = timeout(limits::REQUEST_TIME_MAX, reading).await.map_err(late)??;
+        if request.len() > UNCHECKED_BYTES_MAX {
+            Box::pin(call.precheck(&call.method.demand())).await?;
+        }
+        match self.convert {
+            Some(convert) => decode(convert(request)?),
+            None => decode(request),
+        }
     }
+}
+
+fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {
+    if bytes.len() > limits::REQUEST_BYTES_MAX {
+        return Err(EtcdRejection::RequestTooLarge.into());
+    }
+    let malformed = |error| Status::internal(format!("grpc: error unmarshalling request: {error}"));
+    Ok(T::decode(bytes).map_err(malformed)?)
 }
 
 /// Framed responses of a call, in pieces of any size.

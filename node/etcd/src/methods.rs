@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future::BoxFuture};
 use http::HeaderMap;
+use spine_api::access::Demand;
 use tonic::Code;
 
 use crate::{
@@ -59,18 +60,24 @@ enum Served {
 macro_rules! handler {
     (unary $handle:path) => {
         (Shape::Unary, |call, requests: Requests| {
-            Box::pin(async { Responses::one(&$handle(call, requests.only().await?).await?) })
+            Box::pin(async {
+                let request = requests.only(&call).await?;
+                Responses::one(&$handle(call, request).await?)
+            })
         })
     };
     (encoded $handle:path) => {
         (Shape::Unary, |call, requests: Requests| {
-            Box::pin(async { $handle(call, requests.only().await?).await })
+            Box::pin(async {
+                let request = requests.only(&call).await?;
+                $handle(call, request).await
+            })
         })
     };
     (lasting $handle:path) => {
         (Shape::ServerStream, |call, requests: Requests| {
             Box::pin(async {
-                let request = requests.only().await?;
+                let request = requests.only(&call).await?;
                 Ok(Responses::written(|out| $handle(call, request, out)))
             })
         })
@@ -78,7 +85,7 @@ macro_rules! handler {
     (stream $handle:path) => {
         (Shape::ServerStream, |call: Call, requests: Requests| {
             Box::pin(async {
-                let request = requests.only().await?;
+                let request = requests.only(&call).await?;
                 Ok(Responses::written(|out| {
                     interruptible(call.clone(), $handle(call, request, out))
                 }))
@@ -181,6 +188,14 @@ impl MethodId {
         &METHODS[self.0]
     }
 
+    /// Least that the sender of a large request must be allowed.
+    pub(crate) fn demand(self) -> Demand {
+        match self.method().names() {
+            (_, "Range" | "RangeStream" | "Txn" | "Leader" | "Observe") => Demand::AnyAccess,
+            _ => Demand::AnyWrite,
+        }
+    }
+
     /// Executes a call up to the beginning of its responses.
     pub(crate) async fn call(
         self,
@@ -203,7 +218,7 @@ impl MethodId {
             ..
         } = self.method();
         let responses = async {
-            let mut call = Call::new(api, headers, connection)?;
+            let mut call = Call::new(api, self, headers, connection)?;
             if *served == Served::Voters {
                 call.require_voter()?;
             }

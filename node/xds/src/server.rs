@@ -9,7 +9,11 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use spine_api::{Consistency, Context, Read, Registry, native};
+use spine_api::{
+    Consistency, Context, Read, Registry,
+    access::{Demand, precheck},
+    native,
+};
 use spine_core::{
     Dialect,
     access::{Access, Need, Resource},
@@ -49,7 +53,8 @@ pub trait Observer: Send + Sync {
 /// Adds the xDS server to the services of a gRPC port.
 pub fn add_services(routes: Routes, registry: Arc<dyn Registry>, observer: Arc<dyn Observer>) -> Routes {
     let server = Server {
-        source: Arc::new(Source::new(registry, observer.clone())),
+        source: Arc::new(Source::new(registry.clone(), observer.clone())),
+        registry,
         proxies: Arc::new(ConnectedProxies::new(observer)),
     };
     let limit = limits::XDS_REQUEST_BYTES_MAX;
@@ -62,6 +67,7 @@ type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
 #[derive(Clone)]
 struct Server {
+    registry: Arc<dyn Registry>,
     source: Arc<Source>,
     proxies: Arc<ConnectedProxies>,
 }
@@ -72,7 +78,10 @@ impl Server {
         &self,
         call: Request<Streaming<R>>,
     ) -> Result<Response<Responses<R::Response>>, Status> {
-        let (cx, row) = (context(&call), self.proxies.add()?);
+        let cx = context(&call);
+        // A sender who may do nothing gets no place among the streams, and none of its requests is decoded.
+        precheck(&*self.registry, &cx, &Demand::AnyAccess).await?;
+        let row = self.proxies.add()?;
         let connection = Connection::open(self.source.clone(), cx, row, call.into_inner()).await?;
         let responses = stream::try_unfold(Box::new(connection), |mut connection| async move {
             let response = connection.next().await?;

@@ -1,20 +1,18 @@
 //! Holders of credentials: finds the principal of a token or a grant, and keeps it for the next request.
 
 use std::{
-    collections::HashMap,
     net::{IpAddr, SocketAddr},
     sync::{Arc, OnceLock},
 };
 
-use parking_lot::Mutex;
 use spine_core::{
-    Index, State,
-    access::{Governance, Principal, Reason, SecretHash, UserLogin},
+    State,
+    access::{Principal, Reason, StoredCredential},
 };
 use spine_grant::{Grant, GrantCache};
 
-use super::{ExternalIdentities, Sender, hash_secret};
-use crate::{limits::PRINCIPALS_CACHED_MAX, registry::Credential};
+use super::{ExternalIdentities, Sender, hash_secret, principals::Principals};
+use crate::registry::Credential;
 
 /// Least length of a grant's text. A key, its secret and a signature alone have 128 bytes, which is more in base64.
 /// Tokens of Consul have 36 characters.
@@ -24,26 +22,10 @@ const GRANT_TEXT_BYTES_MIN: usize = 128;
 pub(super) struct Holders {
     /// Name of this data centre. Policies and identities may be valid in others only.
     datacenter: Arc<str>,
-    known: Mutex<KnownPrincipals>,
+    principals: Principals,
     grants: GrantCache,
     /// Verifier of credentials of other systems.
     pub(super) identities: OnceLock<Arc<dyn ExternalIdentities>>,
-}
-
-/// Principals of recently used tokens. Making one means merging the rules of all its policies.
-#[derive(Default)]
-struct KnownPrincipals {
-    /// Governance revision at which the principals were made.
-    revision: Index,
-    by_identity: HashMap<Identity, Arc<Principal>>,
-}
-
-/// Sender whose principal follows from the governance tables alone.
-#[derive(PartialEq, Eq, Hash)]
-enum Identity {
-    Anonymous,
-    Token(SecretHash),
-    User(UserLogin),
 }
 
 /// Holder of a credential. Whether it is valid at this time is judged by the authorizer.
@@ -57,7 +39,7 @@ impl Holders {
     pub(super) fn new(datacenter: Arc<str>) -> Self {
         Self {
             datacenter,
-            known: Mutex::default(),
+            principals: Principals::default(),
             grants: GrantCache::default(),
             identities: OnceLock::new(),
         }
@@ -66,18 +48,18 @@ impl Holders {
     /// Holder of a request's credential. A request without one has the rights of the anonymous token.
     pub(super) fn find(&self, state: &State, sender: Sender<'_>) -> Result<Holder, Reason> {
         let governance = state.governance();
+        let find = |credential| self.principals.find(governance, credential, &self.datacenter);
         if let Some(login) = sender
             .credential
             .and_then(|credential| credential.login(sender.dialect))
         {
-            let principal = self.principal(governance, Identity::User(login))?;
             return Ok(Holder {
-                principal,
+                principal: find(StoredCredential::User(login))?,
                 grant: None,
             });
         }
         let hash = sender.credential.map(|Credential(secret)| hash_secret(secret));
-        let token = self.principal(governance, hash.map_or(Identity::Anonymous, Identity::Token));
+        let token = find(hash.map_or(StoredCredential::Anonymous, StoredCredential::Token));
         match (token, sender.credential) {
             // The parts of a JWT are separated by dots, which neither tokens nor grants contain.
             (Err(Reason::UnknownCredential), Some(Credential(text))) if text.contains('.') => {
@@ -102,34 +84,6 @@ impl Holders {
                 grant: None,
             }),
         }
-    }
-
-    fn principal(&self, governance: &Governance, identity: Identity) -> Result<Arc<Principal>, Reason> {
-        let revision = governance.revision();
-        {
-            let mut known = self.known.lock();
-            if known.revision < revision {
-                (known.revision, known.by_identity) = (revision, HashMap::new());
-            }
-            if known.revision == revision
-                && let Some(principal) = known.by_identity.get(&identity)
-            {
-                return Ok(principal.clone());
-            }
-        }
-        let principal = Arc::new(match &identity {
-            Identity::User(login) => governance.login(login)?,
-            Identity::Anonymous => governance.anonymous(&self.datacenter)?,
-            Identity::Token(hash) => governance.token(hash, &self.datacenter)?,
-        });
-        let mut known = self.known.lock();
-        if known.revision == revision {
-            if known.by_identity.len() >= PRINCIPALS_CACHED_MAX {
-                known.by_identity.clear();
-            }
-            known.by_identity.insert(identity, principal.clone());
-        }
-        Ok(principal)
     }
 }
 

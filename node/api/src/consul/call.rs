@@ -118,10 +118,10 @@ impl Call {
     pub(crate) fn filter(&self, fields: &'static Fields) -> Result<ElementFilter, Failure> {
         let filter = self
             .params
-            .text("filter")
-            .map(|text| Filter::compile(text, fields))
-            .transpose()?;
-        Ok(ElementFilter(filter))
+            .filter
+            .as_ref()
+            .map(|filter| filter.for_fields(fields));
+        Ok(ElementFilter(filter.transpose()?))
     }
 
     /// Response with a value as JSON.

@@ -146,7 +146,7 @@ pub(crate) async fn datacenters(call: Call) -> HandlerResult {
 }
 
 /// `?node-meta`: metadata that a node must have.
-pub(crate) struct NodeMeta(Vec<(String, String)>);
+pub(crate) struct NodeMeta(BTreeSet<(String, String)>);
 
 impl NodeMeta {
     pub(crate) fn of(call: &Call) -> Self {
@@ -174,7 +174,7 @@ fn owned((key, value): (&str, &str)) -> (String, String) {
 }
 
 /// `?tag`: tags that an instance must have, ignoring case.
-pub(crate) struct Tags(Vec<String>);
+pub(crate) struct Tags(BTreeSet<String>);
 
 impl Tags {
     pub(crate) fn of(call: &Call) -> Self {

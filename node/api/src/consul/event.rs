@@ -1,10 +1,16 @@
 //! `/v1/event`: user events, short messages to all clients that wait for them.
 
+use std::sync::Arc;
+
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderName, HeaderValue};
-use regex::Regex;
 use serde::Serialize;
-use spine_core::{Answer, Command, Interest, NewestUserEvents, StoredRow, stored::UserEvent};
+use spine_core::{
+    Answer, Command, Interest, NewestUserEvents, StoredRow,
+    access::{Access, Need, Resource},
+    regex_bounds,
+    stored::UserEvent,
+};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -14,6 +20,7 @@ use super::{
     routes::{Route, route_table},
 };
 use crate::{
+    access::Demand,
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -60,17 +67,14 @@ impl<'a> UserEventWire<'a> {
 /// Sends an event. The body is its content.
 async fn fire(call: Call) -> HandlerResult {
     let name = call.name_or(Failure::bad_request("Missing name"))?;
-    let filter = |name| {
-        let text = call.params.text(name).unwrap_or_default();
-        Regex::new(text).map_err(|error| Failure::bad_request(format!("Invalid {name} filter: {error}")))?;
-        Ok::<_, Failure>(text.into())
-    };
+    let need = Need::named(Access::Write, Resource::Event, &name);
+    call.precheck(&Demand::Right(need)).await?;
     let mut event = UserEvent::default();
     event.name = name.into();
     event.payload = call.body.clone();
-    event.node_filter = filter("node")?;
-    event.service_filter = filter("service")?;
-    event.tag_filter = filter("tag")?;
+    event.node_filter = filter(&call, "node").await?;
+    event.service_filter = filter(&call, "service").await?;
+    event.tag_filter = filter(&call, "tag").await?;
     if event.service_filter.is_empty() && !event.tag_filter.is_empty() {
         return Err(Failure::bad_request(
             "Cannot provide tag filter without service filter",
@@ -88,6 +92,17 @@ async fn fire(call: Call) -> HandlerResult {
         .await?;
     applied.result?;
     Ok(call.json(&UserEventWire::of(&event, applied.index.0)))
+}
+
+/// Regular expression in a parameter, after it was compiled on another thread to check it.
+async fn filter(call: &Call, name: &str) -> Result<Arc<str>, Failure> {
+    let text: Arc<str> = call.params.text(name).unwrap_or_default().into();
+    if text.is_empty() {
+        return Ok(text);
+    }
+    let check = move || regex_bounds::compile(&text).map(|_| text);
+    let checked = crate::compiling::run(check).await;
+    checked.map_err(|error| Failure::bad_request(format!("Invalid {name} filter: {error}")))
 }
 
 /// Lists the newest events, with `?name` those of one name. With `?index`, waits until the newest one isn't the one that the
@@ -126,7 +141,7 @@ async fn list(call: Call) -> HandlerResult {
 }
 
 /// Index of a list of events. Clients calculate the same number from the id of an event.
-fn index_of_newest(events: &[std::sync::Arc<StoredRow<UserEvent>>]) -> u64 {
+fn index_of_newest(events: &[Arc<StoredRow<UserEvent>>]) -> u64 {
     let newest = events
         .last()
         .and_then(|row| Uuid::try_parse(&row.content.id).ok());

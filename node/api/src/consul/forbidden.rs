@@ -35,7 +35,8 @@ pub(super) fn text(refusal: &Refusal) -> String {
             reason @ (Reason::WrongSource
             | Reason::WrongDialect
             | Reason::WrongAddress
-            | Reason::NoBindingRule),
+            | Reason::NoBindingRule
+            | Reason::NoRule),
             None,
         ) => format!(
             "Permission denied: {}",

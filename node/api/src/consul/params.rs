@@ -1,12 +1,18 @@
 //! The query string: parameters by name, and the parsing of their values.
 
+use std::sync::Arc;
+
 use percent_encoding::percent_decode_str;
 
-use super::{duration::GoDuration, error::Failure};
+use super::{duration::GoDuration, error::Failure, filter::RequestFilter};
 
 /// Parameters of a request, in their order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Params(Vec<(String, String)>);
+pub(crate) struct Params {
+    pairs: Vec<(String, String)>,
+    /// `?filter`, once its regular expressions are compiled.
+    pub(crate) filter: Option<Arc<RequestFilter>>,
+}
 
 impl Params {
     /// Parses a query string. A plus is a space, and invalid UTF-8 becomes the replacement character.
@@ -15,12 +21,20 @@ impl Params {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             (unescape(name), unescape(value))
         });
-        Self(pairs.collect())
+        Self {
+            pairs: pairs.collect(),
+            filter: None,
+        }
+    }
+
+    /// True if there is a filter that must not be evaluated on the threads that serve requests.
+    pub(crate) fn has_costly_filter(&self) -> bool {
+        self.filter.as_deref().is_some_and(RequestFilter::is_costly)
     }
 
     /// Removes a parameter.
     pub(crate) fn ignore(&mut self, name: &str) {
-        self.0.retain(|(there, _)| there != name);
+        self.pairs.retain(|(there, _)| there != name);
     }
 
     /// Returns true if the parameter is present, with or without a value.
@@ -30,7 +44,7 @@ impl Params {
 
     /// First value of a parameter; empty if it has none.
     pub(crate) fn first(&self, name: &str) -> Option<&str> {
-        self.0
+        self.pairs
             .iter()
             .find(|(there, _)| there == name)
             .map(|(_, value)| value.as_str())
@@ -43,7 +57,7 @@ impl Params {
 
     /// All values of a parameter, in their order.
     pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0
+        self.pairs
             .iter()
             .filter(move |(there, _)| there == name)
             .map(|(_, value)| value.as_str())
@@ -51,7 +65,9 @@ impl Params {
 
     /// All parameters, in their order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+        self.pairs
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Parses a boolean parameter: `None` if it is absent, and true if it has no value.

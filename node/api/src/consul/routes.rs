@@ -16,14 +16,20 @@ use super::{
     call::{Call, HandlerResult},
     catalog, config_entry, connect, coordinate,
     error::Failure,
-    event, forbidden, health, kv, metrics, operator,
+    event,
+    filter::RequestFilter,
+    forbidden, health, kv, metrics, operator,
     params::Params,
     prepared_query,
     reply::{Reply, accepts_gzip},
     secret, session, snapshot, status, txn, unsupported,
     wire::Encoding,
 };
-use crate::{client_address, limits};
+use crate::{
+    access::{Demand, precheck},
+    client_address, limits,
+    registry::Consistency,
+};
 
 /// Path with its handlers. A path that ends with a slash also matches everything below it.
 pub(super) struct Route {
@@ -151,6 +157,11 @@ fn all_routes() -> impl Iterator<Item = &'static Route> {
 /// Greatest number of slashes in the path of a route.
 const ROUTE_SLASHES_MAX: usize = 6;
 
+/// Routes whose requests may only read although their method isn't `GET`.
+const READS_WITH_BODY: [&str; 3] = ["/v1/txn", "/v1/discovery-chain/", "/v1/agent/connect/authorize"];
+/// Routes that filter a list themselves, and never wait. All other lists are filtered where shared responses are made.
+const UNSHARED_LISTS: [&str; 2] = ["/v1/agent/services", "/v1/agent/checks"];
+
 /// Mount at which values are encoded in hexadecimal. It contains the same keys.
 const HEX_MOUNT: &str = "/hex";
 
@@ -217,7 +228,52 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     match upload {
         // Boxed, so that other requests needn't have room for its large state.
         Some(upload) => Box::pin(snapshot::restore(call, upload)).await,
+        None if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() => {
+            Box::pin(handle_costly(call, route, &parts.method, *handler)).await
+        }
         None => handler(call).await,
+    }
+}
+
+/// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do nothing.
+async fn handle_costly(
+    mut call: Call,
+    route: &Route,
+    method: &http::Method,
+    handler: Handler,
+) -> HandlerResult {
+    // A value in base64's mount is stored as it arrives.
+    let is_decoded = route.path != "/v1/kv/" || call.encoding == Encoding::Hex;
+    if call.body.len() > limits::UNCHECKED_BYTES_MAX && is_decoded {
+        let may_be_read = method == http::Method::GET || READS_WITH_BODY.contains(&route.path);
+        let demand = if may_be_read {
+            Demand::AnyAccess
+        } else {
+            Demand::AnyWrite
+        };
+        call.precheck(&demand).await?;
+    }
+    let Some(text) = call.params.text("filter") else {
+        return handler(call).await;
+    };
+    let filter = Arc::new(RequestFilter::prepare(&call, text).await?);
+    call.params.filter = Some(filter.clone());
+    let reply = if filter.is_costly() && UNSHARED_LISTS.contains(&route.path) {
+        let (dialect, runtime) = (call.dialect.clone(), tokio::runtime::Handle::current());
+        let list = move || runtime.block_on(handler(call));
+        dialect.answers.filter(Box::new(list)).await?
+    } else {
+        handler(call).await?
+    };
+    filter.check_completed()?;
+    Ok(reply)
+}
+
+impl Call {
+    /// Refuses the request before costly work for it, unless its credential meets the demand.
+    pub(super) async fn precheck(&self, demand: &Demand) -> Result<(), Failure> {
+        let cx = self.context(Consistency::Linearizable);
+        Ok(precheck(self.registry(), &cx, demand).await?)
     }
 }
 

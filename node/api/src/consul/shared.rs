@@ -19,20 +19,18 @@ use std::{
 
 use parking_lot::Mutex;
 use spine_core::{Answer, Index, Interest, Query};
-use tokio::{
-    sync::{OnceCell, Semaphore},
-    task::JoinError,
-};
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::{
     call::{Call, HandlerResult},
     coordinate::near::Origin,
+    filter::RequestFilter,
     reply::{Reply, accepts_gzip},
     wire::Encoding,
 };
 use crate::{
     access::RightsId,
-    limits,
+    compiling, limits,
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -80,16 +78,15 @@ impl ResponseKey {
         }
     }
 
-    /// Key for a view, in which the sender's rights may differ from those in an earlier one.
-    fn in_view<Q: Query>(&self, view: &View, query: &Q) -> Result<Cow<'_, Self>, Error> {
-        let rights = view.rights(query)?;
+    /// Key for the sender's rights in one view. They may differ from those in an earlier one.
+    fn with_rights(&self, rights: Option<RightsId>) -> Cow<'_, Self> {
         if rights.is_none() {
-            return Ok(Cow::Borrowed(self));
+            return Cow::Borrowed(self);
         }
-        Ok(Cow::Owned(Self {
+        Cow::Owned(Self {
             rights,
             ..self.clone()
-        }))
+        })
     }
 
     fn bytes(&self) -> usize {
@@ -98,7 +95,8 @@ impl ResponseKey {
     }
 }
 
-/// Result of a query at one index. The response is created when it is first needed.
+/// Result of a query at one index. The response is created when it is first needed. Index and interest don't include the
+/// rights, which change at different times for those who share it.
 #[derive(Debug)]
 struct SharedResponse {
     index: Index,
@@ -146,6 +144,8 @@ pub(super) struct SharedResponses {
     recent: Mutex<RecentResponses>,
     /// Limits how many long responses are created at the same time.
     making: Arc<Semaphore>,
+    /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
+    filtering: Arc<Semaphore>,
 }
 
 /// Responses in two generations. When the young generation is full it replaces the old one, which drops the
@@ -163,6 +163,7 @@ impl Default for SharedResponses {
         Self {
             recent: Mutex::default(),
             making: Arc::new(Semaphore::new(half_of_the_processors())),
+            filtering: Arc::new(Semaphore::new(half_of_the_processors())),
         }
     }
 }
@@ -174,7 +175,7 @@ pub(super) fn half_of_the_processors() -> usize {
 }
 
 impl SharedResponses {
-    /// Returns the result of a query in this view. Changes of check outputs don't change the
+    /// Returns the result of a query in this view, and its head for the view's sender. Changes of check outputs don't change the
     /// index immediately. So a request that doesn't block sets `newest` to get the latest outputs, and a
     /// blocking one accepts older ones.
     fn find<Q: Query>(
@@ -183,13 +184,16 @@ impl SharedResponses {
         query: &Q,
         view: &View,
         newest: bool,
-    ) -> Result<Arc<SharedResponse>, Error> {
+    ) -> Result<(Arc<SharedResponse>, Answer<()>), Error> {
+        let reader = view.reader(query)?;
+        let key = &*key.with_rights(reader.rights(query));
         let outputs = newest.then(|| view.outputs_changed());
         let known = self.recent.lock().get(key);
         if let Some(known) = known.filter(|known| known.has(outputs) && known.holds_in(view)) {
-            return Ok(known);
+            let head = reader.own_head(query, known.head())?;
+            return Ok((known, head));
         }
-        let head = view.head(query)?;
+        let head = reader.common_head(query);
         let found = SharedResponse {
             index: head.index,
             interest: head.interest,
@@ -197,22 +201,19 @@ impl SharedResponses {
             outputs: view.outputs_changed(),
             reply: OnceCell::new(),
         };
-        Ok(self.recent.lock().put(key, found, outputs))
+        let shared = self.recent.lock().put(key, found, outputs);
+        let head = reader.own_head(query, shared.head())?;
+        Ok((shared, head))
     }
 
-    /// Creates a long response on a separate thread, once a permit is available.
-    async fn make<T: Send + 'static>(&self, response: Box<dyn FnOnce() -> T + Send>) -> T {
-        let turn = self.making.clone().acquire_owned().await;
-        let made = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            response()
-        });
-        match made.await.map_err(JoinError::try_into_panic) {
-            Ok(response) => response,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and this task ends with it.
-            Err(Err(_)) => std::future::pending().await,
-        }
+    /// Creates a long response, or does other long work for a request, on a separate thread once a permit is available.
+    pub(super) async fn make<T: Send + 'static>(&self, response: Box<dyn FnOnce() -> T + Send>) -> T {
+        compiling::run_in_turn(self.making.clone().acquire_owned().await, response).await
+    }
+
+    /// Compiles or evaluates a costly filter in the same way.
+    pub(super) async fn filter<T: Send + 'static>(&self, work: Box<dyn FnOnce() -> T + Send>) -> T {
+        compiling::run_in_turn(self.filtering.clone().acquire_owned().await, work).await
     }
 }
 
@@ -268,7 +269,9 @@ impl Call {
         encode: impl FnOnce(&Self, Q::Value) -> Reply + Send + 'static,
     ) -> HandlerResult {
         let local = self.context(Consistency::Stale);
-        if !self.params.has("index") && !self.registry().newest_view(&local).is_large(&query) {
+        let is_large =
+            || self.params.has_costly_filter() || self.registry().newest_view(&local).is_large(&query);
+        if !self.params.has("index") && !is_large() {
             // A short response to a request that doesn't block: creating it is as fast as finding a shared
             // one.
             let found = self.query(&query).await?;
@@ -288,20 +291,26 @@ impl Call {
         let newest = !self.params.has("index");
         let (dialect, key) = (self.dialect.clone(), ResponseKey::of(&self, near));
         let answers = &dialect.answers;
-        let find = |view: &View| answers.find(&*key.in_view(view, &query)?, &query, view, newest);
-        let requested = self.requested_view(&|view| Ok(find(view)?.head())).await?;
-        let shared = find(&requested.view)?;
-        let headers = requested.headers(shared.index, &self.registry().status());
+        let find = |view: &View| answers.find(&key, &query, view, newest);
+        let requested = self.requested_view(&|view| Ok(find(view)?.1)).await?;
+        let (shared, head) = find(&requested.view)?;
+        let headers = requested.headers(head.index, &self.registry().status());
         let made = shared.reply.get_or_try_init(async || {
             let view = requested.view;
-            let is_large = view.is_large(&query);
+            let (is_large, has_costly_filter) = (view.is_large(&query), self.params.has_costly_filter());
             let make = move || -> Result<Reply, Error> {
                 let answer = view.ask(&query)?;
                 let restriction = self.restriction(answer.is_restricted);
-                let reply = encode(&self, answer.value).packed(accepts_gzip(&self.headers));
-                Ok(reply.with_all(restriction))
+                let reply = encode(&self, answer.value);
+                if let Some(Err(failure)) = self.params.filter.as_deref().map(RequestFilter::check_completed)
+                {
+                    return Ok(failure.reply());
+                }
+                Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
             };
-            let reply = if is_large {
+            let reply = if has_costly_filter {
+                answers.filter(Box::new(make)).await?
+            } else if is_large {
                 answers.make(Box::new(make)).await?
             } else {
                 make()?
@@ -377,7 +386,7 @@ mod tests {
         let answers = SharedResponses::default();
         for view in [&newer, &older, &newer] {
             let found = answers.find(&key(1), &GetKey("k".into()), view, true);
-            assert_eq!(found.expect("no rights are needed").index, view.index());
+            assert_eq!(found.expect("no rights are needed").1.index, view.index());
         }
     }
 

@@ -14,7 +14,7 @@ pub struct SubsetFilter(Option<Filter>);
 impl SubsetFilter {
     /// Compiles an expression. An empty one matches all instances.
     pub fn compile(text: &str) -> Result<Self, String> {
-        let filter = (!text.is_empty()).then(|| Filter::compile(text, &ENDPOINT));
+        let filter = (!text.is_empty()).then(|| Filter::compile_stored(text, &ENDPOINT));
         filter.transpose().map(Self).map_err(|error| error.0)
     }
 

@@ -132,7 +132,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
     let compiled = "the definitions were compiled with this crate";
     let newer = reflection().build_v1().expect(compiled);
     let older = reflection().build_v1alpha().expect(compiled);
-    let routes = unread::guarded(single.routes())
+    let routes = unread::guarded(single.routes(), api.registry.clone())
         .add_service(newer.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
         .add_service(older.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX));
     leader::name_leader(routes, api)

@@ -240,9 +240,14 @@ fn code(error: &Error) -> Code {
 fn code_of_refusal(refusal: &Refusal) -> Code {
     match (refusal.reason, &refusal.need) {
         (Reason::KeysUnavailable, _) => Code::Unavailable,
-        (Reason::WrongSource | Reason::WrongDialect | Reason::WrongAddress | Reason::NoBindingRule, _) => {
-            Code::PermissionDenied
-        }
+        (
+            Reason::WrongSource
+            | Reason::WrongDialect
+            | Reason::WrongAddress
+            | Reason::NoBindingRule
+            | Reason::NoRule,
+            _,
+        ) => Code::PermissionDenied,
         (_, Some(_)) if !refusal.principal.is_empty() => Code::PermissionDenied,
         _ => Code::Unauthenticated,
     }

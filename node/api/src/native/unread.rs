@@ -4,24 +4,37 @@
 //! The gRPC library decodes messages and creates the status if that fails. Nothing was written then.
 //! [`guard`] recognizes such a status because it lacks the metadata of Spine's errors, and adds it.
 
+use std::{net::SocketAddr, sync::Arc};
+
 use axum::{
     body::Body,
-    extract::Request,
-    middleware::{Next, from_fn},
+    extract::{Request, State},
+    middleware::{Next, from_fn_with_state},
     response::Response,
 };
+use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use http_body_util::{BodyStream, StreamBody};
-use spine_core::RejectionRow;
+use spine_core::{Dialect, RejectionRow};
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status, metadata::MetadataMap, service::Routes};
+use tonic::{Code, Status, metadata::MetadataMap, service::Routes, transport::server::TcpConnectInfo};
 
-use super::status::{NOT_APPLIED, add_metadata, has_metadata};
-use crate::limits;
+use super::{
+    credential_of,
+    status::{NOT_APPLIED, add_metadata, has_metadata},
+};
+use crate::{
+    access::{Demand, precheck},
+    limits,
+    registry::{Context, Error, Registry},
+};
 
 /// Header of the status for a message whose compression the server doesn't support.
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
+
+/// Services whose large messages may be reads.
+const LARGE_READS: [&str; 2] = ["/spine.v1.KV/", "/spine.v1.Watch/"];
 
 const TOO_LARGE: RejectionRow = RejectionRow {
     code: "message_too_large",
@@ -48,16 +61,21 @@ const UNKNOWN_METHOD: RejectionRow = RejectionRow {
     retry: false,
 };
 
-/// Wraps the services with a time limit for receiving the request, and with error metadata for requests that
-/// can't be decoded.
+/// Wraps the services with a time limit for receiving the request, a check of the credential before a large message, and
+/// error metadata for requests that can't be decoded.
 ///
 /// Each request must be a single message: in a stream of requests, the client may pause as long as it likes.
-pub(super) fn guarded(routes: Routes) -> Routes {
-    Routes::from(routes.into_axum_router().layer(from_fn(guard)))
+pub(super) fn guarded(routes: Routes, registry: Arc<dyn Registry>) -> Routes {
+    Routes::from(
+        routes
+            .into_axum_router()
+            .layer(from_fn_with_state(registry, guard)),
+    )
 }
 
-async fn guard(request: Request, next: Next) -> Response {
-    let mut response = next.run(request.map(in_time)).await;
+async fn guard(State(registry): State<Arc<dyn Registry>>, request: Request, next: Next) -> Response {
+    let sender = UncheckedSender::of(&request, registry);
+    let mut response = next.run(request.map(|body| in_time(body, sender))).await;
     if let Some(row) = unread(response.headers()) {
         let mut metadata = MetadataMap::new();
         add_metadata(&mut metadata, row, NOT_APPLIED);
@@ -68,17 +86,72 @@ async fn guard(request: Request, next: Next) -> Response {
 
 /// Wraps a body so that it fails if it isn't complete in time. The connection's pings show whether the client
 /// is alive, but an incomplete call counts towards the limit of concurrent calls.
-fn in_time(body: Body) -> Body {
+///
+/// It also fails when it becomes large and the sender may do nothing, because decoding it would take long.
+fn in_time(body: Body, sender: UncheckedSender) -> Body {
     let until = Instant::now() + limits::BODY_TIME_MAX;
-    let frames = stream::unfold(Some(BodyStream::new(body)), move |frames| async move {
-        let mut frames = frames?;
+    let frames = stream::unfold(Some((BodyStream::new(body), sender)), move |rest| async move {
+        let (mut frames, mut sender) = rest?;
         match timeout_at(until, frames.next()).await {
-            Ok(Some(frame)) => Some((frame, Some(frames))),
+            Ok(Some(frame)) => {
+                let data = frame.as_ref().ok().and_then(|frame| frame.data_ref());
+                if sender.becomes_large(data.map_or(0, Bytes::len))
+                    && let Err(refusal) = Box::pin(sender.precheck()).await
+                {
+                    return Some((Err(axum::Error::new(Status::from(refusal))), None));
+                }
+                Some((frame, Some((frames, sender))))
+            }
             Ok(None) => None,
             Err(_) => Some((Err(axum::Error::new(too_slow())), None)),
         }
     });
     Body::new(StreamBody::new(frames))
+}
+
+/// Sender of a message that is arriving.
+struct UncheckedSender {
+    registry: Arc<dyn Registry>,
+    authorization: Option<HeaderValue>,
+    peer: Option<SocketAddr>,
+    demand: Demand,
+    received_bytes: usize,
+}
+
+impl UncheckedSender {
+    fn of(request: &Request, registry: Arc<dyn Registry>) -> Self {
+        let path = request.uri().path();
+        let may_be_read = LARGE_READS.iter().any(|service| path.starts_with(service));
+        let connection = request.extensions().get::<TcpConnectInfo>();
+        Self {
+            registry,
+            authorization: request.headers().get(AUTHORIZATION).cloned(),
+            peer: connection.and_then(TcpConnectInfo::remote_addr),
+            demand: if may_be_read {
+                Demand::AnyAccess
+            } else {
+                Demand::AnyWrite
+            },
+            received_bytes: 0,
+        }
+    }
+
+    /// Counts a piece of the message. True for the one with which it exceeds the size that anybody may send.
+    fn becomes_large(&mut self, bytes: usize) -> bool {
+        let before = self.received_bytes;
+        self.received_bytes += bytes;
+        (before..self.received_bytes).contains(&limits::UNCHECKED_BYTES_MAX)
+    }
+
+    async fn precheck(&self) -> Result<(), Error> {
+        let headers = self.authorization.clone().map(|line| (AUTHORIZATION, line));
+        let cx = Context {
+            credential: credential_of(&headers.into_iter().collect()),
+            peer: self.peer.map(|address| address.to_string().into()),
+            ..Context::new(Dialect::Native)
+        };
+        precheck(&*self.registry, &cx, &self.demand).await
+    }
 }
 
 /// Status for a message that doesn't arrive in time. The library passes it on unchanged.

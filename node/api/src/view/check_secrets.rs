@@ -47,10 +47,8 @@ impl View {
         }
         // Reading these tables needs rights in every mode in which secrets do.
         let id = |cx: &Context| {
-            self.access
-                .reading(&self.state, cx, &GovernanceTables)?
-                .id(&self.state)
-                .ok()
+            let rights = self.access.reading(&self.state, cx, &GovernanceTables)?;
+            rights.check(&self.state).ok().map(|()| rights.id(&self.state))
         };
         // A credential that isn't valid may read in the mode `writes`, and is shown no secret.
         id(&self.cx).or_else(|| id(&Context::new(self.cx.dialect)))

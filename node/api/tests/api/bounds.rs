@@ -432,12 +432,70 @@ async fn filters_are_limited() {
 
     // A short expression that compiles to a large automaton.
     assert_eq!(filter(&router, "Node matches `x{1000}`").await, Ok(()));
-    let said = filter(&router, "Node matches `x{1000}{100}`").await.unwrap_err();
-    let bound = limits::FILTER_REGEX_BYTES_MAX;
+    assert_eq!(filter(&router, r"Node matches `^x-(\w{1,20})$`").await, Ok(()));
+    for (regex, reason) in [
+        ("x{1000}{100}", "with its repetitions written out".to_owned()),
+        (r"(?i)\p{Any}\p{Any}", "ignores case in classes".to_owned()),
+        (
+            r"\w{100}",
+            format!("larger than {} bytes", limits::FILTER_REGEX_BYTES_MAX),
+        ),
+    ] {
+        let said = filter(&router, &format!("Node matches `{regex}`"))
+            .await
+            .unwrap_err();
+        assert!(said.contains(&reason), "{said}");
+    }
+
+    let each = limits::FILTER_CLASSES_MAX / 8;
+    let classes = |count: usize| {
+        let regexes = (0..count).map(|number| format!(r"Node matches `{number}\w{{{each}}}`"));
+        regexes.collect::<Vec<_>>().join(" or ")
+    };
+    assert_eq!(filter(&router, &classes(8)).await, Ok(()));
+    let said = filter(&router, &classes(9)).await.unwrap_err();
     assert!(
-        said.ends_with(&format!("Compiled regex exceeds size limit of {bound} bytes.")),
+        said.starts_with("the regular expressions have more than 128 classes"),
         "{said}"
     );
+}
+
+#[tokio::test]
+async fn a_filter_that_takes_too_many_steps_gives_no_partial_list() {
+    const PARTS: usize = 8_000;
+    const OUTPUT_BYTES: usize = 4_000;
+    let router = router(local());
+    let put = async |path: String, body: String| {
+        let request = Request::put(path).body(Body::from(body));
+        let response = router.clone().oneshot(request.unwrap()).await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK);
+    };
+    let fitting = limits::FILTER_STEPS_MAX / (PARTS * OUTPUT_BYTES);
+    for number in 0..=fitting {
+        let check = format!(
+            r#"{{"CheckID": "c{number}", "Output": "{}"}}"#,
+            "o".repeat(OUTPUT_BYTES)
+        );
+        let body = format!(r#"{{"Node": "n1", "Address": "10.0.0.1", "Check": {check}}}"#);
+        put("/v1/catalog/register".into(), body).await;
+        for path in ["/v1/health/state/any", "/v1/health/node/n1", "/v1/agent/checks"] {
+            let reply = get(
+                &router,
+                &format!("{path}?filter=Output+not+matches+%22x%7B{PARTS}%7D%22"),
+            )
+            .await;
+            if number < fitting {
+                assert_eq!(reply.text().matches("\"CheckID\"").count(), number + 1, "{path}");
+            } else {
+                assert_eq!(reply.status, StatusCode::BAD_REQUEST, "{path}");
+                assert!(
+                    reply
+                        .text()
+                        .starts_with("the filter takes more than 268435456 steps")
+                );
+            }
+        }
+    }
 }
 
 async fn register(local: &Local, service: &str, instance: &str) {

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
 mod check_secrets;
+mod costs;
 mod metadata;
 mod names;
 mod shapes;

@@ -81,7 +81,7 @@ async fn governed() -> Governed {
     governed
 }
 
-async fn send(governed: &Governed, method: &str, path: &str, body: &str) -> (StatusCode, String) {
+pub(crate) async fn send(governed: &Governed, method: &str, path: &str, body: &str) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path);
     let request = request.body(AxumBody::from(body.to_owned())).unwrap();
     let response = governed.router.clone().oneshot(request).await.unwrap();
@@ -210,7 +210,7 @@ fn requests() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
 }
 
 /// Names of all calls, as `SERVICE/CALL`.
-fn calls() -> Vec<String> {
+pub(crate) fn calls() -> Vec<String> {
     let files = FileDescriptorSet::decode(v1::FILE_DESCRIPTOR_SET).unwrap().file;
     let services = files.into_iter().flat_map(|file| file.service);
     let calls = services.flat_map(|service| {

@@ -33,6 +33,7 @@ mod resolve;
 mod resource;
 mod rule;
 mod rule_set;
+mod rules_origin;
 mod stale;
 mod steps;
 
@@ -58,9 +59,10 @@ pub use self::{
     pattern::NamePattern,
     principal::{CredentialId, Principal},
     reader::Reader,
-    resolve::GrantRulesVersion,
+    resolve::{GrantRulesVersion, StoredCredential},
     resource::Resource,
     rule::{Access, Rule},
     rule_set::{RuleSet, Verdict},
+    rules_origin::RulesOrigin,
     stale::Stale,
 };

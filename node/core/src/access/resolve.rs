@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    ANONYMOUS, Authorizer, BoundIdentity, CredentialId, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance,
-    GrantClaims, NodeIdentity, Permission, PolicyLinks, Principal, ROOT, Reason, Rule, RuleSet, SecretHash,
-    ServiceIdentity, Token,
-    consul::{default_rules, derived_rules, management_rules, read_only_rules},
+    ANONYMOUS, Authorizer, BoundIdentity, CredentialId, Governance, GrantClaims, Principal, Reason, RuleSet,
+    RulesOrigin, SecretHash, Token, UserLogin,
 };
 use crate::{
     id::Index,
@@ -14,7 +12,54 @@ use crate::{
     time::{Ttl, WallTime},
 };
 
+/// Sender whose principal follows from the governance tables alone.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum StoredCredential {
+    /// Sender without a credential.
+    Anonymous,
+    /// Holder of the token with this secret.
+    Token(SecretHash),
+    /// User that has logged in.
+    User(UserLogin),
+}
+
+/// Result of merging the rules of an origin.
+type MergedRules = Result<Arc<RuleSet>, Reason>;
+
 impl Governance {
+    /// Principal of a stored credential. `rules` returns what [`merge_rules`](Self::merge_rules) does, so that the caller
+    /// can share the result between credentials.
+    ///
+    /// # Errors
+    /// As for [`token`](Self::token) and [`login`](Self::login).
+    pub fn resolve(
+        &self,
+        credential: &StoredCredential,
+        datacenter: &str,
+        rules: impl FnOnce(RulesOrigin) -> MergedRules,
+    ) -> Result<Principal, Reason> {
+        match credential {
+            StoredCredential::Anonymous => {
+                let token = self.tokens().get(&ANONYMOUS.into());
+                let token = token.map(|row| row.content.clone()).unwrap_or_default();
+                Ok(Principal {
+                    id: "".into(),
+                    credentials: Vec::new(),
+                    ..of_token(&token, rules(self.origin_of_token(&token, datacenter))?)
+                })
+            }
+            StoredCredential::Token(secret) => {
+                let token = self.token_with_secret(secret).ok_or(Reason::UnknownCredential)?;
+                let rules = rules(self.origin_of_token(token, datacenter))?;
+                Ok(of_token(&token.of_secret(secret), rules))
+            }
+            StoredCredential::User(login) => {
+                self.check_login(login)?;
+                self.user_with(&login.user, rules)
+            }
+        }
+    }
+
     /// Authorizer with the present settings.
     pub fn authorizer(&self, clock_skew: Ttl) -> Authorizer {
         Authorizer {
@@ -29,12 +74,8 @@ impl Governance {
     /// # Errors
     /// [`Reason::TooManyRules`].
     pub fn anonymous(&self, datacenter: &str) -> Result<Principal, Reason> {
-        let token = self.tokens().get(&ANONYMOUS.into());
-        let token = token.map(|row| row.content.clone()).unwrap_or_default();
-        Ok(Principal {
-            id: "".into(),
-            credentials: Vec::new(),
-            ..self.token_principal(&token, datacenter)?
+        self.resolve(&StoredCredential::Anonymous, datacenter, |origin| {
+            self.merge_rules(&origin)
         })
     }
 
@@ -44,8 +85,9 @@ impl Governance {
     /// # Errors
     /// [`Reason::UnknownCredential`] or [`Reason::TooManyRules`].
     pub fn token(&self, secret: &SecretHash, datacenter: &str) -> Result<Principal, Reason> {
-        let token = self.token_with_secret(secret).ok_or(Reason::UnknownCredential)?;
-        self.token_principal(&token.of_secret(secret), datacenter)
+        self.resolve(&StoredCredential::Token(*secret), datacenter, |origin| {
+            self.merge_rules(&origin)
+        })
     }
 
     /// Principal of a verified credential of another system. It has the rights of the token that a login would give it.
@@ -73,51 +115,8 @@ impl Governance {
     /// # Errors
     /// [`Reason::TooManyRules`].
     pub fn token_principal(&self, token: &Token, datacenter: &str) -> Result<Principal, Reason> {
-        let roles = token.roles.iter().filter_map(|id| self.roles().get(id));
-        let links = std::iter::once(&token.links).chain(roles.map(|role| &role.content.links));
-        let mut rules: Vec<_> = links.flat_map(|links| self.rules_of(links, datacenter)).collect();
-        rules.extend(derived_rules(&rules));
-        if self.settings().content.tokens_allow_by_default {
-            rules.extend(default_rules());
-        }
-        Ok(Principal {
-            id: token.accessor.clone(),
-            credentials: vec![CredentialId::Token(token.accessor.clone())],
-            authority: None,
-            rules: rule_set(rules)?,
-            not_before: None,
-            expires: token.expires,
-        })
-    }
-
-    /// Rules of policies and identities. Removed policies have none.
-    fn rules_of(&self, links: &PolicyLinks, datacenter: &str) -> Vec<Rule> {
-        let is_here = |datacenters: &[Arc<str>]| {
-            datacenters.is_empty() || datacenters.iter().any(|name| **name == *datacenter)
-        };
-        let mut rules = Vec::new();
-        for id in &links.policies {
-            if **id == *GLOBAL_MANAGEMENT {
-                rules.extend(management_rules());
-            } else if **id == *GLOBAL_READ_ONLY {
-                rules.extend(read_only_rules());
-            } else if let Some(policy) = self.policies().get(id)
-                && is_here(&policy.content.datacenters)
-            {
-                rules.extend_from_slice(policy.content.rules.rules());
-            }
-        }
-        let services = links
-            .services
-            .iter()
-            .filter(|identity| is_here(&identity.datacenters));
-        let nodes = links
-            .nodes
-            .iter()
-            .filter(|identity| *identity.datacenter == *datacenter);
-        rules.extend(services.flat_map(ServiceIdentity::rules));
-        rules.extend(nodes.flat_map(NodeIdentity::rules));
-        rules
+        let origin = self.origin_of_token(token, datacenter);
+        Ok(of_token(token, self.merge_rules(&origin)?))
     }
 
     /// Principal of a user that has identified.
@@ -125,18 +124,20 @@ impl Governance {
     /// # Errors
     /// [`Reason::UnknownCredential`] or [`Reason::TooManyRules`].
     pub fn user(&self, name: &Arc<str>) -> Result<Principal, Reason> {
+        self.user_with(name, |origin| self.merge_rules(&origin))
+    }
+
+    fn user_with(
+        &self,
+        name: &Arc<str>,
+        rules: impl FnOnce(RulesOrigin) -> MergedRules,
+    ) -> Result<Principal, Reason> {
         let user = &self.users().get(name).ok_or(Reason::UnknownCredential)?.content;
-        let roles = user.roles.iter().filter_map(|role| self.user_roles().get(role));
-        let permissions = roles.flat_map(|role| &role.content.permissions);
-        let mut rules: Vec<_> = permissions.map(Permission::rule).collect();
-        if user.roles.iter().any(|role| **role == *ROOT) {
-            rules.extend(management_rules());
-        }
         Ok(Principal {
             id: name.clone(),
             credentials: vec![CredentialId::User(name.clone())],
             authority: None,
-            rules: rule_set(rules)?,
+            rules: rules(self.origin_of_user(user))?,
             not_before: None,
             expires: None,
         })
@@ -223,9 +224,15 @@ pub struct GrantRulesVersion {
     accepted_from: WallTime,
 }
 
-fn rule_set(rules: Vec<Rule>) -> Result<Arc<RuleSet>, Reason> {
-    let rules = RuleSet::new(rules).map_err(|_| Reason::TooManyRules)?;
-    Ok(Arc::new(rules))
+fn of_token(token: &Token, rules: Arc<RuleSet>) -> Principal {
+    Principal {
+        id: token.accessor.clone(),
+        credentials: vec![CredentialId::Token(token.accessor.clone())],
+        authority: None,
+        rules,
+        not_before: None,
+        expires: token.expires,
+    }
 }
 
 /// Time from the beginning to the end of a grant. `None` if one of them is missing.

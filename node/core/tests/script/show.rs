@@ -204,6 +204,7 @@ fn topic(topic: &Topic) -> String {
         Topic::Members => "members".into(),
         Topic::CaRoots => "roots".into(),
         Topic::Governance => "governance".into(),
+        Topic::Rights(accessor) => format!("rights[{accessor}]"),
         Topic::Audit => "audit".into(),
         Topic::Secrets => "secrets".into(),
         Topic::PreparedQueries => "prepared-queries".into(),

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use spine_api::Error;
+use spine_api::{Error, access::Demand};
 use spine_core::{
     GovernanceTables,
-    access::{AuthChange, UserChange},
+    access::{Access, AuthChange, Need, Resource, UserChange},
     etcd::EtcdRejection,
 };
 use spine_etcd_proto::etcdserverpb as pb;
@@ -18,6 +18,9 @@ async fn hashed(call: &mut Call, password: String, foreign_hash: &str) -> Result
     if !foreign_hash.is_empty() {
         return Err(Error::Unsupported("hashedPassword; send the password itself".into()).into());
     }
+    // Otherwise anybody could keep the hasher busy, for which logins wait.
+    let need = Need::unnamed(Access::Write, Resource::Governance);
+    call.precheck(&Demand::Right(need)).await?;
     let hash = call
         .api
         .logins

@@ -6,7 +6,7 @@ use spine_core::{
     Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Ttl,
     access::{AuthChange, RoleChange, UserLogin},
 };
-use spine_etcd::{ClientConnection, Settings, TokenSettings};
+use spine_etcd::{ClientConnection, Host, Settings, TokenSettings};
 
 use crate::server::{TestServer, put, text};
 
@@ -119,4 +119,30 @@ async fn no_client_can_present_the_credential_of_a_verified_login() {
         let read = server.local.read(&cx, &GetKey("a".into()), None).await;
         assert_eq!(read.is_ok(), dialect == Dialect::Etcd);
     }
+}
+
+#[tokio::test]
+async fn nothing_large_is_decoded_and_no_password_is_hashed_for_a_stranger() {
+    const NO_USER: &str = "etcdserver: user name is empty";
+    let server = with_root(TokenSettings::default()).await;
+    let large = "{".repeat(spine_api::limits::UNCHECKED_BYTES_MAX + 1);
+    for path in ["kv/range", "kv/put", "kv/txn", "auth/authenticate", "lease/grant"] {
+        let said = text(server.post(path, large.clone()).await).await;
+        assert!(said.contains(NO_USER), "{path}: {said}");
+    }
+    let mut request = tonic::Request::new(put("a", large.len()));
+    request
+        .metadata_mut()
+        .insert("token", log_in(&server).await.parse().unwrap());
+    server.kv().put(request).await.unwrap();
+
+    // Each hash draws its salt.
+    let drawn = server.host.random_bits() >> 65;
+    for path in ["auth/user/add", "auth/user/changepw"] {
+        assert!(
+            text(server.post(path, ROOT).await).await.contains(NO_USER),
+            "{path}"
+        );
+    }
+    assert_eq!(server.host.random_bits() >> 65, drawn + 1);
 }

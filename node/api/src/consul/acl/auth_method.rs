@@ -17,7 +17,7 @@ use super::{
         unsupported,
     },
     body::AuthMethodBody,
-    change, check_enabled, decode, identities, only_found, read_tables, stored,
+    change, check_enabled, check_writer, decode, identities, only_found, read_tables, stored,
 };
 use crate::access::IdentityError;
 
@@ -91,7 +91,7 @@ pub(crate) async fn read(call: Call) -> HandlerResult {
 
 /// Creates or changes an auth method.
 pub(crate) async fn write(call: Call) -> HandlerResult {
-    check_enabled(&call).await?;
+    check_writer(&call).await?;
     let path = call.name()?;
     let mut body: AuthMethodBody = decode(&call, "AuthMethod")?;
     if body.name.is_empty() {

@@ -12,11 +12,14 @@ use super::{
     super::{
         call::{Call, HandlerResult},
         error::Failure,
+        filter::RequestFilter,
         unsupported,
     },
     body::BindingRuleBody,
-    change, check_enabled, decode, id_to_set, identities, new_id, only_found, read_tables, stored,
+    change, check_enabled, check_writer, decode, id_to_set, identities, new_id, only_found, read_tables,
+    stored,
 };
+use crate::{access::IdentityError, limits::BIND_NAME_BYTES_MAX};
 
 /// Binding rule.
 #[derive(Serialize)]
@@ -75,13 +78,14 @@ pub(crate) async fn read(call: Call) -> HandlerResult {
 
 /// Creates a binding rule, or changes the one that the path names.
 pub(crate) async fn write(call: Call) -> HandlerResult {
-    check_enabled(&call).await?;
+    check_writer(&call).await?;
     let path = call.name()?;
     let body: BindingRuleBody = decode(&call, "BindingRule")?;
     let id = id_to_set(&path, &body.id, "BindingRule ID in URL and payload do not match")?;
     let is_new = id.is_empty();
     let id: Arc<str> = if is_new { new_id(&call) } else { id }.into();
     let kind = kind(&body.bindtype)?;
+    check_limits(&call, &body).await?;
     let identities = identities(&call)?;
     let tables = change(&call, |tables| {
         let before = tables.binding_rules().get(&id);
@@ -115,6 +119,20 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
     let tables = tables.await?.0;
     let row = tables.binding_rules().get(&id);
     stored(&call, row.map(|row| BindingRuleWire::of(row)))
+}
+
+/// Checks the limits for new rules. Stored rules may exceed them.
+async fn check_limits(call: &Call, body: &BindingRuleBody) -> Result<(), Failure> {
+    let invalid = |text| Err(IdentityError::Configuration(text).into());
+    if body.bindname.len() > BIND_NAME_BYTES_MAX {
+        return invalid(format!(
+            "Invalid Binding Rule: BindName is longer than {BIND_NAME_BYTES_MAX} bytes"
+        ));
+    }
+    match RequestFilter::prepare(call, &body.selector).await?.error() {
+        Some(error) => invalid(format!("invalid Binding Rule: Selector is invalid: {error}")),
+        None => Ok(()),
+    }
 }
 
 fn kind(name: &str) -> Result<BindingKind, Failure> {

@@ -23,7 +23,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use spine_core::{
     Command, GovernanceChange, GovernanceDone, GovernanceStatus, GovernanceTables, GovernanceUpdate, Guard,
     Outcome,
-    access::{Governance, Mode},
+    access::{Access, Governance, Mode, Need, Resource},
 };
 use uuid::Uuid;
 
@@ -38,7 +38,7 @@ use super::{
     unsupported,
 };
 use crate::{
-    access::{ExternalIdentities, hash_secret},
+    access::{Demand, ExternalIdentities, hash_secret},
     read::Read,
     registry::Consistency,
 };
@@ -54,6 +54,13 @@ async fn check_enabled(call: &Call) -> Result<(), Failure> {
         Mode::Open => Err(Failure::AclDisabled),
         Mode::Writes | Mode::All => Ok(()),
     }
+}
+
+/// Fails unless the sender may change the governance tables. Nothing of a change is decoded before this check.
+async fn check_writer(call: &Call) -> Result<(), Failure> {
+    check_enabled(call).await?;
+    let need = Need::unnamed(Access::Write, Resource::Governance);
+    call.precheck(&Demand::Right(need)).await
 }
 
 /// Reads the governance tables with the options of the request.

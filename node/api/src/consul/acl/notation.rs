@@ -19,8 +19,8 @@ pub const NOTATION: Notation = Notation {
 
 fn selector(text: &str, kind: AuthMethodKind) -> Result<Selector, String> {
     let filter = match kind {
-        AuthMethodKind::Jwt => Filter::compile(text, &JWT_IDENTITY),
-        AuthMethodKind::Kubernetes => Filter::compile(text, &KUBERNETES_IDENTITY),
+        AuthMethodKind::Jwt => Filter::compile_stored(text, &JWT_IDENTITY),
+        AuthMethodKind::Kubernetes => Filter::compile_stored(text, &KUBERNETES_IDENTITY),
     };
     let filter = filter.map_err(|error| error.to_string())?;
     Ok(Box::new(move |fields| filter.holds(fields)))

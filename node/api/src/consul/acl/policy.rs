@@ -11,9 +11,13 @@ use super::{
         error::Failure,
     },
     body::PolicyBody,
-    builtin, change, check_enabled, decode, id_to_set, new_id, only_found, read_tables, rules, stored,
+    builtin, change, check_enabled, check_writer, decode, id_to_set, new_id, only_found, read_tables, rules,
+    stored,
     wire::PolicyWire,
 };
+
+/// Length of the rules above which they are parsed on another thread. These take about 0.1 ms.
+const SHORT_RULES_BYTES: usize = 4 << 10;
 
 /// Lists the policies, without their rules.
 pub(crate) async fn list(call: Call) -> HandlerResult {
@@ -41,7 +45,7 @@ pub(crate) async fn named(call: Call) -> HandlerResult {
 
 /// Creates a policy, or changes the one that the path names.
 pub(crate) async fn write(call: Call) -> HandlerResult {
-    check_enabled(&call).await?;
+    check_writer(&call).await?;
     let path = call.name()?;
     let body: PolicyBody = decode(&call, "Policy")?;
     let is_new = path.is_empty();
@@ -54,7 +58,15 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
     } else {
         id_to_set(&path, &body.id, "Policy ID in URL and payload do not match")?
     };
-    let policy = policy(&id, body)?;
+    let policy = if body.rules.len() > SHORT_RULES_BYTES {
+        let id = id.clone();
+        call.dialect
+            .answers
+            .make(Box::new(move || policy(&id, body)))
+            .await?
+    } else {
+        policy(&id, body)?
+    };
     let tables = change(&call, |tables| {
         if !is_new && builtin::policy(tables, &id).is_none() {
             return Err(Failure::Acl(format!("cannot find policy {id}")));

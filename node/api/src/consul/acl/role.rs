@@ -13,7 +13,7 @@ use super::{
         error::Failure,
     },
     body::RoleBody,
-    builtin, change, check_enabled, decode, id_to_set, new_id, only_found, read_tables, stored,
+    builtin, change, check_enabled, check_writer, decode, id_to_set, new_id, only_found, read_tables, stored,
     wire::RoleWire,
 };
 
@@ -66,7 +66,7 @@ pub(super) fn role_named<'a>(tables: &'a Governance, name: &str) -> Option<&'a A
 
 /// Creates a role, or changes the one that the path names.
 pub(crate) async fn write(call: Call) -> HandlerResult {
-    check_enabled(&call).await?;
+    check_writer(&call).await?;
     let path = call.name()?;
     let body: RoleBody = decode(&call, "Role")?;
     let id = id_to_set(&path, &body.id, "Role ID in URL and payload do not match")?;

@@ -20,8 +20,8 @@ use super::{
     },
     RESERVED_IDS,
     body::{BootstrapBody, LinkBody, TokenBody},
-    builtin, change, check_enabled, decode, hash_secret, id_to_set, is_uuid, new_id, only_found, read_tables,
-    role, stored,
+    builtin, change, check_enabled, check_writer, decode, hash_secret, id_to_set, is_uuid, new_id,
+    only_found, read_tables, role, stored,
     wire::{BootstrapWire, ExpandedWire, HIDDEN, PolicyWire, RoleWire, TokenWire, shown_secret},
 };
 use crate::registry::Consistency;
@@ -145,7 +145,7 @@ async fn response(call: &Call, view: Option<&TokenWithLinks>, missing: Failure) 
 
 /// Creates a token, or a copy of the one that the path names, or changes that one.
 pub(crate) async fn write(call: Call) -> HandlerResult {
-    check_enabled(&call).await?;
+    check_writer(&call).await?;
     let path = call.name()?;
     let body: TokenBody = decode(&call, "Token")?;
     match path.strip_suffix("/clone") {

@@ -4,22 +4,38 @@
 //! expressions. It is checked against the [`Fields`] of the listed elements, so that a misspelt selector is
 //! an error even if the list is empty. The tree is then evaluated on the JSON form of each element. This is
 //! the form that the client receives, so the two can't differ.
+//!
+//! Regular expressions are the costly part. They are compiled before the tree is made (`patterns`), for a request after a
+//! check of its credential and on another thread (`request`). The evaluation counts its steps.
 
 mod eval;
 mod fields;
 mod lex;
 mod parse;
+mod patterns;
+mod request;
 
-use regex::Regex;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
 use serde::Serialize;
 
-pub(crate) use self::fields::{
-    CATALOG_SERVICE, CHECK, ENDPOINT, Fields, JWT_IDENTITY, KUBERNETES_IDENTITY, NODE, SERVICE,
+use self::{eval::Evaluation, lex::Token, patterns::Pattern};
+pub(crate) use self::{
+    fields::{CATALOG_SERVICE, CHECK, ENDPOINT, Fields, JWT_IDENTITY, KUBERNETES_IDENTITY, NODE, SERVICE},
+    request::RequestFilter,
 };
+use crate::limits;
 
 /// Compiled filter.
 #[derive(Debug)]
-pub(crate) struct Filter(Expr);
+pub(crate) struct Filter {
+    expr: Expr,
+    /// Steps for all further elements of a request. `None` for a stored filter, whose result is never an error.
+    steps_left: Option<Arc<AtomicUsize>>,
+}
 
 /// Error in a filter expression, as a text for its author.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,16 +43,52 @@ pub(crate) struct Filter(Expr);
 pub(crate) struct FilterError(pub String);
 
 impl Filter {
-    /// Compiles an expression for elements with these fields.
+    /// Compiles a client's expression for elements with these fields. It may take some tenths of a second, so the caller
+    /// checks the client's rights first, and uses another thread.
     pub(crate) fn compile(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
-        parse::parse(text, fields).map(Self)
+        let (tokens, texts) = tokens_of(text)?;
+        Ok(Self {
+            expr: parse::parse(&tokens, &patterns::compile(&texts)?, fields)?,
+            steps_left: None,
+        })
+    }
+
+    /// Compiles an expression that is stored in the state. Its regular expressions are kept for the next call.
+    pub(crate) fn compile_stored(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
+        let (tokens, texts) = tokens_of(text)?;
+        Ok(Self {
+            expr: parse::parse(&tokens, &patterns::compile_stored(&texts)?, fields)?,
+            steps_left: None,
+        })
     }
 
     /// Returns true if the expression is true for an element.
     pub(crate) fn holds(&self, element: &impl Serialize) -> bool {
+        let shared = self.steps_left.as_deref();
+        let steps_left = shared.map_or(usize::MAX, |steps| steps.load(Ordering::Relaxed));
+        let mut evaluation = Evaluation { steps_left };
         // An element that has no JSON form can't be listed either.
-        serde_json::to_value(element).is_ok_and(|element| eval::holds(&self.0, &element))
+        let holds = steps_left > 0
+            && serde_json::to_value(element).is_ok_and(|element| evaluation.holds(&self.expr, &element));
+        if let Some(shared) = shared {
+            shared.store(evaluation.steps_left, Ordering::Relaxed);
+        }
+        holds
     }
+}
+
+/// Tokens of an expression, and the texts of its regular expressions.
+fn tokens_of(text: &str) -> Result<(Vec<Token>, Vec<String>), FilterError> {
+    if text.len() > limits::FILTER_BYTES_MAX {
+        let limit = limits::FILTER_BYTES_MAX;
+        return Err(FilterError(format!(
+            "the expression is {} bytes long, at most {limit} are allowed",
+            text.len()
+        )));
+    }
+    let tokens = lex::tokens(text)?;
+    let texts = patterns::texts(&tokens)?;
+    Ok((tokens, texts))
 }
 
 /// Expression tree.
@@ -65,7 +117,7 @@ enum Test {
     Empty,
     /// True for an element of a list, a key of a map, or a part of a text.
     Contains(String),
-    Matches(Regex),
+    Matches(Arc<Pattern>),
 }
 
 /// Value to compare with, of the field's type.

@@ -1,29 +1,27 @@
 //! Recursive-descent parser for filter expressions. The depth is limited, so that no expression exhausts the
 //! stack.
 
-use regex::{Regex, RegexBuilder};
+use std::sync::Arc;
 
 use super::{
     Expr, FilterError, Match, Scalar, Test,
     fields::{Field, Fields, resolve},
-    lex::{Token, tokens},
+    lex::Token,
+    patterns::{Pattern, Patterns},
 };
 use crate::limits;
 
-/// Parses an expression for elements with these fields.
-pub(super) fn parse(text: &str, fields: &'static Fields) -> Result<Expr, FilterError> {
-    if text.len() > limits::FILTER_BYTES_MAX {
-        let limit = limits::FILTER_BYTES_MAX;
-        return Err(FilterError(format!(
-            "the expression is {} bytes long, at most {limit} are allowed",
-            text.len()
-        )));
-    }
+/// Parses an expression for elements with these fields. `patterns` has its regular expressions.
+pub(super) fn parse(
+    tokens: &[Token],
+    patterns: &Patterns,
+    fields: &'static Fields,
+) -> Result<Expr, FilterError> {
     let mut parser = Parser {
-        tokens: tokens(text)?,
+        tokens,
         at: 0,
         depth: 0,
-        regexes: 0,
+        patterns,
         fields,
     };
     let expr = parser.any()?;
@@ -33,11 +31,11 @@ pub(super) fn parse(text: &str, fields: &'static Fields) -> Result<Expr, FilterE
     }
 }
 
-struct Parser {
-    tokens: Vec<Token>,
+struct Parser<'a> {
+    tokens: &'a [Token],
     at: usize,
     depth: usize,
-    regexes: usize,
+    patterns: &'a Patterns,
     fields: &'static Fields,
 }
 
@@ -57,7 +55,7 @@ enum Operator {
     Matches(bool),
 }
 
-impl Parser {
+impl Parser<'_> {
     fn any(&mut self) -> Result<Expr, FilterError> {
         self.list("or", Self::all, Expr::Any)
     }
@@ -170,7 +168,7 @@ impl Parser {
                     return Err(invalid_operator("matches", &path));
                 };
                 Ok(Match {
-                    test: Test::Matches(self.regex(&value)?),
+                    test: Test::Matches(self.regex(&value)),
                     path,
                     negated,
                 })
@@ -272,21 +270,9 @@ impl Parser {
         }
     }
 
-    fn regex(&mut self, pattern: &str) -> Result<Regex, FilterError> {
-        self.regexes += 1;
-        if self.regexes > limits::FILTER_REGEXES_MAX {
-            let limit = limits::FILTER_REGEXES_MAX;
-            return Err(FilterError(format!("more than {limit} regular expressions")));
-        }
-        RegexBuilder::new(pattern)
-            .size_limit(limits::FILTER_REGEX_BYTES_MAX)
-            .dfa_size_limit(limits::FILTER_REGEX_BYTES_MAX)
-            .build()
-            .map_err(|error| {
-                FilterError(format!(
-                    "Failed to compile regular expression {pattern:?}: {error}"
-                ))
-            })
+    fn regex(&self, text: &str) -> Arc<Pattern> {
+        let pattern = self.patterns.get(text);
+        pattern.expect("each value behind `matches` is compiled").clone()
     }
 
     fn peek(&self, ahead: usize) -> Option<&Token> {

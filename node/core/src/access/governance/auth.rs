@@ -22,13 +22,19 @@ impl Governance {
     /// [`Reason::Revoked`] if the user or its password was replaced since, and [`Reason::NoRule`] for the certificate of
     /// an unknown user.
     pub fn login(&self, login: &UserLogin) -> Result<Principal, Reason> {
+        self.check_login(login)?;
+        self.user(&login.user)
+    }
+
+    /// Checks that the user of a login exists, and that the login isn't void.
+    pub(in crate::access) fn check_login(&self, login: &UserLogin) -> Result<(), Reason> {
         let user = self.users.get(&login.user);
         let valid_from = user.map(|user| user.content.password_since.max(self.logins_from));
         match (login.verified_at, valid_from) {
             (None, None) => Err(Reason::NoRule),
             (Some(_), None) => Err(Reason::Revoked),
             (Some(verified_at), Some(valid_from)) if verified_at < valid_from => Err(Reason::Revoked),
-            (_, Some(_)) => self.user(&login.user),
+            (_, Some(_)) => Ok(()),
         }
     }
 

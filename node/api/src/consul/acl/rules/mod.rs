@@ -21,6 +21,7 @@ use serde_json::Value;
 use spine_core::access::{Access, NamePattern, Resource, Rule};
 
 use self::lex::{Lexer, Token};
+use crate::limits::POLICY_NAMES_BYTES_MAX;
 
 /// Error in the text of a policy, for its author.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +58,8 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
         next: lexer.read()?,
         lexer,
         rules: Vec::new(),
+        unnamed: Vec::new(),
+        names_bytes: 0,
     };
     if parser.take('{')? {
         parser.members(Parser::rule)?;
@@ -109,6 +112,10 @@ struct Parser<'a> {
     lexer: Lexer<'a>,
     next: Token,
     rules: Vec<Rule>,
+    /// Resources without names that have a rule.
+    unnamed: Vec<Resource>,
+    /// Length of the names of all rules. A list of accesses repeats one name for each of them.
+    names_bytes: usize,
 }
 
 /// Rules for one kind of names: `service`, or `service_prefix`.
@@ -142,11 +149,12 @@ impl Parser<'_> {
     }
 
     fn unnamed(&mut self, resource: Resource) -> Result<(), RulesError> {
-        if self.rules.iter().any(|rule| rule.resource == resource) {
+        if self.unnamed.contains(&resource) {
             return Err(self.unexpected("another resource, because this one has a rule"));
         }
         self.advance()?;
         let access = self.access(resource)?;
+        self.unnamed.extend(access.map(|_| resource));
         self.rules.extend(access.map(|access| Rule {
             resource,
             names: NamePattern::ALL,
@@ -184,7 +192,7 @@ impl Parser<'_> {
             let text = format!("the rule for {name:?} before this has no policy");
             return Err(self.lexer.error(text));
         };
-        self.add(names, name, policy);
+        self.add(names, name, policy)?;
         if is_service {
             // As in Consul, whoever may read a service may read its intentions.
             let derived = match policy {
@@ -192,12 +200,22 @@ impl Parser<'_> {
                 Access::Read | Access::List | Access::Write | Access::WriteOnly => Access::Read,
             };
             let resource = Resource::Intention;
-            self.add(Names { resource, ..names }, name, intentions.unwrap_or(derived));
+            self.add(Names { resource, ..names }, name, intentions.unwrap_or(derived))?;
         }
         Ok(())
     }
 
-    fn add(&mut self, Names { resource, is_prefix }: Names, name: &str, access: Access) {
+    fn add(
+        &mut self,
+        Names { resource, is_prefix }: Names,
+        name: &str,
+        access: Access,
+    ) -> Result<(), RulesError> {
+        self.names_bytes += name.len();
+        if self.names_bytes > POLICY_NAMES_BYTES_MAX {
+            let text = format!("the names of all rules are longer than {POLICY_NAMES_BYTES_MAX} bytes");
+            return Err(self.lexer.error(text));
+        }
         let name = name.to_owned().into();
         let names = if is_prefix {
             NamePattern::Prefix(name)
@@ -209,6 +227,7 @@ impl Parser<'_> {
             names,
             access,
         });
+        Ok(())
     }
 
     /// Reads `= "read"`. As in Consul, an empty text sets nothing.

@@ -252,3 +252,14 @@ fn deep_nesting_is_an_error() {
         assert!(parse(&sign.repeat(100_000)).is_err());
     }
 }
+
+#[test]
+fn a_list_of_accesses_does_not_multiply_a_long_name() {
+    let name = "x".repeat(crate::limits::POLICY_NAMES_BYTES_MAX / 16);
+    let text = |times| format!(r#"key "{name}" [{}]"#, r#"{policy = "read"}"#.repeat(times));
+    assert_eq!(parse(&text(16)).map(|rules| rules.len()), Ok(16));
+    assert_eq!(
+        parse(&text(17)).unwrap_err().to_string(),
+        "line 1: the names of all rules are longer than 1048576 bytes"
+    );
+}
