@@ -37,7 +37,7 @@ pub use self::flushes::{Flushes, Pace, WINDOW};
 use self::root_key::{RootKeyFile, RootKeyRequest};
 use crate::{
     metrics_sink::NodeMetrics,
-    raft::Timing,
+    raft::{ApplyProgress, Timing},
     storage::log::{Flush, LogObserver},
     world::clock::Clock,
 };
@@ -48,6 +48,8 @@ pub struct Condition {
     clock: Arc<dyn Clock>,
     timing: Timing,
     flushes: Flushes,
+    /// Unset before Raft runs.
+    apply_progress: OnceLock<Arc<ApplyProgress>>,
     peers: Mutex<BTreeMap<u64, KnownCondition>>,
     /// Time at which this server last handed leadership over because of its disk.
     stepped_aside: Mutex<Option<Duration>>,
@@ -113,6 +115,7 @@ impl Condition {
             clock,
             timing,
             flushes: Flushes::default(),
+            apply_progress: OnceLock::new(),
             peers: Mutex::default(),
             stepped_aside: Mutex::default(),
             release: Mutex::default(),
@@ -154,6 +157,27 @@ impl Condition {
     /// Returns whether a write of this server's log has taken so long that it may never finish.
     pub fn is_stuck(&self) -> bool {
         self.flushes.waiting(self.clock.monotonic()) >= decide::STUCK
+    }
+
+    /// Sets the progress of this server's apply loop.
+    pub(crate) fn watch_apply(&self, progress: Arc<ApplyProgress>) {
+        self.apply_progress.get_or_init(|| progress);
+    }
+
+    /// Time for which the apply loop has been stuck. `None` if it isn't.
+    pub(crate) fn apply_stuck_for(&self) -> Option<Duration> {
+        self.apply_progress.get()?.stuck_for()
+    }
+
+    /// Reason why this server can't apply writes, whatever the other servers do.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        if self.is_stuck() {
+            return Some("a write to the disk does not finish".to_owned());
+        }
+        let seconds = self.apply_stuck_for()?.as_secs();
+        Some(format!(
+            "the apply loop has been stuck on one log entry for {seconds} s"
+        ))
     }
 
     /// The other members, each with its node id and the age of its last response.

@@ -19,6 +19,14 @@ pub const PING_ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
 pub const HEAD_TIME_MAX: Duration = Duration::from_mins(2);
 /// Longest pause between two pieces of a request's body.
 pub const BODY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Time for which a client may take nothing of the responses that wait for it. Then its connection is closed.
+pub const UNREAD_TIME_MAX: Duration = Duration::from_secs(30);
+/// Bytes of the responses that wait for all clients together, not counting the longest one. Beyond it, the connections are
+/// closed whose responses have waited longest.
+pub const UNSENT_BYTES_MAX: usize = 512 << 20;
+/// Bytes of responses that may wait on each connection besides. No connection is closed to make room for them, or because
+/// of them.
+pub const CONNECTION_UNSENT_BYTES: usize = 64 << 10;
 /// Bytes of a request's head. They are counted after each read, so a head that arrives fast may have up to twice as
 /// many.
 pub const HEAD_BYTES_MAX: u32 = 64 << 10;
@@ -36,6 +44,8 @@ pub const SUBMIT_SHARE_BYTES: u64 = 1 << 10;
 /// Enough to keep disk, network and apply busy at once, and few enough that entries grow under load, because requests
 /// that arrive meanwhile wait.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
+/// Time without an applied entry, although there are some to apply, after which a server isn't ready.
+pub const APPLY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Concurrent calls with writes to the leader: enough to keep it busy, and few enough that each call carries many
 /// requests.
 pub const FORWARD_CALLS_MAX: usize = 4;

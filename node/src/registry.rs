@@ -201,6 +201,7 @@ impl NodeRegistry {
         });
         let (tell_ready, ready) = watch::channel(false);
         let caught_up = Arc::new(AtomicBool::new(false));
+        condition.watch_apply(consensus.apply_progress());
         let readiness = Readiness {
             consensus: consensus.clone(),
             barrier: barrier.clone(),
@@ -544,12 +545,13 @@ impl Registry for NodeRegistry {
             rules: state.rules(),
             state_bytes: state.bytes(),
             state_quota: state.quota(),
-            ready: *self.ready.borrow(),
+            // The task that finds out may be waiting for the thread on which the apply loop is stuck.
+            ready: *self.ready.borrow() && self.condition.apply_stuck_for().is_none(),
         }
     }
 
     /// Readiness of the node. It is ready once it has applied everything that was committed when it first heard of a
-    /// leader. It stays ready unless its disk is stuck, or it has been without a leader, or a leader without a
+    /// leader. It stays ready unless its disk or apply loop is stuck, or it has been without a leader, or a leader without a
     /// majority, for [some time](crate::raft::Timing::unready_after).
     fn ready(&self) -> watch::Receiver<bool> {
         self.ready.clone()

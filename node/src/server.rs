@@ -28,6 +28,7 @@ mod settings;
 mod socket;
 pub mod systemd;
 mod tls;
+mod unsent;
 
 use std::{
     io,
@@ -57,6 +58,7 @@ use self::{
     port::{BoundPort, Protocol},
     router::PortRouters,
     tls::Acceptor,
+    unsent::UnsentResponses,
 };
 use crate::{
     Node, World,
@@ -67,6 +69,7 @@ use crate::{
     control::{ProcessControl, ReloadRequest},
     definitions::{DefinitionError, registrar::DefinitionFiles},
     leader::ConfiguredGovernance,
+    limits::UNSENT_BYTES_MAX,
     probe::{Guard, NetProber, Probes},
     seal::{self, SealKeyError},
     startup::{StartError, WaitStatus},
@@ -255,6 +258,7 @@ impl Server {
         let ops = Ops {
             process: Arc::new(process),
             registry: registry.clone(),
+            condition: node.condition(),
             metrics,
             clock,
             rng: world.rng.clone(),
@@ -440,6 +444,7 @@ impl Ports<'_> {
         } = self;
         let (http, grpc) = (routers.http(wait_status), routers.grpc(wait_status));
         let clients = ClientConnections::new(config.client_limits.connections);
+        let unsent = Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX));
         let ports = [
             ("http", listeners.http, Protocol::Http1, &http),
             ("https", listeners.https, Protocol::Http1, &http),
@@ -457,6 +462,7 @@ impl Ports<'_> {
                     router: router.clone(),
                     connections_max: config.connections_max,
                     clients: clients.clone(),
+                    unsent: unsent.clone(),
                     metrics: metrics.clone(),
                 };
                 Some(port.serve(stop.clone()))

@@ -506,7 +506,9 @@ impl ReadRights<'_> {
             rules: principal.map(|principal| RulesAddress(Arc::downgrade(&principal.rules))),
             is_anonymous: principal.is_some_and(Principal::is_anonymous),
             settings: state.governance().settings().modify_index,
-            reported: principal.filter(|_| self.is_dry_run).map(|principal| principal.credentials.clone()),
+            reported: principal
+                .filter(|_| self.is_dry_run)
+                .map(|principal| principal.credentials.clone()),
         }
     }
 

@@ -191,16 +191,24 @@ fn serving(status: ServingStatus) -> HealthCheckResponse {
     }
 }
 
-pub(crate) async fn check(_: Call, request: HealthCheckRequest) -> status::Result<HealthCheckResponse> {
+pub(crate) async fn check(call: Call, request: HealthCheckRequest) -> status::Result<HealthCheckResponse> {
     if !request.service.is_empty() {
         return Err(Status::not_found("unknown service").into());
     }
-    Ok(serving(ServingStatus::Serving))
+    Ok(serving(status_now(&call)))
+}
+
+fn status_now(call: &Call) -> ServingStatus {
+    if call.api.host.is_stuck() {
+        ServingStatus::NotServing
+    } else {
+        ServingStatus::Serving
+    }
 }
 
 pub(crate) async fn watch(call: Call, request: HealthCheckRequest, mut out: Outbox) -> status::Result<()> {
     let first = if request.service.is_empty() {
-        ServingStatus::Serving
+        status_now(&call)
     } else {
         ServingStatus::ServiceUnknown
     };

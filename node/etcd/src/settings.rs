@@ -65,6 +65,11 @@ pub trait Host: Send + Sync + 'static {
     /// Position of this server in Raft. Every call asks for it, so it must be cheap.
     fn raft(&self) -> RaftPosition;
 
+    /// True if this server can't apply writes, because its disk or its apply loop is stuck.
+    fn is_stuck(&self) -> bool {
+        false
+    }
+
     /// Present cluster time, as far as this server knows it.
     fn cluster_time(&self) -> Time;
 

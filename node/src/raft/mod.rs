@@ -12,6 +12,7 @@
 //! [`startup`](crate::startup) opens the storage of a node. [`Consensus`] runs Raft on it.
 
 mod append;
+mod apply_progress;
 pub mod checkpoint;
 pub mod checkpoint_writer;
 mod failover;
@@ -47,6 +48,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
 };
 
+pub(crate) use self::apply_progress::ApplyProgress;
 pub use self::{
     gate::{Gate, OpenGate, PeerRefusal, admit, header},
     leadership::{Leader, TransferError},
@@ -141,6 +143,7 @@ pub struct Consensus {
     node: u64,
     timing: Timing,
     applied: watch::Receiver<Applied>,
+    apply_progress: Arc<ApplyProgress>,
     checkpointed: watch::Sender<Option<SnapshotMeta>>,
     leader: watch::Receiver<Option<Leader>>,
     contact: Arc<LeaderContact>,
@@ -244,7 +247,7 @@ impl Consensus {
             metrics.clone(),
         );
         tokio::spawn(apply_task.run()); // Ends when openraft has dropped the state machine.
-        let applied = machine.applied();
+        let (applied, apply_progress) = (machine.applied(), machine.progress());
         let contact = Arc::new(LeaderContact::new(timing));
         let (leader_sender, leader) = watch::channel(None);
         let (raft_sender, raft) = oneshot::channel();
@@ -298,6 +301,7 @@ impl Consensus {
             main: Handle::current(),
         });
         Ok(Arc::new(Self {
+            apply_progress,
             raft,
             service,
             node: identity.node,
@@ -356,6 +360,11 @@ impl Consensus {
             Err(RaftError::APIError(E::QuorumNotEnough(_))) => Err(ReadError::NoQuorum),
             Err(RaftError::Fatal(_)) => Err(ReadError::Ended),
         }
+    }
+
+    /// Progress of the apply loop.
+    pub(crate) fn apply_progress(&self) -> Arc<ApplyProgress> {
+        self.apply_progress.clone()
     }
 
     /// Watches the applied state.

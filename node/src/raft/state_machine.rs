@@ -25,6 +25,7 @@ use tokio::{
 };
 
 use super::{
+    ApplyProgress,
     snapshot::{ExistingSnapshot, SnapshotData, SnapshotOffers},
     types::{LogId, Membership, Peer, RaftEntry, Response, SnapshotMeta, StoredMembership, Types},
     wire,
@@ -98,6 +99,7 @@ pub(super) struct StateMachine {
     checkpointed: watch::Receiver<Option<SnapshotMeta>>,
     offers: Arc<SnapshotOffers>,
     log: Arc<dyn LogStore>,
+    progress: Arc<ApplyProgress>,
 }
 
 /// Task for the applier, with the channel for its result.
@@ -120,6 +122,7 @@ pub(super) struct Applier {
     hub: Arc<Hub>,
     marks: Arc<Marks>,
     metrics: Arc<dyn NodeMetrics>,
+    progress: Arc<ApplyProgress>,
 }
 
 /// Creates a state machine that begins with `applied`, and its applier. `checkpointed` has the newest checkpoint.
@@ -134,12 +137,14 @@ pub(super) fn pair(
 ) -> (StateMachine, Applier) {
     let (applier, requests) = mpsc::channel(BATCHES);
     let (publish, published) = watch::channel(applied);
+    let progress = Arc::new(ApplyProgress::new());
     let machine = StateMachine {
         applier,
         applied: published,
         checkpointed,
         offers,
         log,
+        progress: progress.clone(),
     };
     (
         machine,
@@ -149,6 +154,7 @@ pub(super) fn pair(
             hub,
             marks,
             metrics,
+            progress,
         },
     )
 }
@@ -159,10 +165,17 @@ impl StateMachine {
         self.applied.clone()
     }
 
+    /// Progress of the applier.
+    pub(super) fn progress(&self) -> Arc<ApplyProgress> {
+        self.progress.clone()
+    }
+
     async fn run_on_applier(&self, task: ApplierTask) -> io::Result<()> {
         let ended = |()| io::Error::other("the state machine has ended");
         let (done, finished) = oneshot::channel();
         let request = ApplierRequest { task, done };
+        // The time in which the applier gets no thread counts, too.
+        self.progress.advance();
         self.applier.send(request).await.map_err(|_| ended(()))?;
         finished.await.map_err(|_| ended(()))?
     }
@@ -250,6 +263,7 @@ impl Applier {
                     Ok(())
                 }
             };
+            self.progress.rest();
             let failed = result.is_err();
             let _ = done.send(result);
             if failed {
@@ -265,6 +279,7 @@ impl Applier {
             let response = apply(next, entry, &mut unpublished.events)?;
             self.marks.record(before, &next.state);
             self.metrics.applied(response.0.len());
+            self.progress.advance();
             unpublished.requests += response.0.len();
             unpublished
                 .answers

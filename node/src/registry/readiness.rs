@@ -1,8 +1,8 @@
-//! Readiness of this node. It serves if it has caught up, has a leader or leads with a majority, and its disk accepts
-//! writes.
+//! Readiness of this node. It serves if it has caught up, has a leader or leads with a majority, its disk accepts
+//! writes, and it applies entries.
 //!
 //! A node whose disk is stuck would make every client wait: as a leader for a majority to which it can't count itself,
-//! as a follower for entries that it can't apply.
+//! as a follower for entries that it can't apply. So would one whose apply loop is stuck.
 
 use std::{
     sync::{
@@ -59,7 +59,7 @@ impl Readiness {
     /// Waits until this node has applied a read index that was requested after this call; `None` once the node ends.
     async fn catch_up(&mut self) -> Option<()> {
         loop {
-            while self.condition.is_stuck() {
+            while self.condition.obstacle().is_some() {
                 self.wait_for_next_check().await?;
             }
             match self.barrier.read_index().await {
@@ -84,8 +84,8 @@ impl Readiness {
         let unready_after = self.consensus.timing().unready_after();
         loop {
             self.wait_for_next_check().await?;
-            if self.condition.is_stuck() {
-                return Some("a write to the disk does not finish".to_owned());
+            if let Some(obstacle) = self.condition.obstacle() {
+                return Some(obstacle);
             }
             if self.consensus.hears_cluster() {
                 heard = Instant::now();

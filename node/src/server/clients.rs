@@ -21,10 +21,7 @@ use std::{
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
-pub(super) use self::{
-    connections::{ClientConnection, ClientConnections},
-    requests::ClientRequests,
-};
+pub(super) use self::{connections::ClientConnections, requests::ClientRequests};
 
 /// Length of the prefix that a provider gives to one customer with IPv6, in bits.
 const IPV6_PREFIX_BITS: u32 = 64;

@@ -50,6 +50,10 @@ impl spine_etcd::Host for EtcdHost {
         }
     }
 
+    fn is_stuck(&self) -> bool {
+        self.ops.condition.obstacle().is_some()
+    }
+
     fn cluster_time(&self) -> Time {
         self.consensus.cluster_time()
     }

@@ -135,6 +135,7 @@ impl native::Host for Host {
             applied: status.applied,
             index: status.index.0,
             ready: status.ready,
+            apply_stuck_ms: self.condition.apply_stuck_for().map_or(0, millis),
             state_bytes: status.state_bytes,
             state_bytes_max: status.state_quota,
             log: Some(log_pace(pace)),

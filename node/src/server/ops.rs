@@ -13,6 +13,7 @@ use spine_api::{NodeStatus, Registry, consul, ui};
 use spine_core::WallTime;
 
 use crate::{
+    condition::Condition,
     control::ProcessControl,
     machine::Disk,
     telemetry::metrics::Metrics,
@@ -23,6 +24,7 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct Ops {
     pub(super) registry: Arc<dyn Registry>,
+    pub(super) condition: Arc<Condition>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) rng: Arc<dyn Rng>,
@@ -110,11 +112,8 @@ async fn readyz(State(ops): State<Ops>) -> Response {
     if status.ready {
         return "ready\n".into_response();
     }
-    (
-        StatusCode::SERVICE_UNAVAILABLE,
-        format!("not ready: {}\n", missing(&status)),
-    )
-        .into_response()
+    let reason = ops.condition.obstacle().unwrap_or_else(|| missing(&status));
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response()
 }
 
 /// Reason why a node is not ready.

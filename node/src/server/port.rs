@@ -3,6 +3,7 @@
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use axum::{body::Body, extract::ConnectInfo, response::Response};
+use futures::TryFutureExt;
 use http::{Request, Version};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -18,10 +19,11 @@ use tower::Service;
 use tower_http::timeout::TimeoutBody;
 
 use super::{
-    clients::{ClientConnection, ClientConnections},
+    clients::ClientConnections,
     corked::Corked,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     router::{PortRouter, PortService, tls_required},
+    unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
 };
 use crate::{
     limits::{
@@ -29,7 +31,7 @@ use crate::{
         PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX,
     },
     preface::Prefaced,
-    telemetry::metrics::{Metrics, OpenConnection},
+    telemetry::metrics::Metrics,
     world::net::Stream,
 };
 
@@ -55,6 +57,7 @@ pub(super) struct BoundPort {
     pub(super) router: PortRouter,
     pub(super) connections_max: usize,
     pub(super) clients: ClientConnections,
+    pub(super) unsent: Arc<UnsentResponses>,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -82,7 +85,7 @@ impl BoundPort {
     }
 
     async fn run(self, mut stop: watch::Receiver<bool>) {
-        let server = Arc::new(self.server());
+        let (server, protocol) = (Arc::new(self.server()), self.protocol);
         let graceful = GracefulShutdown::new();
         let mut connections = JoinSet::new();
         loop {
@@ -102,16 +105,17 @@ impl BoundPort {
                 continue;
             };
             let open = (self.metrics.connection(self.name), counted);
-            let watcher = graceful.watcher();
-            connections.spawn(connection(
-                server.clone(),
-                self.protocol,
-                self.router.clone(),
-                accepted,
-                stop.clone(),
-                watcher,
-                open,
-            ));
+            let (peer, metrics, watcher) = (accepted.peer, self.metrics.clone(), graceful.watcher());
+            let (server, router, stop) = (server.clone(), self.router.clone(), stop.clone());
+            let serve = move |backlog| connection(server, protocol, router, accepted, stop, watcher, backlog);
+            let unsent = self.unsent.clone();
+            connections.spawn(async move {
+                let _open = open;
+                if let Err(reason) = Backlog::watch(unsent, serve).await {
+                    metrics.client_refused(reason.limit());
+                    tracing::info!(%peer, "closed a connection: {reason}");
+                }
+            });
         }
         // No connection is accepted any more. Each open one closes once its requests are answered.
         drop(self.listener);
@@ -167,7 +171,7 @@ async fn connection(
     accepted: AcceptedConnection,
     mut stop: watch::Receiver<bool>,
     watcher: hyper_util::server::graceful::Watcher,
-    _open: (OpenConnection, ClientConnection),
+    backlog: Arc<Backlog>,
 ) {
     let peer = accepted.peer;
     let stream = tokio::select! {
@@ -184,6 +188,7 @@ async fn connection(
             return;
         }
     };
+    let stream = Box::new(WatchedSocket::new(stream, backlog.clone()));
     let stream: Box<dyn Stream> = match protocol {
         // For HTTP/1.1, the timeout for the request's head starts with the connection.
         Protocol::Http1 => stream,
@@ -204,7 +209,8 @@ async fn connection(
         let router = refusal
             .clone()
             .map_or_else(|| router.current(request.uri().path()), PortService::Left);
-        answer(router, request, peer, etcd.clone())
+        let backlog = backlog.clone();
+        answer(router, request, peer, etcd.clone()).map_ok(|response| CountedBody::around(response, backlog))
     });
     let connection = watcher.watch(server.serve_connection(TokioIo::new(stream), service));
     let served = match corked {

@@ -71,6 +71,11 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
+/// Bytes that the kernel accepts beyond those that it can send at once. Otherwise it keeps megabytes for a slow reader, and
+/// accepts more only when a third of them is read, so the reader would seem to have stopped.
+#[cfg(target_os = "linux")]
+const KERNEL_UNSENT_BYTES: u32 = 128 << 10;
+
 #[derive(Debug)]
 struct OsListener(tokio::net::TcpListener);
 
@@ -79,6 +84,9 @@ impl Listener for OsListener {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
         let (stream, peer) = self.0.accept().await?;
         stream.set_nodelay(true)?;
+        #[cfg(target_os = "linux")]
+        // Without the option the connection works all the same.
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES);
         Ok((Box::new(stream), peer))
     }
 

@@ -42,6 +42,7 @@ mod root_key;
 mod sealing;
 mod server;
 mod snapshot;
+mod stalls;
 mod storage_checkpoint;
 mod storage_crash;
 mod storage_format;

@@ -67,6 +67,7 @@ pub use self::{
     },
     config_entry::decode_config_entry,
     metrics::{Metric, MetricValue},
+    reply::WholeBody,
     routes::routes,
     subset::SubsetFilter,
 };

@@ -20,6 +20,11 @@ use crate::limits;
 /// Size of the pieces in which a long body is sent. Each takes about 20 µs.
 const PIECE_BYTES: usize = 64 << 10;
 
+/// Extension of a response whose body is sent in pieces: the buffer that they all keep in memory. Other responses may have the
+/// same one.
+#[derive(Clone, Debug)]
+pub struct WholeBody(pub Bytes);
+
 /// Response to a request. Clones share the body.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
@@ -123,12 +128,13 @@ impl Reply {
             return response;
         }
         let length = HeaderValue::from(self.len());
-        let body = if self.len() <= PIECE_BYTES {
-            Body::from(self.body)
+        let mut response = if self.len() <= PIECE_BYTES {
+            Response::new(Body::from(self.body))
         } else {
-            in_turns(self.body, turns.clone())
+            let mut response = Response::new(in_turns(self.body.clone(), turns.clone()));
+            response.extensions_mut().insert(WholeBody(self.body));
+            response
         };
-        let mut response = Response::new(body);
         *response.status_mut() = self.status;
         *response.headers_mut() = self.headers;
         response.headers_mut().insert(header::CONTENT_LENGTH, length);

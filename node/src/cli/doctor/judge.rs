@@ -333,7 +333,14 @@ fn lag(facts: &ClusterFacts) -> Vec<Finding> {
     for (name, Diagnosis { answer, .. }) in facts.reached() {
         let behind = committed.unwrap_or_default().saturating_sub(answer.applied);
         greatest = greatest.max(behind);
-        if !answer.ready {
+        if answer.apply_stuck_ms > 0 {
+            findings.push(Finding::fail(
+                CHECK,
+                name,
+                format!("not ready: its apply loop has been stuck for {} s", answer.apply_stuck_ms / 1_000),
+                "check its processors and memory; don't restart it, which repeats the entry; report it with `spine debug`",
+            ));
+        } else if !answer.ready {
             findings.push(Finding::fail(
                 CHECK,
                 name,

@@ -54,7 +54,7 @@ impl Evaluation {
 /// Steps that a test of a value takes at most.
 fn steps(test: &Test, value: &Value) -> usize {
     match (test, value) {
-        (Test::Matches(pattern), Value::String(text)) => pattern.size.parts.saturating_mul(text.len()),
+        (Test::Matches(pattern), Value::String(text)) => pattern.steps_per_byte.saturating_mul(text.len()),
         (Test::Contains(_), Value::String(text)) => text.len(),
         (Test::Contains(_), Value::Array(list)) => list.len(),
         _ => 0,

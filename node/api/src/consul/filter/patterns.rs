@@ -23,6 +23,8 @@ static STORED: LazyLock<Mutex<Cache>> = LazyLock::new(|| Cache::new(2_048));
 pub(super) struct Pattern {
     pub(super) regex: Regex,
     pub(super) size: Size,
+    /// Steps for each byte that is searched.
+    pub(super) steps_per_byte: usize,
 }
 
 /// Size of a regular expression with its repetitions written out.
@@ -105,7 +107,12 @@ fn find(
         .map_err(|error| FilterError(format!("Failed to compile regular expression {text:?}: {error}")))?;
     let tree = ast::parse::Parser::new().parse(text).expect("it was compiled");
     let size = Size::of(&tree, text);
-    let pattern = Arc::new(Pattern { regex, size });
+    let steps_per_byte = if is_words(&tree) { 1 } else { size.parts };
+    let pattern = Arc::new(Pattern {
+        regex,
+        size,
+        steps_per_byte,
+    });
     cache.lock().insert(text.to_owned(), pattern.clone());
     Ok(pattern)
 }
@@ -142,6 +149,21 @@ impl Size {
     /// Memory of the compiled expression, in units of about 50 KiB.
     fn weight(self) -> usize {
         self.classes.saturating_add(1 + self.parts / 256)
+    }
+}
+
+/// True for one word or a choice of words, as in `^(web|api)$`. These are found in one pass, however many there are.
+fn is_words(tree: &Ast) -> bool {
+    let is_letter = |tree: &Ast| matches!(tree, Ast::Literal(_) | Ast::Assertion(_) | Ast::Empty(_));
+    match tree {
+        Ast::Alternation(all) => all.asts.iter().all(is_words),
+        Ast::Group(group) => is_words(&group.ast),
+        Ast::Concat(all) => {
+            // Choices in a row multiply.
+            let mut choices = all.asts.iter().filter(|tree| !is_letter(tree));
+            choices.next().is_none_or(is_words) && choices.next().is_none()
+        }
+        leaf => is_letter(leaf),
     }
 }
 
@@ -208,6 +230,17 @@ mod tests {
         }
         let cache = cache.lock();
         assert!(cache.young.len() + cache.old.len() <= 8);
+    }
+
+    #[test]
+    fn a_choice_of_words_costs_one_step_for_each_byte() {
+        let steps = |text| {
+            find(&Cache::new(4), text, regex_bounds::compile)
+                .unwrap()
+                .steps_per_byte
+        };
+        assert_eq!(["connection refused|timed out", "^(web|api)$"].map(steps), [1, 1]);
+        assert_eq!(["a.{9}", "(a|b)(a|b)"].map(steps), [10, 4]);
     }
 
     #[test]

@@ -310,6 +310,10 @@ fn each_fault_of_a_server_is_found() {
         one("lag", Fail)
     );
     assert_eq!(
+        problems_after(answer(|answer| answer.apply_stuck_ms = 5_000)),
+        one("lag", Fail)
+    );
+    assert_eq!(
         problems_after(answer(|answer| answer.committed = 30_000)).len(),
         3,
         "all are behind it"
