@@ -159,24 +159,23 @@ mod tests {
     #[test]
     fn no_text_puts_a_line_end_or_an_escape_code_into_the_log() {
         let is_unsafe = |c: &char| c.is_control() || ['\u{2028}', '\u{2029}'].contains(c);
-        let sent: String = ('\0'..'\u{3000}')
-            .filter(is_unsafe)
-            .chain("ä\"end".chars())
-            .collect();
-        let (text, json) = (Recent::default(), Recent::default());
-        let layers = text_layer(text.clone(), false).and_then(json_layer(json.clone()));
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(layers), || {
-            let _span = tracing::warn_span!("request", of = %sent).entered();
-            tracing::warn!(shown = %sent, plain = sent, "{sent}");
-        });
-        let (text, json) = (text.lines().remove(0), json.lines().remove(0));
-        for line in [&text, &json] {
-            assert!(!line.chars().any(|c| is_unsafe(&c)), "{line:?}");
-            assert!(line.matches('ä').count() >= 4, "{line}");
+        // One character at a time, because the buffer cuts long lines.
+        for sent in ('\0'..'\u{3000}').filter(is_unsafe).map(|c| format!("{c}ä\"end")) {
+            let (text, json) = (Recent::default(), Recent::default());
+            let layers = text_layer(text.clone(), false).and_then(json_layer(json.clone()));
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(layers), || {
+                let _span = tracing::warn_span!("request", of = %sent).entered();
+                tracing::warn!(shown = %sent, plain = sent, "{sent}");
+            });
+            let (text, json) = (text.lines().remove(0), json.lines().remove(0));
+            for line in [&text, &json] {
+                assert!(!line.chars().any(|c| is_unsafe(&c)), "{line:?}");
+                assert!(line.matches('ä').count() >= 4, "{line}");
+            }
+            assert_eq!(
+                serde_json::from_str::<serde_json::Value>(&json).unwrap()["shown"],
+                sent
+            );
         }
-        assert_eq!(
-            serde_json::from_str::<serde_json::Value>(&json).unwrap()["shown"],
-            sent
-        );
     }
 }
