@@ -189,7 +189,7 @@ fn seconds(value: &Value) -> Option<u64> {
     Some(millis)
 }
 
-/// Holder with the claims that the auth method maps to names.
+/// Holder with the claims that the auth method maps to names. A missing claim has no entry, so that selectors can ask for it.
 fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityError> {
     let claim = |name: &str| {
         let found = match name.strip_prefix('/') {
@@ -204,13 +204,13 @@ fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityErro
     for (name, target) in &config.claim_mappings {
         let value = claim(name).map(|value| text(value).ok_or_else(|| unusable(name)));
         let value = value.transpose()?;
-        values.insert(target.clone(), value.clone().unwrap_or_default().into());
+        values.extend(value.clone().map(|value| (target.clone(), value.into())));
         variables.insert(format!("value.{target}"), value);
     }
     let mut lists = Map::new();
     for (name, target) in &config.list_claim_mappings {
         let elements = match claim(name) {
-            None => &[],
+            None => continue,
             Some(Value::Array(list)) => &list[..],
             Some(one) => std::slice::from_ref(one),
         };

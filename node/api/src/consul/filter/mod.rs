@@ -8,6 +8,7 @@
 //! Regular expressions are the costly part. They are compiled before the tree is made (`patterns`), for a request after a
 //! check of its credential and on another thread (`request`). The evaluation counts its steps.
 
+mod claims;
 mod eval;
 mod fields;
 mod lex;

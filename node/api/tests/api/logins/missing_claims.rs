@@ -53,6 +53,12 @@ async fn a_name_that_needs_a_missing_claim_gives_nothing() {
 async fn selectors_tell_missing_claims_from_empty_ones() {
     // Whether a JWT is selected if the claim is missing, empty, or "a".
     for (selector, expected) in [
+        (r#""x" in value"#, [false, true, true]),
+        (r#""x" not in value"#, [true, false, false]),
+        (r#""xs" in list"#, [false, true, true]),
+        (r#""xs" not in list"#, [true, false, false]),
+        (r#""x" not in value and value.x != """#, [false, false, false]),
+        ("value.x matches `^$`", [true, true, false]),
         (r#"value.x == """#, [true, true, false]),
         (r#"value.x != """#, [false, false, true]),
         (r#"not value.x == """#, [false, false, true]),

@@ -1,0 +1,47 @@
+//! Selectors on the claims of a JWT, some of which may be missing.
+
+use super::{Expr, Filter, Match, Scalar, Test};
+
+impl Filter {
+    /// Compares a missing entry of a map as an empty text, while `in` still tells whether the map has it. Otherwise
+    /// `value.team != ""` would select a JWT without that claim.
+    pub(crate) fn with_missing_as_empty(self) -> Self {
+        Self {
+            expr: with_missing_as_empty(self.expr),
+            ..self
+        }
+    }
+}
+
+fn with_missing_as_empty(expr: Expr) -> Expr {
+    let each = |parts: Vec<Expr>| parts.into_iter().map(with_missing_as_empty).collect();
+    match expr {
+        Expr::Any(parts) => Expr::Any(each(parts)),
+        Expr::All(parts) => Expr::All(each(parts)),
+        Expr::Not(inner) => Expr::Not(Box::new(with_missing_as_empty(*inner))),
+        Expr::Match(comparison) => {
+            let (true, [map, name]) = (passes_only_if_present(&comparison.test), &comparison.path[..]) else {
+                return Expr::Match(comparison);
+            };
+            let presence = Expr::Match(Match {
+                path: vec![map.clone()],
+                test: Test::Contains(name.clone()),
+                negated: !comparison.negated,
+            });
+            if comparison.negated {
+                Expr::All(vec![presence, Expr::Match(comparison)])
+            } else {
+                Expr::Any(vec![presence, Expr::Match(comparison)])
+            }
+        }
+    }
+}
+
+/// True for a test that an empty text passes and a missing entry fails.
+fn passes_only_if_present(test: &Test) -> bool {
+    match test {
+        Test::Equal(value) => *value == Scalar::Text(String::new()),
+        Test::Matches(pattern) => pattern.regex.is_match(""),
+        Test::Empty | Test::Contains(_) => false,
+    }
+}
