@@ -184,6 +184,14 @@ impl Query for ExecutePreparedQuery {
         state.stored().queries.needs_compiling(&self.name)
     }
 
+    fn head(&self, state: &State) -> Answer<()> {
+        if self.is_large(state) {
+            // The service isn't known before the expression is compiled, which a head must not do.
+            return Answer::new(state, vec![Topic::All], ());
+        }
+        self.ask(state).with(())
+    }
+
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(found.map(|mut found| {
             found.endpoints = match &found.holder {

@@ -41,7 +41,8 @@ impl State {
     /// servers, and what the cluster registers there itself, stay as they are.
     ///
     /// # Errors
-    /// The rules in force don't support a command, or the saved keys and services need more than the quota.
+    /// The rules in force don't support a command, the saved keys and services need more than the quota, or a saved
+    /// config entry exceeds the limits on work.
     pub fn restoration(&self, saved: &Self) -> Result<Restoration, Rejection> {
         let (used, limit) = (
             saved.kv.rows.bytes() + saved.catalog.instances.bytes() + saved.health.checks.bytes(),
@@ -63,7 +64,14 @@ impl State {
         let rejected = restoration
             .commands()
             .find_map(|command| self.admits(command).err());
-        rejected.map_or(Ok(restoration), Err)
+        rejected.map_or(Ok(()), Err)?;
+        // An earlier release may have saved entries beyond the limits on work. The restore mustn't fail halfway.
+        let changes = restoration.commands().filter_map(|command| match command {
+            Command::ConfigEntry(update) => Some(&update.change),
+            _ => None,
+        });
+        self.stored.config.count_changes(changes)?;
+        Ok(restoration)
     }
 
     /// Commands for the intervals of keys in which something differs. Together the intervals have all keys.

@@ -1,9 +1,13 @@
 //! Check that the discovery chains still compile after a change of a config entry, and the count of its work.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::config_entry::{ConfigChange, ConfigEntries, ConfigKey, ConfigKind, ServiceTarget};
 use crate::{
+    id::Index,
     limits,
     outcome::Rejection,
     work::{self, LOOKUP},
@@ -24,6 +28,8 @@ pub(super) struct ChainCheck {
     steps: u64,
     /// Refusal for a limit, which has ended the check.
     exceeded: Option<Rejection>,
+    /// Target at which the redirects of a target end, for those that were followed.
+    pub(super) redirects: BTreeMap<ServiceTarget, ServiceTarget>,
     /// Lists of failover targets that are known to compile.
     pub(super) valid_failovers: BTreeSet<FailoverUse>,
 }
@@ -98,6 +104,27 @@ impl ConfigEntries {
         check.exceeded.map_or(Ok(check.steps), Err)
     }
 
+    /// Checks that none of these changes, one after another, exceeds a limit on work or targets.
+    pub(crate) fn count_changes<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a ConfigChange>,
+    ) -> Result<(), Rejection> {
+        let mut config = self.clone();
+        for change in changes {
+            let changes_chains = config.changes_chains(change);
+            match change {
+                ConfigChange::Remove(key) => drop(config.remove(key)),
+                ConfigChange::Set(entry) => {
+                    config.put(entry, Index(0));
+                    if changes_chains {
+                        config.count_chains(&entry.key())?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn run_bounded_check(&self, changed: &ConfigKey) -> (ChainCheck, Result<(), String>) {
         let mut check = ChainCheck {
             // The protocol of all services belongs to the operators, who must be able to set it whatever others have stored.
@@ -144,7 +171,6 @@ mod tests {
 
     use super::*;
     use crate::{
-        id::Index,
         stored::{
             ChainOptions, ChainPart, ConfigEntry, ServiceResolver, ServiceSplit, ServiceSubset,
             SubsetDefinition,

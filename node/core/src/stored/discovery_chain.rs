@@ -515,7 +515,8 @@ impl<'a> Compiler<'a> {
         &mut self,
         asked: ServiceTarget,
     ) -> Result<(ServiceTarget, Option<&'a ServiceResolver>), String> {
-        let (mut target, mut seen) = (asked, Vec::new());
+        let known_end = self.check.as_ref().and_then(|check| check.redirects.get(&asked));
+        let (mut target, mut seen) = (known_end.cloned().unwrap_or(asked), Vec::new());
         let resolver = loop {
             let Some(ChainPart::Resolver(resolver)) =
                 self.part(ConfigKind::ServiceResolver, &target.to.service)?
@@ -541,6 +542,9 @@ impl<'a> Compiler<'a> {
                 ));
             }
         };
+        if let (Some(check), Some(asked)) = (&mut self.check, seen.first()) {
+            check.redirects.insert(asked.clone(), target.clone());
+        }
         let mut subset = SubsetDefinition::default();
         if target.peer.is_empty() {
             self.check_protocol(&target.to.service)?;

@@ -209,6 +209,39 @@ fn the_chains_of_one_change_have_a_bound_that_spares_removals() {
 }
 
 #[test]
+fn redirects_are_followed_once_for_all_chains() {
+    let redirect = |number: usize| {
+        let mut resolver = spine_core::stored::ServiceResolver::default();
+        resolver.redirect.get_or_insert_default().to.service = format!("s{}", number + 1).into();
+        let mut entry = spine_core::ConfigEntry::default();
+        (entry.kind, entry.name) = (ConfigKind::ServiceResolver, format!("s{number}").into());
+        entry.part = spine_core::stored::ChainPart::Resolver(resolver);
+        config(ConfigChange::Set(entry))
+    };
+    let routers = (0..400).map(|n| router(&format!("r{n}"), ["s0".into()]));
+    let before = [protocol("http")].into_iter().chain((0..30).map(redirect));
+    let state = state_with(OLD_RULES, before.chain(routers));
+    // Following 30 redirects for each router would take 120,000 steps.
+    assert!(state.check_work(&resolver("s30", 0)).unwrap() < Work(100_000));
+}
+
+#[test]
+fn a_backup_beyond_the_limits_is_refused_before_its_first_step() {
+    let saved = |targets| {
+        let chain = [
+            resolver("a", targets),
+            resolver("b", targets),
+            router("a", ["b".into()]),
+        ];
+        state_with(OLD_RULES, [protocol("http")].into_iter().chain(chain))
+    };
+    let present = state_with(OLD_RULES + 1, []);
+    assert!(present.restoration(&saved(1)).is_ok());
+    let refusal = present.restoration(&saved(limits::CHAIN_TARGETS_MAX / 2)).err();
+    assert!(refusal.unwrap().to_string().contains("targets in all"));
+}
+
+#[test]
 fn many_alias_checks_change_without_recursion() {
     let fixture = Fixture::new(100);
     let mut state = fixture.after((100..140).map(|number| commands::aliases(number, 1)));

@@ -106,11 +106,13 @@ impl WorkCounter<'_> {
         }
         let limit = read.limit.filter(|_| !read.visits_all());
         self.visit(keys.min(limit.unwrap_or(u64::MAX)))?;
-        if read.order.by != SortField::Value {
+        // A read at a revision that can't be read fails at once. Nothing was counted for a scan, so none may follow here.
+        let at = read.revision.unwrap_or(kv.revision());
+        let is_readable = (kv.compacted()..=kv.revision()).contains(&at);
+        if read.order.by != SortField::Value || !is_readable || read.range.single_key().is_some() {
             return Ok(());
         }
         // Sorting compares each value with about log2(n) others.
-        let at = read.revision.unwrap_or(kv.revision());
         let rows = kv
             .rows_at(&read.range, at)
             .zip(0..limits::NESTED_TXN_ROWS_MAX as u64);
@@ -132,4 +134,41 @@ pub(super) fn deletion(state: &State, range: &KeyRange) -> u64 {
     let first = state.kv.rows(range).take(limits::DELETE_ARCHIVED_AT_ONCE_MAX);
     let bytes = first.map(|(key, row)| 8 * key.len() + row.value.len()).sum();
     4 * LOOKUP + ROW_WRITE * state.kv.count(range) + work::of_bytes(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        command::{Command, Guard, Put, Repeat},
+        id::{Index, Revision},
+        kv::OpenRevision,
+        time::{Time, WallTime},
+        work::visits,
+        writer::Writer,
+    };
+
+    #[test]
+    fn counting_visits_no_more_rows_than_it_counts_steps() {
+        let (mut state, mut w) = (State::new(), Writer::new(Index(1), Time(0), WallTime(0)));
+        for number in 0..1_000 {
+            let put = Put {
+                key: format!("{number:04}").into(),
+                value: Bytes::new(),
+                flags: 0,
+                lease: None,
+                guard: Guard::Always,
+                repeat: Repeat::Write,
+            };
+            state.kv.put(&mut w, &mut OpenRevision::default(), &put);
+        }
+        state.kv.compact(Revision(2)).unwrap();
+        for revision in [1, 2, 1_001, 2_000] {
+            let mut read = RangeRead::of(KeyRange::all());
+            (read.revision, read.order.by) = (Some(Revision(revision)), SortField::Value);
+            let command = Command::NestedTxn(KeyOp::Read(read).into());
+            let (work, visited) = visits::during(|| state.check_work(&command).unwrap());
+            assert!(visited <= work.0, "{visited} rows at revision {revision}");
+        }
+    }
 }
