@@ -24,8 +24,6 @@ pub struct TlsPem {
     pub ca: Option<Vec<u8>>,
     /// Certificate and private key of the mirror.
     pub identity: Option<Vec<u8>>,
-    /// True if an address without a scheme means TLS, even without these certificates.
-    pub is_required: bool,
 }
 
 /// Client of one server.
@@ -37,11 +35,7 @@ pub(crate) struct Http {
 
 impl Http {
     pub(crate) fn new(address: &str, default_port: u16, tls: &TlsPem) -> Result<Self> {
-        let base = base_url(
-            address,
-            default_port,
-            tls.is_required || tls.ca.is_some() || tls.identity.is_some(),
-        )?;
+        let base = base_url(address, default_port, tls.ca.is_some() || tls.identity.is_some())?;
         // This fails if the process has a provider already, which works as well.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let unusable = |_| Error::Usage("a certificate or key for the old registry isn't valid PEM".into());

@@ -13,7 +13,8 @@
 //! and the process may be killed at any time. The modules `plan` decide what to write, and the modules `guard` which deletions
 //! are held, without I/O.
 //!
-//! Invariant: no key vanishes from both sides unless a client has deleted it, or an operator has confirmed its deletion.
+//! Invariant: no wrong answer makes a key vanish from both sides. If the owner has really lost a key, and nothing tells that from
+//! a client's deletion, its copy is protected only by the limit on deletions.
 
 mod condition;
 mod consul;
@@ -30,7 +31,7 @@ mod run;
 mod services;
 mod spine;
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use spine_core::{Key, mirror::Subject};
 
@@ -47,7 +48,9 @@ use self::{
 pub use self::{
     error::{Error, Result},
     http::TlsPem,
-    operate::{Comparison, CutoverOutcome, Finding, compare, confirm, cut_over, end},
+    operate::{
+        Comparison, CutoverOutcome, Finding, compare, confirm, cut_over, end, force_cutover, force_end,
+    },
     run::{Settings, run},
 };
 
@@ -59,6 +62,9 @@ pub struct OldRegistry {
     keys: Arc<dyn OldKeyStore>,
     /// `None` for etcd, which has only keys.
     catalog: Option<Arc<dyn Catalog>>,
+    /// Name of a cluster that may replace the one from which the copies are.
+    accepted: Option<String>,
+    export_dir: Option<PathBuf>,
 }
 
 impl OldRegistry {
@@ -74,6 +80,8 @@ impl OldRegistry {
             origin,
             keys: consul.clone(),
             catalog: Some(consul),
+            accepted: None,
+            export_dir: None,
         })
     }
 
@@ -87,6 +95,8 @@ impl OldRegistry {
             origin: format!("etcd {}", http.base()),
             keys: Arc::new(Etcd::new(http, user)?),
             catalog: None,
+            accepted: None,
+            export_dir: None,
         })
     }
 
@@ -98,14 +108,21 @@ impl OldRegistry {
         }
     }
 
+    /// Accepts the cluster with this name in the place of the one from which the copies are.
+    pub fn accepting(self, cluster: Option<String>) -> Self {
+        Self {
+            accepted: cluster,
+            ..self
+        }
+    }
+
+    /// Sets the directory for exports of the keys. `None`: the current one, or else the temporary one.
+    pub fn exporting_to(self, export_dir: Option<PathBuf>) -> Self {
+        Self { export_dir, ..self }
+    }
+
     /// Checks that both credentials read all that is mirrored, and that this is the cluster of the record.
-    async fn check(
-        &self,
-        spine: &Spine,
-        roots: &[Key],
-        record: &Record,
-        accepted: Option<&str>,
-    ) -> Result<()> {
+    async fn check(&self, spine: &Spine, roots: &[Key], record: &Record) -> Result<()> {
         self.keys.check_reads(roots).await?;
         KeyStore::check_reads(spine, roots).await?;
         for root in roots {
@@ -116,6 +133,6 @@ impl OldRegistry {
             old.services().await?;
         }
         let mut known: KnownCluster = record.memory(&Subject::Cluster).unwrap_or_default();
-        known.meet(self.keys.identity().await?, accepted)
+        known.meet(self.keys.identity().await?, self.accepted.as_deref())
     }
 }

@@ -49,11 +49,23 @@ pub struct CutoverOutcome {
 }
 
 /// Asks the running mirror to give a prefix to a side, and waits for the result. `None` is the side that doesn't own it.
-/// With `force` the owner changes even if keys are missing or held.
 ///
 /// # Errors
 /// No mirror runs, the prefix isn't mirrored, or another cutover is under way.
-pub fn cut_over(
+pub fn cut_over(client: Client, prefix: Key, to: Option<Side>) -> BoxFuture<'static, Result<CutoverOutcome>> {
+    change_owner(client, prefix, to, false)
+}
+
+/// Like [`cut_over`], but the owner changes even if keys are missing or held.
+pub fn force_cutover(
+    client: Client,
+    prefix: Key,
+    to: Option<Side>,
+) -> BoxFuture<'static, Result<CutoverOutcome>> {
+    change_owner(client, prefix, to, true)
+}
+
+fn change_owner(
     client: Client,
     prefix: Key,
     to: Option<Side>,
@@ -157,7 +169,7 @@ pub fn compare(client: Client, old: OldRegistry) -> BoxFuture<'static, Result<Co
         let spine = &Spine::without_lock(client);
         let mut comparison = Comparison::default();
         let record = spine.record().await?;
-        old.check(spine, &record.ownership.roots(), &record, None).await?;
+        old.check(spine, &record.ownership.roots(), &record).await?;
         comparison.add_keys(&*old.keys, spine, &record.ownership).await?;
         if let Some(old) = old.catalog.as_deref() {
             comparison.add_services(Catalogs { old, spine }).await?;
@@ -242,18 +254,23 @@ fn difference(side: Side, has_original: bool) -> String {
 /// the number of these copies. It may be repeated.
 ///
 /// # Errors
-/// The mirror still runs, or a registry can't be used. Without `force` also if anything is missing or held.
-pub fn end(client: Client, old: Option<OldRegistry>, force: bool) -> BoxFuture<'static, Result<usize>> {
+/// The mirror still runs, anything is missing or held, or a registry can't be used.
+pub fn end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
+    finish(client, old, false)
+}
+
+/// Like [`end`], even if keys are missing or held.
+pub fn force_end(client: Client, old: Option<OldRegistry>) -> BoxFuture<'static, Result<usize>> {
+    finish(client, old, true)
+}
+
+fn finish(client: Client, old: Option<OldRegistry>, force: bool) -> BoxFuture<'static, Result<usize>> {
     let ending = async move {
         let spine = Spine::without_lock(client);
-        // Spine itself refuses while a mirror runs.
-        if let Some(status) = spine
-            .client
-            .admin
-            .mirror()
-            .await?
-            .filter(|status| !status.running && !force)
-        {
+        if let Some(status) = spine.client.admin.mirror().await?.filter(|_| !force) {
+            if status.running {
+                return Err(Error::Conflict("the mirror still runs: stop it first".into()));
+            }
             check_nothing_is_missing(&spine, &status, old.as_ref()).await?;
         }
         spine.update(Update::End(v1::MirrorEnd {})).await?;
@@ -275,7 +292,7 @@ async fn check_nothing_is_missing(
     let mut obstacles = unfinished_work(status);
     if let Some(old) = old {
         let (record, mut comparison) = (spine::record(status), Comparison::default());
-        old.check(spine, &record.ownership.roots(), &record, None).await?;
+        old.check(spine, &record.ownership.roots(), &record).await?;
         comparison.add_keys(&*old.keys, spine, &record.ownership).await?;
         let differences = comparison.differences;
         let examples = differences.iter().take(EXAMPLES);

@@ -1,6 +1,6 @@
 //! The running mirror: takes the lock, runs the copiers while it holds it, and reports their condition.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use futures::{
     FutureExt,
@@ -47,10 +47,6 @@ pub struct Settings {
     pub prefixes: Option<Vec<Key>>,
     /// True if keys of Spine may be lost: those under a new prefix, and the copies from another address.
     pub overwrite: bool,
-    /// Name of a cluster that may replace the one from which the copies are.
-    pub old_cluster: Option<String>,
-    /// Directory for exports of the old registry's keys. `None`: the current one, or else the temporary one.
-    pub export_dir: Option<PathBuf>,
 }
 
 /// Mirrors until `stop` completes. While another mirror runs, this one waits to take its place.
@@ -98,19 +94,14 @@ async fn keep_running(
     };
     // A wrong address or credential must show before Spine begins to refuse writes.
     let roots = [before.ownership.roots(), start.prefixes.clone()].concat();
-    old.check(
-        &Spine::without_lock(client.clone()),
-        &roots,
-        &before,
-        settings.old_cluster.as_deref(),
-    )
-    .await?;
+    old.check(&Spine::without_lock(client.clone()), &roots, &before)
+        .await?;
     let condition = Condition::new("lock".to_owned());
     loop {
         let error = match take_lock(client, &start).await {
             Ok((held, spine, earlier_roots)) => tokio::select! {
                 _ = lease.insert(held).lost() => spine_client::Error::LeaseLost.into(),
-                error = copy(&spine, old, settings, &earlier_roots) => error,
+                error = copy(&spine, old, &earlier_roots) => error,
             },
             Err(error @ Error::Spine(spine_client::Error::Refused(_))) => return Err(error),
             Err(error) => error,
@@ -143,18 +134,18 @@ async fn check_lock_is_free(client: &Client) -> Result<Vec<Key>> {
 }
 
 /// Runs all copiers, until Spine refuses this mirror.
-async fn copy(spine: &Spine, old: &OldRegistry, settings: &Settings, earlier_roots: &[Key]) -> Error {
+async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error {
     let record = match current_record(spine, old).await {
         Ok(record) => record,
         Err(error) => return error,
     };
     let roots = record.ownership.roots();
-    let inspector = &Inspector::new(&*old.keys, spine, &record, settings.old_cluster.as_deref());
+    let inspector = &Inspector::new(&*old.keys, spine, &record, old.accepted.as_deref());
     let stores = Stores {
         old: &*old.keys,
         spine,
         inspector,
-        exports: &ExportDirectory(settings.export_dir.clone()),
+        exports: &ExportDirectory(old.export_dir.clone()),
     };
     let of_keys: Vec<_> = roots
         .iter()

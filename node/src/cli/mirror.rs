@@ -147,7 +147,12 @@ impl Mirror {
                 old,
             } => {
                 let old = kind.map(|kind| old.open(kind, url)).transpose()?;
-                let removed = spine_mirror::end(connection.lasting_client()?, old, force).await?;
+                let end = if force {
+                    spine_mirror::force_end
+                } else {
+                    spine_mirror::end
+                };
+                let removed = end(connection.lasting_client()?, old).await?;
                 Ok(writeln!(
                     streams.out,
                     "Spine owns all keys; copies of instances removed: {removed}"
@@ -163,12 +168,11 @@ impl MirrorRun {
             return Err(Failure::Usage("etcd has only keys: leave out --no-keys".into()));
         }
         let (client, old) = (connection.lasting_client()?, self.old.open(kind, self.url)?);
+        let old = old.accepting(self.old_cluster).exporting_to(self.export_dir);
         let is_chosen = self.no_keys || !self.prefix.is_empty();
         let settings = Settings {
             prefixes: is_chosen.then(|| self.prefix.into_iter().map(Into::into).collect()),
             overwrite: self.overwrite,
-            old_cluster: self.old_cluster,
-            export_dir: self.export_dir,
         };
         telemetry::init_logging(LogLevel::default(), LogFormat::default())
             .map_err(|error| Failure::Usage(error.to_string()))?;
@@ -195,10 +199,15 @@ async fn cut_over(
         KeyOwner::Spine => Side::Spine,
         KeyOwner::Old => Side::Old,
     });
+    let change_owner = if force {
+        spine_mirror::force_cutover
+    } else {
+        spine_mirror::cut_over
+    };
     let outcome = progress::during(
         streams,
         "waiting for the mirror",
-        spine_mirror::cut_over(client, prefix.clone().into(), to, force),
+        change_owner(client, prefix.clone().into(), to),
     )
     .await?;
     for note in outcome.notes {

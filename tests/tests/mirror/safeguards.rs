@@ -186,12 +186,13 @@ fn rows_that_a_stand_in_hides_are_not_deleted() {
 #[test]
 fn the_credential_for_spine_must_read_everything_too() {
     let place = tempfile::tempdir().unwrap();
-    let (old, mut new) = (server(place.path(), "old"), Server::new(place.path(), "new"));
-    new.start(&["serve", "--governance", "all"]);
-    new.await_ready();
-    let token = Token::new(new.http, "");
+    let (old, [http, grpc]) = (server(place.path(), "old"), [(); 2].map(|()| free_address()));
+    let words =
+        format!("dev --governance all --http-addr {http} --grpc-addr {grpc} --dns-addr off --etcd-addr off");
+    let _new = SpineProcess::start(words.split(' '), http);
+    let token = Token::new(http, "");
     let operator = Operator {
-        spine: new.grpc,
+        spine: grpc,
         old: format!("consul {} SPINE_TOKEN={}", old.http, token.secret),
     };
     for resource in ["key", "service", "node"] {

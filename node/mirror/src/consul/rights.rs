@@ -108,6 +108,10 @@ impl Consul {
                 Ok(TokenRules::Unneeded)
             }
             Err(Error::Refused { status, .. }) if status == StatusCode::FORBIDDEN => Ok(TokenRules::Unknown),
+            // Newer releases answer so without a token.
+            Err(Error::Refused { text, .. }) if text.contains("token does not exist") => {
+                Ok(TokenRules::Unknown)
+            }
             Err(error) => Err(error),
             Ok(policies) => {
                 let rules: Option<Vec<_>> = policies

@@ -35,6 +35,8 @@ pub(crate) struct Guard {
     admitted: BTreeSet<Key>,
     held: BTreeMap<Key, Hold>,
     plan: Option<Plan>,
+    /// True until the first comparison of a new root. Spine has keys there only if the operator has asked to overwrite them.
+    is_replacing: bool,
 }
 
 /// Part of the guard that outlives the process.
@@ -77,6 +79,7 @@ impl Guard {
             ..Memory::default()
         };
         Self {
+            is_replacing: memory.is_none() && !has_earlier_copies,
             memory: memory.unwrap_or(unknown),
             ..Self::default()
         }
@@ -132,6 +135,9 @@ impl Guard {
             by_minute.retain(|then, _| then + WINDOW_MINUTES >= minute(now));
             !by_minute.is_empty()
         });
+        if std::mem::take(&mut self.is_replacing) {
+            self.admitted.extend(deletions.iter().map(|(_, key)| key.clone()));
+        }
         let (mut allowed, mut by_prefix) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for (side, key) in deletions {
             self.held.remove(&key);
@@ -346,6 +352,13 @@ mod tests {
                 "{deleted} of {copies}"
             );
         }
+    }
+
+    #[test]
+    fn only_the_first_comparison_of_a_new_root_replaces_keys() {
+        let mut copies = Copies::new(100);
+        copies.0 = Guard::new(None, false);
+        assert_eq!((copies.delete(0..50, 0), copies.delete(50..100, 0)), (50, 0));
     }
 
     #[test]

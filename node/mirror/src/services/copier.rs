@@ -199,7 +199,8 @@ impl ServiceCopier {
                 outcome
             });
             if let Err(error) = outcome {
-                if !has_failed_before {
+                // After a failed removal the plain update would succeed, and both would follow each other without a pause.
+                if !has_failed_before && removals.old.is_empty() && removals.spine.is_empty() {
                     self.enqueue([service.clone()].into());
                 }
                 self.failed.insert(service, error);
@@ -323,9 +324,15 @@ impl ServiceCopier {
             }
         }
         let mut removals = Removals::default();
+        let is_complete = self
+            .failed
+            .keys()
+            .all(|service| self.services.contains_key(service));
         for side in SIDES {
             let vanished = self.vanished(side).cloned().collect();
-            removals[side] = safety.guard.admit(side, vanished, has_originals[side.other()]);
+            removals[side] = safety
+                .guard
+                .admit(side, vanished, has_originals[side.other()], is_complete);
         }
         let Safety { guard, slot, .. } = safety;
         slot.save(&guard.memory(), guard.plan().as_deref(), guard.summary())

@@ -55,6 +55,8 @@ impl Guard {
 
     /// Decides about all copies on a side that have lost their original. Returns those to remove.
     ///
+    /// `is_complete` is false if a service couldn't be read, whose held copies are then missing in `vanished`.
+    ///
     /// A held copy stays until its original returns or an operator confirms, even if other originals appear: a restored
     /// registry fills one instance after another.
     pub(crate) fn admit(
@@ -62,14 +64,16 @@ impl Guard {
         side: Side,
         vanished: BTreeSet<CopyName>,
         has_originals: bool,
+        is_complete: bool,
     ) -> BTreeSet<CopyName> {
         let (held, confirmed) = (&mut self.held[side], &mut self.confirmed[side]);
-        held.retain(|copy| vanished.contains(copy));
+        held.retain(|copy| !is_complete || vanished.contains(copy));
         confirmed.retain(|copy| vanished.contains(copy));
         let are_all = !has_originals && vanished.len() - confirmed.len() >= HELD_COPIES_MIN;
-        if std::mem::take(&mut self.is_inherited[side]) || are_all {
-            *held = &vanished - confirmed;
+        if self.is_inherited[side] || are_all {
+            held.extend(&vanished - confirmed);
         }
+        self.is_inherited[side] &= !is_complete;
         vanished.into_iter().filter(|copy| !held.contains(copy)).collect()
     }
 
@@ -120,7 +124,12 @@ mod tests {
             node: "mirror-a".into(),
             id: id.into(),
         };
-        let removed = guard.admit(Side::Spine, vanished.chars().map(copy).collect(), has_originals);
+        let removed = guard.admit(
+            Side::Spine,
+            vanished.chars().map(copy).collect(),
+            has_originals,
+            true,
+        );
         removed.into_iter().map(|copy| copy.id).collect()
     }
 
@@ -142,6 +151,8 @@ mod tests {
         let first = guard.plan().unwrap();
         assert_eq!(admit(&mut guard, "bcx", true), "x");
         let mut guard = Guard::new(guard.memory());
+        // After the restart, the first read of their service fails.
+        guard.admit(Side::Spine, BTreeSet::new(), true, false);
         assert_eq!(admit(&mut guard, "bc", true), "");
         guard.confirm(&first);
         assert_eq!(admit(&mut guard, "bc", false), "");

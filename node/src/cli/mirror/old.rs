@@ -15,8 +15,8 @@ pub(super) struct OldOptions {
     /// Leave out Consul's services
     #[arg(long)]
     pub(super) no_services: bool,
-    /// Token for Consul
-    #[arg(long, env = "CONSUL_HTTP_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    /// Token for Consul [default: CONSUL_HTTP_TOKEN]
+    #[arg(long, value_name = "TOKEN")]
     old_token: Option<String>,
     /// File with that token [default: CONSUL_HTTP_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
@@ -51,14 +51,13 @@ impl OldOptions {
     /// Creates the client of the old registry.
     pub(super) fn open(mut self, kind: OldKind, url: Option<String>) -> Result<OldRegistry, Failure> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let (url, is_required) = self.complete(kind, url, variable)?;
+        let url = self.complete(kind, url, variable)?;
         let tls = TlsPem {
             ca: self.old_ca_file.as_deref().map(read_certificates).transpose()?,
             identity: match self.old_client_cert.zip(self.old_client_key) {
                 Some((certificate, key)) => Some([read(&certificate)?, read(&key)?].join(&b'\n')),
                 None => None,
             },
-            is_required,
         };
         let old = match kind {
             OldKind::Consul => {
@@ -74,13 +73,13 @@ impl OldOptions {
         })
     }
 
-    /// Fills the options that aren't given. Returns the address, and whether a variable asks for TLS.
+    /// Fills the options that aren't given. Returns the address.
     fn complete(
         &mut self,
         kind: OldKind,
         url: Option<String>,
         variable: impl Fn(&str) -> Option<String>,
-    ) -> Result<(String, bool), Failure> {
+    ) -> Result<String, Failure> {
         let [address, ca, certificate, key] = match kind {
             OldKind::Consul => [
                 "CONSUL_HTTP_ADDR",
@@ -97,16 +96,21 @@ impl OldOptions {
         };
         let first = || Some(variable(address)?.split(',').next()?.trim().to_owned());
         let missing = || Failure::Usage(format!("name the address of the old registry, or set {address}"));
-        let url = url.or_else(first).ok_or_else(missing)?;
+        let mut url = url.or_else(first).ok_or_else(missing)?;
         let path = |name: &str| variable(name).map(PathBuf::from);
-        let (mut is_required, mut ca) = (false, path(ca));
+        let mut ca = path(ca);
         if kind == OldKind::Consul {
             self.old_token.take_if(|token| token.is_empty());
             if self.old_token.is_none() && self.old_token_file.is_none() {
-                self.old_token_file = path("CONSUL_HTTP_TOKEN_FILE");
+                // The file takes precedence, as in Consul's client.
+                (self.old_token, self.old_token_file) =
+                    (variable("CONSUL_HTTP_TOKEN"), path("CONSUL_HTTP_TOKEN_FILE"));
             }
-            is_required = variable("CONSUL_HTTP_SSL")
+            let asks_for_tls = variable("CONSUL_HTTP_SSL")
                 .is_some_and(|value| matches!(&*value.to_ascii_lowercase(), "1" | "t" | "true"));
+            if asks_for_tls && !url.contains("://") {
+                url = format!("https://{url}");
+            }
             ca = ca.or_else(|| path("CONSUL_CAPATH"));
         } else if let (Some(name), Some(password)) = (&mut self.old_user, variable("ETCDCTL_PASSWORD"))
             && !name.contains(':')
@@ -117,7 +121,7 @@ impl OldOptions {
         let has_option = self.old_ca_file.is_some() || self.old_client_cert.is_some();
         let has_tls = match url.split_once("://") {
             Some((scheme, _)) => scheme.eq_ignore_ascii_case("https"),
-            None => kind == OldKind::Etcd || is_required || has_option,
+            None => kind == OldKind::Etcd || has_option,
         };
         if has_tls {
             self.old_ca_file = self.old_ca_file.take().or(ca);
@@ -130,7 +134,7 @@ impl OldOptions {
                 "set both {certificate} and {key}, or neither"
             )));
         }
-        Ok((url, is_required))
+        Ok(url)
     }
 }
 
@@ -182,7 +186,7 @@ mod tests {
                 .filter_map(|pair| pair.split_once('='));
             pairs.find(|pair| pair.0 == name).map(|pair| pair.1.to_owned())
         };
-        let (url, is_required) = options.complete(kind, url.map(str::to_owned), variable).ok()?;
+        let url = options.complete(kind, url.map(str::to_owned), variable).ok()?;
         let files = [
             options.old_token_file,
             options.old_ca_file,
@@ -190,12 +194,7 @@ mod tests {
             options.old_client_key,
         ];
         let mut words = vec![url];
-        words.extend(
-            is_required
-                .then(|| "tls".to_owned())
-                .into_iter()
-                .chain(options.old_user),
-        );
+        words.extend(options.old_user);
         words.extend(files.iter().flatten().map(|file| file.display().to_string()));
         Some(words.join(" "))
     }
@@ -210,7 +209,7 @@ mod tests {
             (
                 Some("b"),
                 "CONSUL_HTTP_SSL=true CONSUL_CAPATH=cas",
-                Some("b tls cas"),
+                Some("https://b cas"),
             ),
             (Some("https://b"), "CONSUL_CLIENT_CERT=cert", None),
             (None, "ETCDCTL_ENDPOINTS=a", None),
