@@ -7,7 +7,7 @@ use spine_api::{
     access::{Sender, Write},
 };
 use spine_core::{Command, Index, access::Mode};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{NodeRegistry, requester::Requester};
 
@@ -63,7 +63,9 @@ impl NodeRegistry {
             // so the wait is short, and the fetch continues in the background.
             Mode::Writes => {
                 self.access.begin_to_prepare(&state, &credential.0);
-                let _ = timeout(KEYS_AWAITED_FOR, self.prepare(cx)).await;
+                // The read itself needs time, too.
+                let left = cx.deadline.saturating_duration_since(Instant::now());
+                let _ = timeout(KEYS_AWAITED_FOR.min(left / 2), self.prepare(cx)).await;
             }
             Mode::All => self.prepare(cx).await,
         }

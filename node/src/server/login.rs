@@ -103,7 +103,13 @@ impl LoginClient {
         if is_loopback || request.url.scheme() != "https" || request.bearer.is_some() {
             return None;
         }
-        self.proxies.intercept(&request.url.as_str().parse().ok()?)
+        let proxy = self.proxies.intercept(&request.url.as_str().parse().ok()?)?;
+        if proxy.uri().scheme_str() != Some("http") {
+            // It may be set for other programs.
+            tracing::warn!(proxy = %proxy.uri(), "only http:// proxies are supported; keys are fetched without this one");
+            return None;
+        }
+        Some(proxy)
     }
 
     /// Connects to a host through a proxy.
@@ -111,11 +117,7 @@ impl LoginClient {
         // The address has no password: that is in `basic_auth`.
         let address = proxy.uri();
         let failed = |error: &dyn Display| format!("the proxy {address}: {error}");
-        let (Some("http"), Some(name)) = (address.scheme_str(), address.host()) else {
-            return Err(failed(
-                &"only http:// proxies are supported; change HTTPS_PROXY or NO_PROXY",
-            ));
-        };
+        let name = address.host().ok_or_else(|| failed(&"it has no host"))?;
         let stream = connect(&*self.world.net, name, address.port_u16().unwrap_or(80)).await;
         let stream = stream.map_err(|error| failed(&error))?;
         let target = Uri::try_from(format!("https://{host}:{port}")).map_err(|error| failed(&error))?;
@@ -495,18 +497,22 @@ mod tests {
             None,
         )
         .await;
-        for (scheme, expected) in [("http", "authorization required"), ("socks5", "only http://")] {
-            let client = behind(&format!("{scheme}://user:hunter2@{address}"));
-            let error = client
-                .send(request_for_keys("https://idp.test/"))
-                .await
-                .unwrap_err();
-            assert!(
-                error.contains(&address.to_string()) && error.contains(expected),
-                "{error}"
-            );
-            assert!(!error.contains("hunter2"), "{error}");
-        }
+        let client = behind(&format!("http://user:hunter2@{address}"));
+        let error = client
+            .send(request_for_keys("https://idp.test/"))
+            .await
+            .unwrap_err();
+        assert!(
+            error.contains(&address.to_string()) && error.contains("authorization required"),
+            "{error}"
+        );
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+
+    #[test]
+    fn a_proxy_of_another_kind_is_not_used() {
+        let client = behind("socks5://127.0.0.1:1080");
+        assert!(client.proxy_for(&request_for_keys("https://idp.test/")).is_none());
     }
 
     #[test]

@@ -15,7 +15,7 @@ use spine_core::RULES_KNOWN;
 use spine_tests::{cluster::Cluster, release, spine_process};
 use tokio::runtime::Runtime;
 
-use super::{finalize, restart, run, spine};
+use super::{restart, run, spine};
 
 /// Secret of the first management token.
 const ROOT: &str = "5ec2e700-0000-4000-8000-000000000001";
@@ -59,7 +59,8 @@ fn governed_data_of_0_4_0_survive_the_upgrade_the_way_back_and_the_new_rules() {
     }
     assert_eq!(server.warnings(), ["rules", "login"]);
 
-    finalize(server.cluster.grpc(0));
+    let output = spine(server.cluster.grpc(0), &["upgrade", "finalize", "--token", ROOT]);
+    assert!(output.status.success(), "{output:?}");
     for team in &teams {
         server.must_serve(team);
     }
