@@ -105,7 +105,7 @@ impl Script {
             "held" => Ok(format!("{:?}", self.state.hold())),
             "snapshot" => self.snapshot(),
             "header" => Ok(hex(&Header::of(&self.state).encode())),
-            "rows" => Ok(self.rows()),
+            "rows" => self.rows(args),
             "stored" => Ok(format!("{} bytes", self.state.bytes())),
             "oldest" => Ok(self.state.changes().oldest().to_string()),
             "entry" => self.entry(args),
@@ -197,8 +197,10 @@ impl Script {
         self.apply(vec![Request::internal(Command::Renew(renewals))])
     }
 
-    /// Rows of a snapshot, in hexadecimal.
-    fn rows(&self) -> String {
+    /// `rows [TABLE…] [limit=N]`: rows of a snapshot, in hexadecimal.
+    fn rows(&self, args: &mut ArgumentConsumer<'_>) -> CommandOutput {
+        let limit = args.take_key("limit").map(str::parse).transpose()?;
+        let tables: Vec<_> = std::iter::from_fn(|| args.next_pos()).collect();
         let bytes: Vec<_> = snapshot::chunks(&self.state).flatten().collect();
         let mut rest = &bytes[..];
         let mut lines = Vec::new();
@@ -207,7 +209,9 @@ impl Script {
             lines.push(hex(row));
             rest = after;
         }
-        lines.join("\n")
+        lines.retain(|line| tables.is_empty() || tables.contains(&&line[..2]));
+        lines.truncate(limit.unwrap_or(usize::MAX));
+        Ok(lines.join("\n"))
     }
 
     fn snapshot(&mut self) -> CommandOutput {
