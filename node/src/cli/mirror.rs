@@ -206,7 +206,7 @@ async fn cut_over(
     };
     let outcome = progress::during(
         streams,
-        "waiting for the mirror",
+        "waiting for the mirror; the cutover goes on if you interrupt this",
         change_owner(client, prefix.clone().into(), to),
     )
     .await?;

@@ -1,10 +1,6 @@
 //! An apply loop that doesn't go on, and clients that don't read.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "clients are part of the world outside; a test that can't go on fails"
-)]
+#![expect(clippy::disallowed_methods, reason = "clients are part of the world outside")]
 
 use std::{
     sync::{Arc, mpsc},

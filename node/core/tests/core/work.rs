@@ -5,6 +5,7 @@
 
 #[path = "../../examples/worst_cases/commands.rs"]
 mod commands;
+#[expect(dead_code, reason = "only the benchmark of queries reads the older revision")]
 #[path = "../../examples/worst_cases/fixture.rs"]
 mod fixture;
 

@@ -152,15 +152,16 @@ impl Needs<'_> {
         {
             self.add_instance(Access::Write, &key);
         }
-        if self.follows_effects
-            && let Ok(ReportTarget::Check(key)) = self.state.resolve_report(update)
-        {
-            match source {
-                UpdateSource::Probe(_) => self.add_node(Access::Write, &key.node),
-                UpdateSource::Service | UpdateSource::ServiceOrImplicit(_) => {
-                    self.add_check(Access::Write, &key);
-                }
+        if !self.follows_effects {
+            return;
+        }
+        match (self.state.resolve_report(update), source) {
+            (Ok(ReportTarget::Check(key)), UpdateSource::Probe(_)) => self.add_node(Access::Write, &key.node),
+            (Ok(ReportTarget::Check(key)), _) => self.add_check(Access::Write, &key),
+            (Ok(ReportTarget::Implicit(instance, id, _)), _) => {
+                self.add_rows_hidden_by(&check_key(&instance.node, &id), false);
             }
+            (Err(_), _) => {}
         }
     }
 

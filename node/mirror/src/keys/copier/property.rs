@@ -262,7 +262,7 @@ impl KeyStore for Registry<'_> {
             );
             match entry {
                 Some(entry) if self.0 == Side::Old && is_misled => {
-                    drop(world.other_cluster.insert(key.clone(), entry))
+                    world.other_cluster.insert(key.clone(), entry);
                 }
                 None if self.0 == Side::Old && is_misled => drop(world.other_cluster.remove(key)),
                 entry => world.set(self.0, key, entry),
@@ -421,7 +421,7 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
             Step::Delete { prefix, count } => world.delete(prefix, count),
             Step::ReleaseLocks => world.release_locks(),
             Step::Backup if world.fault != Fault::Older => {
-                world.backup = (world.keys.old.clone(), world.positions.old)
+                world.backup = (world.keys.old.clone(), world.positions.old);
             }
             Step::Answer(fault) => world.fault = fault,
             Step::FailAfter(requests) => world.fail_after = Some(requests),
