@@ -67,7 +67,7 @@ fn faults(workspace: &Workspace) -> Plan {
             lane(workspace, Lane::Faults1),
             lane(workspace, Lane::Faults2),
         ]),
-        lane(workspace, Lane::Elections),
+        lane(workspace, Lane::Alone),
         Parallel(vec![
             vec![keys, stages::jepsen_on_services(workspace)].into(),
             stages::jepsen_on_mesh(workspace).into(),

@@ -1,6 +1,6 @@
 //! Test programs that need the built binary: the command of `cargo x` that runs each of them, and its place in CI.
 
-use Lane::{Clients1, Clients2, Clients3, Elections, Faults1, Faults2};
+use Lane::{Alone, Clients1, Clients2, Clients3, Faults1, Faults2};
 use Suite::{Compat, Faults, Upgrade};
 
 /// A test program.
@@ -33,14 +33,14 @@ pub(crate) enum Lane {
     Clients3,
     Faults1,
     Faults2,
-    /// Runs alone, because it measures elections.
-    Elections,
+    /// Programs beside which nothing runs: one measures elections, and one keeps both processors busy.
+    Alone,
 }
 
 /// All programs, in the order in which they run.
 const PROGRAMS: &[Program] = &[
     program("host_agent", Compat, Some(Clients1)),
-    program("tenants", Compat, Some(Clients1)),
+    program("tenants", Compat, Some(Alone)),
     program("tutorial", Compat, Some(Clients1)),
     program("demo", Compat, Some(Clients1)),
     Program {
@@ -60,7 +60,7 @@ const PROGRAMS: &[Program] = &[
     program("crash", Faults, Some(Faults1)),
     program("powercut_storage", Faults, Some(Faults2)),
     program("runbooks", Faults, Some(Faults2)),
-    program("failover", Faults, Some(Elections)),
+    program("failover", Faults, Some(Alone)),
     program("life", Faults, None),
     program("slow_disk", Faults, None),
     program("starved", Faults, None),
