@@ -11,7 +11,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use spine_api::consul::PROBE;
 use spine_core::{HttpProbe, Status, health::without_password, limits::OUTPUT_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::Url;
@@ -25,6 +24,8 @@ use crate::limits::{PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX};
 
 /// User agent of probes whose definition names none.
 pub(crate) const USER_AGENT: &str = "Spine Health Check";
+/// Header by which servers and agents recognize a probe. Consul's dialect has the same, but an embedded node has no dialects.
+const PROBE: HeaderName = HeaderName::from_static("x-spine-probe");
 
 #[derive(Debug, thiserror::Error)]
 enum HttpProbeError {
@@ -254,4 +255,12 @@ async fn beginning(response: Response<Incoming>) -> Bytes {
         }
     }
     beginning.into()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_dialect_recognizes_the_header_of_probes() {
+        assert_eq!(super::PROBE, spine_api::consul::PROBE);
+    }
 }
