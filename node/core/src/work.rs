@@ -16,7 +16,7 @@ pub(crate) const LOOKUP: u64 = 10;
 /// Steps of a row that a transaction compares, sorts or returns.
 pub(crate) const ROW_READ: u64 = 4;
 /// Steps of a written or deleted key, with its history and its event. Also those of other small rows.
-pub(crate) const ROW_WRITE: u64 = 80;
+pub(crate) const ROW_WRITE: u64 = 250;
 /// Steps of a written or removed node, instance or check, with its indexes and topics.
 pub(crate) const CATALOG_WRITE: u64 = 250;
 /// Number of bytes that one step copies and hashes, or compares.

@@ -126,7 +126,7 @@ cases! { f:
     AutopilotSet => [f.many("default", |_| {
         Command::AutopilotSet(AutopilotUpdate { settings: Autopilot::default(), guard: None })
     })],
-    KeysRestore => [f.once("replaces all keys", Command::KeysRestore(KeysRestore {
+    KeysRestore => [f.once("writes most keys, deletes all others", Command::KeysRestore(KeysRestore {
         range: first_keys(f.keys),
         keys: (0..limits::RESTORED_KEYS_MAX)
             .map(|n| RestoredKey { key: f.scattered(n), value: bytes(2_000), flags: 0, lock_index: 0 })

@@ -154,8 +154,45 @@ fn usual_transactions_cost_the_same_in_any_state() {
         };
         state.check_work(&Command::NestedTxn(txn)).unwrap()
     };
-    assert_eq!(steps(200), Work(221));
+    assert_eq!(steps(200), Work(391));
     assert_eq!(steps(4_000), steps(200));
+}
+
+#[test]
+fn a_transaction_has_about_2000_puts_at_most() {
+    let puts = |count| Command::NestedTxn(nested((0..count).map(|n| key_put(key(n), Some(100)))));
+    state_with(OLD_RULES, []).check_work(&puts(1_990)).unwrap();
+    check_refusal([], &puts(2_001), &limits::COMMAND_WORK_MAX);
+}
+
+#[test]
+fn full_transactions_and_steps_of_a_restore_are_accepted() {
+    let ops = limits::TXN_OPS_MAX;
+    let puts: Vec<_> = (0..ops).map(|n| TxnOp::Put(put(key(n), 4_000))).collect();
+    let plain = Txn {
+        then: puts.clone(),
+        otherwise: puts,
+        ..Txn::default()
+    };
+    let inner = |n: usize| {
+        let puts = || (0..7).map(|at| key_put(key(7 * n + at), Some(100))).collect();
+        KeyOp::Txn(NestedTxn {
+            then: puts(),
+            otherwise: puts(),
+            ..NestedTxn::default()
+        })
+    };
+    let outer = NestedTxn {
+        then: (0..ops - 7).map(inner).collect(),
+        ..NestedTxn::default()
+    };
+    let state = state_with(OLD_RULES + 1, []);
+    let restoration = state.restoration(&state_with(OLD_RULES, keys(3_000))).unwrap();
+    let transactions = [Command::Txn(plain), Command::NestedTxn(outer)];
+    for command in transactions.iter().chain(restoration.commands()) {
+        assert!(state.check_work(command).unwrap() <= Work(limits::ENTRY_WORK_MAX));
+        result(&state, command).unwrap();
+    }
 }
 
 #[test]
