@@ -275,7 +275,10 @@ impl<'a> Needs<'a> {
     /// Adds the needs for an entry. Whoever sends a service's requests to others must be allowed to know these.
     fn add_config_entry(&mut self, change: &ConfigChange) {
         self.add(change.key().write_need());
-        if let ConfigChange::Set(entry) = change {
+        if matches!(change, ConfigChange::Restore(_)) {
+            self.add(Need::unnamed(Access::Write, Resource::Governance));
+        }
+        if let Some(entry) = change.entry() {
             for service in entry.destinations() {
                 self.add(Need::named(Access::Read, Resource::Service, service));
             }

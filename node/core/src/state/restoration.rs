@@ -12,7 +12,8 @@ use crate::{
     kv::KeyRange,
     limits,
     outcome::Rejection,
-    stored::{ConfigChange, ConfigKind, ConfigUpdate, PreparedQueryUpdate},
+    rules::WORK_IS_BOUNDED,
+    stored::{ConfigChange, ConfigEntry, ConfigKind, ConfigUpdate, PreparedQueryUpdate},
 };
 
 /// Bytes of the values after which a command takes no further key.
@@ -41,8 +42,8 @@ impl State {
     /// servers, and what the cluster registers there itself, stay as they are.
     ///
     /// # Errors
-    /// The rules in force don't support a command, the saved keys and services need more than the quota, or a saved
-    /// config entry exceeds the limits on work.
+    /// The rules in force don't support a command, or the saved keys and services need more than the quota. Config
+    /// entries beyond the limits on work need rules 8.
     pub fn restoration(&self, saved: &Self) -> Result<Restoration, Rejection> {
         let (used, limit) = (
             saved.kv.rows.bytes() + saved.catalog.instances.bytes() + saved.health.checks.bytes(),
@@ -65,12 +66,6 @@ impl State {
             .commands()
             .find_map(|command| self.admits(command).err());
         rejected.map_or(Ok(()), Err)?;
-        // An earlier release may have saved entries beyond the limits on work. The restore mustn't fail halfway.
-        let changes = restoration.commands().filter_map(|command| match command {
-            Command::ConfigEntry(update) => Some(&update.change),
-            _ => None,
-        });
-        self.stored.config.count_changes(changes)?;
         Ok(restoration)
     }
 
@@ -289,20 +284,31 @@ impl State {
         [removed.collect(), changed.collect()]
     }
 
-    /// Removals and changes of config entries, in an order in which no entry lacks what it depends on.
+    /// Commands for the config entries. Rules before 8 get plain writes, unless the leader would refuse one for its work:
+    /// a restore mustn't fail halfway.
     fn config_to_restore(&self, saved: &Self) -> Vec<Vec<Command>> {
+        let mut steps = self.config_changes(saved, ConfigChange::Set);
+        if self.rules >= WORK_IS_BOUNDED || self.stored.config.exceeds_limits(steps.iter().flatten()) {
+            steps = self.config_changes(saved, ConfigChange::Restore);
+        }
         let command = |change| {
             Command::ConfigEntry(Box::new(ConfigUpdate {
                 change,
                 guard: Guard::Always,
             }))
         };
+        let commands = |step: Vec<_>| step.into_iter().map(command).collect();
+        steps.into_iter().map(commands).collect()
+    }
+
+    /// Removals and changes of config entries, in an order in which no entry lacks what it depends on.
+    fn config_changes(&self, saved: &Self, write: fn(ConfigEntry) -> ConfigChange) -> Vec<Vec<ConfigChange>> {
         let (present, wanted) = (&self.stored.config.rows, &saved.stored.config.rows);
         let removals = |is_step: &dyn Fn(ConfigKind) -> bool| {
             let rows = present
                 .iter()
                 .filter(|(key, _)| is_step(key.kind) && !wanted.contains(key));
-            rows.map(|(key, _)| command(ConfigChange::Remove(key.clone())))
+            rows.map(|(key, _)| ConfigChange::Remove(key.clone()))
                 .collect::<Vec<_>>()
         };
         let changes = |is_step: &dyn Fn(ConfigKind) -> bool| {
@@ -312,7 +318,7 @@ impl State {
                     .is_some_and(|present| present.content == row.content);
                 is_step(key.kind) && !is_same
             });
-            rows.map(|(_, row)| command(ConfigChange::Set(row.content.clone())))
+            rows.map(|(_, row)| write(row.content.clone()))
                 .collect::<Vec<_>>()
         };
         let is_other = |kind| !CHAINED_KINDS.contains(&kind);
@@ -357,7 +363,7 @@ mod tests {
             Service, Status, Thresholds, Txn, TxnOp, Weights,
         },
         id::{CheckId, InstanceId, LeaseId, ServiceName},
-        stored::{ChainPart, ConfigEntry, PreparedQuery, ServiceSplit},
+        stored::{ChainPart, PreparedQuery, ServiceSplit},
         time::{Time, Ttl, WallTime},
     };
 

@@ -97,24 +97,25 @@ impl State {
             return Ok(Outcome::Stored(StoredDone::GuardFailed));
         }
         let changes_chains = config.changes_chains(&update.change);
-        let done = match &update.change {
-            ConfigChange::Set(entry) if before.is_some_and(|row| row.content == *entry) => {
+        let is_bounded = self.rules >= WORK_IS_BOUNDED && !matches!(update.change, ConfigChange::Restore(_));
+        let done = match update.change.entry() {
+            Some(entry) if before.is_some_and(|row| row.content == *entry) => {
                 return Ok(Outcome::Stored(StoredDone::Stored));
             }
-            ConfigChange::Set(_) if before.is_none() && config.rows.len() >= limits::CONFIG_ENTRIES_MAX => {
+            Some(_) if before.is_none() && config.rows.len() >= limits::CONFIG_ENTRIES_MAX => {
                 return Err(Rejection::too_many("config entries", limits::CONFIG_ENTRIES_MAX));
             }
-            ConfigChange::Set(entry) => {
+            Some(entry) => {
                 config.put(entry, w.index);
-                if changes_chains && self.rules >= WORK_IS_BOUNDED {
+                if changes_chains && is_bounded {
                     config.check_bounded_chains(&key)?;
                 } else if changes_chains {
                     config.check_chains(&key).map_err(Rejection::invalid)?;
                 }
                 StoredDone::Stored
             }
-            ConfigChange::Remove(_) if before.is_none() => return Ok(Outcome::Stored(StoredDone::Missing)),
-            ConfigChange::Remove(_) => {
+            None if before.is_none() => return Ok(Outcome::Stored(StoredDone::Missing)),
+            None => {
                 config.remove(&key);
                 if changes_chains && let Err(reason) = config.check_chains(&key) {
                     return Ok(Outcome::Stored(StoredDone::Needed(reason.into())));

@@ -42,7 +42,7 @@ impl State {
     ///
     /// # Errors
     /// The work exceeds [`limits::COMMAND_WORK_MAX`], or a discovery chain would exceed [`limits::CHAIN_TARGETS_MAX`].
-    /// Deletions, ends of leases and compactions are never refused.
+    /// Deletions, ends of leases, compactions and steps of a restore are never refused.
     pub fn check_work(&self, command: &Command) -> Result<Work, Rejection> {
         let mut counter = WorkCounter::new(self, limits::COMMAND_WORK_MAX);
         counter.command(command)?;
@@ -272,11 +272,14 @@ fn config_entry(state: &State, update: &ConfigUpdate) -> Result<u64, Rejection> 
     if !config.changes_chains(&update.change) {
         return Ok(rows);
     }
-    let ConfigChange::Set(entry) = &update.change else {
+    let Some(entry) = update.change.entry() else {
         // A removal isn't refused, and counting its chains would take as long as checking them.
         return Ok(limits::ENTRY_WORK_MAX);
     };
     let mut changed = config.clone();
     changed.put(entry, state.index);
-    Ok(rows + changed.count_chains(&entry.key())?.max(CHAIN_CHANGE))
+    match changed.count_chains(&entry.key()) {
+        Err(_) if matches!(update.change, ConfigChange::Restore(_)) => Ok(limits::ENTRY_WORK_MAX),
+        counted => Ok(rows + counted?.max(CHAIN_CHANGE)),
+    }
 }

@@ -77,10 +77,7 @@ impl ConfigEntries {
     /// True if a change may change a chain. Otherwise all chains compile as before.
     pub(crate) fn changes_chains(&self, change: &ConfigChange) -> bool {
         let key = change.key();
-        let after = match change {
-            ConfigChange::Set(entry) => Some(&entry.part),
-            ConfigChange::Remove(_) => None,
-        };
+        let after = change.entry().map(|entry| &entry.part);
         key.kind.is_in_chains() && self.part(key.kind, &key.name) != after
     }
 
@@ -104,25 +101,18 @@ impl ConfigEntries {
         check.exceeded.map_or(Ok(check.steps), Err)
     }
 
-    /// Checks that none of these changes, one after another, exceeds a limit on work or targets.
-    pub(crate) fn count_changes<'a>(
-        &self,
-        changes: impl Iterator<Item = &'a ConfigChange>,
-    ) -> Result<(), Rejection> {
+    /// True if one of these changes, made one after another, exceeds a limit on work or targets.
+    pub(crate) fn exceeds_limits<'a>(&self, mut changes: impl Iterator<Item = &'a ConfigChange>) -> bool {
         let mut config = self.clone();
-        for change in changes {
+        changes.any(|change| {
             let changes_chains = config.changes_chains(change);
-            match change {
-                ConfigChange::Remove(key) => drop(config.remove(key)),
-                ConfigChange::Set(entry) => {
-                    config.put(entry, Index(0));
-                    if changes_chains {
-                        config.count_chains(&entry.key())?;
-                    }
-                }
-            }
-        }
-        Ok(())
+            let Some(entry) = change.entry() else {
+                config.remove(&change.key());
+                return false;
+            };
+            config.put(entry, Index(0));
+            changes_chains && config.count_chains(&entry.key()).is_err()
+        })
     }
 
     fn run_bounded_check(&self, changed: &ConfigKey) -> (ChainCheck, Result<(), String>) {
@@ -299,7 +289,7 @@ mod tests {
             for change in changes {
                 let mut next = config.clone();
                 match &change {
-                    ConfigChange::Set(entry) => next.put(entry, Index(1)),
+                    ConfigChange::Set(entry) | ConfigChange::Restore(entry) => next.put(entry, Index(1)),
                     ConfigChange::Remove(key) => drop(next.remove(key)),
                 }
                 let compiled = SERVICES.iter().try_for_each(|service| next.compile(&options(service)).map(drop));

@@ -17,6 +17,7 @@ use crate::{
     limits,
     mesh::{ANY_SERVICE, Intention, MESH_RULES},
     outcome::Rejection,
+    rules::WORK_IS_BOUNDED,
     table::Table,
     tagged::tagged_fields,
     time::Ttl,
@@ -281,14 +282,25 @@ pub enum ConfigChange {
     Set(ConfigEntry),
     /// Remove an entry.
     Remove(ConfigKey),
+    /// Create or replace an entry from a snapshot. The limits on work and targets don't hold for it, because an earlier release
+    /// may have stored it. It needs the right to restore snapshots. Since rules 8.
+    Restore(ConfigEntry),
 }
 
 impl ConfigChange {
     /// Key of the entry.
     pub fn key(&self) -> ConfigKey {
         match self {
-            Self::Set(entry) => entry.key(),
+            Self::Set(entry) | Self::Restore(entry) => entry.key(),
             Self::Remove(key) => key.clone(),
+        }
+    }
+
+    /// Entry after the change. `None` for a removal.
+    pub(crate) fn entry(&self) -> Option<&ConfigEntry> {
+        match self {
+            Self::Set(entry) | Self::Restore(entry) => Some(entry),
+            Self::Remove(_) => None,
         }
     }
 
@@ -297,15 +309,13 @@ impl ConfigChange {
         match self {
             Self::Set(entry) if !entry.intentions.is_empty() => MESH_RULES,
             Self::Set(_) | Self::Remove(_) => 5,
+            Self::Restore(_) => WORK_IS_BOUNDED,
         }
     }
 
     /// True if the change makes the state grow. Then it is rejected when the quota is used up.
     pub(crate) fn grows(&self) -> bool {
-        match self {
-            Self::Set(_) => true,
-            Self::Remove(_) => false,
-        }
+        self.entry().is_some()
     }
 }
 
@@ -317,7 +327,7 @@ impl ConfigUpdate {
         }
         let ConfigKey { kind, name } = self.change.key();
         check_name("config entry name", &name)?;
-        let ConfigChange::Set(entry) = &self.change else {
+        let Some(entry) = self.change.entry() else {
             return Ok(());
         };
         if let Some(only) = kind.only_name()
@@ -504,10 +514,7 @@ impl ConfigEntries {
     /// Steps to update the derived table for a change.
     pub(crate) fn index_steps(&self, change: &ConfigChange) -> u64 {
         let before = self.get(&change.key()).map(|row| &row.content);
-        let after = match change {
-            ConfigChange::Set(entry) => Some(entry),
-            ConfigChange::Remove(_) => None,
-        };
+        let after = change.entry();
         let references = before.into_iter().chain(after).flat_map(ConfigEntry::references);
         LOOKUP * references.count() as u64
     }

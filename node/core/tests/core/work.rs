@@ -12,6 +12,7 @@ mod fixture;
 use spine_core::{
     Command, ConfigKind, Delete, GovernanceChange, Guard, KeyRange, Outcome, Query, ReadKeys, ReadTxn,
     Rejection, ResolvePreparedQuery, Revision, State, Status, Txn, TxnOp,
+    access::{Access, Need, Resource, needs},
     etcd::{KeyDelete, KeyOp, NestedTxn},
     limits,
     snapshot::{Header, Restore, chunks},
@@ -264,7 +265,7 @@ fn redirects_are_followed_once_for_all_chains() {
 }
 
 #[test]
-fn a_backup_beyond_the_limits_is_refused_before_its_first_step() {
+fn a_backup_beyond_the_limits_is_restored() {
     let saved = |targets| {
         let chain = [
             resolver("a", targets),
@@ -273,10 +274,25 @@ fn a_backup_beyond_the_limits_is_refused_before_its_first_step() {
         ];
         state_with(OLD_RULES, [protocol("http")].into_iter().chain(chain))
     };
-    let present = state_with(OLD_RULES + 1, []);
-    assert!(present.restoration(&saved(1)).is_ok());
-    let refusal = present.restoration(&saved(limits::CHAIN_TARGETS_MAX / 2)).err();
-    assert!(refusal.unwrap().to_string().contains("targets in all"));
+    let (within, beyond) = (saved(1), saved(limits::CHAIN_TARGETS_MAX / 2));
+    let mut state = state_with(OLD_RULES, []);
+    // Under older rules the leader would refuse a step, so none is made.
+    assert!(state.restoration(&within).is_ok());
+    let refusal = state.restoration(&beyond).err();
+    assert!(
+        matches!(refusal, Some(Rejection::RulesTooLow { .. })),
+        "{refusal:?}"
+    );
+
+    run(&mut state, [Command::RulesRaise(OLD_RULES + 1)]);
+    for command in state.restoration(&beyond).unwrap().commands() {
+        // The right to a service isn't enough to exceed the limits.
+        let need = Need::unnamed(Access::Write, Resource::Governance);
+        assert!(needs(command, &state).contains(&need));
+        state.check_work(command).unwrap();
+        run(&mut state, [command.clone()]);
+    }
+    assert_eq!(state.restoration(&beyond).unwrap().commands().count(), 0);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::{
     show,
 };
 
-/// `set KIND NAME [text=TEXT] [PART]`, or `remove KIND NAME`, with a guard. The parts are `protocol=P`, `routes=TO,…`,
+/// `set|restore KIND NAME [text=TEXT] [PART]`, or `remove KIND NAME`, with a guard. The parts are `protocol=P`, `routes=TO,…`,
 /// `splits=WEIGHT:TO,…`, and for a resolver `subsets=NAME:FILTER,…`, `default=SUBSET`, `redirect=TO`, `failover=SUBSET:TO,…` and
 /// `connect=D`. `TO` is `SERVICE/SUBSET@DATACENTER`.
 pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<ConfigUpdate, Box<dyn Error>> {
@@ -25,13 +25,17 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<ConfigUpdate, Bo
     let name = expand(pos(args)?);
     let guard = guard(args)?;
     let change = match change {
-        "set" => {
+        "set" | "restore" => {
             let mut entry = ConfigEntry::default();
             (entry.kind, entry.name) = (kind, name.into());
             entry.text = expand(args.take_key("text").unwrap_or("{}")).into();
             entry.part = part(kind, args)?;
             entry.intentions = super::mesh::intentions(args);
-            ConfigChange::Set(entry)
+            if change == "set" {
+                ConfigChange::Set(entry)
+            } else {
+                ConfigChange::Restore(entry)
+            }
         }
         "remove" => ConfigChange::Remove(ConfigKey::new(kind, &name)),
         other => return Err(format!("no change {other:?}").into()),
