@@ -220,6 +220,8 @@ pub const ENTRY_WORK_MAX: u64 = 500_000;
 pub const READ_TXN_WORK_MAX: u64 = 20_000_000;
 /// Greatest number of targets of the resolvers in a discovery chain, failover included. Since rules 8.
 pub const CHAIN_TARGETS_MAX: usize = 10_000;
+/// Greatest work of a discovery chain that may share its services with any number of other chains, in steps. Since rules 8.
+pub const SMALL_CHAIN_WORK_MAX: u64 = 500;
 /// Greatest length of a regular expression, in bytes. This limit and the next four are no rules: the server that gets a
 /// request checks them.
 pub const REGEX_BYTES_MAX: usize = 8 << 10;

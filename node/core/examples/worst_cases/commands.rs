@@ -562,13 +562,28 @@ pub(crate) fn template(number: usize) -> Command {
     Command::PreparedQuery(PreparedQueryUpdate::Create(query).into())
 }
 
-fn config_entries(f: &Fixture) -> [Case; 4] {
+/// Write of a config entry as the step of a restore, which may exceed the limits on work.
+fn restored(mut command: Command) -> Command {
+    if let Command::ConfigEntry(update) = &mut command
+        && let ConfigChange::Set(entry) = &update.change
+    {
+        update.change = ConfigChange::Restore(entry.clone());
+    }
+    command
+}
+
+fn config_entries(f: &Fixture) -> [Case; 5] {
+    let narrow = |n| {
+        let others = (1..limits::SMALL_CHAIN_WORK_MAX / 40).map(|at| format!("s{at}"));
+        router(&format!("r{n}"), others.chain([SERVICE.into()]))
+    };
+    let narrow_routers = (0..f.scaled(9_000)).map(narrow);
     let widest = |name: &str| {
         let others = (3..limits::CHAIN_NODES_MAX).map(|n| format!("s{n}"));
         router(name, others.chain([SERVICE.into()]).skip(1))
     };
     let routers = |count| {
-        let routers = (0..count).map(|n| widest(&format!("r{n}")));
+        let routers = (0..count).map(|n| restored(widest(&format!("r{n}"))));
         f.after(
             [protocol("http"), resolver(SERVICE, 0)]
                 .into_iter()
@@ -587,13 +602,22 @@ fn config_entries(f: &Fixture) -> [Case; 4] {
             (0..).map(|n| widest(&format!("r{n}"))),
         ),
         f.case(
-            "resolver with 6,000 targets behind 10 such routers",
-            routers(f.scaled(10)),
+            "resolver with 6,000 targets behind 7 such routers",
+            routers(f.scaled(7)),
             (0..).map(|n| resolver(SERVICE, f.scaled(6_000) - n)),
         ),
         f.case(
-            "removes a resolver behind 100 such routers",
+            "removes a resolver behind 100 such routers from a backup",
             routers(f.scaled(100)),
+            [removal.clone()],
+        ),
+        f.case(
+            "removes a resolver behind 9,000 routers with 12 routes",
+            f.after(
+                [protocol("http"), resolver(SERVICE, 0)]
+                    .into_iter()
+                    .chain(narrow_routers),
+            ),
             [removal],
         ),
         f.case(

@@ -1,4 +1,8 @@
 //! Check that the discovery chains still compile after a change of a config entry, and the count of its work.
+//!
+//! The removal of an entry checks all chains with its service, and is never refused for that work. So the work is bounded when
+//! it is stored: a write that makes a large chain also counts all chains that share a service with the changed ones. The number
+//! of entries bounds the work of the small chains, and their authors needn't care what others have stored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +23,9 @@ const SENDERS: [ConfigKind; 3] = [
     ConfigKind::ServiceSplitter,
     ConfigKind::ServiceResolver,
 ];
+
+/// Names of services, in lower case.
+type Services = BTreeSet<Arc<str>>;
 
 /// State of the check of several chains.
 #[derive(Default)]
@@ -53,7 +60,7 @@ impl ChainCheck {
         }
         self.refuse(work::too_much(
             limits::COMMAND_WORK_MAX,
-            "the discovery chains with this service have too many routes, splits and failover targets in all",
+            "the discovery chains with this service or its destinations have too many routes, splits and failover targets in all",
         ))
     }
 
@@ -126,20 +133,33 @@ impl ConfigEntries {
     }
 
     fn run_check(&self, changed: &ConfigKey, check: &mut ChainCheck) -> Result<(), String> {
-        for service in self.chains_with(changed, check)? {
-            self.check_chain(service, check)?;
+        let chains = if changed.kind == ConfigKind::ProxyDefaults {
+            let entries = SENDERS.into_iter().flat_map(|kind| self.of_kind(kind));
+            entries.map(|row| row.content.key().name).collect()
+        } else {
+            self.with_senders([changed.name.clone()].into(), check)?
+        };
+        // The search for chains also follows destinations that no chain uses.
+        let mut largest = LOOKUP * self.destinations_of(changed).count() as u64;
+        for service in &chains {
+            let before = check.steps;
+            self.check_chain(service.clone(), check)?;
+            largest = largest.max(check.steps - before);
+        }
+        if check.is_bounded && SENDERS.contains(&changed.kind) && largest > limits::SMALL_CHAIN_WORK_MAX {
+            let reached = self.with_destinations(chains.clone(), check)?;
+            for service in self.with_senders(reached, check)?.difference(&chains) {
+                if SENDERS.iter().any(|kind| self.part(*kind, service).is_some()) {
+                    self.check_chain(service.clone(), check)?;
+                }
+            }
         }
         Ok(())
     }
 
-    /// Services in whose chains an entry may be.
-    fn chains_with(&self, changed: &ConfigKey, check: &mut ChainCheck) -> Result<BTreeSet<Arc<str>>, String> {
-        if changed.kind == ConfigKind::ProxyDefaults {
-            let entries = SENDERS.into_iter().flat_map(|kind| self.of_kind(kind));
-            return Ok(entries.map(|row| row.content.key().name).collect());
-        }
-        let mut found = BTreeSet::from([changed.name.clone()]);
-        let mut open = vec![changed.name.clone()];
+    /// Adds the services in whose chains the given ones may be.
+    fn with_senders(&self, mut found: Services, check: &mut ChainCheck) -> Result<Services, String> {
+        let mut open: Vec<_> = found.iter().cloned().collect();
         while let Some(service) = open.pop() {
             for sender in SENDERS
                 .into_iter()
@@ -152,6 +172,31 @@ impl ConfigEntries {
             }
         }
         Ok(found)
+    }
+
+    /// Adds the services that may be in the chains of the given ones.
+    fn with_destinations(&self, mut found: Services, check: &mut ChainCheck) -> Result<Services, String> {
+        let mut open: Vec<_> = found.iter().cloned().collect();
+        while let Some(service) = open.pop() {
+            // The searches for its entries here, and for its senders later.
+            check.add(2 * LOOKUP)?;
+            for kind in SENDERS {
+                for destination in self.destinations_of(&ConfigKey::new(kind, &service)) {
+                    check.add(1)?;
+                    let name = Arc::<str>::from(destination.to_ascii_lowercase());
+                    if found.insert(name.clone()) {
+                        open.push(name);
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn destinations_of(&self, key: &ConfigKey) -> impl Iterator<Item = &Arc<str>> {
+        self.get(key)
+            .into_iter()
+            .flat_map(|row| row.content.destinations())
     }
 }
 

@@ -239,11 +239,36 @@ fn the_chains_of_one_change_have_a_bound_that_spares_removals() {
         .chain(routers)
         .collect();
     check_refusal(before.clone(), &resolver("a", 1), &limits::COMMAND_WORK_MAX);
-    let state = state_with(OLD_RULES + 1, before);
+    let mut state = state_with(OLD_RULES, before);
+    run(&mut state, [Command::RulesRaise(OLD_RULES + 1)]);
     let removal = ConfigChange::Remove(ConfigKey::new(ConfigKind::ServiceResolver, "a"));
     for command in [config(removal), protocol("grpc"), resolver("a", 0)] {
         state.check_work(&command).unwrap();
         result(&state, &command).unwrap();
+    }
+}
+
+#[test]
+fn few_large_chains_depend_on_one_entry() {
+    let wide = |name: &str, count| {
+        router(
+            name,
+            (1..count).map(|n| format!("{name}-{n}")).chain(["a".into()]),
+        )
+    };
+    let routers = (0..15).map(|n| wide(&format!("r{n}"), 990));
+    let before: Vec<_> = [protocol("http"), router("c", ["a".into(), "d".into()])]
+        .into_iter()
+        .chain(routers)
+        .collect();
+    check_refusal(before.clone(), &wide("b", 990), &limits::COMMAND_WORK_MAX);
+    // This entry doesn't refer to `a`, but makes a chain large that does.
+    check_refusal(before.clone(), &resolver("d", 990), &limits::COMMAND_WORK_MAX);
+
+    let state = state_with(OLD_RULES, before);
+    let small = usize::try_from(limits::SMALL_CHAIN_WORK_MAX / 40).unwrap();
+    for command in [wide("b", small), resolver("d", small), resolver("e", 990)] {
+        state.check_work(&command).unwrap();
     }
 }
 
