@@ -232,7 +232,7 @@ pub const REGEX_CLASSES_MAX: usize = 64;
 /// Greatest number of characters in the classes of a regular expression in which case is ignored. It is a little more than
 /// Unicode has.
 pub const REGEX_FOLDED_MAX: usize = 1_500_000;
-/// Greatest size of a compiled regular expression, in bytes. Each repetition of `\w` takes 50 KB.
+/// Greatest size of a compiled regular expression, in bytes. Each repetition of a class such as `\pL` takes up to 50 KB.
 pub const REGEX_COMPILED_BYTES_MAX: usize = 2 << 20;
 /// Greatest number of config entries.
 pub const CONFIG_ENTRIES_MAX: usize = bound(10_000, 5);

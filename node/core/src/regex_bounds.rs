@@ -4,13 +4,19 @@
 //! and where case is ignored each character of a class is folded: `(?i)\p{Any}` takes 5 ms. So the syntax tree is checked
 //! first.
 //!
+//! The classes `\w`, `\d` and `\s` and the boundary `\b` are those of Unicode, as they were for the expressions that 0.4.0 has
+//! stored. An expression that is too large with them, such as `\w{1,63}`, gets those of ASCII, as in Consul.
+//!
 //! No rule of the state machine may depend on this module, because releases differ in what they accept.
+
+use std::convert::Infallible;
 
 use regex::{Regex, RegexBuilder};
 use regex_syntax::{
     ast::{
         self, Ast, ClassSet, ClassSetItem, Flag, RepetitionKind,
         RepetitionRange::{AtLeast, Bounded, Exactly},
+        Span,
     },
     hir::{Class, ClassUnicodeRange, HirKind, translate::Translator},
 };
@@ -58,7 +64,7 @@ pub enum RegexError {
     TooMuchFolding,
     /// The expression exceeds [`limits::REGEX_COMPILED_BYTES_MAX`].
     #[error(
-        r"the compiled regular expression is larger than {} bytes; use fewer repetitions, or [0-9A-Za-z_] instead of \w",
+        r"the compiled regular expression is larger than {} bytes; use fewer repetitions, or ranges such as [a-z] instead of \pL",
         limits::REGEX_COMPILED_BYTES_MAX
     )]
     TooLarge,
@@ -108,6 +114,13 @@ fn check_tree(pattern: &str, has_unicode: bool) -> Result<(), RegexError> {
 /// # Errors
 /// The syntax is wrong, or the result is too large.
 pub fn compile_stored(pattern: &str) -> Result<Regex, RegexError> {
+    build(pattern).or_else(|error| match with_ascii_classes(pattern) {
+        Some(ascii) if error == RegexError::TooLarge && ascii != pattern => build(&ascii),
+        _ => Err(error),
+    })
+}
+
+fn build(pattern: &str) -> Result<Regex, RegexError> {
     let built = RegexBuilder::new(pattern)
         .size_limit(limits::REGEX_COMPILED_BYTES_MAX)
         .dfa_size_limit(MATCH_CACHE_BYTES)
@@ -116,6 +129,56 @@ pub fn compile_stored(pattern: &str) -> Result<Regex, RegexError> {
         regex::Error::CompiledTooBig(_) => RegexError::TooLarge,
         other => RegexError::Syntax(other.to_string()),
     })
+}
+
+/// Text of an expression with the meanings that `\w`, `\d`, `\s`, `\b` and their negations have in Go. `None` if the syntax
+/// is wrong.
+fn with_ascii_classes(pattern: &str) -> Option<String> {
+    let tree = ast::parse::Parser::new().parse(pattern).ok()?;
+    let Ok(spans) = ast::visit(&tree, Escapes(Vec::new()));
+    let (mut ascii, mut copied) = (String::new(), 0);
+    for Span { start, end } in spans {
+        ascii += &pattern[copied..start.offset];
+        ascii += match &pattern[start.offset..end.offset] {
+            r"\w" => "[0-9A-Za-z_]",
+            r"\W" => "[^0-9A-Za-z_]",
+            r"\d" => "[0-9]",
+            r"\D" => "[^0-9]",
+            r"\s" => r"[\t\n\f\r\x20]",
+            r"\S" => r"[^\t\n\f\r\x20]",
+            r"\b" => r"(?-u:\b)",
+            r"\B" => r"(?-u:\B)",
+            other => other,
+        };
+        copied = end.offset;
+    }
+    Some(ascii + &pattern[copied..])
+}
+
+/// Positions of the assertions and of the classes such as `\w` in an expression, from left to right.
+struct Escapes(Vec<Span>);
+
+impl ast::Visitor for Escapes {
+    type Output = Vec<Span>;
+    type Err = Infallible;
+
+    fn visit_pre(&mut self, tree: &Ast) -> Result<(), Infallible> {
+        if matches!(tree, Ast::ClassPerl(_) | Ast::Assertion(_)) {
+            self.0.push(*tree.span());
+        }
+        Ok(())
+    }
+
+    fn visit_class_set_item_pre(&mut self, item: &ClassSetItem) -> Result<(), Infallible> {
+        if let ClassSetItem::Perl(class) = item {
+            self.0.push(class.span);
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<Vec<Span>, Infallible> {
+        Ok(self.0)
+    }
 }
 
 /// Work that the syntax tree of an expression causes. The parser limits the depth of the recursion.

@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(&*query.resolved("x-web").target.service, "we");
 
         let repeats = limits::QUERY_REGEX_BYTES_MAX / 20_000;
-        query.template.as_mut().unwrap().regex = format!(r"\w{{{repeats}}}").into();
+        query.template.as_mut().unwrap().regex = format!(r"\pL{{{repeats}}}").into();
         assert!(query.check_regex().is_err());
     }
 

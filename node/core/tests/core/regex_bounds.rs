@@ -2,7 +2,7 @@
 
 use spine_core::{
     limits,
-    regex_bounds::{RegexError, check_for_proxy, compile},
+    regex_bounds::{RegexError, check_for_proxy, compile, compile_stored},
 };
 
 #[test]
@@ -15,6 +15,21 @@ fn ordinary_expressions_are_accepted() {
         ("", ""),
     ] {
         assert!(compile(pattern).unwrap().is_match(text), "{pattern}");
+    }
+}
+
+#[test]
+fn long_repetitions_have_the_ascii_classes_of_consul() {
+    for (pattern, matching, other) in [
+        (r"^\w{1,63}$", "web_1", "größe"),
+        (r"^[\w.-]{1,64}$", "web-1.eu", "web/1"),
+        (r"(?i)^x[^\W\d]{1,253}$", "Xa_B", "x1"),
+        (r"(?x) ^ \w{1,63} \s \S \D \W \\w $", r"a é٣é\w", "a\u{a0}é٣é\\w"),
+        (r"\b\w{2,63}\B", "éabc", "éabé"),
+    ] {
+        for regex in [compile(pattern).unwrap(), compile_stored(pattern).unwrap()] {
+            assert!(regex.is_match(matching) && !regex.is_match(other), "{pattern}");
+        }
     }
 }
 
@@ -70,7 +85,7 @@ fn length_classes_and_size_are_limited() {
         Some(RegexError::TooManyClasses)
     );
     assert_eq!(
-        refusal(format!(r"\w{{{}}}", limits::REGEX_COMPILED_BYTES_MAX / 20_000)),
+        refusal(format!(r"\pL{{{}}}", limits::REGEX_COMPILED_BYTES_MAX / 20_000)),
         Some(RegexError::TooLarge)
     );
     assert_eq!(refusal("(?:x{100}){1,100}".into()), Some(RegexError::TooLong));
