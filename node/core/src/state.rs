@@ -35,15 +35,16 @@ mod takeover;
 mod txn;
 mod work;
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
 use self::late::LateScalars;
+use self::session::Recalled;
 pub use self::{hold::Hold, restoration::Restoration};
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
-    access::{Governance, Needs, SecretHash, UserLogin},
+    access::{Governance, Need, Needs, SecretHash, UserLogin},
     audit::AuditTrail,
     catalog::{Catalog, Instance},
     change_log::ChangeLog,
@@ -210,14 +211,10 @@ impl State {
     }
 
     fn apply_request(&mut self, request: &Request, wall: WallTime) -> (Applied, Vec<Event>) {
-        let first_time = match request
-            .id
-            .as_ref()
-            .map(|id| self.recall(id, &request.authorization))
-        {
-            None | Some(Ok(None)) => Ok(()),
-            Some(Ok(Some(applied))) => return (applied, Vec::new()),
-            Some(Err(rejection)) => Err(rejection),
+        let (first_time, needs) = match self.recall(request) {
+            Ok(Recalled::Repeated(applied)) => return (applied, Vec::new()),
+            Ok(Recalled::New(needs)) => (Ok(()), needs),
+            Err(rejection) => (Err(rejection), None),
         };
         self.index = self.index.next();
         let mut w = Writer::new(self.index, self.time, wall);
@@ -225,8 +222,7 @@ impl State {
         // A request that the session check rejects isn't recorded and doesn't extend the session.
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
-        let needs = self.needs_to_keep(request);
-        let result = first_time.and_then(|()| self.dispatch(&mut w, request));
+        let result = first_time.and_then(|()| self.dispatch(&mut w, request, needs.as_deref()));
         if result.is_ok() {
             self.record_lease_users(request, &w.events);
         }
@@ -239,7 +235,8 @@ impl State {
         // The request may be a pulse that ended its own session.
         let remembers = |id: &&RequestId| admitted && self.sessions.rows.contains(&id.session);
         if let Some(id) = request.id.as_ref().filter(remembers) {
-            self.sessions.remember(id, &applied, needs);
+            let kept = needs.map(|needs| session::needs_to_keep(needs, &request.authorization));
+            self.sessions.remember(id, &applied, kept.unwrap_or_default());
             self.extend_session(id.session);
         }
         self.record(&w.events);
@@ -249,13 +246,21 @@ impl State {
         (applied, w.events)
     }
 
-    /// Calls the function that executes the command.
-    fn dispatch(&mut self, w: &mut Writer, request: &Request) -> Result<Outcome, Rejection> {
+    /// Calls the function that executes the command. `needs` are those of the command, if they are known already.
+    fn dispatch(
+        &mut self,
+        w: &mut Writer,
+        request: &Request,
+        needs: Option<&[Need]>,
+    ) -> Result<Outcome, Rejection> {
         let (command, author) = (&request.command, &request.authorization.author);
         command.check()?;
         self.admits(command)?;
         self.check_authorization(&request.authorization, || {
-            Needs::at_apply(author, self).command(command)
+            needs.map_or_else(
+                || Needs::at_apply(author, self).command(command).into(),
+                Cow::Borrowed,
+            )
         })?;
         self.check_key_owners(command)?;
         self.check_alarms(request)?;

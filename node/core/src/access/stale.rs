@@ -47,6 +47,15 @@ impl Governance {
         authorization: &Authorization,
         needs: impl FnOnce() -> Vec<Need>,
     ) -> Result<(), Stale> {
+        self.check_needs(authorization, needs)
+    }
+
+    /// The same for needs that may be borrowed.
+    pub(crate) fn check_needs<N: AsRef<[Need]>>(
+        &self,
+        authorization: &Authorization,
+        needs: impl FnOnce() -> N,
+    ) -> Result<(), Stale> {
         let Authorization {
             author,
             ranges,
@@ -70,7 +79,7 @@ impl Governance {
         let is_covered = |need: &Need| {
             !settings.content.mode.requires(need) || ranges.iter().any(|range| range.covers(need))
         };
-        if needs().iter().all(is_covered) {
+        if needs().as_ref().iter().all(is_covered) {
             Ok(())
         } else {
             Err(Stale::Needs)

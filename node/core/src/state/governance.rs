@@ -11,12 +11,12 @@ use crate::{
 
 impl State {
     /// Checks that the authorization of a request still holds.
-    pub(super) fn check_authorization(
+    pub(super) fn check_authorization<N: AsRef<[Need]>>(
         &self,
         authorization: &Authorization,
-        needs: impl FnOnce() -> Vec<Need>,
+        needs: impl FnOnce() -> N,
     ) -> Result<(), Rejection> {
-        let checked = self.governance.check_authorization(authorization, needs);
+        let checked = self.governance.check_needs(authorization, needs);
         checked.map_err(Rejection::StaleAuthorization)
     }
 

@@ -22,6 +22,15 @@ use crate::{
     writer::Writer,
 };
 
+/// Result of looking up a request in its session.
+pub(super) enum Recalled {
+    /// The request was applied before, with this outcome.
+    Repeated(Applied),
+    /// The request is new. It has its needs if they are stored with its outcome: a client may send any command under a used
+    /// number, with any of its credentials. A server only ever repeats the same request.
+    New(Option<Vec<Need>>),
+}
+
 impl State {
     /// Checks that a client has opened the session that a client names.
     ///
@@ -39,9 +48,14 @@ impl State {
     /// # Errors
     /// [`Rejection::UnknownSession`], so that the client opens one of its own.
     pub fn check_session_owner(&self, id: SessionId, author: &RequestAuthor) -> Result<(), Rejection> {
+        self.is_authors_session(id, author).map(drop)
+    }
+
+    /// True if a client's session is that of the author, and false if it is no client's. Fails for another client's.
+    fn is_authors_session(&self, id: SessionId, author: &RequestAuthor) -> Result<bool, Rejection> {
         match self.sessions.owner(id) {
-            None | Some(Owner::Cluster) => Ok(()),
-            Some(owner) if Owner::of(author, &self.governance).acts_for(owner) => Ok(()),
+            None | Some(Owner::Cluster) => Ok(false),
+            Some(owner) if Owner::of(author, &self.governance).acts_for(owner) => Ok(true),
             Some(_) => Err(Rejection::UnknownSession(id)),
         }
     }
@@ -56,40 +70,22 @@ impl State {
         needs
     }
 
-    /// Looks up the outcome of a request's first application. `None` if the request is new.
-    pub(super) fn recall(
-        &self,
-        id: &RequestId,
-        authorization: &Authorization,
-    ) -> Result<Option<Applied>, Rejection> {
-        if self.rules >= SESSIONS_HAVE_OWNERS {
-            self.check_session_owner(id.session, &authorization.author)?;
-        }
-        let applied = self.sessions.recall(id)?;
-        if applied.is_some() && !self.sessions.needs(id).is_empty() {
-            self.check_authorization(authorization, || self.sessions.needs(id).to_vec())?;
-        }
-        Ok(applied)
-    }
-
-    /// Needs that are stored with the outcome of a request. A client may send any command under a used number, with any
-    /// of its credentials. A server only ever repeats the same request.
-    pub(super) fn needs_to_keep(&self, request: &Request) -> Vec<Need> {
-        let is_clients = |id: RequestId| self.check_clients_session(id.session).is_ok();
-        if self.rules < SESSIONS_HAVE_OWNERS || !self.is_governed() || !request.id.is_some_and(is_clients) {
-            return Vec::new();
-        }
-        let needs = Needs::at_apply(&request.authorization.author, self).command(&request.command);
-        if codec::encoded_len(&needs) <= limits::SESSION_OUTCOME_BYTES_MAX as u64 {
-            return needs;
-        }
-        // The authorized intervals include all of the needs, and are usually few.
-        let need = |range: &AuthorizedRange| Need {
-            resource: range.resource,
-            names: NamePattern::of(range.names.clone()),
-            access: range.access,
+    /// Looks up a request in its session.
+    pub(super) fn recall(&self, request: &Request) -> Result<Recalled, Rejection> {
+        let Some(id) = &request.id else {
+            return Ok(Recalled::New(None));
         };
-        request.authorization.ranges.iter().map(need).collect()
+        let author = &request.authorization.author;
+        let is_clients = self.rules >= SESSIONS_HAVE_OWNERS && self.is_authors_session(id.session, author)?;
+        let Some(applied) = self.sessions.recall(id)? else {
+            let needs = || Needs::at_apply(author, self).command(&request.command);
+            return Ok(Recalled::New((is_clients && self.is_governed()).then(needs)));
+        };
+        let needs = self.sessions.needs(id);
+        if !needs.is_empty() {
+            self.check_authorization(&request.authorization, || needs)?;
+        }
+        Ok(Recalled::Repeated(applied))
     }
 
     pub(super) fn open_session(&mut self, w: &Writer, author: &RequestAuthor) -> Result<Outcome, Rejection> {
@@ -146,5 +142,83 @@ impl State {
         for (id, _) in rows.iter() {
             self.deadlines.clear(&DeadlineKey::Session(*id));
         }
+    }
+}
+
+/// Form in which the needs of a request are stored with its outcome.
+pub(super) fn needs_to_keep(needs: Vec<Need>, authorization: &Authorization) -> Vec<Need> {
+    if codec::encoded_len(&needs) <= limits::SESSION_OUTCOME_BYTES_MAX as u64 {
+        return needs;
+    }
+    // The authorized intervals include all of the needs, and are usually few.
+    let need = |range: &AuthorizedRange| Need {
+        resource: range.resource,
+        names: NamePattern::of(range.names.clone()),
+        access: range.access,
+    };
+    authorization.ranges.iter().map(need).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        access::{AccessSettings, Mode},
+        command::{Command, Guard, LeaseGrant, Put, Repeat},
+        id::{Index, LeaseId},
+        rules::RULES_KNOWN,
+        time::WallTime,
+        work::visits,
+    };
+
+    /// Rows that a client's request visits because it is numbered in a session of `opener`. Its needs name `keys` keys,
+    /// for which it isn't authorized.
+    fn visits_of_numbering(opener: Dialect, keys: usize) -> u64 {
+        let (mut state, lease) = (State::new(), LeaseId(1));
+        let put = |number: usize| {
+            Command::Put(Put {
+                key: number.to_string().into(),
+                value: "".into(),
+                flags: 0,
+                lease: Some(lease),
+                guard: Guard::Always,
+                repeat: Repeat::Write,
+            })
+        };
+        let (id, ttl) = (lease, Ttl::seconds(60));
+        let commands = [
+            Command::RulesRaise(RULES_KNOWN),
+            Command::LeaseGrant(LeaseGrant { id, ttl }),
+        ];
+        for command in commands.into_iter().chain((0..keys).map(put)) {
+            let (applied, _) = state.apply_request(&Request::internal(command), WallTime(0));
+            applied.result.unwrap();
+        }
+        let w = Writer::new(state.index, state.time, WallTime(0));
+        state.open_session(&w, &RequestAuthor::new(opener, None)).unwrap();
+        let settings = AccessSettings {
+            mode: Mode::Writes,
+            ..AccessSettings::default()
+        };
+        state.governance.set_settings(Index(0), settings);
+
+        let mut request = Request::internal(Command::LeaseRevoke(lease));
+        request.authorization = RequestAuthor::default().into();
+        let visited =
+            |request: &Request| visits::during(|| state.clone().apply_request(request, WallTime(0))).1;
+        let unnumbered = visited(&request);
+        request.id = Some(RequestId {
+            session: SessionId(w.index.0),
+            sequence: 1,
+            answered_up_to: 0,
+        });
+        visited(&request) - unnumbered
+    }
+
+    #[test]
+    fn needs_and_owner_of_a_numbered_request_are_looked_up_once() {
+        let visited = [Dialect::Consul, Dialect::Internal]
+            .map(|opener| [1, 2].map(|keys| visits_of_numbering(opener, keys)));
+        assert_eq!(visited, [[7, 7], [7, 7]]);
     }
 }
