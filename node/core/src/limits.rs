@@ -100,6 +100,9 @@ pub const DELETE_ARCHIVED_AT_ONCE_MAX: usize = bound(256, 4);
 /// Greatest number of deletions whose rows are not all in the history yet. A further deletion moves its rows there
 /// itself. The number is small because every read of keys looks at each of these deletions.
 pub const DELETIONS_UNARCHIVED_MAX: usize = bound(64, 2);
+/// Greatest number of keys of such a further deletion, since rules 8. A larger one leaves its rows to later entries all the
+/// same. Few of those can wait, because their rows count towards the quota.
+pub const DELETE_ARCHIVED_IN_BACKLOG_MAX: usize = bound(10_000, 6);
 /// Greatest number of requests in one entry.
 pub const ENTRY_REQUESTS_MAX: usize = 1_024;
 /// Greatest number of renewals in one entry.

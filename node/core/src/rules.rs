@@ -21,7 +21,7 @@
 //! | 5 | 0.4.0 | checks that a host agent runs; config entries, prepared queries and events; settings of the autopilot; keys restored from a snapshot |
 //! | 6 | 0.4.0 | the service mesh: proxies and intentions ([`MESH_RULES`](crate::mesh::MESH_RULES)), rotation and settings of its CA: [`Command::Ca`]; the mirror of another registry: [`Command::Mirror`] |
 //! | 7 | 0.4.0 | etcd's API: [`Command::NestedTxn`] with larger values, [`Command::Etcd`], changes of users; an entry without requests drops more old versions; a pulse ends fewer rows |
-//! | 8 | 0.5.0 | request sessions have owners: `SESSIONS_HAVE_OWNERS`; leases record their creators: `LEASES_HAVE_CREATORS`; needs name every row that a command affects: `NEEDS_FOLLOW_EFFECTS`; the failures of one service hold no other: `HOLDS_HAVE_A_SCOPE`; alias checks copy only texts that their author may read: `ALIASES_COPY_READABLE_TEXTS`; the work of a command has a limit, which spares restored config entries: `WORK_IS_BOUNDED`; actions of operators are audited: [`Command::Operation`]; the mirror's safeguards, confirmations and forced cutovers: `MIRROR_KEEPS_SAFEGUARDS` |
+//! | 8 | 0.5.0 | request sessions have owners: `SESSIONS_HAVE_OWNERS`; leases record their creators: `LEASES_HAVE_CREATORS`; needs name every row that a command affects: `NEEDS_FOLLOW_EFFECTS`; the failures of one service hold no other: `HOLDS_HAVE_A_SCOPE`; alias checks copy only texts that their author may read: `ALIASES_COPY_READABLE_TEXTS`; the work of a command has a limit, which spares restored config entries: `WORK_IS_BOUNDED`; very large deletions are always archived later: `LARGE_DELETIONS_ALWAYS_WAIT`; actions of operators are audited: [`Command::Operation`]; the mirror's safeguards, confirmations and forced cutovers: `MIRROR_KEEPS_SAFEGUARDS` |
 
 use crate::{
     command::{Command, Entry},
@@ -95,6 +95,9 @@ pub(crate) const ALIASES_COPY_READABLE_TEXTS: u32 = 8;
 
 /// First rules under which a command is refused if its [work](crate::work) exceeds a limit.
 pub(crate) const WORK_IS_BOUNDED: u32 = 8;
+
+/// First rules under which a very large deletion leaves its rows to later entries, however many other deletions wait.
+pub(crate) const LARGE_DELETIONS_ALWAYS_WAIT: u32 = 8;
 
 impl Entry {
     /// Rules that the entry raises and this release doesn't support. A server that applied the entry would diverge from

@@ -60,7 +60,9 @@ use crate::{
     limits,
     member::Liveness,
     outcome::{Applied, Outcome, Rejection},
-    rules::{CLIENT_COMMANDS_INTERPRETED, DELETES_ARCHIVE_LATER, SWEEP_FOLLOWS_WRITES},
+    rules::{
+        CLIENT_COMMANDS_INTERPRETED, DELETES_ARCHIVE_LATER, LARGE_DELETIONS_ALWAYS_WAIT, SWEEP_FOLLOWS_WRITES,
+    },
     secret::Secrets,
     stored::Stored,
     table::Table,
@@ -219,6 +221,7 @@ impl State {
         self.index = self.index.next();
         let mut w = Writer::new(self.index, self.time, wall);
         w.archives_later = self.rules >= DELETES_ARCHIVE_LATER;
+        w.extends_backlog = self.rules >= LARGE_DELETIONS_ALWAYS_WAIT;
         // A request that the session check rejects isn't recorded and doesn't extend the session.
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();

@@ -15,6 +15,8 @@ pub(crate) struct Writer {
     pub(crate) events: Vec<Event>,
     /// True if a deletion of many keys may leave the archiving of its rows to later entries.
     pub(crate) archives_later: bool,
+    /// True if a very large deletion may do so however many others wait.
+    pub(crate) extends_backlog: bool,
 }
 
 impl Writer {
@@ -25,6 +27,7 @@ impl Writer {
             wall,
             events: Vec::new(),
             archives_later: false,
+            extends_backlog: false,
         }
     }
 

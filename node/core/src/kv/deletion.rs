@@ -139,10 +139,9 @@ impl Kv {
     /// True if a deletion leaves the archiving of its rows to later entries. `count` is the number of its keys, and
     /// `newest` the index of their last change.
     pub(super) fn archives_later(&self, w: &Writer, count: usize, newest: Index) -> bool {
-        w.archives_later
-            && count > limits::DELETE_ARCHIVED_AT_ONCE_MAX
-            && newest < w.index
-            && self.deletions.len() < limits::DELETIONS_UNARCHIVED_MAX
+        let has_room = self.deletions.len() < limits::DELETIONS_UNARCHIVED_MAX
+            || (w.extends_backlog && count > limits::DELETE_ARCHIVED_IN_BACKLOG_MAX);
+        w.archives_later && count > limits::DELETE_ARCHIVED_AT_ONCE_MAX && newest < w.index && has_room
     }
 
     /// Deletes rows that were taken out of the table, all in one revision.
@@ -326,6 +325,34 @@ mod tests {
         assert!(kv.is_empty());
         assert_eq!(kv.unarchived(), MANY * limits::DELETIONS_UNARCHIVED_MAX);
         assert_eq!(kv.history.len(), 2 * MANY);
+    }
+
+    #[test]
+    fn a_very_large_deletion_past_the_limit_waits_since_rules_8() {
+        let (waiting, large) = (
+            limits::DELETIONS_UNARCHIVED_MAX,
+            limits::DELETE_ARCHIVED_IN_BACKLOG_MAX,
+        );
+        let mut state = State::new();
+        apply(&mut state, [Command::RulesRaise(7)]);
+        let sizes = std::iter::repeat_n(MANY, waiting).chain([large, large + 1]);
+        for (prefix, size) in sizes.enumerate() {
+            apply(&mut state, (0..size).map(|number| put(prefix, number)));
+        }
+        let keys_with_events = |mut state: State| {
+            let deletions = (0..waiting + 2).map(|prefix| Request::internal(Command::Delete(delete(prefix))));
+            let batch = state.apply(&Entry {
+                time: Time(0),
+                wall: WallTime(0),
+                requests: deletions.collect(),
+            });
+            assert!(state.kv().is_empty());
+            let changes = batch.events.iter().map(|event| &event.change);
+            changes.filter(|change| matches!(change, Change::Key(..))).count()
+        };
+        assert_eq!(keys_with_events(state.clone()), 2 * large + 1);
+        apply(&mut state, [Command::RulesRaise(8)]);
+        assert_eq!(keys_with_events(state), large);
     }
 
     #[test]
