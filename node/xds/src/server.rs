@@ -15,8 +15,9 @@ use spine_api::{
     native,
 };
 use spine_core::{
-    Dialect,
+    ConfigEntriesOfKind, Dialect,
     access::{Access, Need, Resource},
+    stored::ConfigKind,
 };
 use spine_proto::v1::{
     self,
@@ -119,7 +120,11 @@ impl Proxies for Server {
     ) -> Result<Response<v1::ListProxiesResponse>, Status> {
         let view = self.source.registry.consistent_view(&context(&call)).await?;
         view.require(Need::unnamed(Access::Read, Resource::Mesh))?;
-        Ok(Response::new(self.proxies.page(call.get_ref().from)))
+        // All kinds share one index.
+        let configured = view
+            .head(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter))?
+            .index;
+        Ok(Response::new(self.proxies.page(call.get_ref().from, configured)))
     }
 }
 

@@ -11,7 +11,7 @@ use spine_api::{
     mesh::settings::{self, HeaderChanges, LoadBalancer, Split, UpstreamSettings},
 };
 use spine_core::{
-    Endpoint, Status,
+    Endpoint, Interest, Status,
     stored::{
         ChainNode, ChainResolver, ChainSplit, ChainTarget, ConfigEntry, ConfigKey, ConfigKind,
         DiscoveryChain, StoredRow,
@@ -47,6 +47,8 @@ pub(crate) struct UpstreamConfig {
     /// Routers, splitters and resolvers of the chain.
     pub entries: BTreeMap<ConfigKey, Arc<StoredRow<ConfigEntry>>>,
     pub domain: TrustDomain,
+    /// Topics of all entries that were read or looked for. Two equal chains may have come through different redirects.
+    pub interest: Interest,
 }
 
 /// Instances of the services in a chain: their proxies for Envoy, and themselves for gRPC clients.

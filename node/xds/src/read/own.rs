@@ -13,7 +13,8 @@ use spine_api::{
     mesh::settings::{ServiceDefaults, UpstreamSettings},
 };
 use spine_core::{
-    ChainOf, Endpoint, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry, ServiceName, Topic, WallTime,
+    ChainOf, Endpoint, Index, IntentionsFor, Interest, MeshCa, OneConfigEntry, Query, ServiceName, Topic,
+    WallTime,
     access::{Access, Need, Resource},
     mesh::{ANY_SERVICE, Proxy},
     stored::{ChainOptions, ConfigEntry, ConfigKey, ConfigKind},
@@ -34,6 +35,9 @@ use crate::{
     resource::{Name, Snapshot},
     stream::ClientKind,
 };
+
+/// Number of config entries above which a stream waits for any entry. Each wait adds all of its topics to the hub.
+const WATCHED_ENTRIES: usize = 512;
 
 /// Resources of one client, and the upstreams that they were built for.
 pub(super) struct OwnPart {
@@ -75,11 +79,17 @@ impl OwnPart {
         let (mut snapshot, mut topics) = (self.snapshot.clone(), BTreeSet::from_iter(&self.interest));
         for (_, built) in &self.upstreams {
             snapshot.extend(&built.upstream.clusters);
-            topics.extend(&built.interest);
+            topics.extend(built.interest.iter().chain(&built.config.interest));
+        }
+        let is_entry = |topic: &Topic| matches!(topic, Topic::ConfigEntry(_));
+        let mut interest: Interest = topics.into_iter().cloned().collect();
+        if interest.iter().filter(|topic| is_entry(topic)).count() > WATCHED_ENTRIES {
+            interest.retain(|topic| !is_entry(topic));
+            interest.push(Topic::ConfigEntries);
         }
         Configuration {
             snapshot,
-            interest: topics.into_iter().cloned().collect(),
+            interest,
             valid_for: self
                 .renew_at
                 .map(|time| Duration::from_millis(time.0.saturating_sub(now.0))),
@@ -102,7 +112,7 @@ impl<'a> OwnReader<'a> {
         let part = OwnPart {
             snapshot: Snapshot::default(),
             upstreams: Vec::new(),
-            interest: vec![Topic::ConfigEntries, Topic::CaRoots, Topic::Governance],
+            interest: vec![Topic::CaRoots, Topic::Governance],
             index: Some(client.index()),
             renew_at: None,
         };
@@ -138,15 +148,9 @@ impl<'a> OwnReader<'a> {
         let inbound = Inbound {
             sidecar,
             proxy,
-            protocol: &self
-                .full
-                .ask(&ChainOf(options))?
-                .value
-                .chain
-                .unwrap_or_default()
-                .protocol,
+            protocol: &self.watch(&ChainOf(options))?.chain.unwrap_or_default().protocol,
             defaults: &defaults,
-            callers: &self.full.ask(&IntentionsFor(service.clone()))?.value,
+            callers: &self.watch(&IntentionsFor(service.clone()))?,
             domain: &domain,
         };
         inbound.add_to(&mut self.part.snapshot);
@@ -270,13 +274,20 @@ impl<'a> OwnReader<'a> {
         });
         let built = match ServiceName::parse(service) {
             Ok(_) if service == ANY_SERVICE => Err("wildcards are not supported".into()),
-            Ok(_) => shared.read(self.source, self.full)?,
+            Ok(_) => shared.read(self.source, self.full)?.inspect_err(|_| {
+                // A chain that doesn't compile is rare, and isn't cached with its topics.
+                self.part.interest.push(Topic::ConfigEntries);
+            }),
             Err(error) => Err(error.to_string()),
         };
         let readable = built.and_then(|built| {
             for service in built.services.iter().map(AsRef::as_ref).chain([service]) {
                 let need = Need::named(Access::Read, Resource::Service, service);
-                self.client.require(need).map_err(|error| error.to_string())?;
+                if let Err(error) = self.client.require(need) {
+                    // Another chain may lead to services that the client may read.
+                    self.part.interest.extend_from_slice(&built.config.interest);
+                    return Err(error.to_string());
+                }
             }
             Ok(built)
         });
@@ -292,19 +303,26 @@ impl<'a> OwnReader<'a> {
         }
     }
 
-    fn defaults(&self, service: &str) -> Result<ServiceDefaults, Error> {
+    fn defaults(&mut self, service: &str) -> Result<ServiceDefaults, Error> {
         Ok(self
             .entry(ConfigKind::ServiceDefaults, service, ServiceDefaults::of)?
             .unwrap_or_default())
     }
 
     fn entry<T>(
-        &self,
+        &mut self,
         kind: ConfigKind,
         name: &str,
         parse: fn(&ConfigEntry) -> T,
     ) -> Result<Option<T>, Error> {
-        let row = self.full.ask(&OneConfigEntry(ConfigKey::new(kind, name)))?.value;
+        let row = self.watch(&OneConfigEntry(ConfigKey::new(kind, name)))?;
         Ok(row.map(|row| parse(&row.content)))
+    }
+
+    /// Asks a query, and makes the part depend on its topics. Every read of config entries must pass here.
+    fn watch<Q: Query>(&mut self, query: &Q) -> Result<Q::Value, Error> {
+        let answer = self.full.ask(query)?;
+        self.part.interest.extend(answer.interest);
+        Ok(answer.value)
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use spine_api::{Error, View};
 use spine_core::{
-    ChainOf, Index, Interest, MeshEndpoints, OneConfigEntry, ServiceHealth, ServiceName, Topic, Ttl,
+    Answer, ChainOf, Index, Interest, MeshEndpoints, OneConfigEntry, ServiceHealth, ServiceName, Ttl,
     stored::{ChainNode, ChainOptions, ConfigKey, ConfigKind},
 };
 
@@ -40,7 +40,7 @@ pub(super) struct BuiltUpstream {
     pub services: BTreeSet<Arc<str>>,
     /// Topics of these instances.
     pub interest: Interest,
-    config: Arc<UpstreamConfig>,
+    pub config: Arc<UpstreamConfig>,
 }
 
 impl UpstreamCache {
@@ -82,9 +82,7 @@ impl SharedUpstream {
         let mut newest = self.newest.lock();
         let config = match &*newest {
             Some((built, index)) if *index >= view.index() => return Ok(Ok(built.clone())),
-            Some((built, index)) if view.is_quiet(&[Topic::ConfigEntries, Topic::CaRoots], *index) => {
-                built.config.clone()
-            }
+            Some((built, index)) if view.is_quiet(&built.config.interest, *index) => built.config.clone(),
             Some(_) | None => match self.config(view, &source.datacenter)? {
                 Ok(config) => config.into(),
                 Err(problem) => return Ok(Err(problem)),
@@ -115,7 +113,11 @@ impl SharedUpstream {
             protocol: (!settings.protocol.is_empty()).then(|| settings.protocol.as_str().into()),
             connect_timeout: settings.connect_timeout_ms.map(|millis| Ttl(millis.into())),
         };
-        let mut found = view.ask(&ChainOf(options))?.value;
+        let Answer {
+            value: mut found,
+            interest,
+            ..
+        } = view.ask(&ChainOf(options))?;
         for node in found.chain.iter().flat_map(|chain| chain.nodes.values()) {
             if let ChainNode::Splitter { service, .. } = node {
                 let key = ConfigKey::new(ConfigKind::ServiceSplitter, service);
@@ -135,6 +137,7 @@ impl SharedUpstream {
             chain,
             entries,
             domain,
+            interest,
         }))
     }
 

@@ -38,6 +38,8 @@ enum Event<R> {
     Changed,
     Recheck,
     Deadline,
+    /// The list of proxies needs a newer index.
+    Listed,
 }
 
 impl<R: WireRequest> Connection<R> {
@@ -91,7 +93,7 @@ impl<R: WireRequest> Connection<R> {
                 Event::Closed => return Ok(None),
                 Event::Changed => self.read(&self.view())?,
                 Event::Recheck => self.check_again()?,
-                Event::Deadline => {}
+                Event::Deadline | Event::Listed => {}
             }
         }
     }
@@ -110,6 +112,7 @@ impl<R: WireRequest> Connection<R> {
             request = self.requests.message() => request?.map_or(Event::Closed, Event::Request),
             () = sleep_until(self.renewal.unwrap_or(deadline)), if self.renewal.is_some() => Event::Changed,
             () = sleep_until(deadline) => Event::Deadline,
+            () = self.row.outdated.notified() => Event::Listed,
         };
         if !is_changed && let Some(index) = ticket.quiet_through() {
             self.index = index;

@@ -4,21 +4,32 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use spine_api::Error;
+use spine_core::Index;
 use spine_proto::v1::{ListProxiesResponse, ProxyStatus};
+use tokio::sync::Notify;
 
 use super::Observer;
 use crate::limits;
 
 pub(super) struct ConnectedProxies {
-    /// Streams in the order in which they were opened. One that isn't authorized yet has no status.
-    rows: Mutex<BTreeMap<u64, Option<ProxyStatus>>>,
+    /// Streams in the order in which they were opened.
+    rows: Mutex<BTreeMap<u64, ListedStream>>,
     observer: Arc<dyn Observer>,
+}
+
+#[derive(Default)]
+struct ListedStream {
+    /// `None` until the client is authorized.
+    status: Option<ProxyStatus>,
+    outdated: Arc<Notify>,
 }
 
 /// Row of one stream, which is removed when this is dropped.
 pub(super) struct ProxyRow {
     list: Arc<ConnectedProxies>,
     number: u64,
+    /// Asks the stream to update its acknowledged index.
+    pub outdated: Arc<Notify>,
 }
 
 impl ConnectedProxies {
@@ -38,23 +49,34 @@ impl ConnectedProxies {
             });
         }
         let number = rows.last_key_value().map_or(0, |(last, _)| last + 1);
-        rows.insert(number, None);
+        let outdated = rows.entry(number).or_default().outdated.clone();
         self.observer.streams(rows.len());
         Ok(ProxyRow {
             list: self.clone(),
             number,
+            outdated,
         })
     }
 
-    pub(super) fn page(&self, from: u64) -> ListProxiesResponse {
+    /// Lists streams. `configured` is the index of the last change of a config entry.
+    ///
+    /// A stream sleeps through entries that don't concern it, but `spine split --wait` waits until all have passed the index of
+    /// one. So the listed streams that are behind it are woken, and the next list shows their new index.
+    pub(super) fn page(&self, from: u64, configured: Index) -> ListProxiesResponse {
         let rows = self.rows.lock();
         let mut listed = rows
             .range(from..)
-            .filter_map(|(number, status)| Some((number, status.as_ref()?)));
-        let page = listed.by_ref().take(limits::PROXIES_PAGE_MAX);
+            .filter_map(|(number, row)| Some((number, row.status.as_ref()?, &row.outdated)));
+        let mut proxies = Vec::new();
+        for (_, status, outdated) in listed.by_ref().take(limits::PROXIES_PAGE_MAX) {
+            if status.pending.is_empty() && status.acknowledged_index < configured.0 {
+                outdated.notify_one();
+            }
+            proxies.push(status.clone());
+        }
         ListProxiesResponse {
-            proxies: page.map(|(_, status)| status.clone()).collect(),
-            next: listed.next().map(|(number, _)| *number),
+            proxies,
+            next: listed.next().map(|(number, ..)| *number),
         }
     }
 }
@@ -62,7 +84,12 @@ impl ConnectedProxies {
 impl ProxyRow {
     pub(super) fn update(&self, change: impl FnOnce(&mut ProxyStatus)) {
         let mut rows = self.list.rows.lock();
-        change(rows.entry(self.number).or_default().get_or_insert_default());
+        change(
+            rows.entry(self.number)
+                .or_default()
+                .status
+                .get_or_insert_default(),
+        );
     }
 }
 

@@ -13,3 +13,4 @@ mod scripts;
 mod server;
 mod suspects;
 mod transport;
+mod waking;

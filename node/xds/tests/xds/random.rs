@@ -67,6 +67,50 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Changes of config entries, with those that concern a client only through other entries.
+fn config_step() -> impl Strategy<Value = Step> {
+    let called = || select(&["api", "db", "cache"][..]);
+    let entries = prop_oneof![
+        4 => entry(),
+        2 => (called(), called()).prop_map(|(name, to)| redirect(name, to)),
+        1 => (called(), called())
+            .prop_map(|(name, to)| json!({"Kind": "service-resolver", "Name": name, "Failover": {"*": {"Service": to}}})),
+        1 => (called(), called()).prop_map(|(name, to)| {
+            let route = json!({"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"Service": to}});
+            json!({"Kind": "service-router", "Name": name, "Routes": [route]})
+        }),
+        1 => (called(), called())
+            .prop_map(|(name, to)| json!({"Kind": "service-splitter", "Name": name, "Splits": [{"Weight": 100, "Service": to}]})),
+        1 => (select(&["web", "*"][..]), select(&["db", "*"][..]))
+            .prop_map(|(name, from)| json!({"Kind": "service-intentions", "Name": name, "Sources": [{"Name": from, "Action": "deny"}]})),
+        1 => select(&["tcp", "http", "grpc"][..])
+            .prop_map(|protocol| json!({"Kind": "proxy-defaults", "Config": {"protocol": protocol}})),
+    ];
+    let path = "/v1/config/(service-(splitter|resolver|router)/(api|db|cache)|service-(defaults|intentions)/web|ingress-gateway/front)";
+    prop_oneof![
+        4 => entries.prop_map(Step::Configure),
+        1 => path.prop_map(|path| Step::Call("DELETE", path)),
+    ]
+}
+
+fn redirect(name: &str, to: &str) -> Value {
+    json!({"Kind": "service-resolver", "Name": name, "Redirect": {"Service": to}})
+}
+
+/// Plays steps, and the last one when all streams are idle. So nothing but that step can wake them.
+fn play_with_idle_streams(mut steps: Vec<Step>) {
+    let last = steps.len() - 1;
+    steps.splice(last..last, [Step::Wait, Step::Wait, Step::Wait]);
+    let instances = ["api-1", "db-2", "cache-3"].map(|id| Step::Register(id.into()));
+    play(
+        instances
+            .into_iter()
+            .chain(steps)
+            .map(|step| (step, 50))
+            .collect(),
+    );
+}
+
 /// Plays steps. After each, the clients take the given number of responses.
 fn play(steps: Vec<(Step, usize)>) {
     let mut server = TestServer::new();
@@ -167,6 +211,31 @@ fn endpoints_in_use_are_not_removed() {
     ]);
 }
 
+/// The chain of `api` stays the same when it begins to pass `cache`, but depends on that service from then on.
+#[test]
+fn a_service_between_two_redirects_is_watched() {
+    let redirects = [
+        ("hop", "db"),
+        ("cache", "db"),
+        ("api", "hop"),
+        ("hop", "cache"),
+        ("cache", "other"),
+    ];
+    play_with_idle_streams(
+        redirects
+            .map(|(name, to)| Step::Configure(redirect(name, to)))
+            .into(),
+    );
+}
+
+#[test]
+fn the_providers_of_a_gateway_are_watched() {
+    let provider = |issuer| json!({"Kind": "jwt-provider", "Name": "id", "Issuer": issuer, "JSONWebKeySet": {"Local": {"JWKS": "eyJrZXlzIjpbXX0="}}});
+    let route = json!({"Name": "api", "JWT": {"Providers": [{"Name": "id"}]}});
+    let front = json!({"Kind": "ingress-gateway", "Name": "front", "Listeners": [{"Port": 80, "Protocol": "http", "Services": [route]}]});
+    play_with_idle_streams([provider("a"), front, provider("b")].map(Step::Configure).into());
+}
+
 proptest! {
     // `PROPTEST_RNG_SEED` and `PROPTEST_CASES` give other histories.
     #![proptest_config(ProptestConfig {
@@ -178,5 +247,10 @@ proptest! {
     #[test]
     fn all_histories_end_in_the_same_configuration(steps in vec((step(), 0..6_usize), 1..25)) {
         play(steps);
+    }
+
+    #[test]
+    fn idle_streams_miss_no_config_entry(steps in vec(config_step(), 1..8)) {
+        play_with_idle_streams(steps);
     }
 }
