@@ -1,6 +1,8 @@
 //! Threads for requests that compile something: regular expressions, filters and long discovery chains. That may take a
 //! second, for which the threads that serve all clients must not wait.
 
+use std::sync::{Arc, LazyLock};
+
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use spine_core::{
@@ -11,18 +13,58 @@ use spine_core::{
 use tokio::{sync::Semaphore, task::JoinError};
 
 use crate::{
-    read::Read,
+    access::{Demand, precheck},
+    limits::COSTLY_REQUESTS_MAX,
     registry::{Context, Error, Registry},
 };
 
 /// Number of requests that compile at the same time. With a second one, a slow request doesn't stop all others.
 const THREADS: usize = 2;
 
-static TURNS: Semaphore = Semaphore::const_new(THREADS);
+static COMPILING: LazyLock<WorkQueue> =
+    LazyLock::new(|| WorkQueue::new("requests that compile something", THREADS));
 
 /// Runs `work` on another thread, once it is its turn. Callers check the sender's rights first.
-pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    run_in_turn(TURNS.acquire().await, work).await
+///
+/// # Errors
+/// [`Error::Overloaded`] if the queue is full.
+pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    COMPILING.run(work).await
+}
+
+/// Bounded queue of requests for a few threads.
+#[derive(Debug)]
+pub(crate) struct WorkQueue {
+    /// Name of the requests in an error.
+    what: &'static str,
+    /// One permit for each request that waits or runs.
+    places: Semaphore,
+    threads: Arc<Semaphore>,
+}
+
+impl WorkQueue {
+    pub(crate) fn new(what: &'static str, threads: usize) -> Self {
+        Self {
+            what,
+            places: Semaphore::new(COSTLY_REQUESTS_MAX),
+            threads: Arc::new(Semaphore::new(threads)),
+        }
+    }
+
+    /// Runs `work` on another thread, once it is its turn.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`] if the queue is full.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let _place = self.places.try_acquire().map_err(|_| Error::Overloaded {
+            what: self.what.into(),
+            limit: COSTLY_REQUESTS_MAX as u64,
+        })?;
+        Ok(run_in_turn(self.threads.clone().acquire_owned().await, work).await)
+    }
 }
 
 /// Runs `work` on another thread. `turn` is a permit, which is held until the work ends, even if its request is cancelled.
@@ -51,8 +93,8 @@ pub(crate) async fn config_entry<T: Send + 'static>(
         || Need::unnamed(Access::Write, Resource::Mesh),
         |key| key.write_need(),
     );
-    registry.consistent_view(cx).await?.require(need)?;
-    Ok(run(move || decode(&json)).await)
+    precheck(registry, cx, &Demand::Right(need)).await?;
+    run(move || decode(&json)).await
 }
 
 fn config_key(json: &[u8]) -> Option<ConfigKey> {

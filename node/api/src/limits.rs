@@ -89,12 +89,17 @@ pub const SHARED_BYTES_MAX: usize = 64 << 20;
 pub const PRINCIPALS_CACHED_MAX: usize = 16_384;
 /// Length of a JWT in bytes. The headers of a request aren't longer either.
 pub const JWT_BYTES_MAX: usize = 16 << 10;
-/// Public keys of one auth method. Each may be tried for an unknown JWT.
+/// Public keys of one auth method.
 pub const ISSUER_KEYS_MAX: usize = 64;
+/// Keys that are tried for one JWT: those that fit its algorithm and its key id. A forged JWT costs a signature check for each.
+pub const JWT_KEYS_TRIED_MAX: usize = 8;
 /// Credentials for which a server fetches keys in the background at the same time.
 pub const PREPARED_MAX: usize = 16;
 /// Reads with `?cached` that the Consul API remembers.
 pub const CACHED_READS_MAX: usize = 4_096;
+/// Requests in the queue for compiling, including those that run. Requests with costly filters have a second queue of this
+/// length.
+pub const COSTLY_REQUESTS_MAX: usize = 1_024;
 /// Regular expressions in the routes of one config entry.
 pub const ROUTE_REGEXES_MAX: usize = 1_000;
 /// Regular expressions in the filters of all subsets of one config entry.

@@ -188,6 +188,7 @@ impl Registry for Local {
                 result: Ok(Outcome::Renewed(vec![renewed])),
             });
         }
+        state.check_work(&command)?;
         let applied = self.apply(Request {
             authorization,
             id: cx.request,

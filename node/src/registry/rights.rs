@@ -55,14 +55,15 @@ impl NodeRegistry {
 
     /// Does the same for a read.
     pub(super) async fn prepare_read(&self, cx: &Context) {
-        let Some(credential) = &cx.credential else { return };
+        if cx.credential.is_none() {
+            return;
+        }
         let state = self.hub.newest();
         match state.governance().settings().content.mode {
             Mode::Open => {}
             // Only some reads need a credential, such as those of secrets. An issuer that is down must not stop the others,
             // so the wait is short, and the fetch continues in the background.
             Mode::Writes => {
-                self.access.begin_to_prepare(&state, &credential.0);
                 // The read itself needs time, too.
                 let left = cx.deadline.saturating_duration_since(Instant::now());
                 let _ = timeout(KEYS_AWAITED_FOR.min(left / 2), self.prepare(cx)).await;

@@ -101,7 +101,7 @@ async fn filter(call: &Call, name: &str) -> Result<Arc<str>, Failure> {
         return Ok(text);
     }
     let check = move || regex_bounds::compile(&text).map(|_| text);
-    let checked = crate::compiling::run(check).await;
+    let checked = crate::compiling::run(check).await?;
     checked.map_err(|error| Failure::bad_request(format!("Invalid {name} filter: {error}")))
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::{HeaderMap, StatusCode};
 use serde::Serialize;
 use spine_core::{
-    AllPreparedQueries, Command, ExecutePreparedQuery, GovernanceStatus, OnePreparedQuery, Outcome,
+    AllPreparedQueries, Command, Dialect, ExecutePreparedQuery, GovernanceStatus, OnePreparedQuery, Outcome,
     PreparedQuery, PreparedQueryUpdate, Query, Rejection, ResolvePreparedQuery, StoredDone, TokenBySecret,
     access::{Access, Mode, Need, Resource},
     limits::QUERY_NAME_BYTES_MAX,
@@ -24,7 +24,12 @@ use super::{
     session,
     wire::{EndpointWire, session_text},
 };
-use crate::{access::hash_secret, compiling, read::Read, registry::Consistency};
+use crate::{
+    access::{Demand, hash_secret},
+    compiling,
+    read::Read,
+    registry::Context,
+};
 
 pub(in crate::consul) static ROUTES: &[Route] = route_table! {
     "/v1/query/" GET get, POST create, PUT update, DELETE delete;
@@ -120,6 +125,11 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
     struct ExplanationWire {
         query: PreparedQueryWire,
     }
+    // The query itself checks the right only after it has compiled the template.
+    if let Some(template) = uncompiled_template(call, name)? {
+        let need = Need::named(Access::Read, Resource::Query, &template);
+        call.precheck(&Demand::Right(need)).await?;
+    }
     let found = call.query_apart(ResolvePreparedQuery(name.into())).await?;
     let Some(row) = found.value else {
         return check_name(name).map(|()| not_found(found.headers));
@@ -128,6 +138,24 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
         query: PreparedQueryWire::from(&row),
     };
     Ok(call.json(&explanation).with_all(found.headers))
+}
+
+/// Name of the template that answers to an id or a name, if its regular expression isn't compiled yet.
+fn uncompiled_template(call: &Call, asked: &str) -> Result<Option<Arc<str>>, Failure> {
+    let view = call.registry().newest_view(&Context::new(Dialect::Internal));
+    if !view.is_large(&ResolvePreparedQuery(asked.into())) {
+        return Ok(None);
+    }
+    if let Some(row) = view.ask(&OnePreparedQuery(asked.into()))?.value {
+        return Ok(Some(row.content.name.clone()));
+    }
+    let rows = view.ask(&AllPreparedQueries)?.value;
+    let templates = rows.iter().filter(|row| row.content.template.is_some());
+    let answering = templates.map(|row| &row.content.name).filter(|name| {
+        let start = asked.get(..name.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(name))
+    });
+    Ok(answering.max_by_key(|name| name.len()).cloned())
 }
 
 fn check_name(name: &str) -> Result<(), Failure> {
@@ -235,10 +263,9 @@ async fn definition(call: &Call, id: &str, body: PreparedQueryWire) -> Result<Pr
     {
         return Ok(query);
     }
-    let cx = call.context(Consistency::Linearizable);
-    let view = call.registry().consistent_view(&cx).await?;
-    view.require(Need::named(Access::Write, Resource::Query, &query.name))?;
-    let checked = compiling::run(move || query.check_regex().map(|()| query)).await;
+    let need = Need::named(Access::Write, Resource::Query, &query.name);
+    call.precheck(&Demand::Right(need)).await?;
+    let checked = compiling::run(move || query.check_regex().map(|()| query)).await?;
     checked.map_err(Failure::bad_request)
 }
 
@@ -248,7 +275,7 @@ impl Call {
         let requested = self.requested_view(&|view| view.head(&query)).await?;
         let view = requested.view.clone();
         let answer = if view.is_large(&query) {
-            compiling::run(move || view.ask(&query)).await?
+            compiling::run(move || view.ask(&query)).await??
         } else {
             view.ask(&query)?
         };

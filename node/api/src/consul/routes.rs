@@ -261,7 +261,7 @@ async fn handle_costly(
     let reply = if filter.is_costly() && UNSHARED_LISTS.contains(&route.path) {
         let (dialect, runtime) = (call.dialect.clone(), tokio::runtime::Handle::current());
         let list = move || runtime.block_on(handler(call));
-        dialect.answers.filter(Box::new(list)).await?
+        dialect.answers.filter(Box::new(list)).await??
     } else {
         handler(call).await?
     };

@@ -30,7 +30,8 @@ use super::{
 };
 use crate::{
     access::RightsId,
-    compiling, limits,
+    compiling::{self, WorkQueue},
+    limits,
     read::Read,
     registry::{Consistency, Error},
     view::View,
@@ -145,7 +146,7 @@ pub(super) struct SharedResponses {
     /// Limits how many long responses are created at the same time.
     making: Arc<Semaphore>,
     /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
-    filtering: Arc<Semaphore>,
+    filtering: WorkQueue,
 }
 
 /// Responses in two generations. When the young generation is full it replaces the old one, which drops the
@@ -163,7 +164,7 @@ impl Default for SharedResponses {
         Self {
             recent: Mutex::default(),
             making: Arc::new(Semaphore::new(half_of_the_processors())),
-            filtering: Arc::new(Semaphore::new(half_of_the_processors())),
+            filtering: WorkQueue::new("requests with costly filters", half_of_the_processors()),
         }
     }
 }
@@ -211,9 +212,12 @@ impl SharedResponses {
         compiling::run_in_turn(self.making.clone().acquire_owned().await, response).await
     }
 
-    /// Compiles or evaluates a costly filter in the same way.
-    pub(super) async fn filter<T: Send + 'static>(&self, work: Box<dyn FnOnce() -> T + Send>) -> T {
-        compiling::run_in_turn(self.filtering.clone().acquire_owned().await, work).await
+    /// Compiles or evaluates a costly filter in the same way, unless too many others wait for that.
+    pub(super) async fn filter<T: Send + 'static>(
+        &self,
+        work: Box<dyn FnOnce() -> T + Send>,
+    ) -> Result<T, Error> {
+        self.filtering.run(work).await
     }
 }
 
@@ -309,7 +313,7 @@ impl Call {
                 Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
             };
             let reply = if has_costly_filter {
-                answers.filter(Box::new(make)).await?
+                answers.filter(Box::new(make)).await??
             } else if is_large {
                 answers.make(Box::new(make)).await?
             } else {

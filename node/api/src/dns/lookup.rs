@@ -34,10 +34,16 @@ pub(super) struct Lookup<'a> {
     pub(super) items_max: usize,
     /// Number from which the order of the instances follows.
     pub(super) order: u64,
+    /// True if this thread may compile the template of a prepared query.
+    pub(super) may_compile: bool,
 }
 
 /// Answer of the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of an answer"
+)]
 pub(super) struct Found {
     /// True if the name exists.
     pub(super) exists: bool,
@@ -48,6 +54,8 @@ pub(super) struct Found {
     pub(super) is_cut: bool,
     /// True if others may know the name.
     pub(super) is_foreign: bool,
+    /// True if there is no answer before a template is compiled.
+    pub(super) needs_compiling: bool,
 }
 
 /// Record of an answer, and those that a client needs to use it.
@@ -127,6 +135,16 @@ impl Lookup<'_> {
             datacenter: self.settings.datacenter.clone(),
             wall: self.view.wall(),
         };
+        if self.view.is_large(&query) {
+            // Checks the credential, and compiles nothing.
+            self.view.head(&query)?;
+            if !self.may_compile {
+                return Ok(Found {
+                    needs_compiling: true,
+                    ..Found::default()
+                });
+            }
+        }
         let Some(execution) = self.view.ask(&query)?.value else {
             return Ok(Found::default());
         };

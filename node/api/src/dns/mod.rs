@@ -9,7 +9,7 @@
 //! | `consul` | SOA and NS |
 //! | `….in-addr.arpa`, `….ip6.arpa` | the node or the service with an address (PTR) |
 //!
-//! [`Dns::answer`] takes the bytes of a message and returns those of the answer. It needs no socket and never waits: it
+//! [`Dns::try_answer`] takes the bytes of a message and returns those of the answer. It needs no socket and never waits: it
 //! reads the newest state that this server has applied. `question.rs` reads names, `lookup.rs` asks the registry, and
 //! `encode.rs` makes the answer fit.
 
@@ -48,6 +48,7 @@ use self::{
     question::Question,
 };
 use crate::{
+    compiling,
     limits::DNS_ALIASES_MAX,
     read::Read,
     registry::{Consistency, Context, Error, Registry},
@@ -100,40 +101,66 @@ impl Dns {
         }
     }
 
-    /// Answers a message. Takes any bytes.
+    /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that serves other
+    /// clients calls [`try_answer`](Self::try_answer) instead.
     pub fn answer(&self, message: &[u8], transport: Transport) -> Reply {
+        self.reply(message, transport, true)
+            .unwrap_or_else(|| unavailable(message))
+    }
+
+    /// Answers a message unless that would compile a template. Then [`answer_in_turn`](Self::answer_in_turn) answers it.
+    pub fn try_answer(&self, message: &[u8], transport: Transport) -> Option<Reply> {
+        self.reply(message, transport, false)
+    }
+
+    /// Answers a message on one of the threads for compiling. If too many requests wait for them, the answer is `SERVFAIL`.
+    pub async fn answer_in_turn(self: Arc<Self>, message: &[u8], transport: Transport) -> Reply {
+        let copy = message.to_vec();
+        let reply = compiling::run(move || self.answer(&copy, transport)).await;
+        reply.unwrap_or_else(|_| unavailable(message))
+    }
+
+    /// `None` if a template must be compiled, and this thread may not do that.
+    fn reply(&self, message: &[u8], transport: Transport, may_compile: bool) -> Option<Reply> {
         let (request, mut response) = match message::begin(message) {
             Ok(both) => both,
-            Err(reply) => return reply,
+            Err(reply) => return Some(reply),
         };
         response.metadata.recursion_available = self.settings.has_recursors;
         let limits = Limits::of(&request, transport, self.settings.truncate);
         let code = match message::question(&request) {
             Err(code) => code,
-            Ok(query) => match self.find(query.name(), query.query_type(), limits) {
+            Ok(query) => match self.find(query.name(), query.query_type(), limits, may_compile) {
+                Some(Ok(found)) if found.needs_compiling => return None,
                 Some(Ok(found)) if !(found.is_foreign && self.settings.has_recursors) => {
-                    return match found.alias(query.query_type()) {
+                    return Some(match found.alias(query.query_type()) {
                         Some(target) if self.settings.has_recursors => {
                             let question = alias::question(target.clone(), query.query_type());
                             Reply::Resolve(Box::new(Unresolved::new(question, response, found, limits)))
                         }
                         Some(_) | None => Reply::Answer(encode::found(response, found, limits)),
-                    };
+                    });
                 }
                 Some(Err(error)) => response_code(&error),
-                _ if self.settings.has_recursors => return Reply::Recurse,
+                _ if self.settings.has_recursors => return Some(Reply::Recurse),
                 _ => ResponseCode::Refused,
             },
         };
         response.metadata.response_code = code;
-        Reply::Answer(encode::bytes(&response))
+        Some(Reply::Answer(encode::bytes(&response)))
     }
 
     /// Finds the records of a name. If it is an alias of another name that is answered here, those of that one follow.
     /// `None` if the name isn't in a domain that is answered here.
-    fn find(&self, name: &Name, wanted: RecordType, limits: Limits) -> Option<Result<Found, Error>> {
+    fn find(
+        &self,
+        name: &Name,
+        wanted: RecordType,
+        limits: Limits,
+        may_compile: bool,
+    ) -> Option<Result<Found, Error>> {
         let question = Question::of(name, wanted, &self.settings)?;
-        let mut found = match self.look_up(question, wanted, limits) {
+        let mut found = match self.look_up(question, wanted, limits, may_compile) {
             Ok(found) => found,
             Err(error) => return Some(Err(error)),
         };
@@ -142,7 +169,8 @@ impl Dns {
             let is_new = |target: &&Name| found.items.iter().all(|item| item.answer.name != **target);
             let target = found.alias(wanted).filter(is_new);
             let next = target.and_then(|target| Question::of(target, wanted, &self.settings));
-            match next.map(|question| self.look_up(question, wanted, limits)) {
+            match next.map(|question| self.look_up(question, wanted, limits, may_compile)) {
+                Some(Ok(next)) if next.needs_compiling => return Some(Ok(next)),
                 Some(Ok(next)) if !next.items.is_empty() => found.items.extend(next.items),
                 // The alias itself is an answer, too.
                 Some(_) | None => break,
@@ -151,7 +179,13 @@ impl Dns {
         Some(Ok(found))
     }
 
-    fn look_up(&self, question: Question, wanted: RecordType, limits: Limits) -> Result<Found, Error> {
+    fn look_up(
+        &self,
+        question: Question,
+        wanted: RecordType,
+        limits: Limits,
+        may_compile: bool,
+    ) -> Result<Found, Error> {
         let cx = Context {
             credential: self.settings.credential.clone(),
             consistency: Consistency::Stale,
@@ -168,6 +202,7 @@ impl Dns {
             wanted,
             items_max: limits.items,
             order: self.answered.fetch_add(1, Ordering::Relaxed),
+            may_compile,
         };
         lookup.run(&question.subject)
     }

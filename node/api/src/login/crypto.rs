@@ -76,6 +76,15 @@ impl PublicKey {
         }
     }
 
+    /// True if the key is of the algorithm's kind, and on its curve.
+    pub(super) fn fits(&self, algorithm: Algorithm) -> bool {
+        match self {
+            Self::RsaDer(_) | Self::Rsa { .. } => algorithm.rsa().is_some(),
+            Self::Ecdsa(point) => matches!((algorithm.0, point.len()), ("ES256", 65) | ("ES384", 97)),
+            Self::Ed25519(_) => algorithm.0 == "EdDSA",
+        }
+    }
+
     /// True if the key has signed a message. A key of another kind than the algorithm's never has.
     pub(super) fn has_signed(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         let verified = match self {

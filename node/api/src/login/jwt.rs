@@ -7,8 +7,16 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 use spine_core::WallTime;
 
-use super::{Identity, crypto::Algorithm, keys::KeySet, method::JwtConfig};
-use crate::{access::IdentityError, limits::JWT_BYTES_MAX};
+use super::{
+    Identity,
+    crypto::Algorithm,
+    keys::KeySet,
+    method::{JwtConfig, KeySource},
+};
+use crate::{
+    access::IdentityError,
+    limits::{JWT_BYTES_MAX, JWT_KEYS_TRIED_MAX},
+};
 
 type Claims = Map<String, Value>;
 
@@ -71,42 +79,39 @@ pub(super) fn origin(token: &str) -> Result<(String, Option<String>), IdentityEr
 /// Verifies a JWT, and returns its holder.
 ///
 /// # Errors
-/// The first reason not to accept it. Without a valid signature nothing else of the token is judged.
+/// The first reason not to accept it. The signature is checked last, because that costs most.
 pub(super) fn verify(
     config: &JwtConfig,
     keys: &KeySet,
     token: &str,
     now: WallTime,
 ) -> Result<Identity, IdentityError> {
-    let claims = signed_claims(config, keys, token)?;
+    let parts = Parts::parse(token)?;
+    let algorithm = algorithm(config, &parts.header)?;
+    let claims = &parts.claims;
     if let Some(issuer) = config.issuer()
         && claims.get("iss").and_then(Value::as_str) != Some(issuer)
     {
         return Err(unacceptable("its issuer isn't the one of the auth method"));
     }
-    check_audience(config, &claims)?;
-    let (not_before, expires) = validity(config, &claims)?;
+    check_audience(config, claims)?;
+    let (not_before, expires) = validity(config, claims)?;
     if now >= expires {
         return Err(IdentityError::Expired);
     }
     if now < not_before {
         return Err(IdentityError::NotYetValid);
     }
+    check_signature(config, keys, algorithm, &parts)?;
     Ok(Identity {
         not_before: Some(not_before),
         expires: Some(expires),
-        ..identity(config, &Value::Object(claims))?
+        ..identity(config, &Value::Object(parts.claims))?
     })
 }
 
-/// Claims of a token that one of the keys has signed.
-fn signed_claims(config: &JwtConfig, keys: &KeySet, token: &str) -> Result<Claims, IdentityError> {
-    let Parts {
-        header,
-        claims,
-        message,
-        signature,
-    } = Parts::parse(token)?;
+/// Algorithm of a header that the auth method accepts.
+fn algorithm(config: &JwtConfig, header: &Header) -> Result<Algorithm, IdentityError> {
     let algorithm = Algorithm::named(&header.alg).filter(|algorithm| config.algorithms.contains(algorithm));
     let Some(algorithm) = algorithm else {
         let text = format!("the auth method doesn't allow the algorithm {:?}", header.alg);
@@ -115,9 +120,25 @@ fn signed_claims(config: &JwtConfig, keys: &KeySet, token: &str) -> Result<Claim
     if header.crit.is_some() {
         return Err(unacceptable("it has an extension that isn't supported"));
     }
-    let mut keys = keys.candidates(header.kid.as_deref());
-    if keys.any(|key| key.has_signed(algorithm, message.as_bytes(), &signature)) {
-        Ok(claims)
+    Ok(algorithm)
+}
+
+fn check_signature(
+    config: &JwtConfig,
+    keys: &KeySet,
+    algorithm: Algorithm,
+    parts: &Parts<'_>,
+) -> Result<(), IdentityError> {
+    let id = parts.header.kid.as_deref();
+    // Static keys have no ids. Their number is limited when the auth method is written.
+    let fitting = keys.candidates(algorithm, id).count();
+    if fitting > JWT_KEYS_TRIED_MAX && matches!(config.source, KeySource::Remote(_)) {
+        return Err(IdentityError::Unacceptable(format!(
+            "{fitting} keys of its issuer fit it, and at most {JWT_KEYS_TRIED_MAX} are tried; the JWT and the keys need a kid"
+        )));
+    }
+    if keys.has_signed(algorithm, id, parts.message, &parts.signature) {
+        Ok(())
     } else {
         Err(unacceptable("no key of its issuer has signed it"))
     }

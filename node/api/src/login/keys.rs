@@ -1,16 +1,21 @@
 //! Public keys of issuers: from the configuration of an auth method, or fetched and kept.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 use url::Url;
 
 use super::{
     LoginHost, LoginRequest,
-    crypto::PublicKey,
+    crypto::{Algorithm, PublicKey},
     key_format::{Jwk, from_pem},
     method::{JwtConfig, KeyAddress, KeySource},
 };
@@ -23,6 +28,8 @@ const USED_FOR: Duration = Duration::from_hours(1);
 /// Shortest time between two attempts to fetch the same keys. Otherwise tokens with invented key ids would make a server ask
 /// the issuer all the time.
 const RETRIED_AFTER: Duration = Duration::from_secs(10);
+/// Forged JWTs that one set of keys remembers.
+const FORGED_KEPT: usize = 256;
 
 /// Names of the Kubernetes API inside its own cluster.
 const OWN_KUBERNETES: [&str; 3] = [
@@ -32,8 +39,13 @@ const OWN_KUBERNETES: [&str; 3] = [
 ];
 
 /// Public keys of an issuer.
-#[derive(Clone, Debug, Default)]
-pub(super) struct KeySet(Vec<Key>);
+#[derive(Debug, Default)]
+pub(super) struct KeySet {
+    keys: Vec<Key>,
+    /// Hashes of recent JWTs that none of the keys has signed. A request is authorized several times, and by each auth method
+    /// of its issuer.
+    forged: Mutex<HashSet<[u8; 32]>>,
+}
 
 #[derive(Clone, Debug)]
 struct Key {
@@ -42,6 +54,13 @@ struct Key {
 }
 
 impl KeySet {
+    fn new(keys: Vec<Key>) -> Self {
+        Self {
+            keys,
+            forged: Mutex::default(),
+        }
+    }
+
     /// Keys in PEM format.
     pub(super) fn from_pem(keys: &[String]) -> Result<Self, IdentityError> {
         if keys.len() > ISSUER_KEYS_MAX {
@@ -59,7 +78,7 @@ impl KeySet {
             })?;
             Ok(Key { id: None, key })
         });
-        Ok(Self(keys.collect::<Result<_, _>>()?))
+        Ok(Self::new(keys.collect::<Result<_, _>>()?))
     }
 
     /// Keys of a JWKS document. Those of an unknown kind, and those for encryption, are left out.
@@ -77,24 +96,57 @@ impl KeySet {
                 id: key.kid,
             })
         });
-        Some(Self(keys.take(ISSUER_KEYS_MAX).collect()))
+        Some(Self::new(keys.take(ISSUER_KEYS_MAX).collect()))
     }
 
     /// Position of the first key that no supported algorithm can use.
     pub(super) fn first_unsupported(&self) -> Option<usize> {
-        self.0.iter().position(|key| !key.key.is_supported())
+        self.keys.iter().position(|key| !key.key.is_supported())
     }
 
-    /// Keys that may have signed a token with this key id.
-    pub(super) fn candidates(&self, id: Option<&str>) -> impl Iterator<Item = &PublicKey> {
-        let fits = move |key: &&Key| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
-        self.0.iter().filter(fits).map(|key| &key.key)
+    /// Keys that may have signed a token with this algorithm and key id.
+    pub(super) fn candidates(
+        &self,
+        algorithm: Algorithm,
+        id: Option<&str>,
+    ) -> impl Iterator<Item = &PublicKey> {
+        let has_id = move |key: &&Key| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
+        let keys = self.keys.iter().filter(has_id).map(|key| &key.key);
+        keys.filter(move |key| key.fits(algorithm))
+    }
+
+    /// True if one of the candidates has signed a token. `algorithm` and `id` are those of the header in `message`.
+    pub(super) fn has_signed(
+        &self,
+        algorithm: Algorithm,
+        id: Option<&str>,
+        message: &str,
+        signature: &[u8],
+    ) -> bool {
+        // With the hash of the message, no byte can move between it and the signature.
+        let hash = Sha256::new()
+            .chain_update(Sha256::digest(message))
+            .chain_update(signature);
+        let hash: [u8; 32] = hash.finalize().into();
+        if self.forged.lock().contains(&hash) {
+            return false;
+        }
+        let mut keys = self.candidates(algorithm, id);
+        let is_signed = keys.any(|key| key.has_signed(algorithm, message.as_bytes(), signature));
+        if !is_signed {
+            let mut forged = self.forged.lock();
+            if forged.len() >= FORGED_KEPT {
+                forged.clear();
+            }
+            forged.insert(hash);
+        }
+        is_signed
     }
 
     fn has(&self, id: Option<&str>) -> bool {
         id.is_none()
             || self
-                .0
+                .keys
                 .iter()
                 .any(|key| key.id.is_none() || key.id.as_deref() == id)
     }
@@ -111,7 +163,7 @@ pub(super) struct Keys {
 struct Fetched {
     newest: Mutex<Option<(Arc<KeySet>, Instant)>>,
     /// Last attempt. The lock is held while one is under way, so that many requests cause a single one.
-    attempt: tokio::sync::Mutex<Option<(Instant, String)>>,
+    attempt: Arc<tokio::sync::Mutex<Option<(Instant, String)>>>,
 }
 
 impl Keys {
@@ -165,7 +217,7 @@ impl Keys {
         if let Some(keys) = entry.usable(REFRESHED_AFTER).filter(is_enough) {
             return Ok(keys);
         }
-        let mut attempt = entry.attempt.lock().await;
+        let mut attempt = entry.attempt.clone().lock_owned().await;
         // Another request may have fetched them in the meantime.
         if let Some(keys) = entry.usable(REFRESHED_AFTER).filter(is_enough) {
             return Ok(keys);
@@ -174,17 +226,25 @@ impl Keys {
             .as_ref()
             .is_none_or(|(at, _)| at.elapsed() >= RETRIED_AFTER);
         if is_due {
-            let error = match self.fetch(address).await {
-                Ok(keys) => {
-                    *entry.newest.lock() = Some((Arc::new(keys), Instant::now()));
-                    String::new()
-                }
-                Err(error) => {
-                    tracing::warn!(url = %address.url, "can't fetch the keys of an auth method: {error}");
-                    error
-                }
-            };
-            *attempt = Some((Instant::now(), error));
+            let (host, address, entry) = (self.host.clone(), address.clone(), entry.clone());
+            // Other requests wait for this fetch, so it must continue if this request is cancelled.
+            let fetch = tokio::spawn(async move {
+                let error = match Self::fetch(&*host, &address).await {
+                    Ok(keys) => {
+                        *entry.newest.lock() = Some((Arc::new(keys), Instant::now()));
+                        String::new()
+                    }
+                    Err(error) => {
+                        tracing::warn!(url = %address.url, "can't fetch the keys of an auth method: {error}");
+                        error
+                    }
+                };
+                *attempt = Some((Instant::now(), error));
+                attempt
+            });
+            attempt = fetch
+                .await
+                .map_err(|error| IdentityError::Unavailable(error.to_string()))?;
         }
         let error = attempt
             .as_ref()
@@ -206,15 +266,15 @@ impl Keys {
         fetched.entry(address.clone()).or_default().clone()
     }
 
-    async fn fetch(&self, address: &KeyAddress) -> Result<KeySet, String> {
+    async fn fetch(host: &dyn LoginHost, address: &KeyAddress) -> Result<KeySet, String> {
         // By default, Kubernetes shows its keys only to service accounts. No other issuer may get the server's token.
         let bearer = if is_own_kubernetes(&address.url) {
-            self.host.kubernetes_token()?
+            host.kubernetes_token()?
         } else {
             None
         };
         let get = |url: Url| {
-            self.host.send(LoginRequest {
+            host.send(LoginRequest {
                 url,
                 ca: address.ca.clone(),
                 bearer: bearer.clone(),
@@ -287,4 +347,27 @@ fn keys_of_provider(provider: &Url, configuration: &[u8]) -> Result<Url, String>
 
 fn unavailable(url: &Url, error: &str) -> IdentityError {
     IdentityError::Unavailable(format!("no keys from {url}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use ring::signature::{Ed25519KeyPair, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn a_forged_token_is_checked_once_until_many_others_were() {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
+        let (algorithm, signature) = (Algorithm::named("EdDSA").unwrap(), pair.sign(b"a"));
+        let mut keys = KeySet::default();
+        assert!(!keys.has_signed(algorithm, None, "a", signature.as_ref()));
+        // Only a second check would find this key.
+        let key = PublicKey::Ed25519(pair.public_key().as_ref().to_vec());
+        keys.keys.push(Key { id: None, key });
+        assert!(!keys.has_signed(algorithm, None, "a", signature.as_ref()));
+        for number in 0..FORGED_KEPT {
+            assert!(!keys.has_signed(algorithm, None, &number.to_string(), b""));
+        }
+        assert!(keys.has_signed(algorithm, None, "a", signature.as_ref()));
+    }
 }

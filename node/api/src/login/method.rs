@@ -12,7 +12,7 @@ use super::{
     crypto::{ALGORITHMS, Algorithm},
     keys::KeySet,
 };
-use crate::access::IdentityError;
+use crate::{access::IdentityError, limits::JWT_KEYS_TRIED_MAX};
 
 /// Leeway for a missing `exp` or `nbf`, in milliseconds, as in Consul.
 const CLAIM_LEEWAY: u64 = 150_000;
@@ -145,11 +145,20 @@ impl JwtConfig {
                  provider could use it here. Set it to the claim \"aud\" of the JWTs that are meant for this cluster",
             ));
         }
-        if let KeySource::Static(keys) = &self.source
-            && let Some(at) = keys.first_unsupported()
-        {
+        let KeySource::Static(keys) = &self.source else {
+            return Ok(());
+        };
+        if let Some(at) = keys.first_unsupported() {
             return Err(invalid(&format!(
                 "JWTValidationPubKeys[{at}] is on an unsupported curve; use P-256, P-384, Ed25519 or RSA"
+            )));
+        }
+        let has_too_many =
+            |algorithm: &Algorithm| keys.candidates(*algorithm, None).count() > JWT_KEYS_TRIED_MAX;
+        if self.algorithms.iter().any(has_too_many) {
+            return Err(invalid(&format!(
+                "JWTValidationPubKeys has more than {JWT_KEYS_TRIED_MAX} keys for one algorithm, and each is tried for \
+                 every JWT; remove old keys, or set JWKSURL"
             )));
         }
         Ok(())

@@ -2,15 +2,21 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use serde_json::{Map, Value, json};
-use spine_api::{Context, Read, Registry, limits};
-use spine_core::{Dialect, MatchingIntentions, access::Mode, limits::QUERY_NAME_BYTES_MAX};
+use spine_api::{Context, Read, Registry, consul::router as consul_router, limits, local::Local};
+use spine_core::{
+    Command, Dialect, GovernanceChange, MatchingIntentions, NodeName, ResolvePreparedQuery,
+    access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet},
+    limits::{CHAIN_TARGETS_MAX, QUERY_NAME_BYTES_MAX},
+};
 use tower::ServiceExt;
 
-use crate::governance::Governed;
+use crate::{consul::settings, governance::Governed};
 
 async fn send(server: &Governed, method: &str, path: &str, body: &Value) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path);
@@ -64,6 +70,105 @@ async fn nothing_is_compiled_without_the_right() {
             assert_eq!(send(&server, method, path, &body).await.0, status, "{body}");
         }
     }
+}
+
+#[tokio::test]
+async fn explain_compiles_no_template_without_the_right_to_it() {
+    let server = Governed::start(Mode::Open, false).await;
+    send(&server, "POST", "/v1/query", &template("x-", "x-(.*)")).await;
+    let (_, created) = send(&server, "POST", "/v1/query", &template("x-hidden-", "-(.*)")).await;
+    let created: Value = serde_json::from_str(&created).unwrap();
+    server.token("reader", "").await;
+    let mut policy = Policy::default();
+    (policy.id, policy.name) = ("reader".into(), "reader".into());
+    let rule = Rule {
+        resource: Resource::Query,
+        names: NamePattern::Exact("x-".into()),
+        access: Access::Read,
+    };
+    policy.rules = RuleSet::new([rule]).unwrap();
+    server.change(GovernanceChange::SetPolicy(policy)).await;
+    let mut settings = AccessSettings::default();
+    settings.mode = Mode::All;
+    server.change(GovernanceChange::SetSettings(settings)).await;
+
+    let view = server.local.newest_view(&Context::new(Dialect::Internal));
+    for (name, expected) in [
+        ("X-Hidden-web", StatusCode::FORBIDDEN),
+        (created["ID"].as_str().unwrap(), StatusCode::FORBIDDEN),
+        ("x-web", StatusCode::OK),
+    ] {
+        let (status, _, text, _) = server
+            .get(&format!("/v1/query/{name}/explain"), Some("reader"))
+            .await;
+        assert_eq!(status, expected, "{name}: {text}");
+        let is_compiled = !view.is_large(&ResolvePreparedQuery(name.into()));
+        assert_eq!(is_compiled, expected == StatusCode::OK, "{name}");
+    }
+}
+
+#[test]
+fn a_limited_number_of_costly_filters_wait() {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .max_blocking_threads(1)
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        let server = Governed::start(Mode::Open, false).await;
+        // No filter is compiled while this occupies the only thread.
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        let get = || server.get("/v1/catalog/nodes?filter=Node+matches+queued", None);
+        let mut waiting = Vec::new();
+        for _ in 0..limits::COSTLY_REQUESTS_MAX {
+            let mut request = Box::pin(get());
+            assert!(futures::poll!(&mut request).is_pending());
+            waiting.push(request);
+            // A task that never yields uses up its budget, and then everything is pending.
+            tokio::task::yield_now().await;
+        }
+        let (status, _, text, _) = get().await;
+        assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
+        assert_eq!(
+            text,
+            "too many requests with costly filters: at most 1024 at once"
+        );
+        drop((waiting, release));
+        assert_eq!(get().await.0, StatusCode::OK);
+    });
+}
+
+#[tokio::test]
+async fn too_much_work_is_refused_under_rules_that_would_apply_it() {
+    let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
+    let server = Governed {
+        router: consul_router(local.clone(), settings()),
+        local,
+    };
+    server.apply(Command::RulesRaise(7)).await;
+    set(
+        &server,
+        json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}),
+    )
+    .await;
+    for name in ["web", "db"] {
+        let targets: Vec<_> = (0..CHAIN_TARGETS_MAX / 2)
+            .map(|n| json!({"Service": format!("{name}{n}")}))
+            .collect();
+        set(
+            &server,
+            json!({"Kind": "service-resolver", "Name": name, "Failover": {"*": {"Targets": targets}}}),
+        )
+        .await;
+    }
+    let both =
+        json!({"Kind": "service-router", "Name": "web", "Routes": [{"Destination": {"Service": "db"}}]});
+    let (status, text) = send(&server, "PUT", "/v1/config", &both).await;
+    assert!(
+        !status.is_success() && text.contains(&format!(" {CHAIN_TARGETS_MAX} ")),
+        "{status} {text}"
+    );
 }
 
 #[tokio::test]

@@ -292,6 +292,38 @@ fn with_instances(count: usize) -> Script {
 }
 
 #[test]
+fn a_template_is_compiled_in_turn_and_once() {
+    let script = with_instances(1);
+    let template = r#"{"Name": "of-", "Template": {"Type": "name_prefix_match", "Regexp": "of-(.*)"},
+                       "Service": {"Service": "${match(1)}"}}"#;
+    let alias = r#"{"Node": "alias", "Address": "of-web.query.consul"}"#;
+    for (method, path, body) in [
+        ("POST", "/v1/query", template),
+        ("PUT", "/v1/catalog/register", alias),
+    ] {
+        let request = Request::builder().method(method).uri(path).body(Body::from(body));
+        let response = script
+            .runtime
+            .block_on(script.http.clone().oneshot(request.unwrap()));
+        assert!(response.unwrap().status().is_success());
+    }
+    let question = |name| request(name, RecordType::A).to_vec().unwrap();
+    let (direct, by_alias) = (question("of-web.query.consul."), question("alias.node.consul."));
+    let dns = Arc::new(script.dns);
+    for message in [&direct, &by_alias, &direct] {
+        assert_eq!(dns.try_answer(message, Transport::Udp), None);
+    }
+    let first = script
+        .runtime
+        .block_on(dns.clone().answer_in_turn(&direct, Transport::Udp));
+    assert!(
+        shown(&first).contains("of-web.query.consul. 0 IN A "),
+        "{first:?}"
+    );
+    assert_eq!(dns.try_answer(&direct, Transport::Udp), Some(first));
+}
+
+#[test]
 fn an_answer_is_as_long_as_client_and_transport_allow() {
     let script = with_instances(600);
     let ask = |kind, edns: Option<u16>, transport| {

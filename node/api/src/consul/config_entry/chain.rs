@@ -123,7 +123,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
         Ok(reply.with_all(requested.headers(found.index, &call.registry().status())))
     };
     if is_large {
-        compiling::run(respond).await
+        compiling::run(respond).await?
     } else {
         respond()
     }

@@ -33,7 +33,7 @@ impl RequestFilter {
     /// Compiles the regular expressions of a filter on another thread.
     ///
     /// # Errors
-    /// There are some, and the sender may read nothing.
+    /// There are some, and the sender may read nothing, or too many filters wait.
     pub(crate) async fn prepare(call: &Call, text: &str) -> Result<Self, Failure> {
         let compiled = match tokens_of(text) {
             Ok((tokens, texts)) => {
@@ -46,7 +46,7 @@ impl RequestFilter {
                         call.dialect
                             .answers
                             .filter(Box::new(move || patterns::compile(&texts)))
-                            .await
+                            .await?
                     }
                 };
                 patterns.map(|patterns| (tokens, patterns))

@@ -87,6 +87,8 @@ pub(crate) struct TestLoginHost {
     /// Requests that were sent.
     pub(crate) requests: Mutex<Vec<SentRequest>>,
     pub(crate) kubernetes_token: Mutex<Option<Arc<str>>>,
+    /// No response arrives while a test holds this lock.
+    pub(crate) delay: tokio::sync::Mutex<()>,
     drawn: AtomicU64,
 }
 
@@ -97,6 +99,7 @@ impl LoginHost for TestLoginHost {
         self.requests
             .lock()
             .push((url.clone(), request.bearer, request.body));
+        drop(self.delay.lock().await);
         let response = self.responses.lock().get(&url).cloned();
         response
             .unwrap_or_else(|| Err("connection refused".into()))

@@ -155,13 +155,33 @@ async fn an_auth_method_has_a_limited_number_of_keys() {
         json!({ "Name": "many", "Type": "jwt", "Config": { "JWTValidationPubKeys": keys } })
     };
     registered
-        .must_put("auth-method", &method(limits::ISSUER_KEYS_MAX))
+        .must_put("auth-method", &method(limits::JWT_KEYS_TRIED_MAX))
         .await;
-    let (status, text) = registered
-        .put("auth-method", &method(limits::ISSUER_KEYS_MAX + 1))
-        .await;
-    assert!(
-        status == 500 && text.contains("at most 64 are allowed"),
-        "{status} {text}"
-    );
+    for (limit, expected) in [
+        (limits::JWT_KEYS_TRIED_MAX, "more than 8 keys for one algorithm"),
+        (limits::ISSUER_KEYS_MAX, "at most 64 are allowed"),
+    ] {
+        let (status, text) = registered.put("auth-method", &method(limit + 1)).await;
+        assert!(status == 500 && text.contains(expected), "{status} {text}");
+    }
+}
+
+#[tokio::test]
+async fn a_stored_auth_method_keeps_all_its_keys() {
+    let registered = Registered::start().await;
+    let mut keys = vec![Issuer::new(2).pem(); limits::ISSUER_KEYS_MAX - 1];
+    keys.push(registered.issuer.pem());
+    let config = json!({ "JWTValidationPubKeys": keys, "BoundAudiences": ["spine"], "ClaimMappings": { "team": "team" } });
+    registered.store_unchecked(&config).await;
+    registered
+        .verify(&registered.issuer.sign(&claims()))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn claims_are_checked_before_the_signature() {
+    let registered = Registered::start().await;
+    let expired = Issuer::new(2).sign(&with("exp", 1));
+    registered.must_refuse("expired", &expired, "has expired").await;
 }

@@ -61,6 +61,48 @@ async fn keys_are_fetched_once_and_again_when_they_change() {
 }
 
 #[tokio::test]
+async fn a_fetch_continues_when_its_request_is_cancelled() {
+    let registered = with_jwks().await;
+    registered.answer(JWKS, json!({ "keys": [registered.issuer.jwk()] }));
+    let token = registered.issuer.sign(&claims());
+    let delay = registered.host.delay.lock().await;
+    let mut cancelled = Box::pin(registered.verify(&token));
+    assert!(futures::poll!(&mut cancelled).is_pending());
+    drop((cancelled, delay));
+    registered.verify(&token).await.unwrap();
+    assert_eq!(registered.count_requests(), 1);
+}
+
+#[tokio::test]
+async fn a_token_without_a_key_id_is_tried_with_few_keys() {
+    for (count, is_accepted) in [
+        (limits::JWT_KEYS_TRIED_MAX, true),
+        (limits::JWT_KEYS_TRIED_MAX + 1, false),
+    ] {
+        let registered = with_jwks().await;
+        let mut keys: Vec<_> = (1..=u8::try_from(count).unwrap())
+            .rev()
+            .map(|number| Issuer::new(number).jwk())
+            .collect();
+        // Keys for other algorithms don't count.
+        keys.push(json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB" }));
+        registered.answer(JWKS, json!({ "keys": keys }));
+        registered
+            .verify(&registered.issuer.sign(&claims()))
+            .await
+            .unwrap();
+        let without_id = registered.issuer.sign_with(&json!({ "alg": "EdDSA" }), &claims());
+        let refusal = registered.verify(&without_id).await.err();
+        assert_eq!(refusal.is_none(), is_accepted, "{refusal:?}");
+        assert!(refusal.is_none_or(|error| {
+            error
+                .to_string()
+                .contains("9 keys of its issuer fit it, and at most 8 are tried")
+        }));
+    }
+}
+
+#[tokio::test]
 async fn a_key_for_encryption_verifies_no_token() {
     let registered = with_jwks().await;
     let mut key = registered.issuer.jwk();
