@@ -52,3 +52,6 @@ pub use self::{
     registry::{AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, Role},
     view::View,
 };
+
+/// Name of the request header that every HTTP probe sends. Servers and agents recognize probes by it.
+pub const PROBE_HEADER: &str = "x-spine-probe";

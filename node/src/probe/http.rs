@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use spine_api::PROBE_HEADER;
 use spine_core::{HttpProbe, Status, health::without_password, limits::OUTPUT_BYTES_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::Url;
@@ -24,8 +25,6 @@ use crate::limits::{PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX};
 
 /// User agent of probes whose definition names none.
 pub(crate) const USER_AGENT: &str = "Spine Health Check";
-/// Header by which servers and agents recognize a probe. Consul's dialect has the same, but an embedded node has no dialects.
-const PROBE: HeaderName = HeaderName::from_static("x-spine-probe");
 
 #[derive(Debug, thiserror::Error)]
 enum HttpProbeError {
@@ -204,7 +203,7 @@ fn headers(request: &ProbeRequest) -> Result<HeaderMap, HttpProbeError> {
     headers.remove(header::TRANSFER_ENCODING);
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     // Set last, so that no definition hides from an agent that this is a probe.
-    headers.insert(PROBE, HeaderValue::from_static("1"));
+    headers.insert(PROBE_HEADER, HeaderValue::from_static("1"));
     Ok(headers)
 }
 
@@ -255,12 +254,4 @@ async fn beginning(response: Response<Incoming>) -> Bytes {
         }
     }
     beginning.into()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_dialect_recognizes_the_header_of_probes() {
-        assert_eq!(super::PROBE, spine_api::consul::PROBE);
-    }
 }

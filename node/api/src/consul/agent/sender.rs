@@ -27,7 +27,7 @@ pub const HOST: HeaderName = HeaderName::from_static("x-spine-host");
 /// request no other right.
 pub const AGENT_TOKEN: HeaderName = HeaderName::from_static("x-spine-agent-token");
 /// Request header that every HTTP probe sends. The definition of a check can't remove it.
-pub const PROBE: HeaderName = HeaderName::from_static("x-spine-probe");
+pub const PROBE: HeaderName = HeaderName::from_static(crate::PROBE_HEADER);
 
 /// Right of the agent of a host.
 pub(super) fn agents_need(host: &NodeName) -> Need {
