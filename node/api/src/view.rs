@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use spine_core::{
     Answer, Index, Query, Revision, State, Topic, WallTime,
-    access::{Decision, Need, Secrecy},
+    access::{Decision, Mode, Need, Secrecy},
 };
 
 use crate::{
@@ -106,6 +106,12 @@ impl View {
     /// Decides whether the sender's credential would allow an access if everything needed a right.
     pub(crate) fn explain(&self, need: &Need) -> Decision {
         self.access.explain(&self.state, (&self.cx).into(), need)
+    }
+
+    /// True if the sender may read data that needs a right in the mode `writes`, too. No refusal is counted or logged.
+    pub(crate) fn allows_protected(&self, need: &Need) -> bool {
+        let settings = &self.state.governance().settings().content;
+        settings.mode == Mode::Open || settings.dry_run || self.explain(need).allowed
     }
 
     /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a query.

@@ -115,8 +115,17 @@ impl Admin for Administration {
     }
 
     async fn debug(&self, request: Request<v1::DebugRequest>) -> Result<Response<v1::DebugResponse>, Status> {
-        self.check_operator(request)?;
-        Ok(Response::new(self.host()?.debug().await))
+        let (cx, _) = self.api.open(request);
+        let view = self.api.registry.newest_view(&cx);
+        let need = Need::unnamed(Access::Read, Resource::Operator);
+        // The log names tokens and secrets, which the mode `writes` protects.
+        let shows_log = view.allows_protected(&need);
+        view.require(need)?;
+        let mut report = self.host()?.debug().await;
+        if !shows_log {
+            report.log = vec!["The log is left out. It needs a credential that may read `operator`.".into()];
+        }
+        Ok(Response::new(report))
     }
 
     async fn upgrade_status(

@@ -5,6 +5,7 @@
 
 mod check_secrets;
 mod costs;
+mod debug;
 mod metadata;
 mod names;
 mod shapes;
