@@ -27,6 +27,7 @@ use crate::{
     raft::{Peer, Timing},
     startup::founders::Founders,
     storage::log::LogEngine,
+    unquoted::{toml_error, without_values},
 };
 
 pub use self::{
@@ -231,12 +232,19 @@ impl Config {
     /// Combines the flags with the environment, the file and the defaults, in this order of precedence.
     ///
     /// # Errors
-    /// The first invalid value.
+    /// The first invalid value. With a file, the error quotes no text that an option was given.
     pub fn resolve(mode: Mode, flags: Options, file: Option<&Path>) -> Result<Self, ConfigError> {
-        let options = match file {
-            Some(path) => flags.or(read_file(&at_home(path))?),
-            None => flags,
+        let Some(path) = file else {
+            return Self::of(mode, flags);
         };
+        // The file may hold a token under any option, and errors of a reload reach the log and a client.
+        Self::of(mode, flags.or(read_file(&at_home(path))?)).map_err(|error| match error {
+            ConfigError::Invalid { option, problem } => invalid(option, without_values(&problem)),
+            other => other,
+        })
+    }
+
+    fn of(mode: Mode, options: Options) -> Result<Self, ConfigError> {
         let options = with_home(options);
         check_governance(mode, &options)?;
         let name = name(&options)?;
@@ -377,7 +385,7 @@ fn read_file(path: &Path) -> Result<Options, ConfigError> {
     })?;
     toml::from_str(&text).map_err(|problem| ConfigError::File {
         path: path.to_owned(),
-        problem: Box::new(crate::unquoted::toml_error(&text, &problem)),
+        problem: Box::new(toml_error(&text, &problem)),
     })
 }
 
@@ -388,6 +396,16 @@ fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {
     }
 }
 
+/// Path of an unreadable file as an error may show it. It is `...` if not even its first directory exists, because the value may
+/// be the token or the key itself.
+pub(crate) fn shown_path(path: &Path) -> &Path {
+    let is_path = path
+        .ancestors()
+        .any(|start| start.parent().is_some() && start.exists());
+    if is_path { path } else { Path::new("...") }
+}
+
+/// Error in an option. `problem` must have given texts in double quotes, by which [`Config::resolve`] finds and removes them.
 fn invalid(option: &'static str, problem: impl Into<String>) -> ConfigError {
     ConfigError::Invalid {
         option,

@@ -15,6 +15,7 @@ use std::{
 use serde_json::{Map, Value};
 
 use self::hcl::HclError;
+use crate::config::shown_path;
 
 /// Definition of a service or a check of this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +42,7 @@ type Definitions = BTreeMap<DefinitionKey, Definition>;
 #[derive(Debug, thiserror::Error)]
 pub enum DefinitionError {
     /// The file or the directory can't be read.
-    #[error("can't read {}: {source}", .path.display())]
+    #[error("can't read {}: {source}", shown_path(.path).display())]
     Unreadable {
         /// Its path.
         path: PathBuf,

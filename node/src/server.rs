@@ -28,7 +28,7 @@ mod settings;
 mod socket;
 pub mod systemd;
 mod tls;
-mod unsent;
+pub(crate) mod unsent;
 
 use std::{
     io,
@@ -65,7 +65,7 @@ use crate::{
     backup::schedule::Schedule,
     ca::{self, CaError},
     cli::Exit,
-    config::{Config, Endpoint, HostPort, PortTls},
+    config::{Config, Endpoint, HostPort, PortTls, shown_path},
     control::{ProcessControl, ReloadRequest},
     definitions::{DefinitionError, registrar::DefinitionFiles},
     leader::ConfiguredGovernance,
@@ -151,6 +151,21 @@ impl ServeError {
             _ => Exit::Error,
         }
     }
+
+    /// Removes the path of an unreadable file if it may be a key.
+    fn hide_path(&mut self) {
+        match self {
+            Self::Tls(error) | Self::Node(StartError::Tls(error)) => hide_tls_path(error),
+            Self::SealKey(SealKeyError::Unreadable { path, .. }) => *path = shown_path(path).to_owned(),
+            _ => {}
+        }
+    }
+}
+
+fn hide_tls_path(error: &mut TlsError) {
+    if let TlsError::Unreadable { path, .. } = error {
+        *path = shown_path(path).to_owned();
+    }
 }
 
 /// A running server.
@@ -208,9 +223,12 @@ impl Server {
     // awaited, which would be once for each program and test.
     pub fn start(config: Config, world: World) -> BoxFuture<'static, Result<Self, ServeError>> {
         async {
-            Self::begin(config, world)
-                .await
-                .inspect(Self::report_certificates)
+            let mut started = Self::begin(config, world).await;
+            match &mut started {
+                Ok(server) => server.report_certificates(),
+                Err(error) => error.hide_path(),
+            }
+            started
         }
         .boxed()
     }
@@ -326,7 +344,10 @@ impl Server {
         let grpc = reload(&self.grpc_tls, config.grpc_tls.as_ref().map(|grpc| &grpc.tls));
         let etcd = reload(&self.etcd_tls, config.etcd.tls.as_ref().map(|etcd| &etcd.tls));
         self.report_certificates();
-        https.and(grpc).and(etcd).and(peers)
+        https.and(grpc).and(etcd).and(peers).map_err(|mut error| {
+            hide_tls_path(&mut error);
+            error
+        })
     }
 
     /// Reads the definition files again, and begins to register what has changed.

@@ -13,6 +13,7 @@ use spine_api::dns::{Domain, ServiceTtls};
 
 use super::{
     ConfigError, Endpoint, Malformed, Mode, Options, OrOff, Secret, Span, defaults, endpoint, invalid,
+    shown_path,
 };
 use crate::owner_only;
 
@@ -118,7 +119,7 @@ fn checked(option: &'static str, ttl: Duration) -> Result<Duration, ConfigError>
 /// Reads a token from a file, which nobody else may read.
 fn read_token(path: &Path) -> Result<Secret, ConfigError> {
     let wrong = |problem: String| invalid("--dns-token-file", problem);
-    let unreadable = |error| wrong(format!("can't read {}: {error}", path.display()));
+    let unreadable = |error| wrong(format!("can't read {}: {error}", shown_path(path).display()));
     let checked = owner_only::check(path).map_err(unreadable)?;
     checked.map_err(|error| wrong(error.to_string()))?;
     let text = fs::read_to_string(path).map_err(unreadable)?;

@@ -6,6 +6,7 @@ use spine_etcd::{Settings, TokenSettings};
 
 use super::{
     ConfigError, Endpoint, GrpcTls, Mode, Options, OrOff, Span, at_home, defaults, endpoint, invalid,
+    shown_path,
 };
 use crate::owner_only;
 
@@ -63,14 +64,21 @@ fn settings(options: &Options) -> Result<Settings, ConfigError> {
         settings.progress_interval = interval;
     }
     if let Some(kind) = &options.etcd_auth_token {
-        let tokens = TokenSettings::parse(kind, read_key);
-        settings.tokens = tokens.map_err(|problem| invalid("--etcd-auth-token", problem))?;
+        // The parser's own text would show the path.
+        let mut unreadable = None;
+        let tokens = TokenSettings::parse(kind, |path| {
+            let path = at_home(Path::new(path));
+            read_key(&path).inspect_err(|error| {
+                unreadable = Some(format!("can't use {}: {error}", shown_path(&path).display()));
+            })
+        });
+        settings.tokens =
+            tokens.map_err(|problem| invalid("--etcd-auth-token", unreadable.unwrap_or(problem)))?;
     }
     Ok(settings)
 }
 
-fn read_key(path: &str) -> io::Result<Vec<u8>> {
-    let path = at_home(Path::new(path));
-    owner_only::check(&path)?.map_err(io::Error::other)?;
+fn read_key(path: &Path) -> io::Result<Vec<u8>> {
+    owner_only::check(path)?.map_err(io::Error::other)?;
     fs::read(path)
 }

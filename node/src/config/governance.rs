@@ -10,9 +10,9 @@ use std::{
 use serde::Deserialize;
 use spine_api::access::hash_secret;
 use spine_core::access::Mode;
-use spine_grant::PublicKey;
+use spine_grant::{KeyFileError, PublicKey};
 
-use super::{Config, ConfigError, Malformed, Options, invalid};
+use super::{Config, ConfigError, Malformed, Options, invalid, shown_path};
 use crate::{
     leader::{ConfiguredGovernance, ManagementToken},
     owner_only,
@@ -123,13 +123,18 @@ fn management_token(options: &Options) -> Result<Option<Secret>, ConfigError> {
 
 /// Reads the public key of the root authority.
 fn read_root(path: &Path) -> Result<PublicKey, ConfigError> {
-    PublicKey::read(path).map_err(|error| invalid("--governance-root", error.to_string()))
+    PublicKey::read(path).map_err(|mut error| {
+        if let KeyFileError::Unreadable { path, .. } = &mut error {
+            *path = shown_path(path).to_owned();
+        }
+        invalid("--governance-root", error.to_string())
+    })
 }
 
 /// Reads a secret from a file, which nobody else may read.
 fn read_secret(path: &Path) -> Result<Secret, ConfigError> {
     let wrong = |problem: String| invalid("--initial-management-token-file", problem);
-    let unreadable = |error| wrong(format!("can't read {}: {error}", path.display()));
+    let unreadable = |error| wrong(format!("can't read {}: {error}", shown_path(path).display()));
     let checked = owner_only::check(path).map_err(unreadable)?;
     checked.map_err(|error| wrong(error.to_string()))?;
     let text = fs::read_to_string(path).map_err(unreadable)?;

@@ -507,7 +507,7 @@ impl FromStr for HostPort {
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let host = bracketed.unwrap_or(host);
         let plain = bracketed.is_some() || !host.contains(':');
-        if host.is_empty() || !plain || host.contains(['/', '[', ']', ' ']) {
+        if host.is_empty() || !plain || host.contains(['/', '[', ']', ' ', '@', '=']) {
             return Err(malformed());
         }
         Ok(Self::new(host, port))

@@ -42,6 +42,7 @@ use tower::{ServiceExt, service_fn};
 use url::{Host, Position};
 
 use crate::{
+    config::shown_path,
     limits, tls,
     world::{
         World,
@@ -260,7 +261,8 @@ impl LoginHost for LoginClient {
             return Ok(None);
         };
         let read = |path: &PathBuf| -> io::Result<Arc<str>> { Ok(fs::read_to_string(path)?.trim().into()) };
-        let token = read(path).map_err(|error| format!("can't read {}: {error}", path.display()))?;
+        let token =
+            read(path).map_err(|error| format!("can't read {}: {error}", shown_path(path).display()))?;
         Ok(Some(token))
     }
 

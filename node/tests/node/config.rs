@@ -6,10 +6,12 @@ use std::{io::Write, path::Path, time::Duration};
 
 use spine_core::{Ttl, access};
 use spine_node::{
+    World,
     config::{
         BackupTo, ClientAuth, Config, ConfigError, HostPort, LogFormat, Mode, Options, OrOff, defaults,
     },
     leader::{HistoryKept, Quota, RulesHold},
+    server::Server,
     storage::log::LogEngine,
     tls::TlsMode,
 };
@@ -396,7 +398,7 @@ fn a_misspelt_line_of_the_file_is_an_error_with_its_place() {
 }
 
 #[test]
-fn no_error_of_the_parser_quotes_a_value_of_the_file() {
+fn no_error_quotes_a_value_of_the_file() {
     // The message for an unknown field lists all options.
     let unknown = refusal(with_file("", "nmae = 1"));
     let options: Vec<_> = unknown.split('`').skip(1).step_by(2).collect();
@@ -410,15 +412,70 @@ fn no_error_of_the_parser_quotes_a_value_of_the_file() {
             "['4f1c9']",
             "{ a = '4f1c9' }",
             r#""4f1c9\q""#,
+            "'/4f1c9+A='",
+            r#"'A"4f1c9/4f1c9'"#,
+            "['A+4f1c9']",
+            "['4f1c9=h:1']",
+            "['4f1c9@h:1']",
+            "'https://user:4f1c9@h'",
+            "'simple,4f1c9'",
+            "'jwt,sign-method=HS256,priv-key=4f1c9'",
         ] {
-            if let Err(error @ ConfigError::File { .. }) = with_file("", &format!("{option} = {value}")) {
+            if let Err(error) = with_file("", &format!("{option} = {value}")) {
                 let text = error.to_string();
+                // A number that an option accepts is no token.
+                let has_number = matches!(error, ConfigError::File { .. }) && text.contains("419419");
                 assert!(
-                    !text.contains("4f1c9") && !text.contains("419419"),
+                    !text.contains("4f1c9") && !has_number,
                     "{option} = {value}: {text}"
                 );
             }
         }
+    }
+}
+
+#[test]
+fn an_error_without_the_value_names_the_option_and_its_form() {
+    assert_eq!(
+        refusal(with_file("", "governance = 'strict'")),
+        "--governance: \"...\" is not open, writes or all"
+    );
+    assert_eq!(
+        refusal(dev("--governance strict")),
+        "--governance: \"strict\" is not open, writes or all"
+    );
+    for (path, shown) in [
+        ("4f1c9", "..."),
+        ("./4f1c9", "./4f1c9"),
+        ("/etc/4f1c9/a", "/etc/4f1c9/a"),
+    ] {
+        assert_eq!(
+            refusal(with_file("", &format!("dns-token-file = '{path}'"))),
+            format!("--dns-token-file: can't read {shown}: No such file or directory (os error 2)")
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_does_not_show_a_key_that_stands_in_the_place_of_a_path() {
+    let ports =
+        "--http-addr 127.0.0.1:0 --grpc-addr off --etcd-addr off --dns-addr off --peer-addr 127.0.0.1:0";
+    for file in [
+        "seal-key = 'KEY'",
+        "config-dir = 'KEY'",
+        "https-addr = '127.0.0.1:0'\ntls-cert = 'KEY'\ntls-key = 'KEY'",
+        "peer-tls = 'require'\npeer-tls-cert = 'KEY'\npeer-tls-key = 'KEY'\npeer-tls-ca = 'KEY'",
+    ] {
+        let config = with_file(ports, &file.replace("KEY", "4f1c9/4f1c9=")).unwrap();
+        let text = Server::start(config, World::real())
+            .await
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(
+            text.contains(" ...: No such file") && !text.contains("4f1c9"),
+            "{text}"
+        );
     }
 }
 
