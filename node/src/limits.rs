@@ -21,8 +21,8 @@ pub const HEAD_TIME_MAX: Duration = Duration::from_mins(2);
 pub const BODY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Time for which a client may take nothing of the responses that wait for it. Then its connection is closed.
 pub const UNREAD_TIME_MAX: Duration = Duration::from_secs(30);
-/// Bytes of the responses that wait for all clients together, not counting the longest one. Beyond it, the connections are
-/// closed whose responses have waited longest.
+/// Bytes of the responses that wait for all clients together, not counting the longest one. Beyond it, the client
+/// with the most such bytes loses its slowest connection.
 pub const UNSENT_BYTES_MAX: usize = 512 << 20;
 /// Bytes of responses that may wait on each connection besides. No connection is closed to make room for them, or because
 /// of them.
@@ -141,6 +141,8 @@ pub const AGENT_LEASE_MAX: Duration = Duration::from_hours(1);
 pub const AGENT_IDLE_CONNECTIONS_MAX: usize = 16;
 /// Bytes of a server's response that a host agent passes on. Snapshots are passed on in pieces, so they may be larger.
 pub const AGENT_ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The same as [`UNSENT_BYTES_MAX`] for the port of a host agent.
+pub const AGENT_UNSENT_BYTES_MAX: usize = 2 * AGENT_ANSWER_BYTES_MAX;
 /// Bytes of a request that a host agent reads completely, so that it can send it to another server. Larger ones are passed on
 /// in pieces.
 pub const AGENT_REQUEST_BYTES_MAX: usize = 2 << 20;

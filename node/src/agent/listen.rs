@@ -9,8 +9,9 @@ use tokio::{task::JoinSet, time::sleep};
 use super::proxy::Proxy;
 use crate::{
     config::{HostPort, defaults},
-    limits::{HEAD_BYTES_MAX, HEAD_TIME_MAX, HEADERS_MAX},
-    world::net::{Listener, Net},
+    limits::{AGENT_UNSENT_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIME_MAX, HEADERS_MAX},
+    server::unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+    world::net::{Listener, Net, Stream},
 };
 
 /// Pause after a failed accept. The usual cause is a lack of file descriptors.
@@ -25,12 +26,13 @@ pub(super) async fn bind(net: &dyn Net, at: &HostPort) -> io::Result<Arc<dyn Lis
 
 /// Answers requests until it is dropped.
 pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
+    let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let stream = tokio::select! {
+        let (stream, peer) = tokio::select! {
             Some(_) = connections.join_next() => continue,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => stream,
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "can't accept a connection");
                     sleep(ACCEPT_RETRY_DELAY).await;
@@ -42,22 +44,30 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
             // Closed at once, so that the client notices.
             continue;
         }
-        let proxy = proxy.clone();
+        let (proxy, unsent) = (proxy.clone(), unsent.clone());
         connections.spawn(async move {
-            let service = service_fn(move |request| {
-                let proxy = proxy.clone();
-                async move { Ok::<_, Infallible>(proxy.answer(request).await) }
-            });
-            let connection = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_TIME_MAX)
-                .max_buf_size(HEAD_BYTES_MAX as usize)
-                .max_headers(HEADERS_MAX)
-                .serve_connection(TokioIo::new(stream), service);
-            if let Err(error) = connection.await {
-                // Clients often disconnect during a request.
-                tracing::debug!(%error, "a connection ended");
+            let serve = move |backlog| connection(stream, proxy, backlog);
+            if let Err(reason) = Backlog::watch(unsent, Some(peer.ip()), serve).await {
+                tracing::info!(%peer, "closed a connection: {reason}");
             }
         });
+    }
+}
+
+async fn connection(stream: Box<dyn Stream>, proxy: Arc<Proxy>, backlog: Arc<Backlog>) {
+    let socket = WatchedSocket::new(stream, backlog.clone());
+    let service = service_fn(move |request| {
+        let (proxy, backlog) = (proxy.clone(), backlog.clone());
+        async move { Ok::<_, Infallible>(CountedBody::around(proxy.answer(request).await, backlog)) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIME_MAX)
+        .max_buf_size(HEAD_BYTES_MAX as usize)
+        .max_headers(HEADERS_MAX)
+        .serve_connection(TokioIo::new(socket), service);
+    if let Err(error) = connection.await {
+        // Clients often disconnect during a request.
+        tracing::debug!(%error, "a connection ended");
     }
 }

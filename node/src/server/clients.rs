@@ -27,7 +27,7 @@ pub(super) use self::{connections::ClientConnections, requests::ClientRequests};
 const IPV6_PREFIX_BITS: u32 = 64;
 
 /// Address by which a client is counted. A client with IPv6 has 2⁶⁴ addresses, so they count as one.
-fn counted_address(address: IpAddr) -> IpAddr {
+pub(super) fn counted_address(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
         IpAddr::V6(address) => {

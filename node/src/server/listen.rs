@@ -2,7 +2,7 @@
 
 use std::{
     fmt, io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -251,6 +251,14 @@ pub(super) enum ClientAddress {
 impl ClientAddress {
     /// Name of a client on the Unix socket, which has no address.
     pub(super) const UNIX: &str = "unix";
+
+    /// IP address of a client that connected over TCP.
+    pub(super) fn ip(self) -> Option<IpAddr> {
+        match self {
+            Self::Address(address) => Some(address.ip()),
+            Self::Unix => None,
+        }
+    }
 }
 
 impl fmt::Display for ClientAddress {

@@ -111,7 +111,7 @@ impl BoundPort {
             let unsent = self.unsent.clone();
             connections.spawn(async move {
                 let _open = open;
-                if let Err(reason) = Backlog::watch(unsent, serve).await {
+                if let Err(reason) = Backlog::watch(unsent, peer.ip(), serve).await {
                     metrics.client_refused(reason.limit());
                     tracing::info!(%peer, "closed a connection: {reason}");
                 }

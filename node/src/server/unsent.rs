@@ -5,7 +5,7 @@
 //!                         │                    │
 //!                         └───► Backlog ◄──────┘      one for each connection: has anything moved for 30 s?
 //!                                  │
-//!                           UnsentResponses           one for the server: who is closed if they are too large?
+//!                           UnsentResponses           one for a server or an agent: who is closed if they are too large?
 //! ```
 //!
 //! A piece counts until hyper drops it, wherever it waits: for the socket, or for the window of HTTP/2. A connection without
@@ -19,6 +19,7 @@ mod socket;
 
 use std::{
     future::poll_fn,
+    net::IpAddr,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -31,21 +32,22 @@ use std::{
 use futures::future::{AbortHandle, Abortable};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-pub(super) use self::{body::CountedBody, ledger::UnsentResponses, socket::WatchedSocket};
+pub(crate) use self::{body::CountedBody, ledger::UnsentResponses, socket::WatchedSocket};
+use super::clients::counted_address;
 use crate::limits::{CONNECTION_UNSENT_BYTES, UNREAD_TIME_MAX};
 
 /// Reason for which the server has closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum CutOff {
+pub(crate) enum CutOff {
     #[error("the client has read nothing for {UNREAD_TIME_MAX:?}")]
     Unread,
-    #[error("unsent responses have reached their limit, and this client's have waited longest")]
+    #[error("unsent responses have reached their limit, and this client has the most of them")]
     NoRoom,
 }
 
 impl CutOff {
     /// Name of the limit in metrics.
-    pub(super) fn limit(self) -> &'static str {
+    pub(crate) fn limit(self) -> &'static str {
         match self {
             Self::Unread => "unread_time",
             Self::NoRoom => "unsent_bytes",
@@ -54,8 +56,10 @@ impl CutOff {
 }
 
 /// Everything that waits to be sent on one connection.
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     server: Arc<UnsentResponses>,
+    /// Address by which the client is counted. `None` stands for all clients of the Unix socket.
+    client: Option<IpAddr>,
     /// Number of pieces that wait. A full socket counts as one.
     waiting: AtomicUsize,
     /// Bytes of the pieces that are within [`CONNECTION_UNSENT_BYTES`], and so unknown to `server`.
@@ -68,13 +72,15 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// Runs the future that serves a connection, until it ends or its client is cut off.
-    pub(super) async fn watch<F: Future>(
+    pub(crate) async fn watch<F: Future>(
         server: Arc<UnsentResponses>,
+        client: Option<IpAddr>,
         serve: impl FnOnce(Arc<Self>) -> F,
     ) -> Result<F::Output, CutOff> {
         let (abort, registration) = AbortHandle::new_pair();
         let backlog = Arc::new(Self {
             server,
+            client: client.map(counted_address),
             waiting: AtomicUsize::new(0),
             own_bytes: AtomicUsize::new(0),
             opened: Instant::now(),

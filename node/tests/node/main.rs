@@ -8,6 +8,7 @@ mod disk;
 mod probe_support;
 mod support;
 
+mod agent_unsent;
 mod audit;
 mod backup;
 mod backup_schedule;

@@ -17,7 +17,7 @@ use super::{Backlog, ledger::Transfer};
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Body of a response whose bytes count in the backlog of its connection.
-pub(in crate::server) struct CountedBody {
+pub(crate) struct CountedBody {
     body: Body,
     backlog: Arc<Backlog>,
     /// Transfer of the whole body, if all frames are parts of one buffer.
@@ -27,7 +27,7 @@ pub(in crate::server) struct CountedBody {
 }
 
 /// Part of a response that hyper hasn't sent yet.
-pub(in crate::server) struct Piece {
+pub(crate) struct Piece {
     bytes: Bytes,
     backlog: Arc<Backlog>,
     counted: Counted,
@@ -41,7 +41,7 @@ enum Counted {
 }
 
 impl CountedBody {
-    pub(in crate::server) fn around(mut response: Response, backlog: Arc<Backlog>) -> Response<Self> {
+    pub(crate) fn around(mut response: Response, backlog: Arc<Backlog>) -> Response<Self> {
         let whole = response.extensions_mut().remove();
         let whole = whole.map(|WholeBody(buffer)| Transfer::begin(&backlog, &buffer));
         response.map(|body| Self {

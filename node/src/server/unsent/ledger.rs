@@ -1,9 +1,11 @@
 //! Unsent responses of all connections, and the choice of the connection to close when they are too large.
 //!
-//! A new response is never refused, and never waits: clients that don't read would then keep all others from their answers.
+//! A new response never waits for room: clients that don't read would then keep all others from their answers. The client that
+//! has the most unsent bytes loses its slowest connection instead.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -18,8 +20,8 @@ use super::Backlog;
 /// Least size as which a buffer counts. It covers what keeping a short one costs.
 const BUFFER_BYTES_MIN: usize = 4 << 10;
 
-/// Unsent responses of a server.
-pub(in crate::server) struct UnsentResponses {
+/// Unsent responses of a server or an agent.
+pub(crate) struct UnsentResponses {
     bytes_max: usize,
     ledger: Mutex<Ledger>,
 }
@@ -29,8 +31,16 @@ struct Ledger {
     /// Transfers in the order in which they last moved.
     transfers: BTreeMap<u64, (BufferId, Arc<Backlog>)>,
     next_position: u64,
-    /// Number of transfers of each buffer. Many clients may get the same bytes, which count once.
-    buffers: BTreeMap<BufferId, usize>,
+    all: Buffers,
+    /// Buffers of each client that has a transfer. A shared buffer counts for each of its clients.
+    by_client: BTreeMap<Option<IpAddr>, Buffers>,
+}
+
+/// Buffers that are being sent. Many connections may get the same one, which counts once.
+#[derive(Default)]
+struct Buffers {
+    /// Number of transfers of each buffer.
+    transfers: BTreeMap<BufferId, usize>,
     bytes: usize,
 }
 
@@ -51,14 +61,14 @@ pub(super) struct Transfer {
 }
 
 impl UnsentResponses {
-    pub(in crate::server) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         let ledger = Mutex::default();
         Self { bytes_max, ledger }
     }
 }
 
 impl Transfer {
-    /// Counts a buffer, and closes other connections if there is no room for it.
+    /// Counts a buffer, and closes connections if there is no room for it.
     pub(super) fn begin(backlog: &Arc<Backlog>, buffer: &Bytes) -> Arc<Self> {
         let id = BufferId {
             bytes: buffer.len().max(BUFFER_BYTES_MIN),
@@ -66,13 +76,10 @@ impl Transfer {
         };
         let mut ledger = backlog.server.ledger.lock();
         let position = ledger.append(id, backlog.clone());
-        let transfers = ledger.buffers.entry(id).or_default();
-        *transfers += 1;
-        if *transfers == 1 {
-            ledger.bytes += id.bytes;
-        }
-        while ledger.bytes_without_longest() > backlog.server.bytes_max {
-            ledger.close_slowest();
+        ledger.all.add(id);
+        ledger.by_client.entry(backlog.client).or_default().add(id);
+        while ledger.counted_bytes(&ledger.all) > backlog.server.bytes_max {
+            ledger.close_one();
         }
         Arc::new(Self {
             _buffer: buffer.clone(),
@@ -105,33 +112,61 @@ impl Ledger {
 
     /// Removes a transfer, unless that was done when its connection was closed.
     fn remove(&mut self, position: u64) {
-        if let Some((id, _)) = self.transfers.remove(&position)
-            && let Entry::Occupied(mut transfers) = self.buffers.entry(id)
+        if let Some((id, backlog)) = self.transfers.remove(&position)
+            && let Entry::Occupied(mut buffers) = self.by_client.entry(backlog.client)
         {
+            self.all.remove(id);
+            buffers.get_mut().remove(id);
+            if buffers.get().transfers.is_empty() {
+                buffers.remove();
+            }
+        }
+    }
+
+    /// Bytes of some buffers. The longest buffer of the ledger doesn't count, so that a response of any size can be sent.
+    fn counted_bytes(&self, buffers: &Buffers) -> usize {
+        match self.all.transfers.last_key_value() {
+            Some((longest, _)) if buffers.transfers.contains_key(longest) => buffers.bytes - longest.bytes,
+            _ => buffers.bytes,
+        }
+    }
+
+    /// Closes the slowest connection of the client with the most bytes. Its bytes count as free at once.
+    fn close_one(&mut self) {
+        let bytes_of = |buffers| self.counted_bytes(buffers);
+        let most = self.by_client.values().map(bytes_of).max();
+        let backlogs = || {
+            self.transfers
+                .iter()
+                .map(|(position, (_, backlog))| (position, backlog))
+        };
+        let (_, slowest) = backlogs()
+            .find(|(_, backlog)| self.by_client.get(&backlog.client).map(bytes_of) == most)
+            .expect("each buffer has a transfer");
+        slowest.abort.abort();
+        let own = backlogs().filter(|(_, backlog)| Arc::ptr_eq(backlog, slowest));
+        for position in own.map(|(position, _)| *position).collect::<Vec<_>>() {
+            self.remove(position);
+        }
+    }
+}
+
+impl Buffers {
+    fn add(&mut self, id: BufferId) {
+        let transfers = self.transfers.entry(id).or_default();
+        *transfers += 1;
+        if *transfers == 1 {
+            self.bytes += id.bytes;
+        }
+    }
+
+    fn remove(&mut self, id: BufferId) {
+        if let Entry::Occupied(mut transfers) = self.transfers.entry(id) {
             *transfers.get_mut() -= 1;
             if *transfers.get() == 0 {
                 transfers.remove();
                 self.bytes -= id.bytes;
             }
-        }
-    }
-
-    /// The longest buffer doesn't count, so that a response of any size can be sent.
-    fn bytes_without_longest(&self) -> usize {
-        self.bytes - self.buffers.last_key_value().map_or(0, |(id, _)| id.bytes)
-    }
-
-    /// Closes the connection of the transfer that hasn't moved for the longest time. Its bytes count as free at once.
-    fn close_slowest(&mut self) {
-        let (_, (_, slowest)) = self
-            .transfers
-            .first_key_value()
-            .expect("each buffer has a transfer");
-        slowest.abort.abort();
-        let transfers = self.transfers.iter();
-        let own = transfers.filter(|(_, (_, backlog))| Arc::ptr_eq(backlog, slowest));
-        for position in own.map(|(position, _)| *position).collect::<Vec<_>>() {
-            self.remove(position);
         }
     }
 }

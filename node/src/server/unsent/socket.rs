@@ -13,14 +13,14 @@ use super::Backlog;
 use crate::world::net::Stream;
 
 /// Connection whose waiting writes count in its backlog.
-pub(in crate::server) struct WatchedSocket {
+pub(crate) struct WatchedSocket {
     stream: Box<dyn Stream>,
     backlog: Arc<Backlog>,
     is_full: bool,
 }
 
 impl WatchedSocket {
-    pub(in crate::server) fn new(stream: Box<dyn Stream>, backlog: Arc<Backlog>) -> Self {
+    pub(crate) fn new(stream: Box<dyn Stream>, backlog: Arc<Backlog>) -> Self {
         Self {
             stream,
             backlog,

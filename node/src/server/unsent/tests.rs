@@ -32,7 +32,7 @@ fn connect(
     respond: impl Fn() -> Response + Send + Sync + 'static,
 ) -> (DuplexStream, Served) {
     let (near, far) = tokio::io::duplex(4 << 10);
-    let serving = Backlog::watch(server.clone(), |backlog| async move {
+    let serving = Backlog::watch(server.clone(), None, |backlog| async move {
         let socket = WatchedSocket::new(Box::new(near), backlog.clone());
         let service = service_fn(move |_| {
             std::future::ready(Ok::<_, Infallible>(CountedBody::around(
