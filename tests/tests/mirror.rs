@@ -9,7 +9,7 @@ mod safeguards;
 use std::{path::Path, process::Command};
 
 use serde_json::json;
-use spine_testbed::process::Process;
+use spine_testbed::process::{Process, Signal};
 use spine_tests::{
     compat, http,
     mirror::{Operator, PATIENCE, healthy_ports, move_clients, put, register},
@@ -168,6 +168,25 @@ fn a_second_mirror_takes_over_from_a_killed_one() {
 }
 
 #[test]
+fn copies_from_a_hung_registry_are_not_up_to_date() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, _new, operator) = two_registries(place.path());
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
+    operator.awaits("mirror status", "up to date");
+    let status =
+        || serde_json::from_str::<serde_json::Value>(&operator.run("mirror status --output json").1).unwrap();
+    old.signal(Signal::STOP);
+    operator.awaits("mirror status", "the old registry doesn't answer");
+    wait::until_true("the copies age", PATIENCE, || {
+        status()["age_ms"].as_u64() > Some(8_000)
+    });
+    old.signal(Signal::CONT);
+    wait::until_true("the problem is gone", PATIENCE, || {
+        status()["problems"] == json!([])
+    });
+}
+
+#[test]
 fn a_wrong_start_changes_nothing() {
     let place = tempfile::tempdir().unwrap();
     let (old, new, operator) = two_registries(place.path());
@@ -288,6 +307,16 @@ fn keys_move_from_etcd_and_back() {
         &format!("mirror etcd ETCDCTL_USER=app ETCDCTL_PASSWORD=pw ETCDCTL_ENDPOINTS={url}"),
         1,
         "the user may not read all keys under \"\"",
+    );
+    operator.sees(
+        &format!("mirror etcd {url} ETCDCTL_USER=app:wrong"),
+        1,
+        "password; check the name and the password",
+    );
+    operator.sees(
+        &format!("mirror etcd {url}"),
+        1,
+        "user name is empty; etcd has authentication enabled, so set ETCDCTL_USER",
     );
     operator.sees("mirror cutover /app/", 0, "locked or leased: \"/app/leased\"");
     assert_eq!(as_client("put /app/a refused"), "");

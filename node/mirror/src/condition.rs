@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use spine_client::proto as v1;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::Error;
 
 /// Pause after a first error. It doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(3);
+/// Time after which a copier's last word says nothing about the present. A copier that isn't waiting for an answer speaks after
+/// each check and each attempt, so this is longer than their intervals.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+const COMPARING: &str = "the comparison isn't finished";
 /// Greatest number of notes in one request. Together they stay below the size that Spine accepts.
 const NOTES_MAX: usize = 32;
 const NOTE_BYTES_MAX: usize = 1 << 10;
@@ -27,6 +31,8 @@ struct Progress {
     /// Number of errors since the copies were last up to date.
     failures: u32,
     notes: Vec<String>,
+    /// Time at which the copier last told its condition.
+    updated: Instant,
 }
 
 impl Condition {
@@ -36,7 +42,8 @@ impl Condition {
             progress: Mutex::new(Progress {
                 is_synced: false,
                 failures: 0,
-                notes: vec!["the first comparison isn't finished".to_owned()],
+                notes: vec![COMPARING.to_owned()],
+                updated: Instant::now(),
             }),
         }
     }
@@ -51,6 +58,7 @@ impl Condition {
             is_synced: true,
             failures: 0,
             notes,
+            updated: Instant::now(),
         };
     }
 
@@ -60,7 +68,13 @@ impl Condition {
             is_synced: false,
             failures: 0,
             notes,
+            updated: Instant::now(),
         };
+    }
+
+    /// Records that a comparison goes on, and that earlier problems are over.
+    pub(crate) fn comparing(&self) {
+        self.progress.lock().set_behind(COMPARING.to_owned());
     }
 
     /// Records that copies are outdated. A repeated problem is logged once.
@@ -69,7 +83,7 @@ impl Condition {
         if !progress.notes.contains(&problem) {
             tracing::warn!("{}: {problem}; trying again", self.subject);
         }
-        (progress.is_synced, progress.notes) = (false, vec![problem]);
+        progress.set_behind(problem);
     }
 
     /// Records an error, and waits until the next attempt is due.
@@ -81,13 +95,33 @@ impl Condition {
     }
 }
 
-/// Report on all copiers.
-pub(crate) fn report(conditions: &[&Condition]) -> v1::MirrorReport {
+impl Progress {
+    fn set_behind(&mut self, note: String) {
+        (self.is_synced, self.notes, self.updated) = (false, vec![note], Instant::now());
+    }
+}
+
+/// True if each copier has told its condition since a time.
+pub(crate) fn are_updated_since(conditions: &[&Condition], time: Instant) -> bool {
+    conditions
+        .iter()
+        .all(|condition| condition.progress.lock().updated >= time)
+}
+
+/// Report on all copiers. A silent one is behind, and its notes are left out, because they may not hold any more.
+pub(crate) fn report(conditions: &[&Condition], now: Instant) -> v1::MirrorReport {
     let (mut synced, mut notes) = (true, Vec::new());
     for Condition { subject, progress } in conditions {
         let progress = progress.lock();
-        synced &= progress.is_synced;
-        notes.extend(progress.notes.iter().map(|note| format!("{subject}: {note}")));
+        if now > progress.updated + SILENCE_MAX {
+            synced = false;
+            notes.push(format!(
+                "{subject}: not confirmed for more than {SILENCE_MAX:?}: the old registry doesn't answer, or a large copy is under way"
+            ));
+        } else {
+            synced &= progress.is_synced;
+            notes.extend(progress.notes.iter().map(|note| format!("{subject}: {note}")));
+        }
     }
     v1::MirrorReport {
         synced,
@@ -109,6 +143,26 @@ mod tests {
     use spine_core::limits;
 
     use super::*;
+
+    #[test]
+    fn a_silent_copier_is_behind_and_its_last_problem_is_not_shown() {
+        let (keys, services) = (Condition::new("keys".into()), Condition::new("services".into()));
+        keys.synced(Vec::new());
+        services.behind("refused".into());
+        let now = Instant::now();
+        assert!(report(&[&keys], now).synced);
+        assert_eq!(report(&[&services], now).notes, ["services: refused"]);
+
+        let later = now + 2 * SILENCE_MAX;
+        assert!(!are_updated_since(&[&keys], later));
+        assert!(!report(&[&keys], later).synced);
+        assert_eq!(
+            report(&[&services], later).notes,
+            [
+                "services: not confirmed for more than 5s: the old registry doesn't answer, or a large copy is under way"
+            ]
+        );
+    }
 
     #[test]
     fn notes_fit_into_one_request() {

@@ -269,10 +269,18 @@ impl Watch<'_> {
     fn decode(&mut self, lines: &[u8]) -> Result<Update> {
         let mut changes = crate::keys::Changes::new();
         for message in serde_json::Deserializer::from_slice(lines).into_iter::<WatchWire>() {
-            let Some(result) = message?.result.filter(|result| !result.canceled) else {
-                return Err(Error::Unusable(
-                    "it has cancelled the watch: it has compacted its history or lost its leader".into(),
-                ));
+            let result = match message?.result {
+                Some(result) if !result.canceled => result,
+                ended => {
+                    let reason = ended.map(|result| http::message(&result.cancel_reason));
+                    let reason = reason.filter(|reason| !reason.is_empty());
+                    return Err(Error::Unusable(format!(
+                        "it has cancelled the watch: {}",
+                        reason
+                            .as_deref()
+                            .unwrap_or("it has compacted its history or lost its leader")
+                    )));
+                }
             };
             for EventWire { kind, kv } in result.events {
                 self.position = kv.mod_revision;
@@ -335,6 +343,7 @@ struct WatchWire {
 #[serde(default)]
 struct WatchResultWire {
     canceled: bool,
+    cancel_reason: String,
     events: Vec<EventWire>,
 }
 

@@ -6,6 +6,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use reqwest::{Certificate, Client, Identity, Method, RequestBuilder, Response, Url, redirect};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
+use serde_json::Value;
 
 use crate::{Error, Result};
 
@@ -99,14 +100,28 @@ pub(crate) async fn successful(response: Response) -> Result<Response> {
     if status.is_success() {
         return Ok(response);
     }
-    let text = response
-        .text()
-        .await?
-        .trim()
+    let text = message(&response.text().await?);
+    Err(Error::Refused { status, text })
+}
+
+/// Message in the body of a refusal, as one line. Empty if the body is a web page, or JSON without a message.
+pub(crate) fn message(body: &str) -> String {
+    let json = serde_json::from_str::<Value>(body).ok();
+    let text = match &json {
+        // etcd's calls and streams, its older releases, and Consul's transactions.
+        Some(json) => ["/message", "/error/message", "/error", "/Errors/0/What", ""]
+            .iter()
+            .find_map(|path| json.pointer(path)?.as_str())
+            .unwrap_or_default(),
+        None if body.trim_start().starts_with('<') => "",
+        None => body,
+    };
+    let printable = |c: char| if c.is_control() { ' ' } else { c };
+    text.trim()
         .chars()
         .take(REFUSAL_CHARS_MAX)
-        .collect();
-    Err(Error::Refused { status, text })
+        .map(printable)
+        .collect()
 }
 
 /// Decodes the body of a successful response.
@@ -132,6 +147,40 @@ pub(crate) fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusals_are_text_with_advice() {
+        for (status, body, expected) in [
+            (
+                400,
+                r#"{"error":"etcdserver: user name is empty","code":3,"message":"etcdserver: user name is empty"}"#,
+                "400 Bad Request: etcdserver: user name is empty; etcd has authentication enabled, so set ETCDCTL_USER or \
+                 --old-user to NAME:PASSWORD",
+            ),
+            (
+                503,
+                r#"{"error":{"grpc_code":14,"message":"etcdserver: no leader"}}"#,
+                "503 Service Unavailable: etcdserver: no leader; check its health and its log",
+            ),
+            (
+                409,
+                r#"{"Results":null,"Errors":[{"OpIndex":0,"What":"Permission denied"}]}"#,
+                "409 Conflict: Permission denied; give the token in CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE that right",
+            ),
+            (404, "<html>\n</html>", "404 Not Found; check its kind and URL"),
+            (
+                401,
+                "one\ntwo\n",
+                "401 Unauthorized: one two; check the mirror's credential for it",
+            ),
+        ] {
+            let error = Error::Refused {
+                status: reqwest::StatusCode::from_u16(status).unwrap(),
+                text: message(body),
+            };
+            assert_eq!(error.to_string(), format!("the old registry answers {expected}"));
+        }
+    }
 
     #[test]
     fn addresses_are_completed() {

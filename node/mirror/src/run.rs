@@ -37,7 +37,7 @@ use crate::{
 const LOCK_TTL: Duration = Duration::from_secs(10);
 /// Interval between two reads of the mirror's record.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between two reports that say the same.
+/// Least interval between two reports that say the same.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Settings of a mirror.
@@ -194,8 +194,9 @@ async fn current_record(spine: &Spine, old: &OldRegistry) -> Result<Record> {
 async fn keep_record(spine: &Spine, conditions: &[&Condition], requests: &watch::Sender<()>) -> Error {
     let (mut reported, mut due) = (v1::MirrorReport::default(), Instant::now());
     loop {
-        let report = condition::report(conditions);
-        if report != reported || due <= Instant::now() {
+        let report = condition::report(conditions, Instant::now());
+        // Spine counts the age of the copies from the report, so a repeated one needs a new word of each copier.
+        if report != reported || condition::are_updated_since(conditions, due) {
             match spine.update(Update::Report(report.clone())).await {
                 Ok(()) => (reported, due) = (report, Instant::now() + REPORT_INTERVAL),
                 Err(error @ Error::Spine(spine_client::Error::Refused(_))) => return error,

@@ -361,7 +361,13 @@ impl Report for MirrorReport {
         );
         facts.extend(self.old_cluster.iter().map(|name| Fact::new("old cluster", name)));
         facts.extend(self.held.iter().map(|held| Fact::new("held", &held.describe())));
-        facts.extend(self.problems.iter().map(|problem| Fact::new("problem", problem)));
+        // Nobody updates the report of a stopped mirror.
+        let name = if self.running {
+            "problem"
+        } else {
+            "problem before it stopped"
+        };
+        facts.extend(self.problems.iter().map(|problem| Fact::new(name, problem)));
         facts
     }
 }

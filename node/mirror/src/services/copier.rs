@@ -394,6 +394,8 @@ impl ServiceCopier {
             condition.holding(safety.slot.unstored_plan().into_iter().collect());
         } else if self.has_swept {
             condition.synced(Vec::new());
+        } else {
+            condition.comparing();
         }
     }
 }
