@@ -58,10 +58,10 @@ impl DnsListener {
 }
 
 /// DNS interface of the registry, once the server is ready.
-pub(super) type ReadyDns = Arc<OnceLock<Dns>>;
+pub(super) type ReadyDns = Arc<OnceLock<Arc<Dns>>>;
 
 /// Creates the DNS interface.
-pub(super) fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) -> Dns {
+pub(super) fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) -> Arc<Dns> {
     let settings = dns::Settings {
         domains: config.domains.clone(),
         only_passing: config.only_passing,
@@ -75,7 +75,7 @@ pub(super) fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn 
             .map(|token| Credential(token.expose().into())),
         ..dns::Settings::new(datacenter)
     };
-    Dns::new(registry, settings)
+    Arc::new(Dns::new(registry, settings))
 }
 
 /// Parts that all tasks of the port share.
@@ -124,16 +124,21 @@ impl Parts {
         }
     }
 
-    /// Answers a message from the registry, or says that a recursor must.
-    fn reply(&self, message: &[u8], transport: Transport) -> Reply {
+    /// Answers a message from the registry, or says that a recursor must. `None` if a template must be compiled first.
+    fn reply(&self, message: &[u8], transport: Transport) -> Option<Reply> {
         match self.dns.get() {
-            Some(dns) => dns.answer(message, transport),
-            None => dns::unavailable(message),
+            Some(dns) => dns.try_answer(message, transport),
+            None => Some(dns::unavailable(message)),
         }
     }
 
-    /// Completes a reply with the answers of recursors.
-    async fn complete(&self, reply: Reply, message: &[u8], transport: Transport) -> Reply {
+    /// Completes a reply: waits for the compilation of a template, and for recursors.
+    async fn complete(&self, reply: Option<Reply>, message: &[u8], transport: Transport) -> Reply {
+        let reply = match (reply, self.dns.get()) {
+            (Some(reply), _) => reply,
+            (None, Some(dns)) => dns.clone().answer_in_turn(message, transport).await,
+            (None, None) => dns::unavailable(message),
+        };
         match reply {
             Reply::Recurse => match self.recursors.ask(message, transport).await {
                 Some(answer) => Reply::Answer(answer),

@@ -28,7 +28,7 @@ pub(super) async fn serve(port: Arc<Parts>, socket: UdpSocket, mut stop: watch::
 
 async fn work(port: Arc<Parts>, socket: Arc<UdpSocket>) {
     let mut buffer = vec![0; DNS_UDP_BYTES_MAX.into()];
-    // Questions for recursors. They end with this task.
+    // Questions that wait for a recursor or for the compilation of a template. They end with this task.
     let mut recursions = JoinSet::new();
     loop {
         let received = tokio::select! {
@@ -47,9 +47,9 @@ async fn work(port: Arc<Parts>, socket: Arc<UdpSocket>) {
         };
         let (message, began) = (&buffer[..length], port.metrics.now());
         match port.reply(message, Transport::Udp) {
-            Reply::Silence => {}
-            Reply::Answer(answer) => send(&port, &socket, client, message, answer, began).await,
-            reply @ (Reply::Recurse | Reply::Resolve(_)) => {
+            Some(Reply::Silence) => {}
+            Some(Reply::Answer(answer)) => send(&port, &socket, client, message, answer, began).await,
+            reply @ (None | Some(Reply::Recurse | Reply::Resolve(_))) => {
                 let (port, socket, message) = (port.clone(), socket.clone(), message.to_vec());
                 recursions.spawn(async move {
                     if let Reply::Answer(answer) = port.complete(reply, &message, Transport::Udp).await {
