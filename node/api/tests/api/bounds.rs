@@ -437,7 +437,7 @@ async fn filters_are_limited() {
         ("x{1000}{100}", "with its repetitions written out".to_owned()),
         (r"(?i)\p{Any}\p{Any}", "ignores case in classes".to_owned()),
         (
-            r"\w{100}",
+            r"\pL{100}",
             format!("larger than {} bytes", limits::FILTER_REGEX_BYTES_MAX),
         ),
     ] {

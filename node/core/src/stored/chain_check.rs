@@ -32,6 +32,8 @@ type Services = BTreeSet<Arc<str>>;
 pub(super) struct ChainCheck {
     /// True if the limits on work and targets hold. Rules before 8 have none.
     is_bounded: bool,
+    /// True for chains that the change leaves as they are. Only their work counts: their defects aren't its author's.
+    counts_only: bool,
     steps: u64,
     /// Refusal for a limit, which has ended the check.
     exceeded: Option<Rejection>,
@@ -67,7 +69,7 @@ impl ChainCheck {
     /// Checks the number of targets of a service's chain.
     pub(super) fn check_targets(&mut self, service: &str, targets: usize) -> Result<(), String> {
         let limit = limits::CHAIN_TARGETS_MAX;
-        if !self.is_bounded || targets <= limit {
+        if !self.is_bounded || self.counts_only || targets <= limit {
             return Ok(());
         }
         self.refuse(Rejection::invalid(format!(
@@ -148,6 +150,7 @@ impl ConfigEntries {
         }
         if check.is_bounded && SENDERS.contains(&changed.kind) && largest > limits::SMALL_CHAIN_WORK_MAX {
             let reached = self.with_destinations(chains.clone(), check)?;
+            check.counts_only = true;
             for service in self.with_senders(reached, check)?.difference(&chains) {
                 if SENDERS.iter().any(|kind| self.part(*kind, service).is_some()) {
                     self.check_chain(service.clone(), check)?;

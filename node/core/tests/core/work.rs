@@ -273,6 +273,18 @@ fn few_large_chains_depend_on_one_entry() {
 }
 
 #[test]
+fn an_old_chain_with_too_many_targets_does_not_stop_its_neighbours() {
+    let half = limits::CHAIN_TARGETS_MAX / 2;
+    let old = router("a", ["b".into(), "db".into()]);
+    let state = state_with(
+        OLD_RULES,
+        [protocol("http"), resolver("a", half), resolver("b", half), old],
+    );
+    let neighbour = router("c", (0..30).map(|n| format!("c-{n}")).chain(["db".into()]));
+    state.check_work(&neighbour).unwrap();
+}
+
+#[test]
 fn redirects_are_followed_once_for_all_chains() {
     let redirect = |number: usize| {
         let mut resolver = spine_core::stored::ServiceResolver::default();
