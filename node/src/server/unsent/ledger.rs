@@ -32,7 +32,7 @@ struct Ledger {
     transfers: BTreeMap<u64, (BufferId, Arc<Backlog>)>,
     next_position: u64,
     all: Buffers,
-    /// Buffers of each client that has a transfer. A shared buffer counts for each of its clients.
+    /// Buffers of each client that has a transfer.
     by_client: BTreeMap<Option<IpAddr>, Buffers>,
 }
 
@@ -78,7 +78,7 @@ impl Transfer {
         let position = ledger.append(id, backlog.clone());
         ledger.all.add(id);
         ledger.by_client.entry(backlog.client).or_default().add(id);
-        while ledger.counted_bytes(&ledger.all) > backlog.server.bytes_max {
+        while ledger.counted_bytes() > backlog.server.bytes_max {
             ledger.close_one();
         }
         Arc::new(Self {
@@ -123,25 +123,42 @@ impl Ledger {
         }
     }
 
-    /// Bytes of some buffers. The longest buffer of the ledger doesn't count, so that a response of any size can be sent.
-    fn counted_bytes(&self, buffers: &Buffers) -> usize {
-        match self.all.transfers.last_key_value() {
-            Some((longest, _)) if buffers.transfers.contains_key(longest) => buffers.bytes - longest.bytes,
-            _ => buffers.bytes,
-        }
+    /// Bytes of all buffers but the longest, so that a response of any size can be sent.
+    fn counted_bytes(&self) -> usize {
+        self.all.bytes
+            - self
+                .all
+                .transfers
+                .keys()
+                .next_back()
+                .map_or(0, |longest| longest.bytes)
     }
 
-    /// Closes the slowest connection of the client with the most bytes. Its bytes count as free at once.
+    /// Bytes of a client's buffers, without the longest of the ledger. A shared buffer is divided among its transfers,
+    /// because closing one of them frees nothing.
+    fn share(&self, client: &Buffers) -> usize {
+        let longest = self.all.transfers.keys().next_back();
+        let counted = client.transfers.iter().filter(|(id, _)| Some(*id) != longest);
+        counted
+            .map(|(id, own)| (id.bytes * own).div_ceil(self.all.transfers[id]))
+            .sum()
+    }
+
+    /// Closes the slowest connection of the client with the greatest share. Its bytes count as free at once.
     fn close_one(&mut self) {
-        let bytes_of = |buffers| self.counted_bytes(buffers);
-        let most = self.by_client.values().map(bytes_of).max();
+        let shares = self
+            .by_client
+            .iter()
+            .map(|(client, buffers)| (*client, self.share(buffers)));
+        let shares: BTreeMap<_, _> = shares.collect();
+        let most = shares.values().max();
         let backlogs = || {
             self.transfers
                 .iter()
                 .map(|(position, (_, backlog))| (position, backlog))
         };
         let (_, slowest) = backlogs()
-            .find(|(_, backlog)| self.by_client.get(&backlog.client).map(bytes_of) == most)
+            .find(|(_, backlog)| shares.get(&backlog.client) == most)
             .expect("each buffer has a transfer");
         slowest.abort.abort();
         let own = backlogs().filter(|(_, backlog)| Arc::ptr_eq(backlog, slowest));

@@ -1,4 +1,4 @@
-use std::convert::Infallible;
+use std::{convert::Infallible, net::IpAddr};
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -31,8 +31,16 @@ fn connect(
     server: &Arc<UnsentResponses>,
     respond: impl Fn() -> Response + Send + Sync + 'static,
 ) -> (DuplexStream, Served) {
+    connect_from(None, server, respond)
+}
+
+fn connect_from(
+    client: Option<IpAddr>,
+    server: &Arc<UnsentResponses>,
+    respond: impl Fn() -> Response + Send + Sync + 'static,
+) -> (DuplexStream, Served) {
     let (near, far) = tokio::io::duplex(4 << 10);
-    let serving = Backlog::watch(server.clone(), None, |backlog| async move {
+    let serving = Backlog::watch(server.clone(), client, |backlog| async move {
         let socket = WatchedSocket::new(Box::new(near), backlog.clone());
         let service = service_fn(move |_| {
             std::future::ready(Ok::<_, Infallible>(CountedBody::around(
@@ -165,5 +173,30 @@ async fn a_response_that_many_clients_share_counts_once() {
     }
     for (client, _) in &mut clients {
         client.read_exact(&mut vec![0; MIB]).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_of_a_shared_response_outlast_a_client_with_a_smaller_one_of_its_own() {
+    let (server, shared) = (
+        Arc::new(UnsentResponses::new(5 * MIB / 2)),
+        Bytes::from(vec![1; 2 * MIB]),
+    );
+    let buffers = std::iter::repeat_n(shared, 10).chain([MIB, 3 * MIB].map(|bytes| vec![1; bytes].into()));
+    let mut clients = Vec::new();
+    for (number, buffer) in (1..).zip(buffers) {
+        let respond = move || {
+            let mut response = Response::new(Body::from(buffer.clone()));
+            response.extensions_mut().insert(WholeBody(buffer.clone()));
+            response
+        };
+        let (mut client, served) = connect_from(Some([10, 0, 0, number].into()), &server, respond);
+        client.write_all(REQUEST).await.unwrap();
+        client.read_u8().await.unwrap();
+        clients.push((client, served));
+    }
+    assert_eq!(end(&mut clients[10].1).await, Some((CutOff::NoRoom, 0)));
+    for (client, _) in &mut clients[..10] {
+        client.read_exact(&mut vec![0; 2 * MIB]).await.unwrap();
     }
 }
