@@ -39,6 +39,7 @@ pub(crate) struct WorkQueue {
     what: &'static str,
     /// One permit for each request that waits or runs.
     places: Semaphore,
+    limit: usize,
     threads: Arc<Semaphore>,
 }
 
@@ -47,7 +48,18 @@ impl WorkQueue {
         Self {
             what,
             places: Semaphore::new(COSTLY_REQUESTS_MAX),
+            limit: COSTLY_REQUESTS_MAX,
             threads: Arc::new(Semaphore::new(threads)),
+        }
+    }
+
+    /// Another queue for the same threads, with a limit of its own.
+    pub(crate) fn beside(&self, limit: usize) -> Self {
+        Self {
+            what: self.what,
+            places: Semaphore::new(limit),
+            limit,
+            threads: self.threads.clone(),
         }
     }
 
@@ -61,7 +73,7 @@ impl WorkQueue {
     ) -> Result<T, Error> {
         let _place = self.places.try_acquire().map_err(|_| Error::Overloaded {
             what: self.what.into(),
-            limit: COSTLY_REQUESTS_MAX as u64,
+            limit: self.limit as u64,
         })?;
         Ok(run_in_turn(self.threads.clone().acquire_owned().await, work).await)
     }

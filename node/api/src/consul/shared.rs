@@ -147,6 +147,8 @@ pub(super) struct SharedResponses {
     making: Arc<Semaphore>,
     /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
     filtering: WorkQueue,
+    /// Queue of blocking queries for the same threads. One change may wake all of them at once.
+    filtering_woken: WorkQueue,
 }
 
 /// Responses in two generations. When the young generation is full it replaces the old one, which drops the
@@ -161,10 +163,12 @@ struct RecentResponses {
 
 impl Default for SharedResponses {
     fn default() -> Self {
+        let filtering = WorkQueue::new("requests with costly filters", half_of_the_processors());
         Self {
             recent: Mutex::default(),
             making: Arc::new(Semaphore::new(half_of_the_processors())),
-            filtering: WorkQueue::new("requests with costly filters", half_of_the_processors()),
+            filtering_woken: filtering.beside(limits::WAITERS_MAX),
+            filtering,
         }
     }
 }
@@ -313,7 +317,12 @@ impl Call {
                 Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
             };
             let reply = if has_costly_filter {
-                answers.filter(Box::new(make)).await??
+                let queue = if newest {
+                    &answers.filtering
+                } else {
+                    &answers.filtering_woken
+                };
+                queue.run(make).await??
             } else if is_large {
                 answers.make(Box::new(make)).await?
             } else {
