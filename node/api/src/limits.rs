@@ -91,7 +91,7 @@ pub const PRINCIPALS_CACHED_MAX: usize = 16_384;
 pub const JWT_BYTES_MAX: usize = 16 << 10;
 /// Public keys of one auth method.
 pub const ISSUER_KEYS_MAX: usize = 64;
-/// Keys that are tried for one JWT: those that fit its algorithm and its key id. A forged JWT costs a signature check for each.
+/// Static keys of a new auth method that fit one algorithm. They have no ids, so a forged JWT is tried with each.
 pub const JWT_KEYS_TRIED_MAX: usize = 8;
 /// Credentials for which a server fetches keys in the background at the same time.
 pub const PREPARED_MAX: usize = 16;

@@ -7,16 +7,8 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 use spine_core::WallTime;
 
-use super::{
-    Identity,
-    crypto::Algorithm,
-    keys::KeySet,
-    method::{JwtConfig, KeySource},
-};
-use crate::{
-    access::IdentityError,
-    limits::{JWT_BYTES_MAX, JWT_KEYS_TRIED_MAX},
-};
+use super::{Identity, crypto::Algorithm, keys::KeySet, method::JwtConfig};
+use crate::{access::IdentityError, limits::JWT_BYTES_MAX};
 
 type Claims = Map<String, Value>;
 
@@ -102,7 +94,14 @@ pub(super) fn verify(
     if now < not_before {
         return Err(IdentityError::NotYetValid);
     }
-    check_signature(config, keys, algorithm, &parts)?;
+    if !keys.has_signed(
+        algorithm,
+        parts.header.kid.as_deref(),
+        parts.message,
+        &parts.signature,
+    ) {
+        return Err(unacceptable("no key of its issuer has signed it"));
+    }
     Ok(Identity {
         not_before: Some(not_before),
         expires: Some(expires),
@@ -121,27 +120,6 @@ fn algorithm(config: &JwtConfig, header: &Header) -> Result<Algorithm, IdentityE
         return Err(unacceptable("it has an extension that isn't supported"));
     }
     Ok(algorithm)
-}
-
-fn check_signature(
-    config: &JwtConfig,
-    keys: &KeySet,
-    algorithm: Algorithm,
-    parts: &Parts<'_>,
-) -> Result<(), IdentityError> {
-    let id = parts.header.kid.as_deref();
-    // Static keys have no ids. Their number is limited when the auth method is written.
-    let fitting = keys.candidates(algorithm, id).count();
-    if fitting > JWT_KEYS_TRIED_MAX && matches!(config.source, KeySource::Remote(_)) {
-        return Err(IdentityError::Unacceptable(format!(
-            "{fitting} keys of its issuer fit it, and at most {JWT_KEYS_TRIED_MAX} are tried; the JWT and the keys need a kid"
-        )));
-    }
-    if keys.has_signed(algorithm, id, parts.message, &parts.signature) {
-        Ok(())
-    } else {
-        Err(unacceptable("no key of its issuer has signed it"))
-    }
 }
 
 fn check_audience(config: &JwtConfig, claims: &Claims) -> Result<(), IdentityError> {

@@ -74,32 +74,13 @@ async fn a_fetch_continues_when_its_request_is_cancelled() {
 }
 
 #[tokio::test]
-async fn a_token_without_a_key_id_is_tried_with_few_keys() {
-    for (count, is_accepted) in [
-        (limits::JWT_KEYS_TRIED_MAX, true),
-        (limits::JWT_KEYS_TRIED_MAX + 1, false),
-    ] {
-        let registered = with_jwks().await;
-        let mut keys: Vec<_> = (1..=u8::try_from(count).unwrap())
-            .rev()
-            .map(|number| Issuer::new(number).jwk())
-            .collect();
-        // Keys for other algorithms don't count.
-        keys.push(json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB" }));
-        registered.answer(JWKS, json!({ "keys": keys }));
-        registered
-            .verify(&registered.issuer.sign(&claims()))
-            .await
-            .unwrap();
-        let without_id = registered.issuer.sign_with(&json!({ "alg": "EdDSA" }), &claims());
-        let refusal = registered.verify(&without_id).await.err();
-        assert_eq!(refusal.is_none(), is_accepted, "{refusal:?}");
-        assert!(refusal.is_none_or(|error| {
-            error
-                .to_string()
-                .contains("9 keys of its issuer fit it, and at most 8 are tried")
-        }));
-    }
+async fn a_token_without_a_key_id_is_tried_with_all_fetched_keys() {
+    let registered = with_jwks().await;
+    let numbers = (1..=u8::try_from(limits::ISSUER_KEYS_MAX).unwrap()).rev();
+    let keys: Vec<_> = numbers.map(|number| Issuer::new(number).jwk()).collect();
+    registered.answer(JWKS, json!({ "keys": keys }));
+    let without_id = registered.issuer.sign_with(&json!({ "alg": "EdDSA" }), &claims());
+    registered.verify(&without_id).await.unwrap();
 }
 
 #[tokio::test]
