@@ -396,12 +396,16 @@ fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {
     }
 }
 
-/// Path of an unreadable file as an error may show it. It is `...` if not even its first directory exists, because the value may
-/// be the token or the key itself.
+/// Path of an unreadable file as an error may show it. The value may be the token or the key itself, so it is `...` unless its
+/// first directory exists, or it has an extension such as `.pem`.
 pub(crate) fn shown_path(path: &Path) -> &Path {
-    let is_path = path
-        .ancestors()
-        .any(|start| start.parent().is_some() && start.exists());
+    let has_extension = path
+        .extension()
+        .is_some_and(|extension| extension.len() <= "token".len());
+    let is_path = has_extension
+        || path
+            .ancestors()
+            .any(|start| start.parent().is_some() && start.exists());
     if is_path { path } else { Path::new("...") }
 }
 

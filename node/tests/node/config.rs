@@ -446,6 +446,8 @@ fn an_error_without_the_value_names_the_option_and_its_form() {
     );
     for (path, shown) in [
         ("4f1c9", "..."),
+        ("eyJh.eyJz.4f1c9A", "..."),
+        ("dns.token", "dns.token"),
         ("./4f1c9", "./4f1c9"),
         ("/etc/4f1c9/a", "/etc/4f1c9/a"),
     ] {
