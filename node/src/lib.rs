@@ -1,68 +1,65 @@
-//! Spine as a library: Raft, storage, the registry on top of them, and the tasks around them.
+//! Spine as a library: a replicated registry in your program.
 //!
-//! Clock, network, files, random numbers and storage engine come in through [`world`], so that a simulator can replace
-//! them and run the same code. [`Node::start`] puts everything together.
-//!
-//! # A registry in your program
 //! A program may embed a registry, without the binary and without a port for clients. It depends on this crate with
-//! `default-features = false`, and starts one node or several. [`Node::registry`] returns the interface that all APIs
-//! use: [`Registry::propose`](spine_api::Registry::propose) changes something, [`Read::read`](spine_api::Read::read)
-//! answers a [`Query`](spine_core::Query), [`Read::watch`](spine_api::Read::watch) follows changes.
+//! `default-features = false`, and starts one node or several. `examples/embedded` in the repository is such a program.
+//!
+//! | to | use |
+//! |---|---|
+//! | start and stop a node | [`Node::start`] with [`NodeSettings`], [`World::real`] and [`Uncounted`]; [`Node::stop`] |
+//! | form a cluster | [`NodeSettings::peers`], [`PeerSettings`], [`PeerPort`], [`Peer`] |
+//! | change something | [`Node::registry`], then [`Registry::propose`](spine_api::Registry::propose) with a [`Command`](spine_core::Command) |
+//! | read | [`Read::read`](spine_api::Read::read) with a [`Query`](spine_core::Query) |
+//! | follow changes | [`Read::watch`](spine_api::Read::watch) |
 //!
 //! Nodes find each other over the network of their [`World`]. Each keeps its data in a directory of its own. Nothing is
-//! global, so a process may run any number of nodes. [`Node::stop`] stops one in order. `examples/embedded` in the
-//! repository is such a program.
+//! global, so a process may run any number of nodes.
+//!
+//! This crate has no code of its own but the program `spine`. It gathers the crates of a server under one name. Modules
+//! that this page doesn't show are the server's machinery: what earlier releases offered in them keeps compiling, and
+//! what is new in them may change.
 
-#[cfg(feature = "server")]
-pub mod agent;
-#[cfg(feature = "server")]
-pub mod backup;
-#[cfg(feature = "server")]
-pub mod ca;
-#[cfg(feature = "server")]
-pub mod cli;
-pub mod condition;
-#[cfg(feature = "server")]
-pub mod config;
-#[cfg(feature = "server")]
-pub mod control;
-#[cfg(feature = "server")]
-pub mod core_dumps;
-#[cfg(feature = "server")]
-mod definitions;
-pub mod digests;
-pub mod forward;
-pub mod leader;
-pub mod limits;
-#[cfg(feature = "server")]
-pub mod machine;
-pub mod members;
-pub mod metrics_sink;
-pub mod node;
-mod owner_only;
-pub mod peer;
-mod preface;
-pub mod probe;
-pub mod raft;
-pub mod registry;
-#[cfg(feature = "server")]
-pub mod seal;
-#[cfg(feature = "server")]
-pub mod server;
-pub mod startup;
-pub mod storage;
-mod tasks;
-#[cfg(feature = "server")]
-pub mod telemetry;
-pub mod tls;
-pub mod trace;
-#[cfg(feature = "server")]
-mod unquoted;
-pub mod world;
+#[cfg(not(feature = "server"))]
+mod unused_limits;
 
+#[doc(inline)]
+pub use spine_replica::{
+    Node, NodeSettings, World,
+    metrics_sink::Uncounted,
+    node::{PeerPort, PeerSettings},
+    raft::Peer,
+};
+#[doc(hidden)]
+pub use spine_replica::{
+    condition, digests, forward, leader, members, metrics_sink, node, peer, probe, raft, registry, startup,
+    trace, world,
+};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use {
+    spine_agent as agent, spine_cli as cli,
+    spine_server::{backup, ca, config, control, core_dumps, machine, seal, server, telemetry},
+};
 pub use {spine_api, spine_core};
 
-pub use self::{
-    node::{Node, NodeSettings},
-    world::World,
-};
+#[doc(hidden)]
+pub mod limits {
+    pub use spine_replica::limits::*;
+    #[cfg(feature = "server")]
+    pub use {spine_agent::limits::*, spine_server::limits::*};
+
+    #[cfg(not(feature = "server"))]
+    pub use crate::unused_limits::*;
+}
+
+#[doc(hidden)]
+pub mod storage {
+    pub use spine_replica::log_directory as place;
+    pub use spine_storage::{checkpoint, log, memory, segment, sled, sled_log};
+}
+
+#[doc(hidden)]
+pub mod tls {
+    pub use spine_replica::tls::*;
+    #[cfg(feature = "server")]
+    pub use spine_server::tls_authority as authority;
+}

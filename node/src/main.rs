@@ -15,14 +15,15 @@ use clap::{
 };
 use indicatif::ProgressDrawTarget;
 use mimalloc::MiMalloc;
-use spine_node::{
-    World,
-    agent::{self, Agent},
-    cli::{self, ClientCommand, Exit, Streams, habits},
+use spine_agent::Agent;
+use spine_cli::{ClientCommand, Streams, habits};
+use spine_core::access::{self, AccessSettings};
+use spine_replica::World;
+use spine_server::{
+    Exit,
     config::{Config, ConfigError, HostPort, Mode, Options},
     core_dumps,
     server::{Server, systemd},
-    spine_core::access::{self, AccessSettings},
     telemetry,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -47,7 +48,7 @@ enum Command {
     /// Run a server that joins a cluster. The same as `serve --join`, for an empty data directory
     Join(JoinArgs),
     /// Run the agent of a host, in the place of Consul's: it serves the host's programs, and runs the checks of its services
-    Agent(agent::Options),
+    Agent(spine_agent::Options),
     #[command(flatten)]
     Client(ClientCommand),
 }
@@ -82,14 +83,14 @@ impl JoinArgs {
 }
 
 fn main() -> ExitCode {
-    cli::completion::answer_shell(|| without_empty_variables(Program::command()));
+    spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(Program::command());
     let line = habits::understood(&command, std::env::args_os());
     let program = command.try_get_matches_from(line);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
         Ok(program) => program,
         Err(error) => {
-            let error = cli::without_credentials(error);
+            let error = spine_cli::without_credentials(error);
             // clap treats help and version as errors with exit code 0. An invalid command line has exit code 2.
             let _ = error.print();
             if let Some(ContextValue::String(command)) = error.get(ContextKind::InvalidSubcommand)
@@ -148,11 +149,11 @@ fn client(command: ClientCommand) -> Exit {
         // It draws nothing if stderr is no terminal.
         progress: &ProgressDrawTarget::stderr,
     };
-    runtime.block_on(cli::run(command, Program::command(), &mut streams))
+    runtime.block_on(spine_cli::run(command, Program::command(), &mut streams))
 }
 
 /// Runs the agent of a host until a signal stops it. One thread is enough for a host's programs.
-fn run_agent(options: agent::Options) -> Exit {
+fn run_agent(options: spine_agent::Options) -> Exit {
     let (level, format) = (options.log_level, options.log_format);
     let settings = match options.resolve() {
         Ok(settings) => settings,

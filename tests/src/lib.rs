@@ -19,7 +19,6 @@ pub mod cluster;
 pub mod compat;
 pub mod console;
 pub mod crash;
-pub mod disk;
 pub mod embedded;
 pub mod envoy;
 pub mod http;
@@ -36,4 +35,5 @@ pub mod tutorial;
 pub mod wait;
 pub mod writers;
 
+pub use spine_fixtures::disk;
 pub use spine_x::cargo;

@@ -1,57 +1,37 @@
-//! The APIs of Spine, called dialects. Each one converts requests to commands and queries, passes them to the
-//! [`Registry`], and converts the results to responses. They make no decisions and don't depend on the
-//! implementation of the registry: it may be a cluster of three servers or a value in memory
-//! ([`local::Local`], which the tests of the dialects use).
+//! The interface of a Spine registry, and the APIs that are served on it. This crate has no code of its own:
+//! it gathers `spine-registry` and the dialects under one name.
 //!
-//! Without the feature `dialects`, this crate only contains the [`Registry`] interface, for programs that
-//! embed a registry.
+//! A program writes through [`Registry`] and reads through [`Read`]. The registry may be a cluster, or
+//! [`local::Local`], a state in memory. The feature `dialects` adds the APIs, which work on either.
 
-pub mod access;
-#[cfg(feature = "dialects")]
-mod client_address;
-#[cfg(feature = "dialects")]
-mod compiling;
-#[cfg(feature = "dialects")]
-pub mod consul;
-#[cfg(feature = "dialects")]
-pub mod dns;
-#[cfg(feature = "dialects")]
-mod draw;
-#[cfg(feature = "dialects")]
-mod duration;
-#[cfg(feature = "dialects")]
-pub mod excess;
-#[cfg(feature = "dialects")]
-pub mod gateway;
-pub mod hub;
-pub mod limits;
-pub mod local;
-#[cfg(feature = "dialects")]
-pub mod login;
-#[cfg(feature = "dialects")]
-pub mod mesh;
-#[cfg(feature = "dialects")]
-pub mod native;
-#[cfg(feature = "dialects")]
-pub mod queue;
-pub mod read;
-pub mod registry;
-#[cfg(feature = "dialects")]
-pub mod restore;
-pub mod seal;
-pub mod secrets;
-#[cfg(feature = "dialects")]
-pub mod snapshot_file;
-#[cfg(feature = "dialects")]
-pub mod ui;
-pub mod upgrade;
-pub mod view;
+#[cfg(not(feature = "dialects"))]
+mod unused_limits;
 
-pub use self::{
-    read::{Blocking, Read},
-    registry::{AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, Role},
-    view::View,
+pub use spine_registry::{
+    AdminCommand, AdminOutcome, Blocking, Consistency, Context, Error, NodeStatus, Read, Registry, Role,
+    View, local, read, registry, seal, secrets, upgrade, view,
 };
+#[doc(hidden)]
+pub use spine_registry::{PROBE_HEADER, access, hub};
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
+pub use spine_registry::{excess, gateway, login, mesh, queue, restore, snapshot_file};
+#[cfg(feature = "dialects")]
+pub use {spine_consul as consul, spine_dns as dns, spine_native as native, spine_ui as ui};
 
-/// Name of the request header that every HTTP probe sends. Servers and agents recognize probes by it.
-pub const PROBE_HEADER: &str = "x-spine-probe";
+/// Limits on what clients can make the APIs use.
+pub mod limits {
+    pub use spine_registry::limits::*;
+    #[cfg(feature = "dialects")]
+    pub use {spine_consul::limits::*, spine_dns::limits::*, spine_native::limits::*, spine_ui::limits::*};
+
+    /// Earlier names of `UI_ROWS_MAX`.
+    #[doc(hidden)]
+    pub use self::{
+        UI_ROWS_MAX as UI_INSTANCES_MAX, UI_ROWS_MAX as UI_SERVICE_INSTANCES_MAX,
+        UI_ROWS_MAX as UI_SERVICES_MAX,
+    };
+    #[cfg(not(feature = "dialects"))]
+    #[doc(hidden)]
+    pub use crate::unused_limits::*;
+}

@@ -414,7 +414,6 @@ pub struct RejectionRow {
 
 impl Rejection {
     /// Row of the error table for this kind of rejection.
-    #[expect(clippy::too_many_lines, reason = "a table")]
     pub fn row(&self) -> RejectionRow {
         let (code, meaning, remedy, retry) = match self {
             Self::Invalid(_) => (

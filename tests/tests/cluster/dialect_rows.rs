@@ -32,12 +32,12 @@ const WITH_REAL_CLIENT: [&str; 8] = [
 
 #[test]
 fn the_rows_of_consul_are_whole_and_their_tests_are_there() {
-    check("consul", "node/api/tests/scripts/consul", has_real_client);
+    check("consul", "node/dialects/consul/tests/scripts", has_real_client);
 }
 
 #[test]
 fn the_rows_of_etcd_are_whole_and_their_tests_are_there() {
-    check("etcd", "node/etcd/tests/scripts", |test| test != "-");
+    check("etcd", "node/dialects/etcd/tests/scripts", |test| test != "-");
 }
 
 fn check(dialect: &str, scripts: &str, suffices: fn(&str) -> bool) {

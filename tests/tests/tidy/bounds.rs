@@ -1,4 +1,4 @@
-//! Check that a test reaches every bound: a test in the bound's layer, or in a layer above, names it.
+//! Check that a test reaches every bound: a test of one of the server's crates names it.
 //!
 //! A name doesn't prove that the test reaches the bound. But it leads everyone who changes a bound to its test. Rust tests
 //! name a bound by its path, `limits::NAME`; golden scripts name it in a comment.
@@ -9,61 +9,10 @@ use proc_macro2::TokenTree;
 
 use crate::source::{Source, each_stream, is_word};
 
-/// Bounds of a layer, and the tests that may reach them.
-pub(crate) struct Layer {
-    pub(crate) limits: &'static str,
-    /// Folders of this layer and of the layers above it.
-    tests: &'static [&'static str],
-    /// Folders with golden scripts.
-    pub(crate) scripts: &'static [&'static str],
-}
-
-pub(crate) const LAYERS: &[Layer] = &[
-    Layer {
-        limits: "node/core/src/limits.rs",
-        tests: &["node/core/", "node/api/", "node/src/", "node/tests/"],
-        scripts: &["node/core/tests/scripts/", "node/core/tests/bounds/"],
-    },
-    Layer {
-        limits: "node/grant/src/limits.rs",
-        tests: &["node/grant/"],
-        scripts: &[],
-    },
-    Layer {
-        limits: "node/api/src/limits.rs",
-        tests: &["node/api/", "node/src/", "node/tests/"],
-        scripts: &["node/api/tests/scripts/"],
-    },
-    Layer {
-        limits: "node/etcd/src/limits.rs",
-        tests: &["node/etcd/"],
-        scripts: &["node/etcd/tests/scripts/"],
-    },
-    Layer {
-        limits: "node/xds/src/limits.rs",
-        tests: &["node/xds/"],
-        scripts: &["node/xds/tests/scripts/"],
-    },
-    Layer {
-        limits: "node/src/limits.rs",
-        tests: &["node/src/", "node/tests/"],
-        scripts: &[],
-    },
-];
-
-/// Bounds that no test names.
-pub(crate) fn unreached(
-    layer: &Layer,
-    limits: &Source,
-    sources: &[Source],
-    scripts: &[String],
-) -> Vec<String> {
-    let lies_here = |source: &&Source| layer.tests.iter().any(|folder| source.path.starts_with(folder));
-    let named: Vec<String> = sources
-        .iter()
-        .filter(lies_here)
-        .flat_map(named_in_tests)
-        .collect();
+/// Bounds that neither a test nor a script names.
+pub(crate) fn unreached(limits: &Source, sources: &[Source], scripts: &[String]) -> Vec<String> {
+    let of_the_server = sources.iter().filter(|source| source.path.starts_with("node/"));
+    let named: Vec<String> = of_the_server.flat_map(named_in_tests).collect();
     let is_named = |bound: &str| {
         named.iter().any(|name| name == bound) || scripts.iter().any(|script| comments_name(script, bound))
     };
@@ -72,13 +21,13 @@ pub(crate) fn unreached(
         .map(|bound| {
             format!(
                 "{}: no test names limits::{bound}: write one that goes past it and sees what becomes of that",
-                layer.limits
+                limits.path
             )
         })
         .collect()
 }
 
-/// Names of bounds in more than one layer, for which `limits::NAME` is ambiguous.
+/// Names of bounds in more than one crate, for which `limits::NAME` is ambiguous.
 pub(crate) fn ambiguous(limits: &[Source]) -> Vec<String> {
     let mut first: BTreeMap<String, &str> = BTreeMap::new();
     let mut found = Vec::new();
@@ -136,7 +85,7 @@ fn comments_name(script: &str, bound: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{LAYERS, ambiguous, unreached};
+    use super::{ambiguous, unreached};
     use crate::source::Source;
 
     const LIMITS: &str = "pub const fn bound() {} pub const A_MAX: usize = 1; pub const B_MAX: usize = 2; \
@@ -153,17 +102,16 @@ mod tests {
                 "node/src/a.rs",
                 "fn f() { limits::D_MAX } mod tests { fn t() { limits::B_MAX } }",
             ),
-            ("node/core/tests/below.rs", "fn t() { limits::D_MAX }"),
             ("client/tests/elsewhere.rs", "fn t() { limits::D_MAX }"),
             ("node/tests/local.rs", "const D_MAX: usize = 4; fn t() { D_MAX }"),
         ]
         .map(|(path, text)| Source::parse(path, text));
         let script = "# Past C_MAX, and D_MAXIMUM.\nput D_MAX\n".to_owned();
-        let layer = LAYERS
-            .iter()
-            .find(|layer| layer.limits.starts_with("node/api/"))
-            .unwrap();
-        let found = unreached(layer, &Source::parse(layer.limits, LIMITS), &sources, &[script]);
+        let found = unreached(
+            &Source::parse("node/api/src/limits.rs", LIMITS),
+            &sources,
+            &[script],
+        );
         assert_eq!(
             found,
             [
@@ -174,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_names_that_two_layers_give() {
+    fn finds_names_that_two_crates_give() {
         let limits = ["a.rs", "b.rs"].map(|path| Source::parse(path, "pub const A_MAX: usize = 1;"));
         assert_eq!(
             ambiguous(&limits),

@@ -1,120 +1,53 @@
 //! Rules for dependencies: between the crates of this repository, on third-party crates, and on names that only some files
 //! may use.
 
-use crate::metadata::{Dependency, Metadata, Package};
+use crate::metadata::{Metadata, Package};
 use crate::source::Source;
 
-/// Rule for one crate of this repository.
-struct Rule {
-    name: &'static str,
-    /// Crates of this repository that it may use.
-    ours: &'static [&'static str],
-    /// Third-party crates that it must not use.
-    never: &'static [&'static str],
-}
+/// Crates of this repository without `spine-`, each with those that it may use. Its tests may use any.
+const OURS: &[(&str, &str)] = &[
+    ("core", ""),
+    ("proto", ""),
+    ("etcd-proto", ""),
+    ("storage", ""),
+    ("grant", "core"),
+    ("client", "proto"),
+    ("registry", "core grant"),
+    ("consul", "core registry"),
+    ("dns", "core registry"),
+    ("etcd", "core registry etcd-proto"),
+    ("native", "core registry grant proto"),
+    ("ui", "core registry"),
+    ("xds", "core registry proto consul"),
+    ("replica", "core registry proto storage"),
+    (
+        "server",
+        "core registry proto storage grant replica consul dns etcd native ui xds",
+    ),
+    ("agent", "core registry replica server consul dns"),
+    ("mirror", "core client"),
+    (
+        "cli",
+        "core registry storage grant client replica server xds mirror",
+    ),
+    ("api", "core registry consul dns native ui"),
+    ("node", "core api storage replica server agent cli"),
+    // The harness sees only what a user sees, so that its models don't depend on the code that they check.
+    ("testbed", ""),
+    ("jepsen", "client etcd-proto testbed"),
+    ("jepsen-program", "jepsen testbed"),
+    ("x", ""),
+];
 
-const RULES: &[Rule] = &[
-    Rule {
-        name: "spine-core",
-        ours: &[],
-        never: IMPURE,
-    },
-    Rule {
-        name: "spine-proto",
-        ours: &[],
-        never: &["openraft", "sled"],
-    },
-    Rule {
-        name: "spine-etcd-proto",
-        ours: &[],
-        never: &["openraft", "sled"],
-    },
-    Rule {
-        name: "spine-grant",
-        ours: &["spine-core"],
-        never: &["tokio", "openraft", "sled", "axum"],
-    },
-    Rule {
-        name: "spine-api",
-        ours: &["spine-core", "spine-grant", "spine-proto"],
-        never: &["openraft", "openraft-rt-tokio", "sled", "turmoil"],
-    },
-    Rule {
-        name: "spine-etcd",
-        ours: &["spine-core", "spine-api", "spine-etcd-proto"],
-        never: &["openraft", "sled", "turmoil"],
-    },
-    Rule {
-        name: "spine-xds",
-        ours: &["spine-core", "spine-proto", "spine-api"],
-        never: &["openraft", "sled", "turmoil"],
-    },
-    Rule {
-        name: "spine-node",
-        ours: &[
-            "spine-etcd",
-            "spine-xds",
-            "spine-core",
-            "spine-grant",
-            "spine-proto",
-            "spine-api",
-            "spine-client",
-            "spine-mirror",
-        ],
-        never: &["turmoil", "madsim"],
-    },
-    Rule {
-        name: "spine-client",
-        ours: &["spine-proto"],
-        never: &["openraft", "sled", "axum"],
-    },
-    // It is a client of both registries.
-    Rule {
-        name: "spine-mirror",
-        ours: &["spine-client", "spine-core"],
-        never: &["openraft", "sled", "axum"],
-    },
-    Rule {
-        name: "spine-tests",
-        ours: &[
-            "spine-core",
-            "spine-proto",
-            "spine-api",
-            "spine-node",
-            "spine-client",
-            "spine-grant",
-            "spine-etcd",
-            "spine-etcd-proto",
-            "spine-mirror",
-            "spine-testbed",
-            "spine-x",
-            "spine-xds",
-        ],
-        never: &[],
-    },
-    // It is built for the harness in `jepsen/`, too, so it needs little and knows nothing of our code.
-    Rule {
-        name: "spine-testbed",
-        ours: &[],
-        never: &["tokio", "reqwest", "serde_json", "clap"],
-    },
-    // It is built before everything else, so it needs only the standard library.
-    Rule {
-        name: "spine-x",
-        ours: &[],
-        never: &["clap", "serde", "serde_json", "tokio", "rustix"],
-    },
-    // It sees only what a user of the cluster sees, so that its models don't depend on the code that they check.
-    Rule {
-        name: "spine-jepsen",
-        ours: &["spine-client", "spine-etcd-proto", "spine-testbed"],
-        never: &["openraft", "sled", "turmoil"],
-    },
-    Rule {
-        name: "spine-jepsen-program",
-        ours: &["spine-jepsen", "spine-testbed"],
-        never: &[],
-    },
+/// Crates with nothing but tests, which may use every other one.
+const OF_TESTS: &[&str] = &["spine-fixtures", "spine-tests"];
+
+/// Third-party crates, each with the only crate of the product that may use it.
+const CONFINED: &[(&str, &str)] = &[
+    ("openraft", "replica"),
+    ("openraft-rt-tokio", "replica"),
+    ("sled", "storage"),
+    ("turmoil", ""),
 ];
 
 /// Crates that would give the core a clock, a thread, a socket or random numbers.
@@ -149,17 +82,29 @@ pub(crate) fn violations(metadata: &Metadata) -> Vec<String> {
 }
 
 fn violations_of(package: &Package) -> Vec<String> {
-    let Some(rule) = RULES.iter().find(|rule| rule.name == package.name) else {
+    if OF_TESTS.contains(&package.name.as_str()) {
+        return Vec::new();
+    }
+    let Some((name, ours)) = OURS
+        .iter()
+        .find(|(name, _)| package.name == format!("spine-{name}"))
+    else {
         return vec![format!("{} has no row in the table of crates", package.name)];
     };
-    let wrong = |dependency: &&Dependency| {
-        let is_ours = RULES.iter().any(|rule| rule.name == dependency.name);
-        // Tests of a crate may use crates that the crate itself must not.
-        let is_for_tests = dependency.kind.as_deref() == Some("dev");
-        (is_ours && !rule.ours.contains(&dependency.name.as_str()))
-            || (!is_for_tests && rule.never.contains(&dependency.name.as_str()))
+    let is_allowed = |dependency: &str| match (dependency.strip_prefix("spine-"), *name) {
+        (Some(other), _) => ours.split(' ').any(|allowed| allowed == other),
+        (None, "core") => !IMPURE.contains(&dependency),
+        // It is built before everything else.
+        (None, "x") => false,
+        (None, _) => CONFINED
+            .iter()
+            .all(|(confined, user)| *confined != dependency || user == name),
     };
-    let wrong = package.dependencies.iter().filter(wrong);
+    let used = package
+        .dependencies
+        .iter()
+        .filter(|dependency| dependency.kind.as_deref() != Some("dev"));
+    let wrong = used.filter(|dependency| !is_allowed(&dependency.name));
     wrong
         .map(|dependency| format!("{} must not depend on {}", package.name, dependency.name))
         .collect()
@@ -174,43 +119,33 @@ struct RestrictedName {
     but_in: &'static [&'static str],
 }
 
-const SHELL: &[&str] = &["node/src/", "node/api/src/", "client/src/", "node/core/src/"];
+const REPLICA: &[&str] = &["node/replica/src/"];
 const CORE: &[&str] = &["node/core/src/"];
 
 const RESTRICTED_NAMES: &[RestrictedName] = &[
     RestrictedName {
         name: "openraft",
-        not_in: SHELL,
-        but_in: &["node/src/raft/"],
+        not_in: REPLICA,
+        but_in: &["node/replica/src/raft/"],
     },
     RestrictedName {
         name: "openraft_rt_tokio",
-        not_in: SHELL,
-        but_in: &["node/src/raft/"],
+        not_in: REPLICA,
+        but_in: &["node/replica/src/raft/"],
     },
     RestrictedName {
         name: "sled",
-        not_in: SHELL,
+        not_in: &["node/storage/src/"],
         but_in: &[
-            "node/src/storage/sled.rs",
-            "node/src/storage/sled/",
-            "node/src/storage/sled_log/",
+            "node/storage/src/sled.rs",
+            "node/storage/src/sled/",
+            "node/storage/src/sled_log/",
         ],
     },
     RestrictedName {
         name: "bincode",
-        not_in: SHELL,
+        not_in: CORE,
         but_in: &["node/core/src/codec.rs"],
-    },
-    RestrictedName {
-        name: "spine_client",
-        not_in: &["node/src/"],
-        but_in: &["node/src/cli/"],
-    },
-    RestrictedName {
-        name: "turmoil",
-        not_in: SHELL,
-        but_in: &[],
     },
     RestrictedName {
         name: "std::net",
@@ -306,7 +241,8 @@ pub(crate) fn unsafety(source: &Source) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Dependency, Metadata, Package, misplaced, unsafety, violations};
+    use super::{Metadata, Package, misplaced, unsafety, violations};
+    use crate::metadata::Dependency;
     use crate::source::Source;
 
     fn package(name: &str, dependencies: &[(&str, Option<&str>)]) -> Package {
@@ -344,11 +280,7 @@ mod tests {
             2
         );
         assert_eq!(
-            of(package(
-                "spine-api",
-                &[("openraft", None), ("spine-node", Some("dev"))]
-            ))
-            .len(),
+            of(package("spine-api", &[("openraft", None), ("spine-node", None)])).len(),
             2
         );
         assert_eq!(of(package("spine-new", &[])).len(), 1, "a crate without a row");
@@ -372,15 +304,18 @@ mod tests {
         let bad = "use std::{collections::{BTreeMap, HashMap}, net::SocketAddr};\nfn f() { let t = std::time::Instant::now(); }";
         assert_eq!(misplaced(&Source::parse("node/core/src/a.rs", bad)).len(), 3);
         assert_eq!(
-            misplaced(&Source::parse("node/src/hub.rs", "use openraft::Raft;")).len(),
+            misplaced(&Source::parse("node/replica/src/hub.rs", "use openraft::Raft;")).len(),
             1
         );
         assert_eq!(
-            misplaced(&Source::parse("node/src/raft/types.rs", "use openraft::Raft;")),
+            misplaced(&Source::parse(
+                "node/replica/src/raft/types.rs",
+                "use openraft::Raft;"
+            )),
             [""; 0]
         );
         assert_eq!(
-            misplaced(&Source::parse("node/src/a.rs", "let sled = 1; sled + 1;")),
+            misplaced(&Source::parse("node/replica/src/a.rs", "let sled = 1; sled + 1;")),
             [""; 0]
         );
     }
@@ -388,9 +323,9 @@ mod tests {
     #[test]
     fn finds_unsafe_code() {
         let bad = "fn f() { unsafe { g() } }";
-        assert_eq!(unsafety(&Source::parse("node/src/a.rs", bad)).len(), 1);
+        assert_eq!(unsafety(&Source::parse("node/replica/src/a.rs", bad)).len(), 1);
         assert_eq!(
-            unsafety(&Source::parse("node/src/a.rs", "#![allow(unsafe_code)]")).len(),
+            unsafety(&Source::parse("node/replica/src/a.rs", "#![allow(unsafe_code)]")).len(),
             1
         );
         assert_eq!(unsafety(&Source::parse(super::UNSAFE, bad)), [""; 0]);

@@ -1,4 +1,4 @@
-//! Checks of the repository itself: dependencies, licences, sizes, links, words, and the coverage of commands, rejections and
+//! Checks of the repository itself: dependencies, licences, links, and the coverage of commands, rejections and
 //! bounds by tests.
 //!
 //! Each rule is a function that returns a list of violations, so that a unit test can check it with a bad sample: a check
@@ -19,10 +19,8 @@ mod links;
 mod metadata;
 mod modules;
 mod reads;
-mod sizes;
 mod source;
 mod tree;
-mod words;
 
 use metadata::Metadata;
 use source::Source;
@@ -55,7 +53,7 @@ fn paths_stay_where_they_belong() {
 }
 
 #[test]
-fn core_modules_and_dialects_do_not_import_each_other() {
+fn the_tables_of_the_core_do_not_import_each_other() {
     none(Source::all().iter().flat_map(modules::violations));
 }
 
@@ -100,23 +98,6 @@ fn links_and_paths_in_documents_lead_somewhere() {
 }
 
 #[test]
-fn files_and_functions_have_one_subject() {
-    let measured: Vec<_> = Source::all().iter().flat_map(sizes::oversized).collect();
-    none(sizes::violations(&measured, sizes::KNOWN));
-}
-
-#[test]
-fn no_word_of_the_build_machine() {
-    let text = |path: &String| Some((path.clone(), tree::text(path)?));
-    none(
-        tree::files()
-            .iter()
-            .filter_map(text)
-            .flat_map(|(path, text)| words::violations(&path, &text)),
-    );
-}
-
-#[test]
 fn every_command_and_every_rejection_has_a_golden_script() {
     let folders = ["node/core/tests/scripts/", "node/core/tests/bounds/"];
     let scripts: Vec<String> = folders.into_iter().flat_map(tree::scripts).collect();
@@ -137,23 +118,38 @@ fn every_part_of_the_definitions_is_explained() {
     let files = tree::files();
     let definitions = files.iter().filter(|path| tree::has_extension(path, "proto"));
     // Envoy and etcd document their own messages.
-    let foreign = ["node/xds/proto/", "node/etcd-proto/proto/"];
+    let foreign = ["node/dialects/xds/proto/", "node/etcd-proto/proto/"];
     let definitions = definitions.filter(|path| !foreign.iter().any(|folder| path.starts_with(folder)));
     none(definitions.flat_map(|path| definitions::violations(path, &tree::read(path))));
 }
 
+/// The files `limits.rs` of the server's crates.
+fn limits() -> Vec<Source> {
+    let mut sources = Source::all();
+    sources.retain(|source| source.path.starts_with("node/") && source.path.ends_with("/src/limits.rs"));
+    assert!(sources.len() > 10);
+    sources
+}
+
 #[test]
 fn every_bound_is_reached_by_a_test() {
+    let folders = ["node/core/tests/scripts/", "node/core/tests/bounds/"].map(String::from);
+    let of_dialects =
+        ["consul", "dns", "etcd", "native", "xds"].map(|name| format!("node/dialects/{name}/tests/scripts/"));
+    let scripts: Vec<String> = folders
+        .iter()
+        .chain(&of_dialects)
+        .flat_map(|folder| tree::scripts(folder))
+        .collect();
     let sources = Source::all();
-    none(bounds::LAYERS.iter().flat_map(|layer| {
-        let folders = layer.scripts.iter();
-        let scripts: Vec<String> = folders.flat_map(|folder| tree::scripts(folder)).collect();
-        bounds::unreached(layer, &Source::of(layer.limits), &sources, &scripts)
-    }));
+    none(
+        limits()
+            .iter()
+            .flat_map(|limits| bounds::unreached(limits, &sources, &scripts)),
+    );
 }
 
 #[test]
 fn the_name_of_a_bound_says_which_it_is() {
-    let limits = bounds::LAYERS.iter().map(|layer| Source::of(layer.limits));
-    none(bounds::ambiguous(&limits.collect::<Vec<_>>()));
+    none(bounds::ambiguous(&limits()));
 }

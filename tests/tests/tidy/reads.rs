@@ -2,13 +2,10 @@
 
 use proc_macro2::{Delimiter, TokenTree};
 
-use crate::{
-    modules::DIALECTS,
-    source::{NamedPath, Source, each_stream, is_word},
-};
+use crate::source::{NamedPath, Source, each_stream, is_word};
 
 /// Types that give access to the whole state, as a crate and a name in it.
-const TYPES: &[(&str, &str)] = &[("spine_core", "State"), ("crate", "Hub")];
+const TYPES: &[(&str, &str)] = &[("spine_core", "State"), ("spine_registry", "Hub")];
 
 /// Methods that give access to the whole state, or to events without naming the reader, and their replacements.
 const METHODS: &[(&str, &str)] = &[
@@ -19,12 +16,8 @@ const METHODS: &[(&str, &str)] = &[
 
 /// Places at which a dialect reads past the `View`.
 pub(crate) fn violations(source: &Source) -> Vec<String> {
-    let module = source.module();
-    let is_dialect = module
-        .first()
-        .is_some_and(|name| DIALECTS.contains(&name.as_str()));
-    let is_dialect = is_dialect && source.path.starts_with("node/api/src/");
-    if !is_dialect && !source.path.starts_with("node/etcd/src/") {
+    let is_dialect = source.path.starts_with("node/dialects/") && source.path.contains("/src/");
+    if !is_dialect {
         return Vec::new();
     }
     let found = |line: usize, what: &str, instead: &str| {
@@ -78,7 +71,7 @@ mod tests {
 
     #[test]
     fn finds_dialects_that_read_past_the_view() {
-        let bad = "use spine_core::{Index, State, state::State as Whole}; use crate::hub::Hub;
+        let bad = "use spine_core::{Index, State, state::State as Whole}; use spine_registry::hub::Hub;
             async fn f(registry: &dyn Registry) {
                 registry.view(cx).await;
                 registry.hub().newest();
@@ -86,18 +79,18 @@ mod tests {
                 registry.watch(interest, from);
             }";
         assert_eq!(
-            violations(&Source::parse("node/api/src/native/kv.rs", bad)).len(),
+            violations(&Source::parse("node/dialects/native/src/kv.rs", bad)).len(),
             7
         );
         assert_eq!(
-            violations(&Source::parse("node/api/src/read.rs", bad)),
+            violations(&Source::parse("node/registry/src/read.rs", bad)),
             [""; 0],
             "views are made here"
         );
         let good = "use axum::extract::State; use crate::{read::Read, view::View};
             fn f(State(api): State<Api>, view: &View) { let view = api.newest_view(cx); view.ask(query); }";
         assert_eq!(
-            violations(&Source::parse("node/api/src/ui/mod.rs", good)),
+            violations(&Source::parse("node/dialects/ui/src/lib.rs", good)),
             [""; 0]
         );
     }

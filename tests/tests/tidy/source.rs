@@ -1,4 +1,4 @@
-//! Tokens of a Rust file: the paths that it names, the length of its functions, and its unsafe code.
+//! Tokens of a Rust file: the paths that it names, its functions, and its unsafe code.
 //!
 //! Unlike a syntax tree, tokens include the bodies of macros. They don't include comments and strings.
 
@@ -12,7 +12,6 @@ use crate::tree;
 pub(crate) struct Source {
     /// Path from the root of the repository.
     pub(crate) path: String,
-    pub(crate) lines: usize,
     pub(crate) tokens: TokenStream,
 }
 
@@ -53,7 +52,6 @@ impl Source {
         let tokens = TokenStream::from_str(text).unwrap_or_else(|error| panic!("{path}: {error}"));
         Self {
             path: path.to_owned(),
-            lines: text.lines().count(),
             tokens,
         }
     }

@@ -16,7 +16,7 @@ use spine_core::{
 };
 use tower::ServiceExt;
 
-use crate::{consul::settings, governance::Governed};
+use spine_fixtures::{consul::settings, governed::Governed};
 
 async fn send(server: &Governed, method: &str, path: &str, body: &Value) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path);

@@ -13,18 +13,15 @@ mod streams;
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{Router, body::Body};
+use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use spine_api::{
     Context, Error, Read, Registry,
     access::{AccessControl, RefusalObserver, hash_secret},
-    consul::router,
-    local::Local,
-    registry::Credential,
 };
 use spine_core::{
-    AccessBootstrap, Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Index, NodeName,
+    AccessBootstrap, Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Index,
     RULES_KNOWN, Rejection, State, Topic, Ttl, WallTime, WholeState,
     access::{
         Access, AccessSettings, Mode, NamePattern, Policy, Reason, Refusal, Resource, Rule, RuleSet, Token,
@@ -32,117 +29,10 @@ use spine_core::{
 };
 use tower::ServiceExt;
 
-use crate::consul::settings;
+use spine_fixtures::governed::{Governed, client};
 
 /// Longest wait for something that should happen at once.
 const PATIENCE: Duration = Duration::from_secs(20);
-
-pub(crate) struct Governed {
-    pub(crate) local: Arc<Local>,
-    pub(crate) router: Router,
-}
-
-impl Governed {
-    pub(crate) async fn start(mode: Mode, dry_run: bool) -> Self {
-        let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-        let governed = Self {
-            router: router(local.clone(), settings()),
-            local,
-        };
-        governed.apply(Command::RulesRaise(RULES_KNOWN)).await;
-        for key in ["app/photo/a", "app/photo/b", "app/web/a"] {
-            governed.put(key).await;
-        }
-        let mut settings = AccessSettings::default();
-        (settings.mode, settings.dry_run) = (mode, dry_run);
-        governed.change(GovernanceChange::SetSettings(settings)).await;
-        governed
-    }
-
-    pub(crate) async fn apply(&self, command: Command) -> Index {
-        let applied = self
-            .local
-            .propose(&Context::new(Dialect::Internal), command)
-            .await
-            .unwrap();
-        applied.result.unwrap();
-        applied.index
-    }
-
-    pub(crate) async fn change(&self, change: GovernanceChange) -> Index {
-        let update = GovernanceUpdate::always(change);
-        self.apply(Command::Governance(Box::new(update))).await
-    }
-
-    async fn put(&self, key: &str) {
-        let request = Request::put(format!("/v1/kv/{key}"))
-            .body(Body::from("x"))
-            .unwrap();
-        let _ = self.router.clone().oneshot(request).await;
-    }
-
-    /// Creates a token that may read the keys with this prefix.
-    pub(crate) async fn token(&self, name: &str, prefix: &str) {
-        self.policy(name, prefix).await;
-        self.link_token(name).await;
-    }
-
-    /// Creates a token with the policy of its name.
-    async fn link_token(&self, name: &str) {
-        let mut token = Token::default();
-        (token.accessor, token.secret) = (name.into(), hash_secret(name));
-        token.links.policies = vec![name.into()];
-        self.change(GovernanceChange::SetToken(token)).await;
-    }
-
-    async fn policy(&self, name: &str, prefix: &str) {
-        let names = NamePattern::Prefix(prefix.to_owned().into());
-        self.key_policy(name, names, Access::Read).await;
-    }
-
-    /// Creates or replaces a policy with one rule for keys.
-    async fn key_policy(&self, name: &str, names: NamePattern, access: Access) {
-        let mut policy = Policy::default();
-        (policy.id, policy.name) = (name.into(), name.into());
-        policy.rules = RuleSet::new([Rule {
-            resource: Resource::Key,
-            names,
-            access,
-        }])
-        .unwrap();
-        self.change(GovernanceChange::SetPolicy(policy)).await;
-    }
-
-    /// Status, index, body, and whether rows were left out.
-    pub(crate) async fn get(&self, path: &str, token: Option<&str>) -> (StatusCode, u64, String, bool) {
-        let mut request = Request::get(path);
-        if let Some(token) = token {
-            request = request.header("x-consul-token", token);
-        }
-        let request = request.body(Body::empty()).unwrap();
-        let response = self.router.clone().oneshot(request).await.unwrap();
-        let headers = response.headers();
-        let index = headers
-            .get("x-consul-index")
-            .map_or(0, |index| index.to_str().unwrap().parse().unwrap());
-        let is_restricted = headers.contains_key("x-consul-results-filtered-by-acls");
-        let status = response.status();
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        (
-            status,
-            index,
-            String::from_utf8(body.to_vec()).unwrap(),
-            is_restricted,
-        )
-    }
-}
-
-pub(crate) fn client(secret: &str) -> Context {
-    Context {
-        credential: Some(Credential(secret.into())),
-        ..Context::new(Dialect::Native)
-    }
-}
 
 #[tokio::test]
 async fn an_unreadable_key_is_refused_with_consuls_text() {

@@ -19,7 +19,7 @@ use spine_core::{
 };
 use spine_grant::{Caveats, Contents, NewGrant, Restrictions, SigningKey, issue, narrow};
 
-use crate::governance::{Governed, client};
+use spine_fixtures::governed::{Governed, client};
 
 /// Time far behind that of the tests, in milliseconds.
 const LATER: WallTime = WallTime(1 << 50);

@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
-mod issuer;
 mod key_formats;
 mod missing_claims;
 mod random;
@@ -30,8 +29,8 @@ use spine_core::{
 };
 use tower::ServiceExt;
 
-pub(crate) use self::issuer::{Issuer, TestLoginHost};
-use crate::{consul::settings, governance::Governed};
+use spine_fixtures::issuer::{Issuer, TestLoginHost};
+use spine_fixtures::{consul::settings, governed::Governed};
 
 /// Governed registry with the auth method `idp`, whose binding rules give the team of a JWT its service and a role.
 pub(crate) struct Registered {

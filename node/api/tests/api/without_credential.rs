@@ -26,7 +26,7 @@ use tonic::body::Body;
 use tower::ServiceExt;
 use uuid::{Uuid, uuid};
 
-use crate::governance::Governed;
+use spine_fixtures::governed::Governed;
 
 /// Text that everything stored contains.
 const STORED: &str = "confidential";

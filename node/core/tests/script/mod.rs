@@ -230,7 +230,6 @@ impl Script {
         ))
     }
 
-    #[expect(clippy::too_many_lines, reason = "a table")]
     fn ask(&self, question: &str, args: &mut ArgumentConsumer<'_>) -> Result<Option<String>, Box<dyn Error>> {
         let state = &self.state;
         let limit = args.take_key("limit").map(str::parse).transpose()?;

@@ -15,7 +15,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::cluster::own_host;
+use spine_fixtures::cluster::own_host;
 
 /// Time limit for an answer while a leader is elected.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use spine_api::{
 };
 use spine_core::{
     GovernanceChange, Index, NewestEvents,
-    access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet},
+    access::{Access, AccessSettings, Mode, Resource},
 };
 use spine_proto::v1::{self, health_client::HealthClient};
 use tower::ServiceExt;
@@ -19,82 +19,64 @@ use super::{Governed, client};
 
 const SECRETS: [&str; 3] = ["header-secret", "body-secret", "url-secret"];
 
-impl Governed {
-    /// Creates a token that may read the catalog, and has these further rights to single names.
-    pub(super) async fn catalog_token(&self, name: &str, rights: &[(Access, Resource, &'static str)]) {
-        let all = |resource| Rule {
-            resource,
-            names: NamePattern::Prefix("".into()),
-            access: Access::Read,
-        };
-        let rules = rights.iter().map(|&(access, resource, name)| Rule {
-            resource,
-            names: NamePattern::Exact(name.into()),
-            access,
-        });
-        let mut policy = Policy::default();
-        (policy.id, policy.name) = (name.into(), name.into());
-        policy.rules = RuleSet::new(rules.chain([Resource::Service, Resource::Node].map(all))).unwrap();
-        self.change(GovernanceChange::SetPolicy(policy)).await;
-        self.link_token(name).await;
-    }
+async fn send(governed: &Governed, method: &str, path: &str, body: String, token: &str) -> String {
+    let request = Request::builder().method(method).uri(path);
+    let request = request
+        .header("x-spine-host", "web7")
+        .header("x-spine-agent-token", "agent");
+    let request = request.header("x-consul-token", token).body(Body::from(body));
+    let response = governed.router.clone().oneshot(request.unwrap()).await.unwrap();
+    let status = response.status();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
+    let body = String::from_utf8(body.to_vec()).unwrap();
+    assert_eq!(status, StatusCode::OK, "{path} as {token}: {body}");
+    body
+}
 
-    async fn send(&self, method: &str, path: &str, body: String, token: &str) -> String {
-        let request = Request::builder().method(method).uri(path);
-        let request = request
-            .header("x-spine-host", "web7")
-            .header("x-spine-agent-token", "agent");
-        let request = request.header("x-consul-token", token).body(Body::from(body));
-        let response = self.router.clone().oneshot(request.unwrap()).await.unwrap();
-        let status = response.status();
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        let body = String::from_utf8(body.to_vec()).unwrap();
-        assert_eq!(status, StatusCode::OK, "{path} as {token}: {body}");
-        body
+/// Answers of all reads that contain the check `c`, each with its name.
+async fn answers(governed: &Governed, token: &str) -> Vec<(&'static str, String)> {
+    let mut answers = Vec::new();
+    for path in [
+        "/v1/health/service/b",
+        // A blocking query gets a shared response.
+        "/v1/health/service/b?index=1",
+        "/v1/health/node/web7?index=1",
+        "/v1/health/checks/b",
+        "/v1/health/state/any",
+        "/v1/agent/checks",
+        "/v1/agent/health/service/id/b",
+        "/v1/agent/health/service/name/b",
+        "/v1/query/q/execute",
+    ] {
+        answers.push((path, send(governed, "GET", path, String::new(), token).await));
     }
-
-    /// Answers of all reads that contain the check `c`, each with its name.
-    async fn answers(&self, token: &str) -> Vec<(&'static str, String)> {
-        let mut answers = Vec::new();
-        for path in [
-            "/v1/health/service/b",
-            // A blocking query gets a shared response.
-            "/v1/health/service/b?index=1",
-            "/v1/health/node/web7?index=1",
-            "/v1/health/checks/b",
-            "/v1/health/state/any",
-            "/v1/agent/checks",
-            "/v1/agent/health/service/id/b",
-            "/v1/agent/health/service/name/b",
-            "/v1/query/q/execute",
-        ] {
-            answers.push((path, self.send("GET", path, String::new(), token).await));
-        }
-        let get = json!({"Check": {"Verb": "get", "Check": {"Node": "web7", "CheckID": "c"}}});
-        let set = json!({"KV": {"Verb": "set", "Key": "k"}});
-        for (name, ops) in [("reading txn", json!([get])), ("writing txn", json!([get, set]))] {
-            answers.push((name, self.send("PUT", "/v1/txn", ops.to_string(), token).await));
-        }
-        let mut request = tonic::Request::new(v1::ListChecksRequest::default());
-        request
-            .metadata_mut()
-            .insert("authorization", format!("Bearer {token}").parse().unwrap());
-        let mut health = HealthClient::new(services(self.local.clone(), Settings::default()));
+    let get = json!({"Check": {"Verb": "get", "Check": {"Node": "web7", "CheckID": "c"}}});
+    let set = json!({"KV": {"Verb": "set", "Key": "k"}});
+    for (name, ops) in [("reading txn", json!([get])), ("writing txn", json!([get, set]))] {
         answers.push((
-            "native",
-            format!("{:?}", health.list_checks(request).await.unwrap()),
+            name,
+            send(governed, "PUT", "/v1/txn", ops.to_string(), token).await,
         ));
-        let mut cursor = self
-            .local
-            .events(&client(token), vec![spine_core::Topic::Checks], Index(1));
-        answers.push(("watch", format!("{:?}", cursor.next(None).await.unwrap())));
-        let newest = self
-            .local
-            .newest_view(&client(token))
-            .ask(&NewestEvents { before: None });
-        answers.push(("newest events", format!("{:?}", newest.unwrap().value)));
-        answers
     }
+    let mut request = tonic::Request::new(v1::ListChecksRequest::default());
+    request
+        .metadata_mut()
+        .insert("authorization", format!("Bearer {token}").parse().unwrap());
+    let mut health = HealthClient::new(services(governed.local.clone(), Settings::default()));
+    answers.push((
+        "native",
+        format!("{:?}", health.list_checks(request).await.unwrap()),
+    ));
+    let mut cursor = governed
+        .local
+        .events(&client(token), vec![spine_core::Topic::Checks], Index(1));
+    answers.push(("watch", format!("{:?}", cursor.next(None).await.unwrap())));
+    let newest = governed
+        .local
+        .newest_view(&client(token))
+        .ask(&NewestEvents { before: None });
+    answers.push(("newest events", format!("{:?}", newest.unwrap().value)));
+    answers
 }
 
 /// Registry with the check `c` of the service `b`: one that the agent of `web7` runs, or one of an external monitor.
@@ -125,9 +107,9 @@ async fn with_check(is_external: bool) -> Governed {
     let host = ("/v1/spine/host", json!({"Address": "10.0.0.7", "Lease": "30s"}));
     let query = json!({"Name": "q", "Service": {"Service": "b"}});
     for (path, body) in [host, registration] {
-        governed.send("PUT", path, body.to_string(), "").await;
+        send(&governed, "PUT", path, body.to_string(), "").await;
     }
-    governed.send("POST", "/v1/query", query.to_string(), "").await;
+    send(&governed, "POST", "/v1/query", query.to_string(), "").await;
     governed
 }
 
@@ -141,7 +123,7 @@ async fn only_who_may_write_a_check_or_runs_it_reads_its_secrets() {
             governed.change(GovernanceChange::SetSettings(settings)).await;
             for token in ["other", "owner", "agent", "other"] {
                 let may_see = mode == Mode::Open || token == "owner" || token == "agent" && !is_external;
-                for (read, answer) in governed.answers(token).await {
+                for (read, answer) in answers(&governed, token).await {
                     // The native API shows no definition of an external monitor.
                     let is_shown = may_see && !(is_external && read == "native");
                     let shown = SECRETS.map(|secret| answer.contains(secret));

@@ -87,7 +87,7 @@ async fn the_log_needs_a_right_and_ends_with_it() {
         (token.accessor, token.secret) = ("short".into(), hash_secret("short"));
         (token.links.policies, token.expires) = (vec!["log".into()], Some(WallTime(5_000)));
         governed.change(GovernanceChange::SetToken(token)).await;
-        let mut settings = crate::consul::settings();
+        let mut settings = spine_fixtures::consul::settings();
         settings.host = Arc::new(Logging(Duration::from_millis(pause)));
         let router = consul::router(governed.local.clone(), settings);
         let anonymous = router.clone().oneshot(get("/v1/agent/monitor")).await.unwrap();

@@ -10,7 +10,9 @@ use spine_api::{
     limits,
 };
 
-use super::{Issuer, Registered, claims, issuer::jwt, with};
+use spine_fixtures::issuer::jwt;
+
+use super::{Issuer, Registered, claims, with};
 
 impl Registered {
     /// Checks that a JWT is refused with a reason, by a login over HTTP as well.

@@ -1,0 +1,241 @@
+//! Responses that are kept for the time when no server can be reached. Nothing here blocks.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use tokio::time::Instant;
+
+use super::{read::Question, servers::Answer};
+
+/// Bytes that an entry takes beside its texts.
+const ENTRY_BYTES: usize = 512;
+
+/// Beginning of the refusal of a credential that is deleted, revoked or expired.
+const UNKNOWN_CREDENTIAL: &[u8] = b"ACL not found";
+
+const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
+const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
+const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
+const EFFECTIVE_CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
+const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
+
+/// The last response to each question, within a limit of bytes. The ones that were used the longest ago go first.
+#[derive(Debug)]
+pub(super) struct KeptAnswers {
+    bytes_max: usize,
+    bytes: usize,
+    answers: HashMap<Question, KeptAnswer>,
+    /// Questions by the number of their last use.
+    by_use: BTreeMap<u64, Question>,
+    uses: u64,
+}
+
+#[derive(Debug)]
+struct KeptAnswer {
+    answer: Answer,
+    /// Time at which a server gave it.
+    at: Instant,
+    used: u64,
+    bytes: usize,
+}
+
+/// Index of a response, by which a client waits for the next one.
+pub(super) fn index_of(headers: &HeaderMap) -> Option<u64> {
+    headers.get(INDEX)?.to_str().ok()?.parse().ok()
+}
+
+impl KeptAnswers {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            bytes: 0,
+            answers: HashMap::new(),
+            by_use: BTreeMap::new(),
+            uses: 0,
+        }
+    }
+
+    /// Keeps a response, if it says something about the content: the content itself, or that there is none.
+    pub(super) fn keep(&mut self, question: &Question, answer: &Answer, now: Instant) {
+        if answer.status != StatusCode::OK && answer.status != StatusCode::NOT_FOUND {
+            return;
+        }
+        self.forget(question);
+        let headers = answer.headers.iter();
+        let headers: usize = headers
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum();
+        let bytes = ENTRY_BYTES + 2 * question.content.len() + headers + answer.body.len();
+        if bytes > self.bytes_max {
+            return;
+        }
+        self.uses += 1;
+        let kept = KeptAnswer {
+            answer: answer.clone(),
+            at: now,
+            used: self.uses,
+            bytes,
+        };
+        self.by_use.insert(self.uses, question.clone());
+        self.answers.insert(question.clone(), kept);
+        self.bytes += bytes;
+        while self.bytes > self.bytes_max {
+            let Some((_, oldest)) = self.by_use.first_key_value() else {
+                break;
+            };
+            let oldest = oldest.clone();
+            self.forget(&oldest);
+        }
+    }
+
+    /// Forgets the response to a question that a server has refused. If the credential itself has ended, all of its responses
+    /// go.
+    pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) {
+        self.forget(question);
+        if refusal.body.starts_with(UNKNOWN_CREDENTIAL) {
+            let questions = self.by_use.values();
+            let ended = questions.filter(|kept| kept.credential == question.credential);
+            for kept in ended.cloned().collect::<Vec<_>>() {
+                self.forget(&kept);
+            }
+        }
+    }
+
+    fn forget(&mut self, question: &Question) {
+        if let Some(kept) = self.answers.remove(question) {
+            self.by_use.remove(&kept.used);
+            self.bytes -= kept.bytes;
+        }
+    }
+
+    /// The last response to a question, with its age in the headers.
+    pub(super) fn find(&mut self, question: &Question, now: Instant) -> Option<Answer> {
+        let kept = self.answers.get_mut(question)?;
+        self.by_use.remove(&kept.used);
+        self.uses += 1;
+        kept.used = self.uses;
+        self.by_use.insert(self.uses, question.clone());
+        let mut answer = kept.answer.clone();
+        describe_age(&mut answer.headers, now - kept.at);
+        Some(answer)
+    }
+}
+
+fn describe_age(headers: &mut HeaderMap, age: Duration) {
+    let milliseconds = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+    headers.insert(header::AGE, HeaderValue::from(age.as_secs()));
+    headers.insert(X_CACHE, HeaderValue::from_static("HIT"));
+    headers.insert(KNOWN_LEADER, HeaderValue::from_static("false"));
+    headers.insert(LAST_CONTACT, HeaderValue::from(milliseconds));
+    headers.insert(EFFECTIVE_CONSISTENCY, HeaderValue::from_static("stale"));
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn question(content: &str) -> Question {
+        Question {
+            content: content.to_owned(),
+            credential: None,
+            as_text: false,
+        }
+    }
+
+    fn answer(body: &str) -> Answer {
+        Answer {
+            status: StatusCode::OK,
+            headers: HeaderMap::from_iter([
+                (INDEX, HeaderValue::from(7)),
+                (LAST_CONTACT, HeaderValue::from(0)),
+                (KNOWN_LEADER, HeaderValue::from_static("true")),
+            ]),
+            body: Bytes::copy_from_slice(body.as_bytes()),
+        }
+    }
+
+    #[test]
+    fn a_kept_response_tells_its_age() {
+        let (mut kept, began) = (KeptAnswers::new(10_000), Instant::now());
+        kept.keep(&question("a"), &answer("x"), began);
+        let found = kept
+            .find(&question("a"), began + Duration::from_millis(61_500))
+            .unwrap();
+        assert_eq!(found.body, "x");
+        let header = |name: &HeaderName| found.headers[name].to_str().unwrap().to_owned();
+        let shown = [&header::AGE, &X_CACHE, &LAST_CONTACT, &KNOWN_LEADER, &INDEX].map(header);
+        assert_eq!(shown, ["61", "HIT", "61500", "false", "7"]);
+        assert!(kept.find(&question("b"), began).is_none());
+    }
+
+    #[test]
+    fn the_least_used_responses_make_room() {
+        let (mut kept, now) = (KeptAnswers::new(3 * (ENTRY_BYTES + 200)), Instant::now());
+        for name in ["a", "b", "c"] {
+            kept.keep(&question(name), &answer(&"x".repeat(100)), now);
+        }
+        assert!(kept.find(&question("a"), now).is_some());
+        kept.keep(&question("d"), &answer(&"x".repeat(100)), now);
+        let there = ["a", "b", "c", "d"].map(|name| kept.find(&question(name), now).is_some());
+        assert_eq!(there, [true, false, true, true]);
+        assert!(kept.bytes <= kept.bytes_max && kept.by_use.len() == kept.answers.len());
+        kept.keep(&question("a"), &answer(&"x".repeat(10_000)), now);
+        assert!(
+            kept.find(&question("a"), now).is_none(),
+            "too large, and the old one is outdated"
+        );
+    }
+
+    #[test]
+    fn a_response_above_the_limit_is_not_kept() {
+        let (mut kept, now) = (
+            KeptAnswers::new(crate::limits::AGENT_KEPT_BYTES_MAX),
+            Instant::now(),
+        );
+        let largest = crate::limits::AGENT_KEPT_BYTES_MAX - 2 * ENTRY_BYTES;
+        for (length, is_kept) in [(largest, true), (crate::limits::AGENT_KEPT_BYTES_MAX, false)] {
+            kept.keep(&question("a"), &answer(&"x".repeat(length)), now);
+            assert_eq!(kept.find(&question("a"), now).is_some(), is_kept);
+        }
+    }
+
+    #[test]
+    fn a_refusal_ends_its_response_and_an_ended_credential_all_of_its_own() {
+        let (mut kept, now) = (KeptAnswers::new(10_000), Instant::now());
+        let asked =
+            [("a", "one"), ("b", "one"), ("c", "one"), ("a", "two")].map(|(content, token)| Question {
+                credential: Some(token.into()),
+                ..question(content)
+            });
+        for question in &asked {
+            kept.keep(question, &answer("x"), now);
+        }
+        for (refusal, expected) in [
+            ("Permission denied", [false, true, true, true]),
+            ("ACL not found", [false, false, false, true]),
+        ] {
+            kept.forget_refused(&asked[0], &answer(refusal));
+            let there = asked
+                .each_ref()
+                .map(|question| kept.find(question, now).is_some());
+            assert_eq!(there, expected, "{refusal}");
+        }
+    }
+
+    #[test]
+    fn errors_are_not_kept() {
+        let (mut kept, now) = (KeptAnswers::new(10_000), Instant::now());
+        kept.keep(&question("a"), &answer("x"), now);
+        let error = Answer {
+            status: StatusCode::INTERNAL_SERVER_ERROR,
+            ..answer("No cluster leader")
+        };
+        kept.keep(&question("a"), &error, now);
+        assert_eq!(kept.find(&question("a"), now).unwrap().body, "x");
+    }
+}

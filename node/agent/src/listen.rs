@@ -1,0 +1,77 @@
+//! Accepts the connections of the host's programs.
+
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
+
+use hyper::{server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::{task::JoinSet, time::sleep};
+
+use super::proxy::Proxy;
+use crate::limits::AGENT_UNSENT_BYTES_MAX;
+use spine_replica::{
+    limits::HEAD_BYTES_MAX,
+    world::net::{Listener, Net, Stream},
+};
+use spine_server::limits::{HEAD_TIME_MAX, HEADERS_MAX};
+use spine_server::{
+    config::{HostPort, defaults},
+    server::unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+};
+
+/// Pause after a failed accept. The usual cause is a lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Binds an address. A name may have several, of which IPv4 is preferred, because every client tries it.
+pub(super) async fn bind(net: &dyn Net, at: &HostPort) -> io::Result<Arc<dyn Listener>> {
+    let found = net.resolve(&at.host, at.port).await?;
+    let address = found.iter().find(|address| address.is_ipv4()).or(found.first());
+    net.listen(*address.ok_or(io::ErrorKind::NotFound)?).await
+}
+
+/// Answers requests until it is dropped.
+pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
+    let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
+    let mut connections = JoinSet::new();
+    loop {
+        let (stream, peer) = tokio::select! {
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept() => match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "can't accept a connection");
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                }
+            },
+        };
+        if connections.len() >= defaults::CONNECTIONS_MAX {
+            // Closed at once, so that the client notices.
+            continue;
+        }
+        let (proxy, unsent) = (proxy.clone(), unsent.clone());
+        connections.spawn(async move {
+            let serve = move |backlog| connection(stream, proxy, backlog);
+            if let Err(reason) = Backlog::watch(unsent, Some(peer.ip()), serve).await {
+                tracing::info!(%peer, "closed a connection: {reason}");
+            }
+        });
+    }
+}
+
+async fn connection(stream: Box<dyn Stream>, proxy: Arc<Proxy>, backlog: Arc<Backlog>) {
+    let socket = WatchedSocket::new(stream, backlog.clone());
+    let service = service_fn(move |request| {
+        let (proxy, backlog) = (proxy.clone(), backlog.clone());
+        async move { Ok::<_, Infallible>(CountedBody::around(proxy.answer(request).await, backlog)) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIME_MAX)
+        .max_buf_size(HEAD_BYTES_MAX as usize)
+        .max_headers(HEADERS_MAX)
+        .serve_connection(TokioIo::new(socket), service);
+    if let Err(error) = connection.await {
+        // Clients often disconnect during a request.
+        tracing::debug!(%error, "a connection ended");
+    }
+}

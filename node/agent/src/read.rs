@@ -1,0 +1,201 @@
+//! Rules for reads: which of them are equal, which may be answered from an earlier response, and for how long one waits.
+//! Nothing here blocks.
+
+use std::time::Duration;
+
+use http::{HeaderMap, Uri, header};
+use spine_consul::credential_of;
+use spine_consul::limits::WAIT_DEFAULT;
+
+/// Paths whose responses are kept for the time when no server can be reached. Sessions, access control and secrets are left
+/// out: there, an old response does harm.
+const KEPT: &[&str] = &[
+    "/v1/catalog/",
+    "/v1/health/",
+    "/v1/kv/",
+    "/hex/v1/kv/",
+    "/v1/agent/",
+    "/v1/query/",
+    "/v1/config/",
+    "/v1/discovery-chain/",
+    "/v1/event/list",
+    "/v1/connect/ca/roots",
+    "/v1/coordinate/",
+];
+/// Parameters that don't determine the content of a response.
+const ABOUT_READING: &[&str] = &["index", "hash", "wait", "token", "stale", "cached", "max_stale"];
+/// Time for the response to a read that doesn't wait: that of a server, and a second for the way.
+const ANSWER_TIME: Duration = Duration::from_secs(6);
+
+/// What a client asks for. Clients with equal requests and equal credentials get the same response.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Question {
+    /// Path, and the parameters that determine the content.
+    pub(super) content: String,
+    pub(super) credential: Option<Box<str>>,
+    /// True if the client wants plain text, which some calls give instead of JSON.
+    pub(super) as_text: bool,
+}
+
+/// A read, with the options that say how it is answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Read {
+    pub(super) question: Question,
+    /// Path and query as the client sent them, without the token.
+    pub(super) target: String,
+    /// Index that the client has seen. 0 if it doesn't wait for a newer one.
+    pub(super) seen: u64,
+    /// Time for which the client waits. `None` if it doesn't.
+    pub(super) wait: Option<Duration>,
+    /// True if an older response may be used while no server can be reached.
+    pub(super) may_be_old: bool,
+}
+
+impl Read {
+    pub(super) fn of(uri: &Uri, headers: &HeaderMap) -> Self {
+        let (path, query) = (uri.path(), uri.query().unwrap_or_default());
+        let parameters = || query.split('&').filter(|part| !part.is_empty());
+        let value = |wanted| {
+            let named = parameters().find(|part| name(part) == wanted)?;
+            Some(named.split_once('=').map_or("", |(_, value)| value))
+        };
+        let seen = value("index").and_then(|index| index.parse().ok()).unwrap_or(0);
+        let waits = seen > 0 || value("hash").is_some_and(|hash| !hash.is_empty());
+        let asked = value("wait").and_then(duration).filter(|wait| !wait.is_zero());
+        let is_kept = KEPT
+            .iter()
+            .any(|kept| path.starts_with(kept) || path == kept.trim_end_matches('/'));
+        Self {
+            question: Question {
+                content: joined(
+                    path,
+                    parameters().filter(|part| !ABOUT_READING.contains(&name(part))),
+                ),
+                credential: credential_of(uri, headers).map(|credential| credential.0.as_ref().into()),
+                as_text: headers
+                    .get(header::ACCEPT)
+                    .is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain")),
+            },
+            target: joined(path, parameters().filter(|part| name(part) != "token")),
+            seen,
+            wait: waits.then(|| asked.unwrap_or(WAIT_DEFAULT)),
+            may_be_old: is_kept && value("consistent").is_none(),
+        }
+    }
+
+    /// True if equal reads may share one request. A read that doesn't wait may follow a write, whose result a response that
+    /// is already on its way doesn't have.
+    pub(super) fn is_shared(&self) -> bool {
+        self.wait.is_some() && self.may_be_old
+    }
+
+    /// Path and query of the same read, for a client that waits only so long.
+    pub(super) fn target_with(&self, wait: Duration) -> String {
+        let (path, query) = self.target.split_once('?').unwrap_or((&self.target, ""));
+        let wait = format!("wait={}ms", wait.as_millis().max(1));
+        let others = query
+            .split('&')
+            .filter(|part| !part.is_empty() && name(part) != "wait");
+        joined(path, others.chain([wait.as_str()]))
+    }
+
+    /// Time within which a server answers. It adds up to a sixteenth to the time for which a client waits.
+    pub(super) fn answered_within(&self) -> Duration {
+        self.wait
+            .map_or(ANSWER_TIME, |wait| wait + wait / 16 + ANSWER_TIME)
+    }
+}
+
+fn name(parameter: &str) -> &str {
+    parameter.split_once('=').map_or(parameter, |(name, _)| name)
+}
+
+fn joined<'a>(path: &str, parameters: impl Iterator<Item = &'a str>) -> String {
+    let mut joined = path.to_owned();
+    for (at, parameter) in parameters.enumerate() {
+        joined.push(if at == 0 { '?' } else { '&' });
+        joined.push_str(parameter);
+    }
+    joined
+}
+
+/// Parses the usual durations of Go. Another one is the server's business, and counts as the default here.
+fn duration(text: &str) -> Option<Duration> {
+    humantime::parse_duration(text).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    fn read(uri: &str) -> Read {
+        Read::of(&uri.parse().unwrap(), &HeaderMap::new())
+    }
+
+    #[test]
+    fn reads_are_equal_if_path_content_and_credential_are() {
+        let plain = read("/v1/health/service/web?passing");
+        for same in [
+            "/v1/health/service/web?passing&index=7&wait=5s",
+            "/v1/health/service/web?stale&passing",
+        ] {
+            assert_eq!(read(same).question, plain.question, "{same}");
+        }
+        for other in [
+            "/v1/health/service/web",
+            "/v1/health/service/web?passing&tag=a",
+            "/v1/health/service/web?passing&token=t",
+        ] {
+            assert_ne!(read(other).question, plain.question, "{other}");
+        }
+        let header = HeaderMap::from_iter([(
+            http::HeaderName::from_static("x-consul-token"),
+            HeaderValue::from_static("t"),
+        )]);
+        let with_header = Read::of(&"/v1/health/service/web?passing".parse().unwrap(), &header);
+        let with_parameter = read("/v1/health/service/web?token=t&passing");
+        assert_eq!(with_header.question, with_parameter.question);
+        assert_eq!(with_parameter.target, "/v1/health/service/web?passing");
+    }
+
+    #[test]
+    fn only_waiting_reads_that_may_be_old_are_shared() {
+        assert!(read("/v1/kv/a?index=3").is_shared());
+        assert!(read("/v1/agent/service/web?hash=abc&wait=10s").is_shared());
+        for alone in [
+            "/v1/kv/a",
+            "/v1/kv/a?index=0",
+            "/v1/kv/a?index=3&consistent",
+            "/v1/session/list?index=3",
+        ] {
+            assert!(!read(alone).is_shared(), "{alone}");
+        }
+    }
+
+    #[test]
+    fn a_response_is_awaited_longer_than_a_server_waits() {
+        assert_eq!(read("/v1/kv/a").answered_within(), ANSWER_TIME);
+        let minute = Duration::from_mins(1);
+        let wait = read("/v1/kv/a?index=1&wait=1m").answered_within();
+        assert!(wait > minute + minute / 16 && wait < 2 * minute);
+        let endless = read("/v1/kv/a?index=1");
+        assert!(endless.answered_within() > WAIT_DEFAULT);
+        assert_eq!(endless.target_with(minute), "/v1/kv/a?index=1&wait=60000ms");
+    }
+
+    #[test]
+    fn old_sessions_tokens_and_secrets_are_not_shown() {
+        for never in [
+            "/v1/session/list",
+            "/v1/acl/token/self",
+            "/v1/spine/secret/a",
+            "/v1/status/leader",
+            "/v1/kv/lock?consistent",
+        ] {
+            assert!(!read(never).may_be_old, "{never}");
+        }
+        assert!(read("/v1/catalog/services").may_be_old && read("/v1/agent/services").may_be_old);
+    }
+}

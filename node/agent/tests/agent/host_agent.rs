@@ -1,0 +1,564 @@
+//! The agent of a host, between its programs and a server.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "clients are part of the world outside; a test that can't go on fails"
+)]
+
+use std::{net::SocketAddr, path::Path, time::Duration};
+
+use clap::{Args, Command, FromArgMatches};
+use serde_json::Value;
+use spine_agent::Agent;
+use spine_replica::World;
+use spine_server::{
+    config::{Config, HostPort, Mode, Options, OrOff},
+    server::Server,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream, UdpSocket},
+    task::JoinSet,
+    time::{interval, timeout},
+};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Starts a server whose data stays. Port 0 selects a free one.
+async fn server(data: &Path, port: u16) -> Server {
+    dev_server(Options {
+        data_dir: Some(data.join("server")),
+        http_addr: Some(OrOff::On(HostPort::new("127.0.0.1", port))),
+        ..Options::default()
+    })
+    .await
+}
+
+/// Starts a server on free ports, unless the options name one for HTTP.
+async fn dev_server(options: Options) -> Server {
+    let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
+    let options = Options {
+        name: Some("s1".into()),
+        http_addr: options.http_addr.or_else(free),
+        grpc_addr: free(),
+        ..options
+    };
+    let config = Config::resolve(Mode::Dev, options, None).unwrap();
+    Server::start(config, World::real()).await.unwrap()
+}
+
+fn http(server: &Server) -> SocketAddr {
+    server.locations().http.unwrap()
+}
+
+/// Settings of an agent on free ports, with more options.
+fn settings(data: &Path, name: &str, server: SocketAddr, more: &[&str]) -> spine_agent::Settings {
+    let data = data.join(name).display().to_string();
+    let join = server.to_string();
+    let fixed = ["agent", "--name", name, "--data-dir", &data, "--join", &join];
+    let ports = ["--http-addr", "127.0.0.1:0", "--dns-addr", "127.0.0.1:0"];
+    let line = fixed.iter().chain(&ports).chain(more);
+    let matches = spine_agent::Options::augment_args(Command::new("agent")).get_matches_from(line);
+    let options = spine_agent::Options::from_arg_matches(&matches).unwrap();
+    options.resolve().unwrap()
+}
+
+async fn agent(data: &Path, name: &str, server: SocketAddr, more: &[&str]) -> Agent {
+    let settings = settings(data, name, server, more);
+    Agent::start(settings, World::real()).await.unwrap()
+}
+
+struct Response {
+    status: u16,
+    head: String,
+    body: String,
+}
+
+impl Response {
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("{}", self.body))
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        let mut lines = self.head.lines();
+        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        value.map(str::trim)
+    }
+}
+
+/// Sends one request on a connection of its own.
+async fn ask(address: SocketAddr, line: &str, body: &str) -> Response {
+    ask_with(address, line, "", body).await
+}
+
+/// Does the same with further lines of headers.
+async fn ask_with(address: SocketAddr, line: &str, headers: &str, body: &str) -> Response {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let length = body.len();
+    let request = format!(
+        "{line} HTTP/1.1\r\nhost: spine\r\n{headers}connection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+    );
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = Vec::new();
+    timeout(PATIENCE, stream.read_to_end(&mut answer))
+        .await
+        .unwrap()
+        .unwrap();
+    let answer = String::from_utf8_lossy(&answer).into_owned();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    Response {
+        status: head.split(' ').nth(1).unwrap().parse().unwrap(),
+        head: head.to_owned(),
+        body: body.to_owned(),
+    }
+}
+
+async fn put(address: SocketAddr, path: &str, body: &str) {
+    let answer = ask(address, &format!("PUT {path}"), body).await;
+    assert_eq!(answer.status, 200, "{path}: {}", answer.body);
+}
+
+/// Repeats a read until its response is as expected.
+async fn until(address: SocketAddr, path: &str, is_expected: impl Fn(&Response) -> bool) -> Response {
+    let mut last = String::new();
+    let asking = async {
+        let mut attempts = interval(Duration::from_millis(20));
+        loop {
+            let answer = ask(address, &format!("GET {path}"), "").await;
+            if is_expected(&answer) {
+                return answer;
+            }
+            last = answer.body;
+            attempts.tick().await;
+        }
+    };
+    let Ok(answer) = timeout(PATIENCE, asking).await else {
+        panic!("{path} stays {last}");
+    };
+    answer
+}
+
+/// Nodes of a service's passing instances.
+fn nodes(answer: &Response) -> Vec<String> {
+    let rows = answer.json();
+    let rows = rows.as_array().unwrap().iter();
+    let mut nodes: Vec<_> = rows
+        .map(|row| row["Node"]["Node"].as_str().unwrap().to_owned())
+        .collect();
+    nodes.sort();
+    nodes
+}
+
+const REGISTER: &str = "/v1/agent/service/register";
+const PASSING: &str = "/v1/health/service/web?passing";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_service_on_two_hosts_is_two_instances() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let [seven, eight] = [
+        agent(data.path(), "web7", http(&server), &["--node-meta", "rack=a"]).await,
+        agent(data.path(), "web8", http(&server), &[]).await,
+    ];
+    for agent in [&seven, &eight] {
+        assert!(agent.is_registered);
+        put(agent.http.unwrap(), REGISTER, r#"{"Name":"web","Port":80}"#).await;
+    }
+    let found = ask(http(&server), &format!("GET {PASSING}"), "").await;
+    assert_eq!(nodes(&found), ["web7", "web8"]);
+    assert_eq!(found.json()[0]["Node"]["Meta"]["rack"], "a");
+    let itself = ask(seven.http.unwrap(), "GET /v1/agent/self", "").await.json();
+    assert_eq!(itself["Config"]["NodeName"], "web7");
+    assert_eq!(itself["Member"]["Addr"], "127.0.0.1");
+
+    // Calls by ID mean the own host.
+    put(seven.http.unwrap(), "/v1/agent/service/deregister/web", "").await;
+    let again = ask(seven.http.unwrap(), "PUT /v1/agent/service/deregister/web", "").await;
+    assert_eq!(again.status, 404, "{}", again.body);
+    assert_eq!(
+        ask(seven.http.unwrap(), "GET /v1/agent/services", "").await.body,
+        "{}"
+    );
+    let found = ask(seven.http.unwrap(), &format!("GET {PASSING}"), "").await;
+    assert_eq!(nodes(&found), ["web8"]);
+    // This is about the machine of a server.
+    let host = ask(seven.http.unwrap(), "GET /v1/agent/host", "").await;
+    assert_eq!(host.status, 501, "{}", host.body);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_run_on_the_host() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let agent = agent(data.path(), "web7", http(&server), &[]).await;
+    let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = target.local_addr().unwrap();
+    let service = format!(r#"{{"Name":"web","Check":{{"TCP":"{address}","Interval":"1s"}}}}"#);
+    put(agent.http.unwrap(), REGISTER, &service).await;
+    until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
+    drop(target);
+    until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
+    let metrics = ask(http(&server), "GET /metrics", "").await.body;
+    assert!(
+        !metrics.contains("spine_probe_runs_total{"),
+        "the server has probed:\n{metrics}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_within_the_lease_loses_nothing_and_a_dead_host_turns_critical() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let start = || agent(data.path(), "web7", http(&server), &["--lease", "3s"]);
+    let first = start().await;
+    put(first.http.unwrap(), REGISTER, r#"{"Name":"web"}"#).await;
+    drop(first);
+    assert_eq!(
+        nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await),
+        ["web7"]
+    );
+    let second = start().await;
+    assert_eq!(
+        nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await),
+        ["web7"]
+    );
+
+    drop(second);
+    until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
+    let all = ask(http(&server), "GET /v1/health/service/web", "").await;
+    assert_eq!(nodes(&all), ["web7"], "it stays registered");
+    let _third = start().await;
+    until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_hosts_of_one_name_do_not_replace_each_other() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let _first = agent(data.path(), "web7", http(&server), &[]).await;
+    let other = settings(&data.path().join("other"), "web7", http(&server), &[]);
+    let refused = Agent::start(other, World::real()).await;
+    let error = refused.err().unwrap().to_string();
+    assert!(error.contains("belongs to the agent of another host"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lookups_go_on_while_no_server_can_be_reached() {
+    let data = tempfile::tempdir().unwrap();
+    let first = server(data.path(), 0).await;
+    let address = http(&first);
+    let agent = agent(data.path(), "web7", address, &[]).await;
+    let local = agent.http.unwrap();
+    put(local, REGISTER, r#"{"Name":"web"}"#).await;
+    put(local, "/v1/kv/color", "blue").await;
+    let fresh = ask(local, &format!("GET {PASSING}"), "").await;
+    assert_eq!(
+        (fresh.header("age"), fresh.header("x-consul-knownleader")),
+        (None, Some("true"))
+    );
+    ask(local, "GET /v1/kv/color?raw", "").await;
+    first.stop().await.unwrap();
+
+    let old = ask(local, &format!("GET {PASSING}"), "").await;
+    assert_eq!((old.status, &old.body), (200, &fresh.body));
+    assert!(
+        old.header("age").is_some() && old.header("x-cache") == Some("HIT"),
+        "{}",
+        old.head
+    );
+    assert_eq!(ask(local, "GET /v1/kv/color?raw", "").await.body, "blue");
+    // A client that waits for news gets the old response after its time, and not before.
+    let index = old.header("x-consul-index").unwrap();
+    let began = tokio::time::Instant::now();
+    let waited = ask(local, &format!("GET {PASSING}&index={index}&wait=1s"), "").await;
+    assert!(waited.status == 200 && began.elapsed() >= Duration::from_secs(1));
+    // Nobody but a server answers these.
+    for line in [
+        "PUT /v1/kv/color",
+        "GET /v1/kv/color?consistent",
+        "GET /v1/session/list",
+    ] {
+        let refused = ask(local, line, "red").await;
+        assert_eq!(refused.status, 500, "{line}");
+        assert!(
+            refused.body.starts_with("No known Consul servers"),
+            "{}",
+            refused.body
+        );
+    }
+
+    let _second = server(data.path(), address.port()).await;
+    until(local, PASSING, |answer| answer.header("age").is_none()).await;
+    put(local, "/v1/kv/color", "red").await;
+    assert_eq!(ask(local, "GET /v1/kv/color?raw", "").await.body, "red");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_request_is_passed_on_in_pieces() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let agent = agent(data.path(), "web7", http(&server), &[]).await;
+    for length in [
+        spine_agent::limits::AGENT_REQUEST_BYTES_MAX,
+        spine_agent::limits::AGENT_REQUEST_BYTES_MAX + 1,
+    ] {
+        let refused = ask(agent.http.unwrap(), "PUT /v1/kv/large", &"x".repeat(length)).await;
+        let expected = format!("Request body({length} bytes) too large, max size: 524288 bytes");
+        assert_eq!((refused.status, refused.body), (413, expected));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn definition_files_are_registered_and_read_again() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let files = data.path().join("definitions");
+    std::fs::create_dir(&files).unwrap();
+    let define = |text: &str| std::fs::write(files.join("web.hcl"), text).unwrap();
+    define("service {\n name = \"web\"\n port = 80\n tags = [\"rails\"]\n}");
+    let directory = files.display().to_string();
+    let agent = agent(data.path(), "web7", http(&server), &["--config-dir", &directory]).await;
+    until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
+    define("service { name = \"api\" }");
+    agent.reload().unwrap();
+    until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
+    until(agent.http.unwrap(), "/v1/agent/services", |answer| {
+        answer.body.contains("api")
+    })
+    .await;
+    define("service {");
+    let wrong = ask(agent.http.unwrap(), "PUT /v1/agent/reload", "").await;
+    assert!(
+        wrong.status == 500 && wrong.body.contains("line 1: a '{' isn't closed"),
+        "{}",
+        wrong.body
+    );
+    assert!(
+        ask(agent.http.unwrap(), "GET /v1/agent/services", "")
+            .await
+            .body
+            .contains("api")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_leaves_is_removed() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let agent = agent(data.path(), "web7", http(&server), &[]).await;
+    put(agent.http.unwrap(), REGISTER, r#"{"Name":"web"}"#).await;
+    put(agent.http.unwrap(), "/v1/agent/leave", "").await;
+    timeout(PATIENCE, agent.left()).await.unwrap();
+    assert_eq!(
+        ask(http(&server), "GET /v1/catalog/node/web7", "").await.body,
+        "null"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_reaches_every_client_that_waits() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let agent = agent(data.path(), "web7", http(&server), &[]).await;
+    let local = agent.http.unwrap();
+    put(local, "/v1/kv/color", "blue").await;
+    let seen = ask(local, "GET /v1/kv/color", "").await;
+    let index = seen.header("x-consul-index").unwrap().to_owned();
+    let mut clients = JoinSet::new();
+    for _ in 0..20 {
+        let line = format!("GET /v1/kv/color?raw&index={index}&wait=60s");
+        clients.spawn(async move { ask(local, &line, "").await.body });
+    }
+    put(local, "/v1/kv/color", "red").await;
+    assert_eq!(clients.join_all().await, vec!["red"; 20]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dns_questions_reach_a_server_and_the_last_response_is_kept() {
+    let data = tempfile::tempdir().unwrap();
+    let server = server(data.path(), 0).await;
+    let dns = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let dns_servers = dns.local_addr().unwrap().to_string();
+    let agent = agent(
+        data.path(),
+        "web7",
+        http(&server),
+        &["--dns-servers", &dns_servers],
+    )
+    .await;
+    let question = |id: u8| [&[0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0], &b"web.service.consul"[..]].concat();
+    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    client.connect(agent.dns.unwrap()).await.unwrap();
+    let mut buffer = [0; 512];
+
+    client.send(&question(1)).await.unwrap();
+    let (length, relay) = timeout(PATIENCE, dns.recv_from(&mut buffer))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(buffer[..length], question(1));
+    let answer = [question(1), b"10.0.0.7".to_vec()].concat();
+    dns.send_to(&answer, relay).await.unwrap();
+    let length = timeout(PATIENCE, client.recv(&mut buffer))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(buffer[..length], answer);
+
+    drop(dns);
+    client.send(&question(2)).await.unwrap();
+    let length = timeout(PATIENCE, client.recv(&mut buffer))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(buffer[..length], [question(2), b"10.0.0.7".to_vec()].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_registers_definition_files_and_reads_them_again() {
+    let files = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(files.path().join(name), text).unwrap();
+    // A definition that isn't supported doesn't hold up the later ones.
+    write(
+        "a.hcl",
+        r#"service { name = "a" check { udp = "127.0.0.1:1" interval = "1s" } }"#,
+    );
+    write(
+        "web.json",
+        r#"{"services": [{"name": "web", "port": 80}, {"name": "old"}]}"#,
+    );
+    write(
+        "check.hcl",
+        r#"check { name = "apart" service_id = "web" ttl = "1h" }"#,
+    );
+    let server = dev_server(Options {
+        config_dir: Some(files.path().into()),
+        ..Options::default()
+    })
+    .await;
+    let is_at = |port: u16| {
+        move |answer: &Response| answer.json()[0]["Service"]["Port"] == port && answer.body.contains("apart")
+    };
+    until(http(&server), "/v1/health/service/web", is_at(80)).await;
+
+    write("web.json", "{");
+    assert!(
+        server
+            .reload_definitions()
+            .unwrap_err()
+            .to_string()
+            .contains("web.json")
+    );
+    write("web.json", r#"{"service": {"name": "web", "port": 81}}"#);
+    server.reload_definitions().unwrap();
+    until(http(&server), "/v1/health/service/web", is_at(81)).await;
+    assert_eq!(
+        ask(http(&server), "GET /v1/agent/service/old", "").await.status,
+        404
+    );
+}
+
+/// Starts a server in the mode `all`. Returns the secret of its management token, too.
+async fn governed_server() -> (Server, String) {
+    let line = Options::augment_args(Command::new("dev")).get_matches_from(["dev", "--governance", "all"]);
+    let server = dev_server(Options::from_arg_matches(&line).unwrap()).await;
+    let created = ask(http(&server), "PUT /v1/acl/bootstrap", "").await.json();
+    (server, created["SecretID"].as_str().unwrap().to_owned())
+}
+
+/// Creates a token that may write the service `web`.
+async fn web_token(server: &Server, root: &str) -> Value {
+    let body = r#"{"ServiceIdentities": [{"ServiceName": "web"}]}"#;
+    let line = format!("PUT /v1/acl/token?token={root}");
+    ask(http(server), &line, body).await.json()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_agent_speaks_for_a_host_and_only_operators_reload_it() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, root) = governed_server().await;
+    let agent = agent(data.path(), "web7", http(&server), &["--token", &root]).await;
+    let (local, token) = (agent.http.unwrap(), web_token(&server, &root).await);
+    let token = token["SecretID"].as_str().unwrap();
+    let (line, body) = (format!("PUT {REGISTER}?token={token}"), r#"{"Name":"web"}"#);
+    let direct = ask_with(http(&server), &line, "x-spine-host: web7\r\n", body).await;
+    assert_eq!(direct.status, 403, "{}", direct.body);
+    let passed_on = ask_with(local, &line, "x-spine-agent-token: wrong\r\n", body).await;
+    assert_eq!(passed_on.status, 200, "{}", passed_on.body);
+    for (token, status) in [("", 403), (token, 403), (&root, 200)] {
+        let reloaded = ask(local, &format!("PUT /v1/agent/reload?token={token}"), "").await;
+        assert_eq!(reloaded.status, status, "{}", reloaded.body);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_gets_no_default_token_from_an_agent_and_cannot_write() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, root) = governed_server().await;
+    let agent = agent(data.path(), "web7", http(&server), &["--token", &root]).await;
+    let local = agent.http.unwrap();
+    let default = format!(r#"{{"Token": "{root}"}}"#);
+    put(local, &format!("/v1/agent/token/default?token={root}"), &default).await;
+    put(local, "/v1/kv/color", "blue").await;
+    for (id, method, query, expected) in [
+        ("read", "GET", String::new(), "lacks permission 'key:read'"),
+        ("write", "PUT", format!("?token={root}"), "may only read"),
+    ] {
+        let check = serde_json::json!({
+            "Name": id, "HTTP": format!("http://{local}/v1/kv/color{query}"), "Method": method, "Interval": "1s",
+            "Header": {"User-Agent": ["curl"], "X-Spine-Probe": []},
+        });
+        let register = format!("/v1/agent/check/register?token={root}");
+        put(http(&server), &register, &check.to_string()).await;
+        let path = format!("/v1/agent/checks?token={root}");
+        let checks = until(http(&server), &path, |answer| answer.json()[id]["Output"] != "").await;
+        let output = checks.json()[id]["Output"].to_string();
+        assert!(output.contains("403") && output.contains(expected), "{output}");
+    }
+    assert_eq!(ask(local, "GET /v1/kv/color?raw", "").await.body, "blue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_token_gets_no_kept_response() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, root) = governed_server().await;
+    let agent = agent(data.path(), "web7", http(&server), &["--token", &root]).await;
+    let (local, token) = (agent.http.unwrap(), web_token(&server, &root).await);
+    let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| token[field].as_str().unwrap());
+    let read = format!("GET {PASSING}&token={secret}");
+    assert_eq!(ask(local, &read, "").await.status, 200);
+    ask(
+        local,
+        &format!("DELETE /v1/acl/token/{accessor}?token={root}"),
+        "",
+    )
+    .await;
+    assert_eq!(ask(local, &read, "").await.status, 403);
+    server.stop().await.unwrap();
+    assert_eq!(ask(local, &read, "").await.status, 500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_sets_the_token_for_programs_that_have_none() {
+    let data = tempfile::tempdir().unwrap();
+    let (server, secret) = governed_server().await;
+    let secret = &*secret;
+    let agent = agent(data.path(), "h1", http(&server), &["--token", secret]).await;
+    let status = async |line: &str, body: &str| ask(agent.http.unwrap(), line, body).await.status;
+    let (set, body) = (
+        format!("PUT /v1/agent/token/default?token={secret}"),
+        format!(r#"{{"Token": "{secret}"}}"#),
+    );
+
+    assert_eq!(status("PUT /v1/agent/token/default", &body).await, 403);
+    assert_eq!(status("PUT /v1/kv/a", "").await, 403);
+    assert_eq!(status(&set, secret).await, 400);
+    assert_eq!(status(&set, &body).await, 200);
+    assert_eq!(status("PUT /v1/kv/a", "").await, 200);
+    assert_eq!(status("GET /v1/kv/a", "").await, 200);
+    assert_eq!(status("GET /v1/kv/a?token=wrong", "").await, 403);
+    assert_eq!(status("PUT /v1/agent/token/replication", &body).await, 501);
+    assert_eq!(status(&set, r#"{"Token": ""}"#).await, 200);
+    assert_eq!(status("GET /v1/kv/a", "").await, 403);
+}

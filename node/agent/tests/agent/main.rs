@@ -1,0 +1,4 @@
+//! Tests of a host agent in this process.
+
+mod host_agent;
+mod unsent;

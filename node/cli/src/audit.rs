@@ -1,0 +1,156 @@
+//! `spine audit`: shows who changed what, when, and by whose leave.
+
+mod keep;
+mod record;
+mod verify;
+
+use clap::{Args, Subcommand};
+use spine_client::{Client, proto as v1};
+use spine_core::{Ttl, WallTime};
+
+use self::record::RecordRow;
+use super::{
+    Connection, Format, Printing, Streams,
+    exit::Failure,
+    print::{self, Row},
+};
+use spine_replica::world::clock::{Clock, OsClock};
+use spine_server::config::Span;
+
+/// Show who changed what, when, and by whose leave: one record for each change in the modes writes and all
+#[derive(Args, Debug)]
+pub struct Audit {
+    #[command(subcommand)]
+    command: Option<AuditCommand>,
+    #[command(flatten)]
+    wanted: Wanted,
+    /// Continue with new records as they are made, until interrupted
+    #[arg(long)]
+    follow: bool,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Debug, Subcommand)]
+enum AuditCommand {
+    /// Check the hash chain of the records, and name the first one that was changed or is missing
+    Verify(verify::Verify),
+    /// Show or set how many records are kept, and for how long
+    Keep(keep::Keep),
+}
+
+/// Options that select records.
+#[derive(Args, Debug)]
+struct Wanted {
+    /// Changes of this key
+    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    key: Option<String>,
+    /// Changes of the keys with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<String>,
+    /// Changes of this service
+    #[arg(long, value_name = "SERVICE")]
+    service: Option<String>,
+    /// Changes by this token (accessor ID), user, or subject of a grant
+    #[arg(long, value_name = "NAME")]
+    principal: Option<String>,
+    /// Changes from this time on, such as 2026-12-24T08:00:00Z, or 1h for the last hour
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    since: Option<WallTime>,
+    /// Changes before this time
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    until: Option<WallTime>,
+    /// Changes from this index on
+    #[arg(long, value_name = "INDEX", default_value_t = 0)]
+    from_index: u64,
+}
+
+impl Wanted {
+    fn filter(&self) -> v1::AuditFilter {
+        let key = self.key.as_ref().or(self.prefix.as_ref());
+        v1::AuditFilter {
+            key: key.map(|key| key.clone().into()),
+            is_prefix: self.prefix.is_some(),
+            service: self.service.clone(),
+            principal: self.principal.clone(),
+            since_ms: self.since.map(|time| time.0),
+            until_ms: self.until.map(|time| time.0),
+        }
+    }
+}
+
+impl Audit {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let format = self.printing.output;
+        match &self.command {
+            Some(AuditCommand::Verify(verify)) => return verify.run(streams, &self.connection, format).await,
+            Some(AuditCommand::Keep(keep)) => return keep.run(streams, &self.connection, format).await,
+            None => {}
+        }
+        let client = self.connection.client(streams).await?;
+        let next = self.list(&client, streams).await?;
+        if self.follow {
+            self.follow(&client, streams, next).await?;
+        }
+        Ok(())
+    }
+
+    /// Prints the records that exist. Returns the index behind them.
+    async fn list(&self, client: &Client, streams: &mut Streams<'_>) -> Result<u64, Failure> {
+        let (mut from, mut rows) = (self.wanted.from_index, Vec::new());
+        loop {
+            let page = client.audit.page(self.wanted.filter(), from).await?;
+            from = page.next_index;
+            let found = page.records.into_iter().map(RecordRow::from);
+            match self.printing.output {
+                Format::Table => rows.extend(found),
+                // Printed page by page, because an export may be long.
+                format => found
+                    .into_iter()
+                    .try_for_each(|row| print_record(streams, format, &row))?,
+            }
+            if !page.more {
+                break;
+            }
+        }
+        if self.printing.output == Format::Table {
+            print::rows(streams, Format::Table, &rows)?;
+        }
+        streams.out.flush()?;
+        Ok(from)
+    }
+
+    async fn follow(&self, client: &Client, streams: &mut Streams<'_>, from: u64) -> Result<(), Failure> {
+        let mut records = client.audit.follow(self.wanted.filter(), from);
+        loop {
+            for row in records.next().await?.into_iter().map(RecordRow::from) {
+                print_record(streams, self.printing.output, &row)?;
+            }
+            streams.out.flush()?;
+        }
+    }
+}
+
+/// Prints one more record: a line of a table, a line of JSON, or an item of a list in YAML.
+fn print_record(streams: &mut Streams<'_>, format: Format, row: &RecordRow) -> std::io::Result<()> {
+    match format {
+        Format::Table => print::line(streams, &row.cells()),
+        Format::Json => writeln!(streams.out, "{}", serde_json::to_string(row)?),
+        Format::Yaml => print::data(streams, format, &[row]),
+    }
+}
+
+/// Parses a time, or a duration before now.
+fn moment(text: &str) -> Result<WallTime, &'static str> {
+    if let Ok(Span(ago)) = text.parse() {
+        return Ok(WallTime(OsClock.wall().0.saturating_sub(Ttl::from(ago).0)));
+    }
+    let since_epoch = humantime::parse_rfc3339_weak(text)
+        .ok()
+        .and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    let since_epoch =
+        since_epoch.ok_or("expected a time such as 2026-12-24T08:00:00Z, or 1h for an hour ago")?;
+    Ok(WallTime(Ttl::from(since_epoch).0))
+}

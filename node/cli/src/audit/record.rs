@@ -1,0 +1,74 @@
+//! Audit record of the command line: a row of a table, or a line of JSON that can be verified later.
+
+use serde::Serialize;
+use spine_client::proto as v1;
+use spine_core::{
+    WallTime,
+    audit::{ReadableItem, ReadableRecord},
+};
+
+use crate::print::Row;
+
+/// Record as a row.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+pub(super) struct RecordRow(pub(super) ReadableRecord);
+
+impl From<v1::AuditRecord> for RecordRow {
+    fn from(record: v1::AuditRecord) -> Self {
+        Self(ReadableRecord {
+            index: record.index,
+            time: WallTime(record.time_ms).to_string(),
+            time_ms: record.time_ms,
+            principal: record.principal,
+            credentials: record.credentials,
+            authority: record.authority,
+            expires_ms: record.expires_ms,
+            api: record.api,
+            address: record.address,
+            by_cluster: record.by_cluster,
+            command: record.command,
+            items: record.items.into_iter().map(item).collect(),
+            previous: hex::encode(record.previous_hash),
+            hash: hex::encode(record.hash),
+        })
+    }
+}
+
+fn item(item: v1::AuditedItem) -> ReadableItem {
+    ReadableItem {
+        kind: item.kind,
+        name: (&*item.name).into(),
+        last: item.last_name.map(|last| (&*last).into()),
+        count: item.count,
+        removed: item.is_removed,
+    }
+}
+
+impl Row for RecordRow {
+    const HEADER: &'static [&'static str] =
+        &["INDEX", "TIME", "PRINCIPAL", "CREDENTIAL", "COMMAND", "CHANGED"];
+
+    fn cells(&self) -> Vec<String> {
+        let record = &self.0;
+        let principal = match &*record.principal {
+            _ if record.by_cluster => "the cluster",
+            "" => "unknown",
+            principal => principal,
+        };
+        let kind = |id: &String| id.split(':').next().unwrap_or_default().to_owned();
+        let credential = record.credentials.first().map(kind).unwrap_or_default();
+        let items: Vec<_> = record.items.iter().map(ToString::to_string).collect();
+        vec![
+            record.index.to_string(),
+            record.time.clone(),
+            principal.to_owned(),
+            match &record.authority {
+                Some(authority) => format!("{credential} of {authority}"),
+                None => credential,
+            },
+            record.command.clone(),
+            items.join(", "),
+        ]
+    }
+}

@@ -1,0 +1,194 @@
+//! Status of the proxies. Each server knows only those that are connected to it, so all servers are asked.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::Serialize;
+use spine_client::{Client, Error, proto};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    Connection, Format, Streams,
+    exit::Failure,
+    print::{self, Row},
+};
+
+/// Pause between two rounds of questions while a command waits for acknowledgements.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Serialize)]
+struct ProxyRow {
+    id: String,
+    kind: String,
+    address: String,
+    server: String,
+    protocol: &'static str,
+    acknowledged_index: u64,
+    pending: Vec<String>,
+    resources_sent: u64,
+    last_rejection: String,
+    warnings: Vec<String>,
+}
+
+impl ProxyRow {
+    fn new(server: &str, proxy: proto::ProxyStatus) -> Self {
+        Self {
+            id: proxy.id,
+            kind: proxy.kind,
+            address: proxy.address,
+            server: server.into(),
+            protocol: if proxy.delta { "delta" } else { "sotw" },
+            acknowledged_index: proxy.acknowledged_index,
+            pending: proxy.pending,
+            resources_sent: proxy.resources_sent,
+            last_rejection: proxy.last_rejection,
+            warnings: proxy.warnings,
+        }
+    }
+}
+
+impl Row for ProxyRow {
+    const HEADER: &'static [&'static str] = &[
+        "PROXY",
+        "KIND",
+        "ADDRESS",
+        "SERVER",
+        "XDS",
+        "ACKNOWLEDGED",
+        "PENDING",
+    ];
+
+    fn cells(&self) -> Vec<String> {
+        vec![
+            self.id.clone(),
+            self.kind.clone(),
+            self.address.clone(),
+            self.server.clone(),
+            self.protocol.into(),
+            self.acknowledged_index.to_string(),
+            self.pending.join(","),
+        ]
+    }
+}
+
+/// Answers of all servers.
+#[derive(Default)]
+struct Survey {
+    proxies: Vec<ProxyRow>,
+    /// Servers that didn't answer.
+    silent: Vec<proto::Member>,
+}
+
+impl Survey {
+    async fn take(connection: &Connection, client: &Client) -> Result<Self, Failure> {
+        let mut members = client.stale().members.list().await?;
+        if members.is_empty() {
+            return Err(Failure::Other(
+                "no server is listed; use a credential that may read their nodes".into(),
+            ));
+        }
+        members.retain(|member| !member.grpc_address.is_empty());
+        let is_alone = members.len() == 1;
+        let lists = members.iter().map(|member| async move {
+            // A single server may advertise an address that only its own machine reaches.
+            let client = if is_alone {
+                client.clone()
+            } else {
+                connection.client_for(&member.grpc_address)?
+            };
+            client.proxies.list().await
+        });
+        let lists = join_all(lists).await;
+        let mut survey = Self::default();
+        for (member, list) in members.into_iter().zip(lists) {
+            match list {
+                Ok(list) => survey
+                    .proxies
+                    .extend(list.into_iter().map(|proxy| ProxyRow::new(&member.name, proxy))),
+                Err(error @ Error::Refused(_)) => return Err(error.into()),
+                Err(_) => survey.silent.push(member),
+            }
+        }
+        survey.proxies.sort_by(|a, b| a.id.cmp(&b.id));
+        Ok(survey)
+    }
+
+    fn warn_of_silent(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        for proto::Member {
+            name, grpc_address, ..
+        } in &self.silent
+        {
+            writeln!(
+                streams.err,
+                "warning: server {name} at {grpc_address} doesn't answer, so its proxies are unknown"
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Prints the proxies, and below them their rejections and warnings in full.
+pub(super) async fn print(
+    connection: &Connection,
+    client: &Client,
+    format: Format,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let survey = Survey::take(connection, client).await?;
+    print::rows(streams, format, &survey.proxies)?;
+    if format == Format::Table {
+        for ProxyRow {
+            id,
+            last_rejection,
+            warnings,
+            ..
+        } in &survey.proxies
+        {
+            if !last_rejection.is_empty() {
+                print::line(streams, &[format!("{id}: last rejected {last_rejection}")])?;
+            }
+            for warning in warnings {
+                print::line(streams, &[format!("{id}: {warning}")])?;
+            }
+        }
+    }
+    survey.warn_of_silent(streams)
+}
+
+/// Waits until each connected proxy has acknowledged the state at `index`, and returns their number. It doesn't wait for a
+/// silent server that the leader has marked as failed.
+///
+/// # Errors
+/// Names those that are missing after `within`.
+pub(crate) async fn await_acknowledged(
+    connection: &Connection,
+    client: &Client,
+    index: u64,
+    within: Duration,
+    streams: &mut Streams<'_>,
+) -> Result<usize, Failure> {
+    let started = Instant::now();
+    loop {
+        let survey = Survey::take(connection, client).await?;
+        let behind = survey
+            .proxies
+            .iter()
+            .filter(|proxy| proxy.acknowledged_index < index);
+        let behind = behind.map(|proxy| format!("{:?} at {}", proxy.id, proxy.address));
+        let unknown = survey.silent.iter().filter(|server| !server.failed);
+        let missing: Vec<_> = behind
+            .chain(unknown.map(|server| format!("the proxies of server {}", server.name)))
+            .collect();
+        if missing.is_empty() {
+            survey.warn_of_silent(streams)?;
+            return Ok(survey.proxies.len());
+        }
+        if started.elapsed() >= within {
+            return Err(Failure::Other(format!(
+                "the change is stored, but after {within:?} it is not acknowledged by {}; see spine connect status",
+                missing.join(", ")
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

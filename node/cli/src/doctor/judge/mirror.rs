@@ -1,0 +1,34 @@
+//! Findings about the mirror of another registry.
+
+use super::{ClusterFacts, Finding};
+use crate::mirror::{HeldPlan, age_of_copies};
+
+/// Age of the copies that causes a warning. The mirror reports every 5 s.
+const AGE_WARN_MS: u64 = 30_000;
+
+/// Checks the age of the copies, and names held deletions. There is no finding if no registry is mirrored.
+pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
+    let Some(mirror) = &facts.mirror else {
+        return Vec::new();
+    };
+    let warn = |measured: &str, remedy| Finding::warn("mirror", "", measured, remedy);
+    let age = format!("copies from {}: {}", mirror.origin, age_of_copies(mirror.age_ms));
+    let mut findings = vec![if !mirror.running {
+        warn(
+            &format!("no mirror runs; {age}"),
+            "start it again, or run `spine mirror end` if all clients have moved",
+        )
+    } else if mirror.age_ms.is_none_or(|age| age > AGE_WARN_MS) {
+        warn(&age, "see the mirror's log")
+    } else {
+        Finding::ok("mirror", age)
+    }];
+    let check = "check that these deletions are wanted; `spine mirror compare` lists them";
+    findings.extend(
+        HeldPlan::all(mirror)
+            .iter()
+            .map(|held| warn(&format!("held: {}", held.describe()), check)),
+    );
+    findings.extend(mirror.notes.iter().map(|note| warn(note, "see the mirror's log")));
+    findings
+}

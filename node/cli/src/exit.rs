@@ -1,0 +1,126 @@
+//! Errors of commands, with their messages and exit codes.
+
+use std::{error::Error as _, io};
+
+use spine_client::Error;
+pub use spine_server::Exit;
+
+/// Error of a command.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// The cluster returned an error, or couldn't be reached.
+    Client(Error),
+    /// The requested object doesn't exist.
+    NotFound(String),
+    /// A condition of the command doesn't hold.
+    GuardFailed(String),
+    /// The lock was lost while the command ran.
+    LockLost(String),
+    /// Exit code of the command that was run. It has printed its own errors.
+    Command(u8),
+    /// The command couldn't be started. The number is the exit code that a shell would return.
+    NotRun(String, u8),
+    /// The arguments contradict each other, or something is missing.
+    Usage(String),
+    /// Anything else.
+    Other(String),
+    /// An I/O error on this machine.
+    Io(io::Error),
+}
+
+impl Failure {
+    pub(super) fn exit(&self) -> Exit {
+        match self {
+            Self::Client(error) => match error {
+                Error::Refused(_) | Error::Compacted { .. } => Exit::Refused,
+                Error::Unknown(_) => Exit::Unknown,
+                Error::NoLeader | Error::Deadline(_) => Exit::NoQuorum,
+                Error::Config(_) => Exit::Usage,
+                _ => Exit::Error,
+            },
+            Self::NotFound(_) => Exit::NotFound,
+            Self::Usage(_) => Exit::Usage,
+            Self::GuardFailed(_) => Exit::Refused,
+            Self::LockLost(_) => Exit::LockLost,
+            Self::Command(code) | Self::NotRun(_, code) => Exit::Command(*code),
+            // A closed pipe is no error, as in `spine kv list | head`.
+            Self::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
+            Self::Other(_) | Self::Io(_) => Exit::Error,
+        }
+    }
+
+    /// Returns cause and remedy on one line, or `None` if there is nothing to print.
+    pub(super) fn line(&self) -> Option<String> {
+        Some(match self {
+            Self::Client(error) => match remedy(error) {
+                Some(remedy) => format!("{}; {remedy}", one_line(&error.to_string())),
+                None => one_line(&error.to_string()),
+            },
+            Self::NotFound(text)
+            | Self::GuardFailed(text)
+            | Self::LockLost(text)
+            | Self::NotRun(text, _)
+            | Self::Usage(text)
+            | Self::Other(text) => one_line(text),
+            Self::Command(_) => return None,
+            Self::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => return None,
+            Self::Io(error) => one_line(&error.to_string()),
+        })
+    }
+}
+
+fn remedy(error: &Error) -> Option<String> {
+    let text = match error {
+        Error::Refused(refusal) if refusal.remedy.is_empty() => return None,
+        Error::Refused(refusal) => &refusal.remedy,
+        Error::Unknown(_) => "read whether it took effect before trying again",
+        Error::NoLeader => {
+            "retry; if it lasts, look for servers that are down or apart, or read with --stale"
+        }
+        Error::Deadline(_) => "retry with a longer --timeout, or read with --stale",
+        Error::Overloaded(_) => "retry later",
+        _ if is_not_serving(error) => {
+            "wait until it serves, or name others with --addr; spine doctor says what is wrong"
+        }
+        Error::Unreachable(_) => "start a node there, or name others with --addr or SPINE_ADDR",
+        Error::BrokenOff(_) => "run the command again",
+        Error::Compacted { .. } => "list the current data, and watch without --from",
+        Error::Config(_) => "see --help",
+        _ => return None,
+    };
+    Some(text.to_owned())
+}
+
+/// Returns true if a server was reached, but refused or said nothing, as one without a quorum does.
+pub(super) fn is_not_serving(error: &Error) -> bool {
+    matches!(error, Error::Unreachable(reason) if reason.status().is_none_or(|status| status.source().is_none()))
+}
+
+/// Joins a text to one line, because scripts read errors line by line.
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Client(error)
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_server_is_not_to_be_started() {
+        let silent = Error::Unreachable("127.0.0.1:8502 did not answer in time".to_owned().into());
+        let remedy = remedy(&silent).expect("there is something to do");
+        assert!(remedy.contains("spine doctor"), "{remedy}");
+    }
+}

@@ -1,0 +1,199 @@
+//! `spine grant`: issues, narrows and shows grants without a server, and asks the cluster about them.
+
+mod inspection;
+mod online;
+mod restrictions;
+
+use std::{fs, io::Read, path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+use spine_core::access::Reason;
+use spine_grant::{Contents, GrantToken, IssueError, NewGrant, PublicKey, SigningKey, limits};
+
+pub(super) use self::restrictions::{Rights, lifetime, time};
+use self::{
+    inspection::GrantReport,
+    online::{Explain, Revoke},
+    restrictions::Conditions,
+};
+use super::{Printing, Streams, exit::Failure, facts::print_report, governance};
+use spine_replica::world::clock::{Clock, OsClock};
+
+/// Issue, narrow, show, explain and revoke grants
+#[derive(Args, Debug)]
+pub struct Grant {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Issue a grant and print it. Whoever has it can use it, so treat it like a password
+    Issue(Issue),
+    /// Print a grant with fewer rights, made from another one. The new grant can be revoked alone
+    Narrow(Narrow),
+    /// Show what a grant allows, and the IDs by which it can be revoked
+    Inspect(Inspect),
+    /// Ask the cluster whether a credential allows an access, and why
+    Explain(Explain),
+    /// Revoke a grant, with all grants that were narrowed from it
+    Revoke(Revoke),
+}
+
+#[derive(Args, Debug)]
+struct Issue {
+    /// File with the signing key, which `spine governance init` makes
+    #[arg(long, value_name = "KEYFILE")]
+    authority: PathBuf,
+    /// Name of the holder in audit records, such as a team or a pipeline
+    #[arg(long)]
+    subject: String,
+    #[command(flatten)]
+    rights: Rights,
+    #[command(flatten)]
+    conditions: Conditions,
+    /// Time for which the grant is valid, such as 10m, 1h or 30d
+    #[arg(long, value_parser = lifetime, value_name = "TIME")]
+    ttl: Duration,
+}
+
+#[derive(Args, Debug)]
+struct Narrow {
+    #[command(flatten)]
+    held: HeldGrant,
+    #[command(flatten)]
+    rights: Rights,
+    #[command(flatten)]
+    conditions: Conditions,
+    /// Time for which the new grant is valid, such as 10m. It never outlives the other one
+    #[arg(long, value_parser = lifetime, value_name = "TIME")]
+    ttl: Option<Duration>,
+}
+
+#[derive(Args, Debug)]
+struct Inspect {
+    #[command(flatten)]
+    held: HeldGrant,
+    /// Check the signatures with this public key
+    #[arg(long, value_name = "PUBFILE")]
+    authority: Option<PathBuf>,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+/// Grant that a command reads.
+#[derive(Args, Debug)]
+struct HeldGrant {
+    /// The grant; - reads it from the standard input, so that it isn't in the list of processes
+    #[arg(required_unless_present = "file")]
+    grant: Option<GrantToken>,
+    /// Read the grant from this file
+    #[arg(long, value_name = "FILE", conflicts_with = "grant")]
+    file: Option<PathBuf>,
+}
+
+impl Grant {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        match self.command {
+            Command::Issue(issue) => issue.run(streams),
+            Command::Narrow(narrow) => narrow.run(streams),
+            Command::Inspect(inspect) => inspect.run(streams),
+            Command::Explain(explain) => explain.run(streams).await,
+            Command::Revoke(revoke) => revoke.run(streams).await,
+        }
+    }
+}
+
+impl Issue {
+    fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let rules = self.rights.rules()?;
+        if rules.is_none() {
+            return Err(Failure::Usage(
+                "a grant needs a right, such as --write service:photo".to_owned(),
+            ));
+        }
+        let key = SigningKey::read(&self.authority).map_err(governance::failed)?;
+        let now = OsClock.wall();
+        let grant = NewGrant {
+            subject: self.subject,
+            issued: now,
+            restrictions: self.conditions.restrictions(rules, Some(self.ttl), now),
+        };
+        let token = spine_grant::issue(&grant, &key).map_err(failed)?;
+        Ok(writeln!(streams.out, "{}", token.as_str())?)
+    }
+}
+
+impl Narrow {
+    fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let held = self.held.read(streams)?;
+        let now = OsClock.wall();
+        let expires = Contents::read(held.as_str()).map_err(unreadable)?.expires();
+        if expires <= now {
+            return Err(Failure::GuardFailed(format!(
+                "the grant expired at {expires}; get a new one"
+            )));
+        }
+        let restrictions = self.conditions.restrictions(self.rights.rules()?, self.ttl, now);
+        let token = spine_grant::narrow(held.as_str(), &restrictions).map_err(failed)?;
+        Ok(writeln!(streams.out, "{}", token.as_str())?)
+    }
+}
+
+impl Inspect {
+    fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let held = self.held.read(streams)?;
+        let contents = match &self.authority {
+            Some(file) => {
+                let key = PublicKey::read(file).map_err(governance::failed)?;
+                Contents::read_signed(held.as_str(), key)
+            }
+            None => Contents::read(held.as_str()),
+        };
+        let contents = contents.map_err(unreadable)?;
+        let report =
+            GrantReport::new(&contents, self.authority.is_some(), OsClock.wall()).map_err(unreadable)?;
+        print_report(streams, self.printing.output, &report)
+    }
+}
+
+impl HeldGrant {
+    fn read(self, streams: &mut Streams<'_>) -> Result<GrantToken, Failure> {
+        let text = match (self.grant, self.file) {
+            (Some(token), _) if token.as_str() != "-" => return Ok(token),
+            (_, Some(file)) => fs::read_to_string(&file)
+                .map_err(|error| Failure::Other(format!("can't read {}: {error}", file.display())))?,
+            (_, None) => {
+                let mut text = String::new();
+                // A text that is cut here is still too long for a grant, also if it ends with a line feed.
+                let bytes_max = limits::GRANT_TEXT_BYTES_MAX as u64 + 2;
+                streams.input.take(bytes_max).read_to_string(&mut text)?;
+                text
+            }
+        };
+        Ok(text.trim().to_owned().into())
+    }
+}
+
+/// Converts a refusal to issue or narrow a grant.
+#[expect(clippy::needless_pass_by_value, reason = "as `map_err` passes it")]
+fn failed(error: IssueError) -> Failure {
+    match error {
+        IssueError::Subject
+        | IssueError::Missing(_)
+        | IssueError::Empty(_)
+        | IssueError::Interval
+        | IssueError::NeverValid
+        | IssueError::TooLarge => Failure::Usage(error.to_string()),
+        IssueError::Wider(_) | IssueError::Sealed => Failure::GuardFailed(error.to_string()),
+        IssueError::Malformed => Failure::Other(error.to_string()),
+    }
+}
+
+/// Converts the reason why a grant can't be read.
+fn unreadable(reason: Reason) -> Failure {
+    Failure::Other(match reason.row() {
+        Some(row) => format!("{}; {}", row.meaning, row.remedy),
+        None => "the grant can't be read".to_owned(),
+    })
+}

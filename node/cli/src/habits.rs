@@ -1,0 +1,191 @@
+//! Command lines in the style of `consul` and `etcdctl`, converted to Spine's own: other names of commands, options
+//! with a single dash, and options before the command.
+
+use std::{collections::BTreeSet, ffi::OsString};
+
+/// Commands of `consul` and `etcdctl`, with the equivalent command of Spine.
+const COMMANDS: &[(&[&str], &[&str])] = &[
+    (&["get"], &["kv", "get"]),
+    (&["put"], &["kv", "put"]),
+    (&["del"], &["kv", "delete"]),
+    (&["rm"], &["kv", "delete"]),
+    (&["export"], &["kv", "export"]),
+    (&["import"], &["kv", "import"]),
+    (&["services"], &["service", "list"]),
+    (&["catalog", "services"], &["service", "list"]),
+    (&["catalog", "nodes"], &["nodes"]),
+    (&["status"], &["members"]),
+    (&["member", "list"], &["members"]),
+    (&["endpoint", "status"], &["members"]),
+    (&["endpoint", "health"], &["doctor"]),
+    (&["operator", "raft", "list-peers"], &["members"]),
+];
+
+/// Commands without an equivalent, with advice.
+const HINTS: &[(&str, &str)] = &[
+    (
+        "agent",
+        "start a server with `spine serve`, or one for development with `spine dev`",
+    ),
+    (
+        "server",
+        "start a server with `spine serve`, or one for development with `spine dev`",
+    ),
+    (
+        "txn",
+        "transactions are in the APIs: `PUT /v1/txn`, or `KV.Txn` over gRPC",
+    ),
+    ("acl", "this release has no access control"),
+    ("auth", "this release has no access control"),
+    ("connect", "this release has no service mesh"),
+    (
+        "elect",
+        "elections are in the client library; `spine lock` runs a command under a lock",
+    ),
+];
+
+/// Options that may stand before the command. The flag is true if the option has a value.
+const SHARED: &[(&str, bool)] = &[
+    ("--addr", true),
+    ("--endpoints", true),
+    ("--token", true),
+    ("--token-file", true),
+    ("--ca-file", true),
+    ("--cacert", true),
+    ("--client-cert", true),
+    ("--cert", true),
+    ("--client-key", true),
+    ("--tls-server-name", true),
+    ("--timeout", true),
+    ("--output", true),
+    ("-o", true),
+    ("--stale", false),
+];
+
+/// Converts a command line, including the program name, to Spine's form. `program` defines all options.
+pub fn understood(program: &clap::Command, line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut line = line.into_iter();
+    let Some(name) = line.next() else {
+        return Vec::new();
+    };
+    let mut words: Vec<OsString> = line.collect();
+    double_dashes(&mut words, &long_options(program));
+    let options = shared_options(&words);
+    let command = words.split_off(options);
+    let (spine, rest) = renamed(&command);
+    [name].into_iter().chain(spine).chain(words).chain(rest).collect()
+}
+
+/// Returns advice about another tool's command. `None`: the command is unknown.
+pub fn hint(command: &str) -> Option<&'static str> {
+    let known = HINTS.iter().find(|(name, _)| *name == command);
+    known.map(|(_, hint)| *hint)
+}
+
+/// Changes `-recurse` to `--recurse` if there is such an option. Words after `--` aren't changed, and neither are the
+/// words after the options of a `put`, because a value may look like an option.
+fn double_dashes(words: &mut [OsString], known: &BTreeSet<String>) {
+    let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
+    let end = match words[..end].iter().position(|word| word == "put") {
+        Some(put) => {
+            let behind = words[put + 1..end].iter();
+            let options = behind.take_while(|word| word.as_encoded_bytes().starts_with(b"-"));
+            put + 1 + options.count()
+        }
+        None => end,
+    };
+    for word in &mut words[..end] {
+        let Some(name) = word.to_str().and_then(|word| word.strip_prefix('-')) else {
+            continue;
+        };
+        let option = name.split('=').next().unwrap_or_default();
+        if option.len() > 1 && known.contains(option) {
+            *word = format!("--{name}").into();
+        }
+    }
+}
+
+/// Collects the names of all long options of a program and its subcommands.
+fn long_options(program: &clap::Command) -> BTreeSet<String> {
+    let own = program.get_arguments().flat_map(|argument| {
+        let names = argument
+            .get_long()
+            .into_iter()
+            .chain(argument.get_all_aliases().into_iter().flatten());
+        names.map(str::to_owned).collect::<Vec<_>>()
+    });
+    let inner = program.get_subcommands().flat_map(long_options);
+    own.chain(inner).collect()
+}
+
+/// Counts the leading words that are shared options or their values.
+fn shared_options(words: &[OsString]) -> usize {
+    let mut at = 0;
+    while let Some(word) = words.get(at).and_then(|word| word.to_str()) {
+        let (name, value) = word
+            .split_once('=')
+            .map_or((word, false), |(name, _)| (name, true));
+        match SHARED.iter().find(|(option, _)| *option == name) {
+            Some((_, has_value)) => at += if *has_value && !value { 2 } else { 1 },
+            None => break,
+        }
+    }
+    at.min(words.len())
+}
+
+/// Returns Spine's name of the command, and the words after it.
+fn renamed(command: &[OsString]) -> (Vec<OsString>, Vec<OsString>) {
+    let known = COMMANDS.iter().find(|(words, _)| {
+        let typed = command.get(..words.len());
+        typed.is_some_and(|typed| typed.iter().zip(*words).all(|(typed, word)| typed == word))
+    });
+    if let Some((words, spine)) = known {
+        let spine = spine.iter().map(OsString::from).collect();
+        return (spine, command[words.len()..].to_vec());
+    }
+    let (first, rest) = command.split_at(command.len().min(1));
+    (first.to_vec(), rest.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::ClientCommand;
+
+    #[derive(clap::Parser)]
+    struct Program {
+        #[command(subcommand)]
+        _command: ClientCommand,
+    }
+
+    #[test]
+    fn command_lines_of_consul_and_etcdctl_are_converted() {
+        for (typed, spine) in [
+            ("catalog services", "service list"),
+            ("catalog nodes -o json", "nodes -o json"),
+            ("--endpoints=a:1 get key", "kv get --endpoints=a:1 key"),
+            ("--addr a:1 --stale members", "members --addr a:1 --stale"),
+            ("kv get -recurse app/", "kv get --recurse app/"),
+            ("kv put -flags=7 key -recurse", "kv put --flags=7 key -recurse"),
+            ("kv put key -recurse --flags 7", "kv put key -recurse --flags 7"),
+            ("kv put -flags 7 key -recurse", "kv put --flags 7 key -recurse"),
+            ("lock job -- sh -recurse", "lock job -- sh -recurse"),
+            ("watch -stale", "watch --stale"),
+            ("members -o json", "members -o json"),
+            ("", ""),
+            ("--addr", "--addr"),
+        ] {
+            let line = |text: &str| -> Vec<OsString> {
+                let words = ["spine"].into_iter().chain(text.split_whitespace());
+                words.map(OsString::from).collect()
+            };
+            assert_eq!(
+                understood(&Program::command(), line(typed)),
+                line(spine),
+                "{typed}"
+            );
+        }
+    }
+}

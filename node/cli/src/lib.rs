@@ -1,0 +1,406 @@
+//! Client commands of `spine`. They use the native API of a running cluster. The exception is [`recover`], for a
+//! cluster that no longer runs.
+//!
+//! Each command has three steps: it turns its arguments into one or two calls of `spine-client`, the response into
+//! rows, and the rows into a table, JSON or YAML ([`print`](mod@print)). An error is printed on one line, with its cause and
+//! remedy, and sets the exit code ([`exit`]).
+//!
+//! The crate may depend on every other one, because some commands work on a server's files. Only the program
+//! `spine` depends on it.
+
+mod audit;
+mod authority;
+mod ca;
+pub mod completion;
+mod config;
+mod connect;
+mod debug;
+mod doctor;
+mod exit;
+mod facts;
+mod gateway;
+mod governance;
+mod grant;
+pub mod habits;
+mod health;
+mod known_servers;
+mod kv;
+mod lease;
+mod lock;
+mod login;
+mod members;
+mod mirror;
+mod print;
+mod progress;
+mod recover;
+mod rows;
+mod seal;
+mod secret;
+mod service;
+mod snapshot;
+mod split;
+mod tls;
+mod transfer;
+mod upgrade;
+mod watch;
+
+use std::{
+    io::{Read, Write},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::{
+    Args, Subcommand, ValueEnum,
+    error::{ContextKind, ContextValue},
+};
+use futures::{FutureExt, future::BoxFuture};
+use indicatif::ProgressDrawTarget;
+use spine_client::{Client, Error, TlsFiles};
+
+pub use self::exit::Exit;
+use self::{exit::Failure, known_servers::KnownServers};
+use spine_server::config::{Malformed, Span};
+
+/// Default address of the native API on this machine.
+const ADDR_DEFAULT: &str = "127.0.0.1:8502";
+/// Error for a command that would write binary data to a terminal.
+const BINARY_OUTPUT: &str = "the output is binary: redirect it to a file or a pipe";
+
+/// A client command, or one about this program.
+#[derive(Debug, Subcommand)]
+pub enum ClientCommand {
+    /// List the servers of the cluster, or remove one
+    Members(members::Members),
+    /// Make a server leave the cluster permanently
+    Leave(members::Leave),
+    /// Read and write keys
+    Kv(kv::Kv),
+    /// Create, renew and revoke leases
+    Lease(lease::Lease),
+    /// Run a command while holding a lock
+    Lock(lock::Lock),
+    /// Register, find and remove services
+    Service(service::Service),
+    /// List the nodes of the catalog
+    Nodes(service::Nodes),
+    /// Split the mesh's requests for a service between its versions
+    Split(split::Split),
+    /// Read and write config entries: routes, circuit breakers and intentions of the mesh
+    Config(config::Config),
+    /// Show or rotate the certificate authority of the mesh
+    Ca(ca::Ca),
+    /// Save the state of the cluster in a file, or start a new cluster from one
+    Snapshot(snapshot::Snapshot),
+    /// Start a new cluster from the data of one stopped server, if most voters are lost permanently
+    Recover(recover::Recover),
+    /// Move from Consul or etcd: copy keys and services while both registries run
+    Mirror(mirror::Mirror),
+    /// Show the status of an upgrade, or make it final
+    Upgrade(upgrade::Upgrade),
+    /// Print changes as they happen, one JSON event per line
+    Watch(watch::Watch),
+    /// Show whether a mass failure is held, or end the hold
+    Health(health::Health),
+    /// Show or change which requests need a credential, or make the keys with which grants are signed
+    Governance(governance::Governance),
+    /// Check a cluster for problems and say how to solve them
+    Doctor(doctor::Doctor),
+    /// Collect data for a bug report in a file, without secrets
+    Debug(debug::Debug),
+    /// Register, list and revoke the authorities whose grants the cluster accepts
+    Authority(authority::Authority),
+    /// Issue, narrow, show, explain and revoke grants: signed credentials for this registry
+    Grant(grant::Grant),
+    /// Make certificates for TLS
+    Tls(tls::Tls),
+    /// Show who changed what, when, and by whose leave
+    Audit(audit::Audit),
+    /// Read and write secrets: encrypted values for services
+    Secret(secret::Secret),
+    /// Show or replace the key that protects secrets
+    Seal(seal::Seal),
+    /// Get a token for a JWT or for a service account of Kubernetes
+    Login(login::Login),
+    /// End a login: its token isn't valid any more
+    Logout(login::Logout),
+    /// Run Envoy as a sidecar, configure a gRPC client, or list the proxies
+    Connect(connect::Connect),
+    /// Run Envoy as a gateway for callers from outside of the mesh
+    Gateway(Box<gateway::Gateway>),
+    /// Print a completion script for a shell
+    Completion {
+        /// Name of the shell
+        shell: clap_complete::Shell,
+    },
+    /// Print the version
+    Version {
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+}
+
+/// Options for the connection to a cluster.
+#[derive(Args, Clone, Debug)]
+pub struct Connection {
+    /// Native gRPC addresses of the servers to use, as HOST:PORT,…
+    #[arg(long, alias = "endpoints", env = "SPINE_ADDR", default_value = ADDR_DEFAULT, global = true, value_name = "H:P,…")]
+    addr: String,
+    /// Credential for the requests
+    #[arg(long, env = "SPINE_TOKEN", hide_env_values = true, global = true)]
+    token: Option<String>,
+    /// File that holds the credential. It is read again while a command runs
+    #[arg(
+        long,
+        env = "SPINE_TOKEN_FILE",
+        global = true,
+        value_name = "FILE",
+        conflicts_with = "token"
+    )]
+    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    tls: ConnectionTls,
+    /// Timeout of a call, such as 500ms, 5s or 2m
+    #[arg(long, default_value = "5s", value_parser = duration, global = true, value_name = "TIME")]
+    timeout: Duration,
+    /// Read from any server without asking the leader; the data may be stale
+    #[arg(long, global = true)]
+    stale: bool,
+}
+
+/// Options for TLS with the servers. It is used with `https://HOST:PORT`, and whenever one of the files is given.
+#[derive(Args, Clone, Debug)]
+struct ConnectionTls {
+    /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
+    #[arg(
+        long,
+        alias = "cacert",
+        env = "SPINE_CA_FILE",
+        global = true,
+        value_name = "FILE"
+    )]
+    ca_file: Option<PathBuf>,
+    /// File with a certificate that the servers may ask for
+    #[arg(
+        long,
+        alias = "cert",
+        env = "SPINE_CLIENT_CERT",
+        global = true,
+        value_name = "FILE"
+    )]
+    client_cert: Option<PathBuf>,
+    /// File with the private key of that certificate
+    #[arg(long, env = "SPINE_CLIENT_KEY", global = true, value_name = "FILE")]
+    client_key: Option<PathBuf>,
+    /// Name that the certificates of the servers must carry [default: the host in the address]
+    #[arg(long, env = "SPINE_TLS_SERVER_NAME", global = true, value_name = "NAME")]
+    tls_server_name: Option<String>,
+}
+
+impl ConnectionTls {
+    fn files(&self) -> TlsFiles {
+        TlsFiles {
+            ca: self.ca_file.clone(),
+            certificate: self.client_cert.clone(),
+            key: self.client_key.clone(),
+            server_name: self.tls_server_name.clone(),
+        }
+    }
+}
+
+impl Connection {
+    /// The same connection with another credential.
+    fn with_token(self, token: &str) -> Self {
+        Self {
+            token: Some(token.to_owned()),
+            token_file: None,
+            ..self
+        }
+    }
+
+    /// Creates a client for the given servers. If none of them can be reached, it uses other known servers of their
+    /// cluster.
+    async fn client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
+        let mut client = self.client_for(&self.addr)?;
+        if let Some(directory) = streams.known {
+            let known = KnownServers::new(directory, &self.addr);
+            if known_servers::can_connect(&client).await {
+                known.learn(&client).await;
+            } else if let Some(others) = known.others() {
+                let line = format!(
+                    "can't reach {}; using other servers of the cluster: {others}",
+                    self.addr
+                );
+                writeln!(streams.err, "note: {line}")?;
+                client = self.client_for(&others)?;
+            }
+        }
+        Ok(if self.stale { client.stale() } else { client })
+    }
+
+    /// Creates a client for these servers, with the same options. A scheme in `--addr` holds for them as well, so that
+    /// nothing is sent in plain text to servers that are learned from a cluster with TLS.
+    fn client_for(&self, addresses: &str) -> Result<Client, Error> {
+        self.builder_for(addresses)?.build()
+    }
+
+    /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost one didn't answer.
+    fn lasting_client(&self) -> Result<Client, Error> {
+        self.builder_for(&self.addr)?
+            .follow_members(true)
+            .exactly_once(true)
+            .build()
+    }
+
+    fn builder_for(&self, addresses: &str) -> Result<spine_client::Builder, Error> {
+        let mut given = self.addr.split(',');
+        let scheme = given.find_map(|address| address.trim().split_once("://"));
+        let addresses = match scheme {
+            Some((scheme, _)) if !addresses.contains("://") => format!("{scheme}://{addresses}"),
+            _ => addresses.to_owned(),
+        };
+        let mut builder = Client::builder(&addresses)
+            .deadline(self.timeout)
+            .wait_for_server(false)
+            .tls_files(&self.tls.files())?;
+        if let Some(token) = &self.token {
+            builder = builder.token(token);
+        } else if let Some(file) = &self.token_file {
+            builder = builder.token_file(file);
+        }
+        Ok(builder)
+    }
+}
+
+/// Output format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Table for people
+    #[default]
+    Table,
+    /// JSON for programs
+    Json,
+    /// YAML with the structure of the JSON
+    Yaml,
+}
+
+/// Argument for the output format.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Printing {
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t, global = true)]
+    output: Format,
+}
+
+/// Input and output of a command. A test passes its own.
+pub struct Streams<'a> {
+    /// Output of the command.
+    pub out: &'a mut (dyn Write + Send),
+    /// Errors, warnings and notes.
+    pub err: &'a mut (dyn Write + Send),
+    /// Standard input, which `kv put KEY -` reads, for example.
+    pub input: &'a mut (dyn Read + Send),
+    /// True if `out` is a terminal.
+    pub terminal: bool,
+    /// Width of the terminal in columns. `None` if unknown.
+    pub width: Option<usize>,
+    /// Directory for the addresses of servers that earlier commands used.
+    pub known: Option<&'a Path>,
+    /// Creates the target that progress bars are drawn on.
+    pub progress: &'a (dyn Fn() -> ProgressDrawTarget + Send + Sync),
+}
+
+/// Runs a command. `program` is the definition of the whole command line, for which completion scripts are printed.
+// Boxed, so that this crate contains the machine code. An async function is compiled where it is awaited.
+pub fn run<'a>(
+    command: ClientCommand,
+    program: clap::Command,
+    streams: &'a mut Streams<'_>,
+) -> BoxFuture<'a, Exit> {
+    let running = async move {
+        let Err(failure) = dispatch(command, program, streams).await else {
+            return Exit::Ok;
+        };
+        if let Some(line) = failure.line() {
+            // An error here means that stderr is closed.
+            let _ = writeln!(streams.err, "error: {line}");
+        }
+        failure.exit()
+    };
+    running.boxed()
+}
+
+async fn dispatch(
+    command: ClientCommand,
+    program: clap::Command,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    match command {
+        ClientCommand::Members(members) => members.run(streams).await,
+        ClientCommand::Leave(leave) => leave.run(streams).await,
+        ClientCommand::Kv(kv) => kv.run(streams).await,
+        ClientCommand::Lease(lease) => lease.run(streams).await,
+        ClientCommand::Service(service) => service.run(streams).await,
+        ClientCommand::Nodes(nodes) => nodes.run(streams).await,
+        ClientCommand::Split(split) => split.run(streams).await,
+        ClientCommand::Config(config) => config.run(streams).await,
+        ClientCommand::Ca(ca) => ca.run(streams).await,
+        ClientCommand::Snapshot(snapshot) => snapshot.run(streams).await,
+        ClientCommand::Recover(recover) => recover.run(streams).await,
+        ClientCommand::Mirror(mirror) => mirror.run(streams).await,
+        ClientCommand::Upgrade(upgrade) => upgrade.run(streams).await,
+        ClientCommand::Watch(watch) => watch.run(streams).await,
+        ClientCommand::Lock(lock) => lock.run(streams).await,
+        ClientCommand::Health(health) => health.run(streams).await,
+        ClientCommand::Governance(governance) => governance.run(streams).await,
+        ClientCommand::Doctor(doctor) => doctor.run(streams).await,
+        ClientCommand::Debug(debug) => debug.run(streams).await,
+        ClientCommand::Authority(authority) => authority.run(streams).await,
+        ClientCommand::Grant(grant) => grant.run(streams).await,
+        ClientCommand::Tls(tls) => tls.run(streams),
+        ClientCommand::Audit(audit) => audit.run(streams).await,
+        ClientCommand::Secret(secret) => secret.run(streams).await,
+        ClientCommand::Seal(seal) => seal.run(streams).await,
+        ClientCommand::Login(login) => login.run(streams).await,
+        ClientCommand::Logout(logout) => logout.run(streams).await,
+        ClientCommand::Connect(connect) => connect.run(streams).await,
+        ClientCommand::Gateway(gateway) => gateway.run(streams).await,
+        ClientCommand::Completion { shell } => completion::print_script(streams, shell, program.get_name()),
+        ClientCommand::Version { output } => {
+            let version = env!("CARGO_PKG_VERSION");
+            match output {
+                Format::Table => writeln!(streams.out, "spine {version}")?,
+                format @ (Format::Json | Format::Yaml) => {
+                    print::data(streams, format, &serde_json::json!({ "version": version }))?;
+                }
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Length of a word of the command line, in bytes, beyond which an error doesn't repeat it.
+const SHOWN_BYTES_MAX: usize = 100;
+
+/// Removes long words from an error about the command line. A grant may stand in the place of something else, and errors
+/// of scripts end up in logs.
+pub fn without_credentials(mut error: clap::Error) -> clap::Error {
+    for kind in [
+        ContextKind::InvalidArg,
+        ContextKind::InvalidValue,
+        ContextKind::InvalidSubcommand,
+    ] {
+        if let Some(ContextValue::String(word)) = error.get(kind)
+            && word.len() > SHOWN_BYTES_MAX
+        {
+            error.insert(kind, ContextValue::String("…".to_owned()));
+        }
+    }
+    error
+}
+
+/// Parses a duration, in the same form as a server's options.
+fn duration(text: &str) -> Result<Duration, Malformed> {
+    text.parse().map(|Span(duration)| duration)
+}

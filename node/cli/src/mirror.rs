@@ -1,0 +1,396 @@
+//! `spine mirror`: moves from Consul or etcd while both run. The crate `spine-mirror` does the work.
+
+mod old;
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand, ValueEnum};
+use futures::FutureExt;
+use serde::Serialize;
+use spine_client::{Client, proto as v1};
+use spine_core::mirror::Side;
+use spine_mirror::{Finding, OldRegistry, Settings};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::old::{OldKind, OldOptions};
+use super::{
+    Connection, Format, Printing, Streams,
+    exit::Failure,
+    facts::{Fact, Report, print_report},
+    print::{self, Row},
+    progress,
+};
+use spine_server::{
+    config::{LogFormat, LogLevel},
+    telemetry,
+};
+
+/// Copy keys and services between Spine and the registry that it replaces, so that clients can move one by one.
+#[derive(Args, Debug)]
+pub struct Mirror {
+    #[command(subcommand)]
+    command: MirrorCommand,
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+#[derive(Debug, Subcommand)]
+enum MirrorCommand {
+    /// Mirror the keys and services of Consul, until this command is stopped
+    Consul(MirrorRun),
+    /// Mirror the keys of etcd, until this command is stopped
+    Etcd(MirrorRun),
+    /// Show whether the mirror runs, the age of the copies, the owner of each prefix, and held deletions
+    Status,
+    /// Make the other side the owner of a prefix. The same command goes back
+    Cutover {
+        /// Prefix of the keys, such as app/
+        prefix: String,
+        /// New owner, for scripts that may be repeated [default: the side that doesn't own the prefix]
+        #[arg(long, value_enum)]
+        to: Option<KeyOwner>,
+        /// Change the owner even if keys are missing or held
+        #[arg(long)]
+        force: bool,
+    },
+    /// Let the mirror carry out deletions that it holds
+    Confirm {
+        /// Id of the plan, as `spine mirror status` shows it
+        plan: String,
+    },
+    /// Compare both sides, and list what isn't copied. The exit code is 1 if they differ
+    Compare {
+        /// Kind of the old registry
+        kind: OldKind,
+        /// Address of the old registry [default: the one in the variables of its own command line]
+        url: Option<String>,
+        #[command(flatten)]
+        old: OldOptions,
+    },
+    /// After the move: let clients write all keys in Spine, and remove the copies of services
+    End {
+        /// Kind of the old registry, if the keys are to be compared, and the copies there to be removed, too
+        kind: Option<OldKind>,
+        /// Address of the old registry [default: the one in the variables of its own command line]
+        url: Option<String>,
+        /// End even if keys are missing or held
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        old: OldOptions,
+    },
+}
+
+#[derive(Args, Debug)]
+struct MirrorRun {
+    /// Address of the old registry: HOST, HOST:PORT or a URL [default: the one in the variables of its own command line]
+    url: Option<String>,
+    /// Prefix of the keys to mirror; may be repeated [default: all keys at the first start, later the same as before]
+    #[arg(long)]
+    prefix: Vec<String>,
+    /// Add no prefix: at the first start, only services are mirrored
+    #[arg(long, conflicts_with_all = ["prefix", "no_services"])]
+    no_keys: bool,
+    /// Replace the keys that Spine has under a new prefix, or that were copied from another address
+    #[arg(long)]
+    overwrite: bool,
+    /// Accept this cluster in the place of the one from which the copies are. The refusal of a start gives its name
+    #[arg(long, value_name = "NAME")]
+    old_cluster: Option<String>,
+    /// Directory for the export of the old registry's keys [default: the current one, or else the temporary one]
+    #[arg(long, value_name = "DIRECTORY")]
+    export_dir: Option<PathBuf>,
+    #[command(flatten)]
+    old: OldOptions,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum KeyOwner {
+    Spine,
+    #[value(aliases = ["consul", "etcd"])]
+    Old,
+}
+
+impl Mirror {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        let (connection, format) = (self.connection, self.printing.output);
+        match self.command {
+            MirrorCommand::Consul(run) => run.run(OldKind::Consul, &connection).await,
+            MirrorCommand::Etcd(run) => run.run(OldKind::Etcd, &connection).await,
+            MirrorCommand::Status => {
+                let status = connection.client(streams).await?.admin.mirror().await?;
+                let status = status.ok_or_else(|| Failure::NotFound("no registry is mirrored".into()))?;
+                print_report(streams, format, &MirrorReport::of(status))
+            }
+            MirrorCommand::Cutover { prefix, to, force } => {
+                cut_over(connection.lasting_client()?, prefix, to, force, streams).await
+            }
+            MirrorCommand::Confirm { plan } => {
+                let summary = spine_mirror::confirm(connection.client(streams).await?, plan).await?;
+                Ok(print::line(streams, &[format!("confirmed: {summary}")])?)
+            }
+            MirrorCommand::Compare { kind, url, old } => {
+                compare(
+                    connection.client(streams).await?,
+                    old.open(kind, url)?,
+                    format,
+                    streams,
+                )
+                .await
+            }
+            MirrorCommand::End {
+                kind,
+                url,
+                force,
+                old,
+            } => {
+                let old = kind.map(|kind| old.open(kind, url)).transpose()?;
+                let end = if force {
+                    spine_mirror::force_end
+                } else {
+                    spine_mirror::end
+                };
+                let removed = end(connection.lasting_client()?, old).await?;
+                Ok(writeln!(
+                    streams.out,
+                    "Spine owns all keys; copies of instances removed: {removed}"
+                )?)
+            }
+        }
+    }
+}
+
+impl MirrorRun {
+    async fn run(self, kind: OldKind, connection: &Connection) -> Result<(), Failure> {
+        if self.no_keys && matches!(kind, OldKind::Etcd) {
+            return Err(Failure::Usage("etcd has only keys: leave out --no-keys".into()));
+        }
+        let (client, old) = (connection.lasting_client()?, self.old.open(kind, self.url)?);
+        let old = old.accepting(self.old_cluster).exporting_to(self.export_dir);
+        let is_chosen = self.no_keys || !self.prefix.is_empty();
+        let settings = Settings {
+            prefixes: is_chosen.then(|| self.prefix.into_iter().map(Into::into).collect()),
+            overwrite: self.overwrite,
+        };
+        telemetry::init_logging(LogLevel::default(), LogFormat::default())
+            .map_err(|error| Failure::Usage(error.to_string()))?;
+        let (mut terminate, mut interrupt) =
+            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let stop = async move {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        };
+        Ok(spine_mirror::run(client, old, settings, stop.boxed()).await?)
+    }
+}
+
+async fn cut_over(
+    client: Client,
+    prefix: String,
+    to: Option<KeyOwner>,
+    force: bool,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let to = to.map(|owner| match owner {
+        KeyOwner::Spine => Side::Spine,
+        KeyOwner::Old => Side::Old,
+    });
+    let change_owner = if force {
+        spine_mirror::force_cutover
+    } else {
+        spine_mirror::cut_over
+    };
+    let outcome = progress::during(
+        streams,
+        "waiting for the mirror; the cutover goes on if you interrupt this",
+        change_owner(client, prefix.clone().into(), to),
+    )
+    .await?;
+    for note in outcome.notes {
+        print::line(streams, &[note])?;
+    }
+    match outcome.owner {
+        Some(Side::Spine) => writeln!(
+            streams.out,
+            "Spine owns {prefix:?} now, and the old registry gets copies"
+        )?,
+        Some(Side::Old) => writeln!(
+            streams.out,
+            "the old registry owns {prefix:?} now, and Spine gets copies"
+        )?,
+        None => {
+            return Err(Failure::GuardFailed(format!(
+                "{prefix:?} keeps its owner: see above"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn compare(
+    client: Client,
+    old: OldRegistry,
+    format: Format,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let comparison = progress::during(streams, "comparing", spine_mirror::compare(client, old)).await?;
+    let count = comparison.differences.len();
+    if format == Format::Table {
+        let findings = [comparison.differences, comparison.not_copied].concat();
+        if !findings.is_empty() {
+            print::rows(streams, format, &findings)?;
+        }
+        writeln!(
+            streams.out,
+            "keys: {}, instances: {}, differences: {count}",
+            comparison.keys, comparison.instances
+        )?;
+    } else {
+        print::data(streams, format, &comparison)?;
+    }
+    if count > 0 {
+        return Err(Failure::Other(
+            "the registries differ; a change of this moment may not be copied yet".into(),
+        ));
+    }
+    Ok(())
+}
+
+impl Row for Finding {
+    const HEADER: &'static [&'static str] = &["KIND", "NAME", "STATE"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.kind.to_owned(), self.name.clone(), self.state.clone()]
+    }
+}
+
+/// Output of `spine mirror status`.
+#[derive(Serialize)]
+struct MirrorReport {
+    origin: String,
+    running: bool,
+    age_ms: Option<u64>,
+    /// `spine` or `old`, by prefix.
+    owners: std::collections::BTreeMap<String, &'static str>,
+    cutover: Option<String>,
+    problems: Vec<String>,
+    /// Name of the cluster from which the copies are.
+    old_cluster: Option<String>,
+    held: Vec<HeldPlan>,
+}
+
+/// Deletions that wait for a confirmation.
+#[derive(Serialize)]
+pub(super) struct HeldPlan {
+    plan: String,
+    summary: String,
+    confirmed: bool,
+}
+
+impl HeldPlan {
+    pub(super) fn all(status: &v1::MirrorStatus) -> Vec<Self> {
+        let held = status.safeguards.iter().filter(|held| !held.plan.is_empty());
+        held.map(|held| Self {
+            plan: held.plan.clone(),
+            summary: held.summary.clone(),
+            confirmed: held.confirmed,
+        })
+        .collect()
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let Self {
+            plan,
+            summary,
+            confirmed,
+        } = self;
+        if *confirmed {
+            format!("{summary}; confirmed, and waiting for the mirror")
+        } else {
+            format!("{summary}; to delete them, run `spine mirror confirm {plan}`")
+        }
+    }
+}
+
+impl MirrorReport {
+    fn of(status: v1::MirrorStatus) -> Self {
+        let prefix = |row: &v1::PrefixOwner| String::from_utf8_lossy(&row.prefix).into_owned();
+        let owners = status.owners.iter();
+        let is_cluster = |row: &&v1::MirrorSafeguard| {
+            matches!(row.subject, Some(v1::mirror_safeguard::Subject::Cluster(_)))
+        };
+        Self {
+            old_cluster: status
+                .safeguards
+                .iter()
+                .find(is_cluster)
+                .map(|row| row.summary.clone()),
+            held: HeldPlan::all(&status),
+            owners: owners
+                .map(|row| (prefix(row), if row.spine { "spine" } else { "old" }))
+                .collect(),
+            cutover: status.cutover.as_ref().map(prefix),
+            origin: status.origin,
+            running: status.running,
+            age_ms: status.age_ms,
+            problems: status.notes,
+        }
+    }
+}
+
+impl Report for MirrorReport {
+    fn facts(&self) -> Vec<Fact> {
+        let mut facts = vec![
+            Fact::new("old registry", &self.origin),
+            Fact::new("mirror", if self.running { "runs" } else { "stopped" }),
+            Fact::new("copies", &age_of_copies(self.age_ms)),
+        ];
+        facts.extend(
+            self.owners
+                .iter()
+                .map(|(prefix, owner)| Fact::new(&format!("owner of {prefix:?}"), owner)),
+        );
+        facts.extend(
+            self.cutover
+                .iter()
+                .map(|prefix| Fact::new("cutover under way", &format!("{prefix:?}"))),
+        );
+        facts.extend(self.old_cluster.iter().map(|name| Fact::new("old cluster", name)));
+        facts.extend(self.held.iter().map(|held| Fact::new("held", &held.describe())));
+        // Nobody updates the report of a stopped mirror.
+        let name = if self.running {
+            "problem"
+        } else {
+            "problem before it stopped"
+        };
+        facts.extend(self.problems.iter().map(|problem| Fact::new(name, problem)));
+        facts
+    }
+}
+
+/// Describes the time since the copies were reported as up to date.
+pub(super) fn age_of_copies(age_ms: Option<u64>) -> String {
+    match age_ms {
+        Some(age) => format!(
+            "up to date {} ago",
+            humantime::format_duration(Duration::from_secs(age / 1_000))
+        ),
+        None => "not complete yet".to_owned(),
+    }
+}
+
+impl From<spine_mirror::Error> for Failure {
+    fn from(error: spine_mirror::Error) -> Self {
+        use spine_mirror::Error;
+        match error {
+            Error::Spine(error) => Self::Client(error),
+            Error::Conflict(text) => Self::GuardFailed(text),
+            Error::Usage(text) => Self::Usage(text),
+            Error::Refused { .. } | Error::Unusable(_) => Self::Other(error.to_string()),
+        }
+    }
+}

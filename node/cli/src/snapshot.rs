@@ -1,0 +1,425 @@
+//! `spine snapshot`: saves the state of a cluster in a file, and starts a new cluster from it.
+
+#![expect(
+    clippy::disallowed_methods,
+    reason = "these are the user's files, not the node's"
+)]
+
+use std::{
+    fs::File,
+    io::{self, BufReader, BufWriter},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::{Args, Subcommand, value_parser};
+use serde::Serialize;
+use spine_client::{SnapshotStream, proto::save_snapshot_response::Part};
+use spine_core::WallTime;
+
+use super::{
+    BINARY_OUTPUT, Connection, Printing, Streams,
+    exit::Failure,
+    facts::{Fact, Report, print_report},
+    grant,
+    progress::ByteProgress,
+};
+use spine_replica::{
+    World,
+    raft::{checkpoint::Step, recovery::NUMBERS_SKIPPED},
+};
+use spine_server::backup::{
+    self, LoadedSnapshot, RestoreError, SnapshotReadError,
+    draft::Draft,
+    file::{Head, Totals, Writer},
+};
+
+/// File name that stands for the standard output.
+const OUTPUT: &str = "-";
+/// Upper limit of `--skip-numbers`. Even after several restores, indexes and revisions must stay within the numbers
+/// that JSON parsers represent exactly.
+const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
+
+/// Save the state of the cluster in a file, or start a new cluster from one
+#[derive(Args, Debug)]
+pub struct Snapshot {
+    #[command(flatten)]
+    connection: Connection,
+    #[command(flatten)]
+    printing: Printing,
+    #[command(subcommand)]
+    command: SnapshotCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum SnapshotCommand {
+    /// Save the state of the running cluster in a file. Writes continue in the meantime
+    Save {
+        /// File to create; it must not exist. - writes to the standard output
+        file: PathBuf,
+    },
+    /// Create the data directory of a new cluster with the state in a file. Then start one server with it, without
+    /// --initial-cluster
+    ///
+    /// The new cluster skips enough indexes and revisions that it never reuses a number of the old one, such as the
+    /// fencing number of a lock. Watches from the old cluster get an error and must start again. Old versions of keys
+    /// are not restored. Leases and TTLs start with their full time.
+    Restore {
+        /// Path of the file
+        file: PathBuf,
+        /// Directory to create; it must be empty or not exist. It may be a mount point
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+        /// Number of indexes and revisions to skip. If another cluster that was restored from this file has been in
+        /// use, add a thousand million to the number that it was given, so that its numbers aren't reused either
+        #[arg(long, value_name = "N", default_value_t = NUMBERS_SKIPPED,
+              value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
+        skip_numbers: u64,
+        /// Refuse all grants that were issued before this time, such as 2026-12-24T08:00:00Z. Revocations that were made
+        /// after the snapshot are missing in it, so revoked grants would be valid again
+        #[arg(long, value_parser = grant::time, value_name = "TIME")]
+        refuse_grants_before: Option<WallTime>,
+    },
+    /// Verify a file and show its content
+    Inspect {
+        /// Path of the file
+        file: PathBuf,
+    },
+}
+
+impl Snapshot {
+    pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        match self.command {
+            SnapshotCommand::Save { file } => {
+                let report = save(&self.connection, &file, streams).await?;
+                if file == Path::new(OUTPUT) {
+                    let SaveReport {
+                        index, bytes, sha256, ..
+                    } = report;
+                    return Ok(writeln!(
+                        streams.err,
+                        "{bytes} bytes, up to index {index}; sha256 {sha256}"
+                    )?);
+                }
+                print_report(streams, self.printing.output, &report)
+            }
+            SnapshotCommand::Restore {
+                file,
+                data_dir,
+                skip_numbers,
+                refuse_grants_before,
+            } => {
+                let report = restore(&file, (skip_numbers, refuse_grants_before), &data_dir, streams)?;
+                print_report(streams, self.printing.output, &report)
+            }
+            SnapshotCommand::Inspect { file } => {
+                let report = InspectReport::of(&file, &load(&file, streams)?);
+                print_report(streams, self.printing.output, &report)
+            }
+        }
+    }
+}
+
+/// Report of a saved snapshot.
+#[derive(Debug, Serialize)]
+struct SaveReport {
+    file: String,
+    cluster: String,
+    server: String,
+    index: u64,
+    revision: u64,
+    chunks: u64,
+    bytes: u64,
+    sha256: String,
+}
+
+impl Report for SaveReport {
+    fn facts(&self) -> Vec<Fact> {
+        vec![
+            Fact::new("file", &self.file),
+            Fact::new("cluster", &self.cluster),
+            Fact::new("server", &self.server),
+            Fact::new("index", &self.index),
+            Fact::new("revision", &self.revision),
+            Fact::new("chunks", &self.chunks),
+            Fact::new("bytes", &self.bytes),
+            Fact::new("sha256", &self.sha256),
+        ]
+    }
+}
+
+async fn save(
+    connection: &Connection,
+    file: &Path,
+    streams: &mut Streams<'_>,
+) -> Result<SaveReport, Failure> {
+    let is_output = file == Path::new(OUTPUT);
+    if is_output && streams.terminal {
+        return Err(Failure::Other(BINARY_OUTPUT.into()));
+    }
+    if !is_output && file.exists() {
+        let text = format!(
+            "{} is there already: name another file, or remove it",
+            file.display()
+        );
+        return Err(Failure::GuardFailed(text));
+    }
+    let mut snapshot = connection.client(streams).await?.admin.save_snapshot().await?;
+    // The size of the state in memory is close to that of its chunks.
+    let bar = ByteProgress::new(streams, snapshot.start().state_bytes).estimated();
+    let write = |error: io::Error| io_failure("write", file, &error);
+    let totals = if is_output {
+        fetch(&mut snapshot, &mut *streams.out, &bar, write).await?
+    } else {
+        let draft = Draft::new(file).map_err(write)?;
+        let totals = fetch(&mut snapshot, &draft.file, &bar, write).await?;
+        draft.rename(file).map_err(write)?;
+        totals
+    };
+    let start = snapshot.start();
+    Ok(SaveReport {
+        file: file.display().to_string(),
+        cluster: start.cluster_id.clone(),
+        server: start.server.clone(),
+        index: start.index,
+        revision: start.revision,
+        chunks: totals.chunks,
+        bytes: totals.file_bytes,
+        sha256: hex::encode(totals.sha256),
+    })
+}
+
+/// Writes the parts of the stream and verifies each one.
+async fn fetch(
+    snapshot: &mut SnapshotStream,
+    out: impl io::Write,
+    bar: &ByteProgress,
+    write: impl Fn(io::Error) -> Failure + Copy,
+) -> Result<Totals, Failure> {
+    let start = snapshot.start();
+    let head = Head {
+        state: start.state.clone(),
+        cluster: start.cluster_id.clone(),
+        server: start.server.clone(),
+        release: start.version.clone(),
+    };
+    let mut writer = Writer::new(BufWriter::new(out), &head).map_err(write)?;
+    let (mut chunks, mut bytes) = (0, 0);
+    loop {
+        match snapshot.next().await? {
+            Part::Chunk(chunk) if crc32c::crc32c(&chunk.data) == chunk.crc32c => {
+                writer.chunk(&chunk.data).map_err(write)?;
+                chunks += 1;
+                bytes += chunk.data.len() as u64;
+                bar.set("saving", bytes);
+            }
+            Part::End(end) if (end.chunks, end.bytes) == (chunks, bytes) => break,
+            Part::Chunk(_) => return Err(transfer_error("the checksum of a chunk is wrong")),
+            Part::End(_) => return Err(transfer_error("chunks are missing")),
+            Part::Start(_) => return Err(transfer_error("it started twice")),
+        }
+    }
+    let (totals, buffered) = writer.finish().map_err(write)?;
+    buffered.into_inner().map_err(|error| write(error.into_error()))?;
+    Ok(totals)
+}
+
+fn transfer_error(what: &str) -> Failure {
+    Failure::Other(format!("the transfer of the snapshot failed: {what}; try again"))
+}
+
+/// Report of a restore.
+#[derive(Debug, Serialize)]
+struct RestoreReport {
+    data_dir: String,
+    cluster: String,
+    from_cluster: String,
+    saved_index: u64,
+    saved_revision: u64,
+    /// Index at which the new cluster begins.
+    index: u64,
+    revision: u64,
+}
+
+impl Report for RestoreReport {
+    fn facts(&self) -> Vec<Fact> {
+        vec![
+            Fact::new("data directory", &self.data_dir),
+            Fact::new("cluster", &self.cluster),
+            Fact::new("from cluster", &self.from_cluster),
+            Fact::new("saved index", &self.saved_index),
+            Fact::new("saved revision", &self.saved_revision),
+            Fact::new("index", &self.index),
+            Fact::new("revision", &self.revision),
+            Fact::new(
+                "next",
+                &format!(
+                    "spine serve --data-dir {} …, without --initial-cluster",
+                    self.data_dir
+                ),
+            ),
+        ]
+    }
+}
+
+/// Restores a file into a directory. Skips a number of indexes and revisions, and refuses grants from before a time.
+fn restore(
+    file: &Path,
+    (skipped, refuse_grants_before): (u64, Option<WallTime>),
+    directory: &Path,
+    streams: &mut Streams<'_>,
+) -> Result<RestoreReport, Failure> {
+    let mut loaded = load(file, streams)?;
+    if let Some(time) = refuse_grants_before {
+        loaded.state = loaded.state.refusing_grants_before(time);
+    }
+    let bar = ByteProgress::new(streams, loaded.totals.state_bytes);
+    let progress = |step, bytes| {
+        let what = match step {
+            Step::Written => "writing",
+            Step::Checked => "checking",
+        };
+        bar.set(what, bytes);
+    };
+    let restored = backup::restore(&World::real(), &loaded.state, skipped, directory, &progress);
+    let restored = restored.map_err(|error| match error {
+        RestoreError::NotEmpty(_) | RestoreError::InUse(_) => Failure::GuardFailed(error.to_string()),
+        other => Failure::Other(other.to_string()),
+    })?;
+    if loaded.state.has_credentials() {
+        writeln!(
+            streams.err,
+            "warning: {}",
+            missing_revocations(refuse_grants_before)
+        )?;
+    }
+    Ok(RestoreReport {
+        data_dir: directory.display().to_string(),
+        cluster: restored.identity.cluster.to_string(),
+        from_cluster: loaded.head.cluster,
+        saved_index: loaded.header.index.0,
+        saved_revision: loaded.header.revision.0,
+        index: restored.index.0,
+        revision: restored.revision.0,
+    })
+}
+
+/// Warning about the credentials of a restored cluster.
+fn missing_revocations(refused_before: Option<WallTime>) -> String {
+    match refused_before {
+        Some(time) => format!(
+            "tokens that were deleted after the save are valid again: check them. Grants that were issued before {time} are refused"
+        ),
+        None => "tokens and grants that were revoked after the save are valid again: check the tokens, and refuse older grants with \
+                 `spine governance refuse-grants-before TIME`"
+            .to_owned(),
+    }
+}
+
+/// Report about a snapshot file.
+#[derive(Debug, Serialize)]
+struct InspectReport {
+    file: String,
+    cluster: String,
+    server: String,
+    release: String,
+    format: u16,
+    rules: u32,
+    index: u64,
+    revision: u64,
+    compacted_revision: u64,
+    time_ms: u64,
+    rows: Vec<TableRows>,
+    chunks: u64,
+    state_bytes: u64,
+    bytes: u64,
+    digest: String,
+    sha256: String,
+}
+
+#[derive(Debug, Serialize)]
+struct TableRows {
+    table: &'static str,
+    rows: usize,
+}
+
+impl InspectReport {
+    fn of(file: &Path, loaded: &LoadedSnapshot) -> Self {
+        let LoadedSnapshot {
+            head,
+            header,
+            totals,
+            state,
+        } = loaded;
+        let rows = state.counts().into_iter();
+        Self {
+            file: file.display().to_string(),
+            cluster: head.cluster.clone(),
+            server: head.server.clone(),
+            release: head.release.clone(),
+            format: header.format,
+            rules: header.rules,
+            index: header.index.0,
+            revision: header.revision.0,
+            compacted_revision: state.kv().compacted().0,
+            time_ms: header.time.0,
+            rows: rows.map(|(table, rows)| TableRows { table, rows }).collect(),
+            chunks: totals.chunks,
+            state_bytes: totals.state_bytes,
+            bytes: totals.file_bytes,
+            digest: format!("{:032x}", header.digest),
+            sha256: hex::encode(totals.sha256),
+        }
+    }
+}
+
+impl Report for InspectReport {
+    fn facts(&self) -> Vec<Fact> {
+        let mut facts = vec![
+            Fact::new("file", &self.file),
+            Fact::new("cluster", &self.cluster),
+            Fact::new("server", &self.server),
+            Fact::new("release", &self.release),
+            Fact::new("format, rules", &format!("{}, {}", self.format, self.rules)),
+            Fact::new("index", &self.index),
+            Fact::new("revision", &self.revision),
+            Fact::new("compacted", &self.compacted_revision),
+            Fact::new(
+                "cluster time",
+                &humantime::format_duration(Duration::from_millis(self.time_ms)),
+            ),
+        ];
+        facts.extend(self.rows.iter().map(|count| Fact::new(count.table, &count.rows)));
+        facts.extend([
+            Fact::new("chunks", &self.chunks),
+            Fact::new("bytes of state", &self.state_bytes),
+            Fact::new("bytes", &self.bytes),
+            Fact::new("digest", &self.digest),
+            Fact::new("sha256", &self.sha256),
+        ]);
+        facts
+    }
+}
+
+fn load(path: &Path, streams: &Streams<'_>) -> Result<LoadedSnapshot, Failure> {
+    let open = || {
+        let file = File::open(path)?;
+        let length = file.metadata()?.len();
+        Ok((file, length))
+    };
+    let (file, length) = open().map_err(|error| io_failure("read", path, &error))?;
+    let bar = ByteProgress::new(streams, length);
+    let loaded = backup::read(BufReader::new(file), &mut |bytes| bar.set("reading", bytes));
+    loaded.map_err(|error| match error {
+        SnapshotReadError::File(backup::file::FileError::Io(error)) => io_failure("read", path, &error),
+        other => Failure::Other(format!("{}: {other}", path.display())),
+    })
+}
+
+fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
+    let text = format!("can't {what} {}: {error}", path.display());
+    match error.kind() {
+        io::ErrorKind::NotFound if what == "read" => Failure::NotFound(text),
+        _ => Failure::Other(text),
+    }
+}

@@ -1,0 +1,164 @@
+//! `/v1/acl/binding-rule` and `/v1/acl/binding-rules`.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use spine_core::{
+    GovernanceChange,
+    access::{BindingKind, BindingRule, GovernanceRow},
+};
+
+use super::{
+    super::{
+        call::{Call, HandlerResult},
+        error::Failure,
+        filter::RequestFilter,
+        unsupported,
+    },
+    body::BindingRuleBody,
+    change, check_enabled, check_writer, decode, id_to_set, identities, new_id, only_found, read_tables,
+    stored,
+};
+use crate::limits::BIND_NAME_BYTES_MAX;
+use spine_registry::access::IdentityError;
+
+/// Binding rule.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct BindingRuleWire<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    description: &'a str,
+    auth_method: &'a str,
+    selector: &'a str,
+    bind_type: &'static str,
+    bind_name: &'a str,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl<'a> BindingRuleWire<'a> {
+    fn of(row: &'a GovernanceRow<BindingRule>) -> Self {
+        let rule = &row.content;
+        Self {
+            id: &rule.id,
+            description: &rule.description,
+            auth_method: &rule.method,
+            selector: &rule.selector,
+            bind_type: match rule.kind {
+                BindingKind::Service => "service",
+                BindingKind::Node => "node",
+                BindingKind::Role => "role",
+                BindingKind::Policy => "policy",
+            },
+            bind_name: &rule.name,
+            create_index: row.create_index.0,
+            modify_index: row.modify_index.0,
+        }
+    }
+}
+
+/// Lists the binding rules, with `?authmethod` those of one auth method.
+pub(crate) async fn list(call: Call) -> HandlerResult {
+    let found = read_tables(&call).await?;
+    let method = call.params.text("authmethod");
+    let rules = found.value.binding_rules().iter().map(|(_, row)| row);
+    let rules = rules.filter(|row| method.is_none_or(|method| *row.content.method == *method));
+    let rules: Vec<_> = rules.map(|row| BindingRuleWire::of(row)).collect();
+    Ok(call.json(&rules).with_all(found.headers))
+}
+
+/// Reads a binding rule by its id.
+pub(crate) async fn read(call: Call) -> HandlerResult {
+    let id = call.name_or(Failure::bad_request("Missing binding rule ID"))?;
+    let found = read_tables(&call).await?;
+    let rule = found.value.binding_rules().get(&id.to_ascii_lowercase().into());
+    let rule = rule.map(|row| BindingRuleWire::of(row));
+    Ok(only_found(&call, rule, &Failure::NoAclRow("binding rule")).with_all(found.headers))
+}
+
+/// Creates a binding rule, or changes the one that the path names.
+pub(crate) async fn write(call: Call) -> HandlerResult {
+    check_writer(&call).await?;
+    let path = call.name()?;
+    let body: BindingRuleBody = decode(&call, "BindingRule")?;
+    let id = id_to_set(&path, &body.id, "BindingRule ID in URL and payload do not match")?;
+    let is_new = id.is_empty();
+    let id: Arc<str> = if is_new { new_id(&call) } else { id }.into();
+    let kind = kind(&body.bindtype)?;
+    check_limits(&call, &body).await?;
+    let identities = identities(&call)?;
+    let tables = change(&call, |tables| {
+        let before = tables.binding_rules().get(&id);
+        if !is_new && before.is_none() {
+            return Err(Failure::Acl(format!("cannot find binding rule {id}")));
+        }
+        let mut rule = BindingRule::default();
+        rule.method = match before.map(|row| &row.content.method) {
+            Some(method) if !body.authmethod.is_empty() && **method != *body.authmethod => {
+                let text = "the AuthMethod field of an Binding Rule is immutable";
+                return Err(Failure::Acl(text.into()));
+            }
+            Some(method) => method.clone(),
+            None if body.authmethod.is_empty() => {
+                return Err(Failure::Acl("Invalid Binding Rule: no AuthMethod is set".into()));
+            }
+            None => body.authmethod.as_str().into(),
+        };
+        let method = tables
+            .auth_methods()
+            .get(&rule.method)
+            .ok_or_else(|| Failure::Acl(format!("cannot find auth method with name {:?}", rule.method)))?;
+        rule.id = id.clone();
+        rule.description = body.description.as_str().into();
+        rule.selector = body.selector.as_str().into();
+        rule.kind = kind;
+        rule.name = body.bindname.as_str().into();
+        identities.check_rule(&method.content, &rule)?;
+        Ok(GovernanceChange::SetBindingRule(rule))
+    });
+    let tables = tables.await?.0;
+    let row = tables.binding_rules().get(&id);
+    stored(&call, row.map(|row| BindingRuleWire::of(row)))
+}
+
+/// Checks the limits for new rules. Stored rules may exceed them.
+async fn check_limits(call: &Call, body: &BindingRuleBody) -> Result<(), Failure> {
+    let invalid = |text| Err(IdentityError::Configuration(text).into());
+    if body.bindname.len() > BIND_NAME_BYTES_MAX {
+        return invalid(format!(
+            "Invalid Binding Rule: BindName is longer than {BIND_NAME_BYTES_MAX} bytes"
+        ));
+    }
+    match RequestFilter::prepare(call, &body.selector).await?.error() {
+        Some(error) => invalid(format!("invalid Binding Rule: Selector is invalid: {error}")),
+        None => Ok(()),
+    }
+}
+
+fn kind(name: &str) -> Result<BindingKind, Failure> {
+    Ok(match name {
+        "service" => BindingKind::Service,
+        "node" => BindingKind::Node,
+        "role" => BindingKind::Role,
+        "policy" => BindingKind::Policy,
+        "templated-policy" => return Err(unsupported::error("templated policies")),
+        _ => {
+            return Err(Failure::Acl(format!(
+                "Invalid Binding Rule: unknown BindType {name:?}"
+            )));
+        }
+    })
+}
+
+/// Removes a binding rule. Tokens of earlier logins keep their rights until they expire.
+pub(crate) async fn delete(call: Call) -> HandlerResult {
+    check_enabled(&call).await?;
+    let id = call.name_or(Failure::bad_request("Missing binding rule ID"))?;
+    let id: Arc<str> = id.to_ascii_lowercase().into();
+    let removed = change(&call, |_| Ok(GovernanceChange::RemoveBindingRule(id.clone())));
+    match removed.await? {
+        (_, true) => Ok(call.json(&true)),
+        (_, false) => Err(Failure::NothingToDelete("binding rule")),
+    }
+}

@@ -1,0 +1,142 @@
+//! `/v1/agent/check/`: checks of services that are registered through this server, and their status reports.
+
+use http::{HeaderName, HeaderValue, StatusCode};
+use spine_core::{
+    CheckId, CheckUpdate, Command, Deregister, ExistingChecks, NodeChecks, Outcome, Register, Registration,
+    Status, Target, Ttl, UpdateSource,
+};
+
+use super::{is_clusters_check, run_on_host};
+use crate::{
+    body::{self, CheckBody, CheckUpdateBody},
+    call::{Call, HandlerResult},
+    definition,
+    error::Failure,
+    filter::CHECK,
+    reply::Reply,
+    wire::{CheckWire, InOrder},
+};
+
+/// Registers a check of the node or of one of its services.
+pub(crate) async fn register(call: Call) -> HandlerResult {
+    let body: CheckBody = body::decode(&call.body)?;
+    if body.name.is_empty() {
+        return Err(Failure::MissingCheckName);
+    }
+    let register = Register {
+        node: call.node()?,
+        node_update: None,
+        service: None,
+        checks: Vec::new(),
+        existing: ExistingChecks::Keep,
+        heartbeat: None,
+    };
+    let mut check = definition::check(body)?;
+    if call.host()?.is_some() {
+        run_on_host(&mut check);
+    }
+    let registration = Registration::from(register).with_checks([check]);
+    call.register_checks(registration).await?;
+    Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Removes a check.
+pub(crate) async fn deregister(call: Call) -> HandlerResult {
+    let id = check_id(&call)?;
+    let node = call.node()?;
+    let deregister = Deregister {
+        node,
+        target: Target::Check(id.clone()),
+        scope: call.scope(),
+    };
+    if is_clusters_check(&id) {
+        return Err(Failure::UnknownCheckId(id.to_string()));
+    }
+    match call.propose(Command::Deregister(deregister)).await? {
+        Outcome::Deregistered { found: false } => Err(Failure::UnknownCheckId(id.to_string())),
+        _ => Ok(Reply::empty(StatusCode::OK)),
+    }
+}
+
+/// Sets a TTL check to passing.
+pub(crate) async fn pass(call: Call) -> HandlerResult {
+    report_note(call, Status::Passing).await
+}
+
+/// Sets a TTL check to warning.
+pub(crate) async fn warn(call: Call) -> HandlerResult {
+    report_note(call, Status::Warning).await
+}
+
+/// Sets a TTL check to critical.
+pub(crate) async fn fail(call: Call) -> HandlerResult {
+    report_note(call, Status::Critical).await
+}
+
+/// Sets a TTL check to the status in the body.
+pub(crate) async fn update(call: Call) -> HandlerResult {
+    let body: CheckUpdateBody = body::decode(&call.body)?;
+    let status = Status::parse(&body.status).ok_or(Failure::InvalidStatus(body.status))?;
+    report(&call, status, &body.output, UpdateSource::Service).await
+}
+
+async fn report_note(call: Call, status: Status) -> HandlerResult {
+    let note = call.params.text("note").unwrap_or_default();
+    report(&call, status, note, UpdateSource::ServiceOrImplicit(IMPLICIT_TTL)).await
+}
+
+/// TTL of a check that is created for a report to a service without checks. Consul's first tutorial sends
+/// such reports.
+const IMPLICIT_TTL: Ttl = Ttl::seconds(30);
+
+const IMPLICIT_CHECK: HeaderName = HeaderName::from_static("x-spine-implicit-check");
+
+async fn report(call: &Call, status: Status, output: &str, source: UpdateSource) -> HandlerResult {
+    let check = check_id(call)?;
+    if is_clusters_check(&check) && call.host()?.is_some() {
+        return Err(Failure::UnknownCheckId(check.to_string()));
+    }
+    let update = CheckUpdate {
+        node: call.node()?,
+        check,
+        status,
+        output: output.into(),
+        source,
+        scope: call.scope(),
+    };
+    let reply = Reply::empty(StatusCode::OK);
+    match call.propose(Command::CheckUpdate(update)).await? {
+        Outcome::CheckUpdated { created: true } => {
+            Ok(reply.with(IMPLICIT_CHECK, HeaderValue::from_static("created")))
+        }
+        _ => Ok(reply),
+    }
+}
+
+fn check_id(call: &Call) -> Result<CheckId, Failure> {
+    let name = call.name()?;
+    // An empty ID is reported as unknown, like any other missing ID.
+    CheckId::parse(&name).map_err(|error| {
+        if name.is_empty() {
+            Failure::UnknownCheckId(name)
+        } else {
+            error.into()
+        }
+    })
+}
+
+/// Lists the checks of this server by ID.
+pub(crate) async fn all(call: Call) -> HandlerResult {
+    let keep = call.filter(&CHECK)?;
+    let query = NodeChecks(call.node()?);
+    let found = call.query_agent(&query).await?;
+    let own = found
+        .value
+        .iter()
+        .filter(|view| !is_clusters_check(&view.check.definition.id));
+    let checks = own
+        .map(|view| (view.check.definition.id.as_str(), CheckWire::of_view(view)))
+        .filter(|(_, check)| keep.holds(check))
+        .collect();
+    Ok(call.json(&InOrder(checks)).with_all(found.headers))
+}

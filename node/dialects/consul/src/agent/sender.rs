@@ -1,0 +1,117 @@
+//! Host for which a request speaks.
+//!
+//! The agent of a host runs the checks that are registered for that host, and they may call its loopback interface. So only
+//! that agent may name the host. While writes need credentials, the header [`HOST`] counts in these cases:
+//! - [`AGENT_TOKEN`] has a credential that may write the node.
+//! - The request's own credential may write the node.
+//! - The agent is of release 0.4.0, and the request comes from the address that last renewed its lease.
+
+use std::net::{IpAddr, SocketAddr};
+
+use http::HeaderName;
+use spine_core::{
+    AgentProof, Dialect, HostAgent, NodeName, Scope,
+    access::{Access, Need, Resource},
+};
+
+use crate::{call::Call, error::Failure};
+use spine_registry::{
+    read::Read,
+    registry::{Consistency, Context, Credential},
+    view::View,
+};
+
+/// Request header: node of the host whose agent sent the request. The calls of `/v1/agent/` then act on that node.
+pub const HOST: HeaderName = HeaderName::from_static("x-spine-host");
+/// Request header: credential of the agent that sent the request, or empty if it has none. It proves [`HOST`], and gives the
+/// request no other right.
+pub const AGENT_TOKEN: HeaderName = HeaderName::from_static("x-spine-agent-token");
+/// Request header that every HTTP probe sends. The definition of a check can't remove it.
+pub const PROBE: HeaderName = HeaderName::from_static(spine_registry::PROBE_HEADER);
+
+/// Right of the agent of a host.
+pub(super) fn agents_need(host: &NodeName) -> Need {
+    Need::named(Access::Write, Resource::Node, host.as_str())
+}
+
+impl Call {
+    /// Node of the host whose agent sent the request. `None` if the client speaks to this server itself.
+    pub(crate) fn host(&self) -> Result<Option<NodeName>, Failure> {
+        let Some(host) = self.named_host()? else {
+            return Ok(None);
+        };
+        let need = agents_need(&host);
+        let own = self.registry().newest_view(&self.context(Consistency::Stale));
+        let agents = self.agents_view();
+        let is_proven = match &agents {
+            Some(view) => view.explain(&need).allowed,
+            None => self.is_from_old_agent(&host),
+        };
+        // Only the last step counts a refusal. It accepts everything in the mode `open` and in a dry run.
+        if is_proven || own.explain(&need).allowed || agents.unwrap_or(own).require(need).is_ok() {
+            Ok(Some(host))
+        } else {
+            Err(Failure::NotAgent(host))
+        }
+    }
+
+    /// Node to which the client's registrations belong: that of its host's agent, or of this server.
+    pub(crate) fn node(&self) -> Result<NodeName, Failure> {
+        let host = self.host()?;
+        Ok(host.unwrap_or_else(|| self.settings().node.clone()))
+    }
+
+    /// Nodes on which the client's IDs are looked up. A client of a host agent means its own host.
+    pub(crate) fn scope(&self) -> Scope {
+        if self.headers.contains_key(HOST) {
+            Scope::Node
+        } else {
+            Scope::Servers
+        }
+    }
+
+    /// Host that the request names, without any proof.
+    pub(super) fn named_host(&self) -> Result<Option<NodeName>, Failure> {
+        let name = self.headers.get(HOST);
+        let name = name.map(|name| NodeName::parse(name.to_str().unwrap_or_default()));
+        Ok(name.transpose()?)
+    }
+
+    /// Proof that the agent which sent this call of its own will give for the requests of its host.
+    pub(super) fn offered_proof(&self) -> AgentProof {
+        if self.headers.contains_key(AGENT_TOKEN) {
+            AgentProof::Credential
+        } else {
+            AgentProof::Address(self.source_address())
+        }
+    }
+
+    /// Proof that is stored for the agent of a host. The sender needs no right to read it, because it doesn't see it.
+    pub(super) fn stored_proof(&self, host: &NodeName) -> Option<AgentProof> {
+        let view = self.registry().newest_view(&Context::new(Dialect::Internal));
+        view.ask(&HostAgent(host.clone())).ok()?.value
+    }
+
+    fn is_from_old_agent(&self, host: &NodeName) -> bool {
+        // A server on the agent's machine sends its probes from the same address.
+        !self.headers.contains_key(PROBE)
+            && self
+                .source_address()
+                .is_some_and(|address| self.stored_proof(host) == Some(AgentProof::Address(Some(address))))
+    }
+
+    /// View with the rights of the credential in [`AGENT_TOKEN`]. `None` without that header.
+    fn agents_view(&self) -> Option<View> {
+        let token = self.headers.get(AGENT_TOKEN)?.to_str().unwrap_or_default();
+        let cx = Context {
+            credential: (!token.is_empty()).then(|| Credential(token.into())),
+            ..self.context(Consistency::Stale)
+        };
+        Some(self.registry().newest_view(&cx))
+    }
+
+    fn source_address(&self) -> Option<IpAddr> {
+        let peer: SocketAddr = self.peer.as_ref()?.parse().ok()?;
+        Some(peer.ip().to_canonical())
+    }
+}

@@ -1,0 +1,254 @@
+//! `/v1/agent/service/`: services registered through this server.
+
+use std::sync::Arc;
+
+use http::{HeaderName, HeaderValue, StatusCode};
+use spine_core::{
+    Answer, Command, Deregister, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey, Interest,
+    NodeServices, Outcome, PlanSidecar, Register, Registration, Scope, Service, SidecarSource, Status,
+    Target,
+};
+use tokio::time::Instant;
+
+use super::{is_clusters_service, run_on_host};
+use crate::{
+    body::{self, CheckBody, ServiceBody},
+    call::{Call, HandlerResult},
+    definition,
+    error::Failure,
+    filter::SERVICE,
+    proxy::{self, SidecarBody},
+    reply::Reply,
+    unsupported,
+    wire::{AgentServiceWire, InOrder},
+};
+use spine_registry::{
+    mesh,
+    read::Read,
+    registry::{Consistency, Error},
+    view::View,
+};
+
+/// Registers a service with its checks and its sidecar, or renews an existing registration.
+pub(crate) async fn register(call: Call) -> HandlerResult {
+    let mut body: ServiceBody = body::decode(&call.body)?;
+    if body.name.is_empty() {
+        return Err(Failure::MissingServiceName);
+    }
+    let sidecar = proxy::take_sidecar(&mut body)?;
+    let registration = decode_registration(&call, body)?;
+    let service = registration
+        .register
+        .service
+        .as_ref()
+        .expect("it was made from a service");
+    let id = service.id.clone();
+    let mut reply = Reply::empty(StatusCode::OK);
+    if let Some(address) = call.healthy_elsewhere(service) {
+        reply = reply.with(REPLACED, address);
+    }
+    if let Some(sidecar) = sidecar {
+        // Boxed, so that other registrations needn't have room for its large state.
+        return Box::pin(register_with_sidecar(&call, &id, registration, sidecar, reply)).await;
+    }
+    call.register(registration).await?;
+    Ok(reply)
+}
+
+async fn register_with_sidecar(
+    call: &Call,
+    id: &InstanceId,
+    registration: Registration,
+    sidecar: SidecarBody,
+    reply: Reply,
+) -> HandlerResult {
+    let decoded = decode_registration(call, sidecar.service);
+    if !sidecar.is_empty {
+        let decoded = decoded?;
+        call.register(registration).await?;
+        register_sidecar(call, id, decoded).await?;
+        return Ok(reply);
+    }
+    // Release 0.3.0 accepted a service with an empty sidecar, so it isn't refused because of that.
+    call.register(registration).await?;
+    match async { register_sidecar(call, id, decoded?).await }.await {
+        Err(Failure::Refused(reason)) => {
+            tracing::warn!(%id, %reason, "a service was registered without its sidecar");
+            Ok(reply.with(LEFT_OUT, HeaderValue::from_static("Connect.SidecarService")))
+        }
+        other => other.map(|()| reply),
+    }
+}
+
+async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -> Result<(), Failure> {
+    let plan = PlanSidecar {
+        instance: InstanceKey {
+            node: call.node()?,
+            id: of.clone(),
+        },
+        scope: Scope::Node,
+        source: SidecarSource::Instance(sidecar.into()),
+    };
+    mesh::register_sidecar(call.registry(), &call.context(Consistency::Linearizable), &plan).await?;
+    Ok(())
+}
+
+fn decode_registration(call: &Call, mut body: ServiceBody) -> Result<Registration, Failure> {
+    // An empty `Check` counts as none, because clients without a check send one.
+    let check = body.check.take().filter(|check| *check != CheckBody::default());
+    let checks = check
+        .into_iter()
+        .chain(std::mem::take(&mut body.checks))
+        .collect();
+    let details = definition::service_details(&body)?;
+    for upstream in details.proxy.iter().flat_map(|proxy| &proxy.upstreams) {
+        let elsewhere = |_| unsupported::error("upstreams in other data centres");
+        call.dialect
+            .check_datacenter(&upstream.datacenter)
+            .map_err(elsewhere)?;
+    }
+    let mut service = definition::service(body)?;
+    // The port of a sidecar may still have to be assigned.
+    if details.proxy.is_none() || service.port != 0 {
+        definition::tag_address(&mut service);
+    }
+    let mut checks = definition::service_checks(&service, checks)?;
+    if call.host()?.is_some() {
+        checks.iter_mut().for_each(run_on_host);
+    }
+    if definition::has_port(&service.address) {
+        tracing::warn!(
+            id = %service.id,
+            address = %service.address,
+            "the address of a service contains a port, to which clients add `Port`; register the host alone"
+        );
+    }
+    let replace = call.params.switch("replace-existing-checks")?.unwrap_or(false);
+    let register = Register {
+        node: call.node()?,
+        node_update: None,
+        checks: Vec::new(),
+        service: Some(service),
+        existing: if replace {
+            ExistingChecks::Replace
+        } else {
+            ExistingChecks::Keep
+        },
+        heartbeat: call.settings().default_service_ttl,
+    };
+    let mut registration = Registration::from(register).with_checks(checks);
+    registration.service = details;
+    Ok(registration)
+}
+
+/// Response header: part of a registration that was left out.
+const LEFT_OUT: HeaderName = HeaderName::from_static("x-spine-not-supported");
+
+/// Response header: address of a healthy instance that was replaced by a registration with the same ID.
+const REPLACED: HeaderName = HeaderName::from_static("x-spine-replaced");
+
+impl Call {
+    /// Returns the current address of the instance with the same ID, if it is healthy and has another
+    /// address. Most likely two machines register the same default ID through one server, and keep replacing
+    /// each other.
+    fn healthy_elsewhere(&self, service: &Service) -> Option<HeaderValue> {
+        let key = InstanceKey {
+            node: self.node().ok()?,
+            id: service.id.clone(),
+        };
+        let state = self.registry().newest_view(&self.context(Consistency::Stale));
+        let present = state.ask(&InstanceHealth(key)).ok()?.value?;
+        let before = &present.instance.service;
+        let has_moved = before.address != service.address || before.port != service.port;
+        if !has_moved || present.checks.is_empty() || present.status() != Status::Passing {
+            return None;
+        }
+        let address = format!("{}:{}", present.address(), before.port);
+        tracing::warn!(
+            id = %service.id,
+            before = address,
+            now = format!("{}:{}", service.address, service.port),
+            "a registration replaces a healthy instance with the same ID; give each instance an ID of its own"
+        );
+        HeaderValue::from_str(&address).ok()
+    }
+}
+
+/// Removes a service with its checks.
+pub(crate) async fn deregister(call: Call) -> HandlerResult {
+    let id = InstanceId::parse(&call.name_or(Failure::MissingServiceId)?)?;
+    let node = call.node()?;
+    let deregister = Deregister {
+        node,
+        target: Target::Instance(id.clone()),
+        scope: call.scope(),
+    };
+    if is_clusters_service(&id) {
+        return Err(Failure::UnknownServiceId(id.to_string()));
+    }
+    match call.propose(Command::Deregister(deregister)).await? {
+        Outcome::Deregistered { found: false } => Err(Failure::UnknownServiceId(id.to_string())),
+        _ => Ok(Reply::empty(StatusCode::OK)),
+    }
+}
+
+/// Lists the services of this server by ID.
+pub(crate) async fn all(call: Call) -> HandlerResult {
+    let keep = call.filter(&SERVICE)?;
+    let query = NodeServices {
+        node: call.node()?.as_str().into(),
+    };
+    let found = call.query_agent(&query).await?;
+    let instances: Vec<Arc<Instance>> = found.value.map(|node| node.instances).unwrap_or_default();
+    let registered_here = instances
+        .iter()
+        .filter(|instance| !is_clusters_service(&instance.service.id));
+    let services = registered_here
+        .map(|instance| {
+            (
+                instance.service.id.as_str(),
+                AgentServiceWire::of(instance, call.datacenter()),
+            )
+        })
+        .filter(|(_, service)| keep.holds(service))
+        .collect();
+    Ok(call.json(&InOrder(services)).with_all(found.headers))
+}
+
+const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
+
+/// Reads one service. With `?hash`, waits until its content differs from what the client has.
+pub(crate) async fn one(call: Call) -> HandlerResult {
+    let id = call.name_or(Failure::MissingServiceId)?;
+    let query = InstanceHealth(InstanceKey {
+        node: call.node()?,
+        id: InstanceId::parse(&id)?,
+    });
+    let known = call.params.text("hash");
+    let until = Instant::now() + call.spread(call.wait_asked()?);
+    let is_known = |view: &View| -> Result<Option<Interest>, Error> {
+        let Answer { value, interest, .. } = view.ask(&query)?;
+        let hash = value.map(|found| content_hash(&AgentServiceWire::of(&found.instance, call.datacenter())));
+        Ok((hash.is_some() && hash.as_deref() == known).then_some(interest))
+    };
+    let (registry, cx) = (call.registry(), call.context(Consistency::Stale));
+    let first = registry.consistent_view(&cx).await?;
+    let view = match registry.view_when(first, until, &is_known).await {
+        Ok(Some(view)) => view,
+        // The request gets the current content after the wait, or if the server stops.
+        Ok(None) | Err(Error::ShuttingDown) => registry.newest_view(&cx),
+        Err(error) => return Err(error.into()),
+    };
+    let found = view.ask(&query)?.value.ok_or(Failure::NoService(id))?;
+    let mut wire = AgentServiceWire::of(&found.instance, call.datacenter());
+    let hash = content_hash(&wire);
+    let header = HeaderValue::from_str(&hash).expect("hexadecimal digits");
+    wire.content_hash = Some(hash);
+    Ok(call.json(&wire).with(CONTENT_HASH, header))
+}
+
+/// Hash of the content that the client sees. It is the same on every server.
+fn content_hash(service: &AgentServiceWire<'_>) -> String {
+    let shown = serde_json::to_vec(service).expect("the wire types have string keys and write to memory");
+    format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&shown))
+}

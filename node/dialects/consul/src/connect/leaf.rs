@@ -1,0 +1,58 @@
+//! `/v1/agent/connect/ca/leaf/`: the certificate of a service.
+
+use std::time::Duration;
+
+use serde_json::json;
+use spine_core::{Index, MeshCa, Topic};
+use tokio::time::Instant;
+
+use crate::{
+    blocking::{RequestedView, Source},
+    call::{Call, HandlerResult},
+    error::Failure,
+    moment::rfc3339,
+};
+use spine_registry::{
+    mesh::ca::Leaf,
+    read::Read,
+    registry::{Consistency, Error},
+    view::View,
+};
+
+/// Returns the certificate of a service with its private key. A blocking query waits for the next one.
+pub(super) async fn get(call: Call) -> HandlerResult {
+    let service = call.name_or(Failure::MissingServiceName)?;
+    let (registry, cx) = (call.registry(), call.context(Consistency::Stale));
+    let mut view = registry.consistent_view(&cx).await?;
+    let mut leaf = call.dialect.leaves.get(registry, &view, &service)?;
+    if let Some((known, wait)) = call.wait()? {
+        let renewal = Duration::from_millis(leaf.term.renew_at.0.saturating_sub(view.wall().0));
+        let until = Instant::now() + call.spread(wait).min(renewal);
+        let is_known = |view: &View| Ok((index(view, &leaf)? == known).then(|| vec![Topic::CaRoots]));
+        view = match registry.view_when(view, until, &is_known).await {
+            Ok(_) | Err(Error::ShuttingDown) => registry.newest_view(&cx),
+            Err(error) => return Err(error.into()),
+        };
+        leaf = call.dialect.leaves.get(registry, &view, &service)?;
+    }
+    let index = index(&view, &leaf)?;
+    let reply = call.json(&json!({
+        "SerialNumber": leaf.serial,
+        "CertPEM": leaf.chain_pem,
+        "PrivateKeyPEM": leaf.key_pem,
+        "Service": service,
+        "ServiceURI": leaf.uri,
+        "ValidAfter": rfc3339(leaf.not_before),
+        "ValidBefore": rfc3339(leaf.not_after),
+        "CreateIndex": index.0,
+        "ModifyIndex": index.0,
+    }));
+    let source = Source::Server;
+    Ok(reply.with_all(RequestedView { view, source }.headers(index, &registry.status())))
+}
+
+/// Number that changes with the certificate, and is the same on every server. A renewal writes nothing, so no index of the state
+/// would do.
+fn index(view: &View, leaf: &Leaf) -> Result<Index, Error> {
+    Ok(Index(view.head(&MeshCa)?.index.0 + leaf.term.since.0))
+}

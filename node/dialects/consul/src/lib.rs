@@ -1,0 +1,241 @@
+//! Consul's HTTP API, version 1.
+//!
+//! Each request takes the same steps. `routes` finds the handler, and `call` contains the decoded request.
+//! The handler converts it to a command or a query (`params`, `body`, `filter`) and passes that
+//! to the registry. `blocking` waits if the client asks for it, and `shared` lets equal requests share a
+//! response. The handler then encodes the result (`wire`, `reply`). `error` contains each error with its text
+//! and status code, and `unsupported` the endpoints that this release lacks.
+//!
+//! This module contains no rules of the registry: a registration has the same effect through every API.
+//!
+//! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
+
+mod acl;
+mod agent;
+mod audit;
+mod blocking;
+mod body;
+mod cache;
+mod call;
+mod catalog;
+mod config_entry;
+mod connect;
+mod coordinate;
+mod definition;
+mod error;
+mod event;
+mod field_names;
+mod filter;
+mod forbidden;
+mod health;
+mod kv;
+pub mod limits;
+mod metrics;
+mod moment;
+mod operator;
+mod params;
+mod prepared_query;
+mod proxy;
+mod reply;
+mod routes;
+mod secret;
+mod session;
+mod shared;
+mod snapshot;
+mod status;
+mod subset;
+mod txn;
+mod unsupported;
+mod wire;
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll},
+};
+
+use axum::{Router, extract::Request, response::Response};
+use futures::{FutureExt, future::BoxFuture};
+use spine_core::{LeaseId, NodeName, Ttl, WallTime};
+use tokio::sync::Semaphore;
+
+pub use self::{
+    acl::NOTATION,
+    agent::{
+        control::{DiskSpace, Machine, Memory, OperatingSystem, Process, Processor},
+        sender::{AGENT_TOKEN, HOST, PROBE},
+    },
+    config_entry::decode_config_entry,
+    metrics::{Metric, MetricValue},
+    reply::WholeBody,
+    routes::routes,
+    subset::SubsetFilter,
+};
+use self::{
+    cache::Cache, error::Failure, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding,
+};
+use spine_registry::{draw::LeaseIdGenerator, duration, mesh::ca::Leaves, registry::Registry};
+
+/// Release of Consul whose behaviour this API reproduces. Clients depend on it.
+pub const CONSUL_VERSION: &str = "1.22.0";
+
+/// Settings of the Consul API.
+#[derive(Clone)]
+pub struct Settings {
+    /// Name of the datacenter. Requests for another one are rejected.
+    pub datacenter: Arc<str>,
+    /// Node of this server. Everything that is registered through its agent endpoints belongs to it.
+    pub node: NodeName,
+    /// Time to live of registrations that have no checks and rely on heartbeats. `None`: they don't expire.
+    pub default_service_ttl: Option<Ttl>,
+    /// Release of Spine.
+    pub version: Arc<str>,
+    /// Functions of the server process that contains this API.
+    pub host: Arc<dyn Host>,
+}
+
+/// Functions of the server process that the Consul API needs.
+pub trait Host: Send + Sync {
+    /// All metrics in Prometheus' text format.
+    fn metrics(&self) -> String;
+
+    /// Current values of all metrics.
+    fn metric_values(&self) -> Vec<Metric>;
+
+    /// Wall-clock time, for display and for the expiry of credentials.
+    fn wall(&self) -> WallTime;
+
+    /// Random bits that nobody can predict, for the secrets of new tokens.
+    fn random_bits(&self) -> u128;
+
+    /// Index of the last creation of a first management token, from a file that an operator wrote. It allows another one.
+    fn bootstrap_reset(&self) -> Option<u64> {
+        None
+    }
+
+    /// Reports that the file was used, so that it can be removed.
+    fn bootstrap_was_reset(&self) {}
+
+    /// Server process. `None` if the API is embedded in another program, which controls itself.
+    fn process(&self) -> Option<Arc<dyn Process>> {
+        None
+    }
+}
+
+/// Builds the routes of the Consul API: `/v1/**`, the mount `/hex/v1/kv/**`, and `/`, which redirects to the
+/// UI. Every other path is answered as unknown, unless a router for it is merged.
+///
+/// The client's address is the request's `ConnectInfo<SocketAddr>`. A `ConnectInfo<&'static str>` names a
+/// client without an address.
+pub fn router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
+    ConsulService::new(registry, settings).into_router()
+}
+
+/// Like [`router`], with the hexadecimal encoding of `/hex` for all paths. It is meant for a separate
+/// listener, so that the class of the second tutorial works without a change to its URL.
+pub fn hex_router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
+    ConsulService::with_encoding(registry, settings, Encoding::Hex).into_router()
+}
+
+/// Token of a request that isn't decoded yet.
+pub fn credential_of(
+    uri: &http::Uri,
+    headers: &http::HeaderMap,
+) -> Option<spine_registry::registry::Credential> {
+    call::credential(&params::Params::parse(uri.query().unwrap_or_default()), headers)
+}
+
+/// Service behind [`router`]. It answers all paths below `/v1/`, for which a server thus needs no router.
+#[derive(Clone)]
+pub struct ConsulService(Arc<Dialect>);
+
+impl ConsulService {
+    /// Creates the service of a server that is ready.
+    pub fn new(registry: Arc<dyn Registry>, settings: Settings) -> Self {
+        Self::with_encoding(registry, settings, Encoding::Base64)
+    }
+
+    fn with_encoding(registry: Arc<dyn Registry>, settings: Settings, root_encoding: Encoding) -> Self {
+        Self(Arc::new(Dialect {
+            registry,
+            settings,
+            root_encoding,
+            cache: Cache::default(),
+            answers: SharedResponses::default(),
+            sending: Arc::new(Semaphore::new(shared::half_of_the_processors())),
+            drawn: AtomicU64::new(0),
+            leases: LeaseIdGenerator::default(),
+            leaves: Leaves::default(),
+            snapshots: SnapshotPermits::default(),
+        }))
+    }
+
+    /// Router that passes all requests to this service.
+    pub fn into_router(self) -> Router {
+        Router::new().fallback_service(self)
+    }
+}
+
+impl tower::Service<Request> for ConsulService {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        routes::answer(self.0.clone(), request).map(Ok).boxed()
+    }
+}
+
+/// State that the handlers share.
+struct Dialect {
+    registry: Arc<dyn Registry>,
+    settings: Settings,
+    /// Encoding of values if the path names no mount.
+    root_encoding: Encoding,
+    cache: Cache,
+    answers: SharedResponses,
+    /// Limits how many long responses write a piece at the same time.
+    sending: Arc<Semaphore>,
+    /// Count of the numbers that [`Dialect::draw`] has returned.
+    drawn: AtomicU64,
+    leases: LeaseIdGenerator,
+    leaves: Leaves,
+    snapshots: SnapshotPermits,
+}
+
+impl Dialect {
+    /// Rejects the name of another datacenter. An empty name means this one.
+    fn check_datacenter(&self, name: &str) -> Result<(), Failure> {
+        if name.is_empty() || name == &*self.settings.datacenter {
+            Ok(())
+        } else {
+            Err(Failure::NoDatacenter)
+        }
+    }
+
+    /// Creates an id for a new session.
+    fn draw_lease(&self) -> LeaseId {
+        self.leases.lease_id(&self.registry.status())
+    }
+
+    /// Returns an evenly distributed number that differs for each call. It isn't random, so that simulations
+    /// are repeatable.
+    fn draw(&self) -> u64 {
+        // One step of SplitMix64.
+        let n = self
+            .drawn
+            .fetch_add(1, Ordering::Relaxed)
+            .wrapping_add(1)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        n ^ (n >> 31)
+    }
+}

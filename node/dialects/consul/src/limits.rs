@@ -1,0 +1,52 @@
+//! Limits on what clients can make Consul's API use. `spine_registry::limits` has those that
+//! several dialects share. A test reaches each of them.
+
+use std::time::Duration;
+
+pub(crate) use spine_registry::limits::{
+    BODY_BYTES_MAX, BODY_TIME_MAX, PAGE_ROWS_MAX, SNAPSHOT_PAUSE_MAX, SNAPSHOTS_SENT_MAX,
+    UNCHECKED_BYTES_MAX, WAITERS_MAX,
+};
+
+use spine_core::limits::VALUE_BYTES_MAX;
+
+/// Size limit of a body on the mount `/hex`, in bytes: the largest value in hexadecimal, with the JSON around
+/// it.
+pub const HEX_BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + 64;
+/// A body above its size limit is read to its end if it is at most this many times the limit. Otherwise a
+/// client that is still sending would not read the error.
+pub const BODY_DRAINED_TIMES: usize = 8;
+/// Size in bytes above which a response is compressed if the client accepts it.
+pub const GZIP_BYTES_MIN: usize = 1 << 10;
+/// Default wait of a blocking query.
+pub const WAIT_DEFAULT: Duration = Duration::from_mins(5);
+/// Longest wait of a blocking query; a longer one is reduced to it.
+pub const WAIT_MAX: Duration = Duration::from_mins(10);
+/// Length of a snapshot file that is restored over HTTP, in quotas of the state: it also has the events and the audit trail.
+pub const RESTORED_FILE_QUOTAS: u64 = 2;
+/// Responses that the Consul API keeps for equal requests.
+pub const SHARED_ANSWERS_MAX: usize = 2_048;
+/// Size limit of these responses in bytes, not counting the two longest. Responses that are being sent stay
+/// in memory until that ends.
+pub const SHARED_BYTES_MAX: usize = 64 << 20;
+/// Reads with `?cached` that the Consul API remembers.
+pub const CACHED_READS_MAX: usize = 4_096;
+/// Regular expressions in the routes of one config entry.
+pub const ROUTE_REGEXES_MAX: usize = 1_000;
+/// Regular expressions in the filters of all subsets of one config entry.
+pub const SUBSET_REGEXES_MAX: usize = 32;
+/// Length of a filter expression in bytes.
+pub const FILTER_BYTES_MAX: usize = 8 << 10;
+/// Nesting depth of parentheses and `not` in a filter expression.
+pub const FILTER_DEPTH_MAX: usize = 64;
+/// Regular expressions in one filter.
+pub const FILTER_REGEXES_MAX: usize = 16;
+/// Large Unicode classes (`\w`, `\p`) in all regular expressions of a filter, with repetitions written out. Each takes about
+/// 50 KiB.
+pub const FILTER_CLASSES_MAX: usize = 128;
+/// Steps for evaluating the filter of one request on all elements. A step takes a few nanoseconds.
+pub const FILTER_STEPS_MAX: usize = 1 << 28;
+/// Bytes of the names in the rules of a policy, each counted once for each rule with it.
+pub const POLICY_NAMES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
+/// Length of the name in a binding rule, in bytes, before its variables are replaced.
+pub const BIND_NAME_BYTES_MAX: usize = 1 << 10;

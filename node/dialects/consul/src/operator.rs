@@ -1,0 +1,44 @@
+//! `/v1/operator/`: Raft configuration and autopilot.
+//!
+//! The leader knows the logs and the health of all servers, so every server asks it. Servers have the ids of their nodes
+//! in the catalog, as in `/v1/agent/members`.
+
+mod autopilot;
+mod health;
+mod raft;
+
+use super::{
+    call::Call,
+    error::Failure,
+    routes::{Route, route_table},
+};
+use spine_registry::registry::{AdminCommand, AdminOutcome, Consistency, ServersReport};
+
+#[rustfmt::skip]
+pub(crate) static ROUTES: &[Route] = route_table! {
+    "/v1/operator/raft/configuration" GET raft::configuration;
+    "/v1/operator/raft/transfer-leader" POST raft::transfer_leader;
+    "/v1/operator/raft/peer" DELETE raft::remove_peer;
+    "/v1/operator/autopilot/configuration" GET autopilot::read, PUT autopilot::write;
+    "/v1/operator/autopilot/health" GET health::health;
+    "/v1/operator/autopilot/state" GET health::state;
+};
+
+impl Call {
+    /// Executes an administrative command.
+    pub(crate) async fn admin(
+        &self,
+        consistency: Consistency,
+        command: AdminCommand,
+    ) -> Result<AdminOutcome, Failure> {
+        Ok(self.registry().admin(&self.context(consistency), command).await?)
+    }
+
+    /// Servers of the cluster.
+    pub(crate) async fn servers(&self, consistency: Consistency) -> Result<ServersReport, Failure> {
+        match self.admin(consistency, AdminCommand::ReportServers).await? {
+            AdminOutcome::Servers(report) => Ok(report),
+            other => unreachable!("a report has no outcome {other:?}"),
+        }
+    }
+}

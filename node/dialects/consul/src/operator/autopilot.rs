@@ -1,0 +1,106 @@
+//! Settings of the autopilot. Each has the effect that Consul describes, or is refused.
+
+use serde::{Deserialize, Serialize};
+use spine_core::{
+    Autopilot, AutopilotSettings, AutopilotUpdate, Command, Index, Outcome, StoredAutopilot, Ttl,
+};
+
+use crate::{
+    body,
+    call::{Call, HandlerResult},
+    duration::GoDuration,
+    error::Failure,
+};
+
+/// Settings as Consul's clients read them.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct AutopilotWire {
+    cleanup_dead_servers: bool,
+    last_contact_threshold: String,
+    max_trailing_logs: u64,
+    min_quorum: u32,
+    server_stabilization_time: String,
+    redundancy_zone_tag: &'static str,
+    disable_upgrade_migration: bool,
+    upgrade_version_tag: &'static str,
+    create_index: u64,
+    modify_index: u64,
+}
+
+/// Settings as Consul's clients send them. A missing one gets its default.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct AutopilotBody {
+    cleanupdeadservers: bool,
+    lastcontactthreshold: Option<GoDuration>,
+    maxtrailinglogs: Option<u64>,
+    minquorum: u32,
+    serverstabilizationtime: GoDuration,
+    redundancyzonetag: String,
+    disableupgrademigration: bool,
+    upgradeversiontag: String,
+}
+
+/// Reads the settings.
+pub(crate) async fn read(call: Call) -> HandlerResult {
+    let stored = call.query(&AutopilotSettings).await?.value;
+    let StoredAutopilot {
+        settings,
+        create_index,
+        modify_index,
+    } = stored;
+    Ok(call.json(&AutopilotWire {
+        cleanup_dead_servers: settings.replaces_lost,
+        last_contact_threshold: GoDuration::from(settings.silence_max).to_string(),
+        max_trailing_logs: settings.entries_behind_max,
+        min_quorum: settings.voters_min,
+        server_stabilization_time: GoDuration::from(settings.stable_before_vote).to_string(),
+        redundancy_zone_tag: "",
+        disable_upgrade_migration: false,
+        upgrade_version_tag: "",
+        create_index: create_index.0,
+        modify_index: modify_index.0,
+    }))
+}
+
+/// Replaces the settings, with `?cas` only if they were last changed at this index.
+pub(crate) async fn write(call: Call) -> HandlerResult {
+    let settings = body::decode::<AutopilotBody>(&call.body)?.settings()?;
+    let guard = call.params.number("cas")?.map(Index);
+    let update = AutopilotUpdate { settings, guard };
+    match call.propose(Command::AutopilotSet(update)).await? {
+        Outcome::AutopilotSet { written } => Ok(call.json(&written)),
+        other => unreachable!("the autopilot has no outcome {other:?}"),
+    }
+}
+
+impl AutopilotBody {
+    fn settings(self) -> Result<Autopilot, Failure> {
+        let enterprise = [
+            ("RedundancyZoneTag", !self.redundancyzonetag.is_empty()),
+            ("DisableUpgradeMigration", self.disableupgrademigration),
+            ("UpgradeVersionTag", !self.upgradeversiontag.is_empty()),
+        ];
+        if let Some((name, _)) = enterprise.iter().find(|(_, is_set)| *is_set) {
+            return Err(Failure::bad_request(format!(
+                "{name} belongs to Consul Enterprise and is not supported"
+            )));
+        }
+        if self.minquorum > 0 && !self.cleanupdeadservers {
+            return Err(Failure::bad_request(
+                "MinQuorum only limits CleanupDeadServers, which is off: set both, or neither",
+            ));
+        }
+        let defaults = Autopilot::default();
+        Ok(Autopilot {
+            replaces_lost: self.cleanupdeadservers,
+            voters_min: self.minquorum,
+            silence_max: self
+                .lastcontactthreshold
+                .map_or(defaults.silence_max, |silence| silence.ttl().unwrap_or(Ttl(0))),
+            entries_behind_max: self.maxtrailinglogs.unwrap_or(defaults.entries_behind_max),
+            stable_before_vote: self.serverstabilizationtime.ttl().unwrap_or(Ttl(0)),
+        })
+    }
+}

@@ -1,0 +1,464 @@
+//! Routing: maps paths to handlers, and does the steps that all requests share.
+
+use std::{
+    collections::HashMap,
+    pin::Pin,
+    sync::{Arc, LazyLock},
+};
+
+use axum::{body::Body, extract::Request};
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
+use http_body_util::BodyExt;
+
+use super::{
+    Dialect, acl, agent, audit,
+    call::{Call, HandlerResult},
+    catalog, config_entry, connect, coordinate,
+    error::Failure,
+    event,
+    filter::RequestFilter,
+    forbidden, health, kv, metrics, operator,
+    params::Params,
+    prepared_query,
+    reply::{Reply, accepts_gzip},
+    secret, session, snapshot, status, txn, unsupported,
+    wire::Encoding,
+};
+use crate::limits;
+use spine_registry::{
+    access::{Demand, precheck},
+    client_address,
+    registry::Consistency,
+};
+
+/// Path with its handlers. A path that ends with a slash also matches everything below it.
+pub(super) struct Route {
+    pub(super) path: &'static str,
+    pub(super) methods: &'static [(&'static str, Handler)],
+}
+
+pub(super) type Handler = fn(Call) -> Pin<Box<dyn Future<Output = HandlerResult> + Send>>;
+
+/// Table of routes: each line has a path, and its methods with their handlers.
+macro_rules! route_table {
+    ($($path:literal $($method:ident $handler:path),+;)*) => {
+        &[$($crate::routes::Route {
+            path: $path,
+            methods: &[$((stringify!($method), |call| Box::pin($handler(call)))),+],
+        }),*]
+    };
+}
+
+pub(super) use route_table;
+
+/// All routes, in one table for each group of endpoints.
+static TABLES: &[&[Route]] = &[
+    ROUTES,
+    agent::control::ROUTES,
+    agent::host::ROUTES,
+    config_entry::ROUTES,
+    connect::ROUTES,
+    coordinate::ROUTES,
+    event::ROUTES,
+    operator::ROUTES,
+    prepared_query::ROUTES,
+    snapshot::ROUTES,
+];
+
+#[rustfmt::skip]
+static ROUTES: &[Route] = route_table! {
+    "/" GET to_ui;
+    "/v1/kv/" GET kv::get, PUT kv::put, DELETE kv::delete;
+
+    "/v1/catalog/register" PUT catalog::register;
+    "/v1/catalog/deregister" PUT catalog::deregister;
+    "/v1/catalog/datacenters" GET catalog::datacenters;
+    "/v1/catalog/nodes" GET catalog::nodes;
+    "/v1/catalog/services" GET catalog::services;
+    "/v1/catalog/service/" GET catalog::service;
+    "/v1/catalog/node/" GET catalog::node;
+    "/v1/catalog/node-services/" GET catalog::node_services;
+    "/v1/catalog/connect/" GET catalog::connect;
+
+    "/v1/health/node/" GET health::node;
+    "/v1/health/checks/" GET health::checks;
+    "/v1/health/state/" GET health::state;
+    "/v1/health/service/" GET health::service;
+    "/v1/health/connect/" GET health::connect;
+    "/v1/health/ingress/" GET health::none;
+
+    // Consul only accepts PUT, but the heartbeat of the first tutorial sends POST.
+    "/v1/agent/service/register" PUT agent::service::register, POST agent::service::register;
+    "/v1/agent/service/deregister/" PUT agent::service::deregister;
+    "/v1/agent/service/maintenance/" PUT agent::maintenance::service;
+    "/v1/agent/service/" GET agent::service::one;
+    "/v1/agent/services" GET agent::service::all;
+    "/v1/agent/health/service/id/" GET agent::health::by_id;
+    "/v1/agent/health/service/name/" GET agent::health::by_name;
+    "/v1/agent/maintenance" PUT agent::maintenance::node;
+    "/v1/agent/checks" GET agent::check::all;
+    "/v1/agent/check/register" PUT agent::check::register;
+    "/v1/agent/check/deregister/" PUT agent::check::deregister;
+    "/v1/agent/check/pass/" PUT agent::check::pass;
+    "/v1/agent/check/warn/" PUT agent::check::warn;
+    "/v1/agent/check/fail/" PUT agent::check::fail;
+    "/v1/agent/check/update/" PUT agent::check::update;
+    "/v1/agent/self" GET agent::server::itself;
+    "/v1/agent/members" GET agent::server::members;
+    "/v1/agent/version" GET agent::server::version;
+    "/v1/agent/metrics" GET metrics::all;
+
+    "/v1/session/create" PUT session::create;
+    "/v1/session/destroy/" PUT session::destroy;
+    "/v1/session/renew/" PUT session::renew;
+    "/v1/session/info/" GET session::info;
+    "/v1/session/node/" GET session::node;
+    "/v1/session/list" GET session::list;
+    "/v1/txn" PUT txn::apply;
+
+    "/v1/acl/bootstrap" PUT acl::token::bootstrap;
+    "/v1/acl/token/" GET acl::token::read, PUT acl::token::write, DELETE acl::token::delete;
+    "/v1/acl/token/self" GET acl::token::read_self;
+    "/v1/acl/tokens" GET acl::token::list;
+    "/v1/acl/policy/" GET acl::policy::read, PUT acl::policy::write, DELETE acl::policy::delete;
+    "/v1/acl/policy/name/" GET acl::policy::named;
+    "/v1/acl/policies" GET acl::policy::list;
+    "/v1/acl/role/" GET acl::role::read, PUT acl::role::write, DELETE acl::role::delete;
+    "/v1/acl/role/name/" GET acl::role::named;
+    "/v1/acl/roles" GET acl::role::list;
+    "/v1/acl/auth-method/" GET acl::auth_method::read, PUT acl::auth_method::write, DELETE acl::auth_method::delete;
+    "/v1/acl/auth-methods" GET acl::auth_method::list;
+    "/v1/acl/binding-rule/" GET acl::binding_rule::read, PUT acl::binding_rule::write, DELETE acl::binding_rule::delete;
+    "/v1/acl/binding-rules" GET acl::binding_rule::list;
+    "/v1/acl/login" PUT acl::login::login, POST acl::login::login;
+    "/v1/acl/logout" PUT acl::login::logout, POST acl::login::logout;
+    "/v1/acl/replication" GET acl::replication;
+    "/v1/acl/" GET acl::other, PUT acl::other, POST acl::other, DELETE acl::other;
+
+    "/v1/spine/audit" GET audit::list;
+
+    "/v1/status/leader" GET status::leader;
+    "/v1/status/peers" GET status::peers;
+
+    "/v1/spine/secret/" GET secret::get, PUT secret::put, DELETE secret::delete;
+    "/v1/spine/secrets" GET secret::list;
+};
+
+/// Methods and paths of all routes. A path that ends with a slash also stands for everything below it.
+pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let methods = |route: &'static Route| route.methods.iter().map(|(method, _)| (*method, route.path));
+    all_routes().flat_map(methods)
+}
+
+fn all_routes() -> impl Iterator<Item = &'static Route> {
+    TABLES.iter().copied().flatten()
+}
+
+/// Greatest number of slashes in the path of a route.
+const ROUTE_SLASHES_MAX: usize = 6;
+
+/// Routes whose requests may only read although their method isn't `GET`.
+const READS_WITH_BODY: [&str; 3] = ["/v1/txn", "/v1/discovery-chain/", "/v1/agent/connect/authorize"];
+/// Routes that filter a list themselves, and never wait. All other lists are filtered where shared responses are made.
+const UNSHARED_LISTS: [&str; 2] = ["/v1/agent/services", "/v1/agent/checks"];
+
+/// Mount at which values are encoded in hexadecimal. It contains the same keys.
+const HEX_MOUNT: &str = "/hex";
+
+/// Handles a request.
+pub(crate) async fn answer(dialect: Arc<Dialect>, request: Request) -> Response<Body> {
+    let (parts, body) = request.into_parts();
+    let is_gzip_accepted = accepts_gzip(&parts.headers);
+    let reply = match handle(dialect.clone(), parts, body).await {
+        Ok(reply) => reply,
+        Err(failure) => forbidden::explained(failure, &*dialect.registry).reply(),
+    };
+    let policy = forbidden::default_policy(&*dialect.registry);
+    let reply = reply.with(DEFAULT_ACL_POLICY, HeaderValue::from_static(policy));
+    reply.packed(is_gzip_accepted).into_response(&dialect.sending)
+}
+
+const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
+
+async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResult {
+    let whole = parts.uri.path();
+    let (path, encoding) = match whole.strip_prefix(HEX_MOUNT) {
+        Some(path) if path.starts_with("/v1/kv/") || path == "/v1/kv" => (path, Encoding::Hex),
+        _ => (whole, dialect.root_encoding),
+    };
+    let Some((route, rest)) = find(path) else {
+        return unsupported::answer(path);
+    };
+    if parts.method == http::Method::OPTIONS {
+        let allow = HeaderValue::from_str(&route.allow()).expect("names of methods");
+        return Ok(Reply::empty(StatusCode::OK).with(header::ALLOW, allow));
+    }
+    let handler = route
+        .methods
+        .iter()
+        .find(|(method, _)| *method == parts.method.as_str());
+    let Some((_, handler)) = handler else {
+        return Err(Failure::MethodNotAllowed {
+            method: parts.method.clone(),
+            allow: route.allow(),
+        });
+    };
+    let params = Params::parse(parts.uri.query().unwrap_or_default());
+    check_realm(&dialect, &params)?;
+    let limit = match encoding {
+        Encoding::Base64 => limits::BODY_BYTES_MAX,
+        Encoding::Hex => limits::HEX_BODY_BYTES_MAX,
+    };
+    // A snapshot is longer than all other bodies, and is read while it arrives.
+    let (body, upload) = if path == snapshot::PATH && parts.method == http::Method::PUT {
+        (Bytes::new(), Some(body))
+    } else {
+        (read_body(body, &parts.headers, limit).await?, None)
+    };
+    let call = Call {
+        dialect,
+        path: whole.to_owned(),
+        rest: rest.to_owned(),
+        params,
+        headers: parts.headers,
+        body,
+        encoding,
+        peer: client_address::of(&parts.extensions),
+    };
+    match upload {
+        // Boxed, so that other requests needn't have room for its large state.
+        Some(upload) => Box::pin(snapshot::restore(call, upload)).await,
+        None if call.body.len() > limits::UNCHECKED_BYTES_MAX || call.params.text("filter").is_some() => {
+            Box::pin(handle_costly(call, route, &parts.method, *handler)).await
+        }
+        None => handler(call).await,
+    }
+}
+
+/// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do nothing.
+async fn handle_costly(
+    mut call: Call,
+    route: &Route,
+    method: &http::Method,
+    handler: Handler,
+) -> HandlerResult {
+    // A value in base64's mount is stored as it arrives.
+    let is_decoded = route.path != "/v1/kv/" || call.encoding == Encoding::Hex;
+    if call.body.len() > limits::UNCHECKED_BYTES_MAX && is_decoded {
+        let may_be_read = method == http::Method::GET || READS_WITH_BODY.contains(&route.path);
+        let demand = if may_be_read {
+            Demand::AnyAccess
+        } else {
+            Demand::AnyWrite
+        };
+        call.precheck(&demand).await?;
+    }
+    let Some(text) = call.params.text("filter") else {
+        return handler(call).await;
+    };
+    let filter = Arc::new(RequestFilter::prepare(&call, text).await?);
+    call.params.filter = Some(filter.clone());
+    let reply = if filter.is_costly() && UNSHARED_LISTS.contains(&route.path) {
+        let (dialect, runtime) = (call.dialect.clone(), tokio::runtime::Handle::current());
+        let list = move || runtime.block_on(handler(call));
+        dialect.answers.filter(Box::new(list)).await??
+    } else {
+        handler(call).await?
+    };
+    filter.check_completed()?;
+    Ok(reply)
+}
+
+impl Call {
+    /// Refuses the request before costly work for it, unless its credential meets the demand.
+    pub(super) async fn precheck(&self, demand: &Demand) -> Result<(), Failure> {
+        let cx = self.context(Consistency::Linearizable);
+        Ok(precheck(self.registry(), &cx, demand).await?)
+    }
+}
+
+/// Finds the longest route that matches a path, and the rest of the path.
+fn find(path: &str) -> Option<(&'static Route, &str)> {
+    static BY_STEM: LazyLock<HashMap<&str, &Route>> =
+        LazyLock::new(|| all_routes().map(|route| (route.stem(), route)).collect());
+    let parents = path
+        .match_indices('/')
+        .take(ROUTE_SLASHES_MAX)
+        .map(|(at, _)| &path[..at]);
+    let stems = parents.chain([path]);
+    let routes = stems.filter_map(|stem| BY_STEM.get(stem).copied());
+    routes.filter_map(|route| Some((route, route.rest(path)?))).last()
+}
+
+impl Route {
+    /// Path without a slash at its end.
+    fn stem(&self) -> &'static str {
+        self.path.strip_suffix('/').unwrap_or(self.path)
+    }
+
+    fn rest<'a>(&self, path: &'a str) -> Option<&'a str> {
+        match self.path.strip_suffix('/') {
+            // Matches only `/`, not every path.
+            Some("") => (path == "/").then_some(""),
+            Some(parent) if path == parent => Some(""),
+            Some(_) => path.strip_prefix(self.path),
+            None => (path == self.path).then_some(""),
+        }
+    }
+
+    fn allow(&self) -> String {
+        let methods = self.methods.iter().map(|(method, _)| *method);
+        std::iter::once("OPTIONS")
+            .chain(methods)
+            .collect::<Vec<_>>()
+            .join(",")
+    }
+}
+
+/// Checks datacenter, namespace and partition. There is one of each.
+fn check_realm(dialect: &Dialect, params: &Params) -> Result<(), Failure> {
+    dialect.check_datacenter(params.text("dc").unwrap_or_default())?;
+    for (name, feature) in [("ns", "Namespaces"), ("partition", "Partitions")] {
+        if params
+            .text(name)
+            .is_some_and(|value| !value.eq_ignore_ascii_case("default"))
+        {
+            return Err(Failure::Enterprise { name, feature });
+        }
+    }
+    match params.text("peer") {
+        Some(_) => Err(unsupported::error("cluster peering (?peer)")),
+        None => Ok(()),
+    }
+}
+
+/// Reads a body up to its size limit. A body that is somewhat too large is read to its end and dropped,
+/// because a client that is still sending would not read the error.
+///
+/// A client that sends `Expect` gets the error before it sends the body, and so does one that announces a
+/// body far above the limit.
+async fn read_body(mut body: Body, headers: &HeaderMap, limit: usize) -> Result<Bytes, Failure> {
+    let too_large = |size: u64| Failure::BodyTooLarge {
+        size,
+        limit: limit as u64,
+    };
+    // The body itself doesn't know its length any more.
+    let length = headers
+        .get(header::CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok());
+    let length = length.and_then(|length| length.parse().ok()).unwrap_or(0);
+    let expects_answer = headers.contains_key(header::EXPECT);
+    if length > limit as u64 && (expects_answer || length > (limit * limits::BODY_DRAINED_TIMES) as u64) {
+        return Err(too_large(length));
+    }
+    let mut kept = BytesMut::new();
+    let mut size = 0;
+    let until = tokio::time::Instant::now() + limits::BODY_TIME_MAX;
+    loop {
+        let frame = match tokio::time::timeout_at(until, body.frame()).await {
+            Ok(Some(Ok(frame))) => frame,
+            Ok(Some(Err(error))) => return Err(Failure::BodyBroken(error.to_string())),
+            Ok(None) => break,
+            Err(_) => return Err(Failure::BodyBroken("it took too long".into())),
+        };
+        let Ok(data) = frame.into_data() else { continue };
+        size += data.len();
+        if size <= limit {
+            kept.extend_from_slice(&data);
+        } else if size > limit * limits::BODY_DRAINED_TIMES {
+            break;
+        }
+    }
+    if size > limit {
+        return Err(too_large(size as u64));
+    }
+    Ok(kept.freeze())
+}
+
+async fn to_ui(_call: Call) -> HandlerResult {
+    let ui = HeaderValue::from_static("/ui/");
+    Ok(Reply::empty(StatusCode::MOVED_PERMANENTLY).with(header::LOCATION, ui))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    fn path_of(path: &str) -> Option<(&'static str, &str)> {
+        find(path).map(|(route, rest)| (route.path, rest))
+    }
+
+    #[test]
+    fn the_longest_route_wins() {
+        assert_eq!(
+            path_of("/v1/agent/service/register"),
+            Some(("/v1/agent/service/register", ""))
+        );
+        assert_eq!(
+            path_of("/v1/agent/service/web"),
+            Some(("/v1/agent/service/", "web"))
+        );
+        assert_eq!(
+            path_of("/v1/agent/service/deregister/a/b"),
+            Some(("/v1/agent/service/deregister/", "a/b"))
+        );
+        assert_eq!(path_of("/v1/kv/a//b%2Fc"), Some(("/v1/kv/", "a//b%2Fc")));
+        assert_eq!(path_of("/v1/kv"), Some(("/v1/kv/", "")));
+        assert_eq!(path_of("/"), Some(("/", "")));
+        assert_eq!(path_of("/v1/kvx"), None);
+        assert_eq!(path_of("/v2/kv/a"), None);
+        assert_eq!(path_of(""), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_does_not_arrive_times_out() {
+        let body = Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>());
+        let failure = read_body(body, &HeaderMap::new(), 10).await.unwrap_err();
+        assert_eq!(
+            failure.to_string(),
+            "Request body could not be read: it took too long"
+        );
+    }
+
+    #[tokio::test]
+    async fn an_endless_body_is_not_read_completely() {
+        let chunk = || Ok::<_, std::io::Error>(Bytes::from_static(b"1234567"));
+        let body = Body::from_stream(futures::stream::repeat_with(chunk));
+        let failure = read_body(body, &HeaderMap::new(), 10).await.unwrap_err();
+        assert_eq!(
+            failure.to_string(),
+            "Request body(84 bytes) too large, max size: 10 bytes"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_client_that_sends_expect_gets_the_error_before_it_sends_the_body() {
+        let unsent = Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>());
+        let mut headers = HeaderMap::new();
+        headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+        headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("11"));
+        let failure = read_body(unsent, &headers, 10).await.unwrap_err();
+        assert_eq!(
+            failure.to_string(),
+            "Request body(11 bytes) too large, max size: 10 bytes"
+        );
+        headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("10"));
+        let sent = read_body(Body::from("1234567890"), &headers, 10).await;
+        assert_eq!(sent.unwrap(), "1234567890");
+    }
+
+    #[test]
+    fn each_route_is_found_by_its_path_and_by_those_below_it() {
+        for route in all_routes() {
+            assert_eq!(path_of(route.path), Some((route.path, "")));
+            if route.path.ends_with('/') && route.path != "/" {
+                assert_eq!(path_of(&format!("{}a/b", route.path)), Some((route.path, "a/b")));
+            }
+        }
+        let stems: HashSet<&str> = all_routes().map(Route::stem).collect();
+        assert_eq!(stems.len(), all_routes().count(), "each path has one route");
+    }
+}

@@ -1,0 +1,442 @@
+//! Responses that equal requests share.
+//!
+//! If a thousand clients wait for one service, a change wakes all of them, and each gets the same bytes. The
+//! bytes are created once: the first request builds and encodes the response, and the others wait for it and
+//! send the same copy. Two requests are equal if they have the same [`ResponseKey`]. A response is valid as long
+//! as the index of its query doesn't change.
+//!
+//! A long response is created on a separate thread, so that short requests, and above all writes, don't wait
+//! for it. The number of such threads is limited, so that at least half of the processors remain free.
+
+use std::{
+    borrow::Cow,
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use spine_core::{Answer, Index, Interest, Query};
+use tokio::sync::{OnceCell, Semaphore};
+
+use super::{
+    call::{Call, HandlerResult},
+    coordinate::near::Origin,
+    filter::RequestFilter,
+    reply::{Reply, accepts_gzip},
+    wire::Encoding,
+};
+use crate::limits;
+use spine_registry::{
+    access::RightsId,
+    compiling::{self, WorkQueue},
+    read::Read,
+    registry::{Consistency, Error},
+    view::View,
+};
+
+/// Key of a shared response: everything in the request that determines its bytes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct ResponseKey {
+    path: String,
+    params: Vec<(String, String)>,
+    encoding: Encoding,
+    packed: bool,
+    /// Node at which the list begins.
+    near: Option<Origin>,
+    /// Rights that restrict the content. `None` if nothing does.
+    rights: Option<RightsId>,
+}
+
+/// Parameters that don't affect the content. The token does only through its rights.
+const READ_PARAMETERS: [&str; 7] = [
+    "index",
+    "wait",
+    "token",
+    "stale",
+    "consistent",
+    "max_stale",
+    "cached",
+];
+
+impl ResponseKey {
+    fn of(call: &Call, near: Option<Origin>) -> Self {
+        let params = call
+            .params
+            .iter()
+            .filter(|(name, _)| !READ_PARAMETERS.contains(name));
+        Self {
+            path: call.path.clone(),
+            params: params
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            encoding: call.encoding,
+            packed: accepts_gzip(&call.headers),
+            near,
+            rights: None,
+        }
+    }
+
+    /// Key for the sender's rights in one view. They may differ from those in an earlier one.
+    fn with_rights(&self, rights: Option<RightsId>) -> Cow<'_, Self> {
+        if rights.is_none() {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self {
+            rights,
+            ..self.clone()
+        })
+    }
+
+    fn bytes(&self) -> usize {
+        let params = self.params.iter().map(|(name, value)| name.len() + value.len());
+        self.path.len() + params.sum::<usize>()
+    }
+}
+
+/// Result of a query at one index. The response is created when it is first needed. Index and interest don't include the
+/// rights, which change at different times for those who share it.
+#[derive(Debug)]
+struct SharedResponse {
+    index: Index,
+    interest: Interest,
+    /// Newest index at which this result is known to be valid.
+    holds_at: AtomicU64,
+    /// [`View::outputs_changed`] of the view in which the result was first seen.
+    outputs: u64,
+    reply: OnceCell<Reply>,
+}
+
+impl SharedResponse {
+    /// Returns true if it has these check outputs. `None` accepts any.
+    fn has(&self, outputs: Option<u64>) -> bool {
+        outputs.is_none_or(|outputs| self.outputs == outputs)
+    }
+
+    fn holds_in(&self, view: &View) -> bool {
+        // The response may be created from this view, which therefore must not be older.
+        if view.index() < self.index {
+            return false;
+        }
+        let known = self.holds_at.load(Ordering::Relaxed);
+        let holds = known >= view.index().0 || view.is_quiet(&self.interest, Index(known));
+        if holds {
+            self.holds_at.fetch_max(view.index().0, Ordering::Relaxed);
+        }
+        holds
+    }
+
+    /// Answer to the query without its value.
+    fn head(&self) -> Answer<()> {
+        Answer {
+            value: (),
+            index: self.index,
+            interest: self.interest.clone(),
+            is_restricted: false,
+        }
+    }
+}
+
+/// Recent responses, and the limit for creating long ones.
+#[derive(Debug)]
+pub(super) struct SharedResponses {
+    recent: Mutex<RecentResponses>,
+    /// Limits how many long responses are created at the same time.
+    making: Arc<Semaphore>,
+    /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
+    filtering: WorkQueue,
+    /// Queue of blocking queries for the same threads. One change may wake all of them at once.
+    filtering_woken: WorkQueue,
+}
+
+/// Responses in two generations. When the young generation is full it replaces the old one, which drops the
+/// responses that were not used since.
+#[derive(Debug, Default)]
+struct RecentResponses {
+    young: HashMap<ResponseKey, Arc<SharedResponse>>,
+    old: HashMap<ResponseKey, Arc<SharedResponse>>,
+    /// Size of the young generation in bytes: keys and responses.
+    bytes: usize,
+}
+
+impl Default for SharedResponses {
+    fn default() -> Self {
+        let filtering = WorkQueue::new("requests with costly filters", half_of_the_processors());
+        Self {
+            recent: Mutex::default(),
+            making: Arc::new(Semaphore::new(half_of_the_processors())),
+            filtering_woken: filtering.beside(limits::WAITERS_MAX),
+            filtering,
+        }
+    }
+}
+
+/// Number of threads that may create or send long responses.
+pub(super) fn half_of_the_processors() -> usize {
+    let all = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    (all / 2).max(1)
+}
+
+impl SharedResponses {
+    /// Returns the result of a query in this view, and its head for the view's sender. Changes of check outputs don't change the
+    /// index immediately. So a request that doesn't block sets `newest` to get the latest outputs, and a
+    /// blocking one accepts older ones.
+    fn find<Q: Query>(
+        &self,
+        key: &ResponseKey,
+        query: &Q,
+        view: &View,
+        newest: bool,
+    ) -> Result<(Arc<SharedResponse>, Answer<()>), Error> {
+        let reader = view.reader(query)?;
+        let key = &*key.with_rights(reader.rights(query));
+        let outputs = newest.then(|| view.outputs_changed());
+        let known = self.recent.lock().get(key);
+        if let Some(known) = known.filter(|known| known.has(outputs) && known.holds_in(view)) {
+            let head = reader.own_head(query, known.head())?;
+            return Ok((known, head));
+        }
+        let head = reader.common_head(query);
+        let found = SharedResponse {
+            index: head.index,
+            interest: head.interest,
+            holds_at: AtomicU64::new(view.index().0),
+            outputs: view.outputs_changed(),
+            reply: OnceCell::new(),
+        };
+        let shared = self.recent.lock().put(key, found, outputs);
+        let head = reader.own_head(query, shared.head())?;
+        Ok((shared, head))
+    }
+
+    /// Creates a long response, or does other long work for a request, on a separate thread once a permit is available.
+    pub(super) async fn make<T: Send + 'static>(&self, response: Box<dyn FnOnce() -> T + Send>) -> T {
+        compiling::run_in_turn(self.making.clone().acquire_owned().await, response).await
+    }
+
+    /// Compiles or evaluates a costly filter in the same way, unless too many others wait for that.
+    pub(super) async fn filter<T: Send + 'static>(
+        &self,
+        work: Box<dyn FnOnce() -> T + Send>,
+    ) -> Result<T, Error> {
+        self.filtering.run(work).await
+    }
+}
+
+impl RecentResponses {
+    fn get(&mut self, key: &ResponseKey) -> Option<Arc<SharedResponse>> {
+        if let Some(shared) = self.young.get(key) {
+            return Some(shared.clone());
+        }
+        let (key, shared) = self.old.remove_entry(key)?;
+        self.insert(key, shared.clone());
+        Some(shared)
+    }
+
+    /// Stores a result. If another request that was woken by the same change has stored an equal one, that
+    /// one is kept.
+    fn put(&mut self, key: &ResponseKey, found: SharedResponse, outputs: Option<u64>) -> Arc<SharedResponse> {
+        if let Some(known) = self.young.get(key).or_else(|| self.old.get(key))
+            && known.index == found.index
+            && known.interest == found.interest
+            && known.has(outputs)
+        {
+            let holds_at = found.holds_at.into_inner();
+            known.holds_at.fetch_max(holds_at, Ordering::Relaxed);
+            return known.clone();
+        }
+        let shared = Arc::new(found);
+        self.insert(key.clone(), shared.clone());
+        shared
+    }
+
+    fn insert(&mut self, key: ResponseKey, shared: Arc<SharedResponse>) {
+        let bytes = key.bytes() + shared.reply.get().map_or(0, Reply::len);
+        self.young.insert(key, shared);
+        self.grow(bytes);
+    }
+
+    /// Counts bytes that were added to the young generation, and starts a new generation when it is full.
+    fn grow(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.bytes > limits::SHARED_BYTES_MAX / 2 || self.young.len() >= limits::SHARED_ANSWERS_MAX / 2 {
+            self.old = std::mem::take(&mut self.young);
+            self.bytes = 0;
+        }
+    }
+}
+
+impl Call {
+    /// Responds with the result of a query, which `encode` encodes, according to the options of the request.
+    /// Equal requests share the response.
+    pub(crate) async fn respond<Q: Query + 'static>(
+        self,
+        query: Q,
+        encode: impl FnOnce(&Self, Q::Value) -> Reply + Send + 'static,
+    ) -> HandlerResult {
+        let local = self.context(Consistency::Stale);
+        let is_large =
+            || self.params.has_costly_filter() || self.registry().newest_view(&local).is_large(&query);
+        if !self.params.has("index") && !is_large() {
+            // A short response to a request that doesn't block: creating it is as fast as finding a shared
+            // one.
+            let found = self.query(&query).await?;
+            return Ok(encode(&self, found.value).with_all(found.headers));
+        }
+        self.respond_near(None, query, encode).await
+    }
+
+    /// Does the same with a list that begins close to a node. `encode` must sort it. These lists are always shared:
+    /// even a few instances are kilobytes of JSON.
+    pub(crate) async fn respond_near<Q: Query + 'static>(
+        self,
+        near: Option<Origin>,
+        query: Q,
+        encode: impl FnOnce(&Self, Q::Value) -> Reply + Send + 'static,
+    ) -> HandlerResult {
+        let newest = !self.params.has("index");
+        let (dialect, key) = (self.dialect.clone(), ResponseKey::of(&self, near));
+        let answers = &dialect.answers;
+        let find = |view: &View| answers.find(&key, &query, view, newest);
+        let requested = self.requested_view(&|view| Ok(find(view)?.1)).await?;
+        let (shared, head) = find(&requested.view)?;
+        let headers = requested.headers(head.index, &self.registry().status());
+        let made = shared.reply.get_or_try_init(async || {
+            let view = requested.view;
+            let (is_large, has_costly_filter) = (view.is_large(&query), self.params.has_costly_filter());
+            let make = move || -> Result<Reply, Error> {
+                let answer = view.ask(&query)?;
+                let restriction = self.restriction(answer.is_restricted);
+                let reply = encode(&self, answer.value);
+                if let Some(Err(failure)) = self.params.filter.as_deref().map(RequestFilter::check_completed)
+                {
+                    return Ok(failure.reply());
+                }
+                Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
+            };
+            let reply = if has_costly_filter {
+                let queue = if newest {
+                    &answers.filtering
+                } else {
+                    &answers.filtering_woken
+                };
+                queue.run(make).await??
+            } else if is_large {
+                answers.make(Box::new(make)).await?
+            } else {
+                make()?
+            };
+            answers.recent.lock().grow(reply.len());
+            Ok::<_, Error>(reply)
+        });
+        Ok(made.await?.clone().with_all(headers))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::StatusCode;
+    use spine_core::{Command, Dialect, GetKey, Guard, NodeName, Put, Repeat, Topic};
+
+    use super::*;
+    use spine_registry::{Context, Registry, local::Local};
+
+    fn key(number: usize) -> ResponseKey {
+        ResponseKey {
+            path: number.to_string(),
+            params: Vec::new(),
+            encoding: Encoding::Base64,
+            packed: false,
+            near: None,
+            rights: None,
+        }
+    }
+
+    /// Result with this index that was stored in a state with index `holds_at`.
+    fn found(index: u64, holds_at: u64, outputs: u64) -> SharedResponse {
+        SharedResponse {
+            index: Index(index),
+            interest: vec![Topic::Nodes],
+            holds_at: AtomicU64::new(holds_at),
+            outputs,
+            reply: OnceCell::new(),
+        }
+    }
+
+    #[test]
+    fn requests_woken_by_the_same_change_share_a_response() {
+        let mut recent = RecentResponses::default();
+        let first = recent.put(&key(1), found(5, 5, 0), None);
+        let again = recent.put(&key(1), found(5, 7, 1), None);
+        assert!(Arc::ptr_eq(&first, &again));
+        assert_eq!(first.holds_at.load(Ordering::Relaxed), 7);
+        let with_outputs = recent.put(&key(1), found(5, 7, 1), Some(1));
+        assert!(!Arc::ptr_eq(&first, &with_outputs));
+        let newer = recent.put(&key(1), found(8, 8, 1), None);
+        assert!(!Arc::ptr_eq(&first, &newer));
+        assert!(Arc::ptr_eq(&newer, &recent.get(&key(1)).expect("noted")));
+    }
+
+    #[tokio::test]
+    async fn an_older_view_never_creates_the_response_for_a_newer_index() {
+        let local = Local::new(NodeName::parse("n1").expect("a name"));
+        let cx = Context::new(Dialect::Internal);
+        let view_after_put = async || {
+            let put = Put {
+                key: "k".into(),
+                value: "v".into(),
+                flags: 0,
+                lease: None,
+                guard: Guard::Always,
+                repeat: Repeat::Write,
+            };
+            local.propose(&cx, Command::Put(put)).await.expect("a leader");
+            local.newest_view(&cx)
+        };
+        let (older, newer) = (view_after_put().await, view_after_put().await);
+        let answers = SharedResponses::default();
+        for view in [&newer, &older, &newer] {
+            let found = answers.find(&key(1), &GetKey("k".into()), view, true);
+            assert_eq!(found.expect("no rights are needed").1.index, view.index());
+        }
+    }
+
+    #[test]
+    fn the_number_of_shared_responses_is_limited() {
+        let mut recent = RecentResponses::default();
+        for number in 0..3 * limits::SHARED_ANSWERS_MAX {
+            recent.put(&key(number), found(1, 1, 0), None);
+            recent.get(&key(0)).expect("asked for again and again");
+            assert!(recent.young.len() + recent.old.len() <= limits::SHARED_ANSWERS_MAX);
+        }
+        assert!(recent.get(&key(1)).is_none());
+    }
+
+    #[test]
+    fn the_size_of_shared_responses_is_limited() {
+        let mut recent = RecentResponses::default();
+        recent.put(&key(1), found(1, 1, 0), None);
+        recent.grow(limits::SHARED_BYTES_MAX / 2 - key(1).bytes());
+        assert!(recent.young.contains_key(&key(1)));
+        recent.grow(1);
+        assert!(recent.old.contains_key(&key(1)));
+        recent.grow(limits::SHARED_BYTES_MAX);
+        assert!(recent.get(&key(1)).is_none());
+    }
+
+    /// Runs on a single thread, which would wait forever if it created the response itself.
+    #[tokio::test]
+    async fn a_long_response_is_created_on_another_thread() {
+        let answers = SharedResponses::default();
+        let (tell, told) = std::sync::mpsc::channel();
+        let make = answers.make(Box::new(move || {
+            told.recv().expect("told to go on");
+            Reply::empty(StatusCode::OK)
+        }));
+        let rest = async { tell.send(()).expect("a receiver") };
+        let (reply, ()) = tokio::join!(make, rest);
+        assert_eq!(reply.len(), 0);
+    }
+}

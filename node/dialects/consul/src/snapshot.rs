@@ -1,0 +1,157 @@
+//! `/v1/snapshot`: saving and restoring the state.
+//!
+//! The file is the same that `spine snapshot save` makes. It has everything that the cluster stores, so both directions
+//! need management rights.
+
+mod upload;
+
+use std::{io, sync::Arc};
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::{SinkExt, channel::mpsc};
+use http::StatusCode;
+use spine_core::{
+    Answer, Index, StateSnapshot, WholeState,
+    access::{Access, Need, Resource},
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+
+use super::{
+    call::{Call, HandlerResult},
+    reply::Reply,
+    routes::{Route, route_table},
+};
+use crate::limits;
+use spine_registry::{
+    read::Read,
+    registry::{Consistency, Error},
+    restore,
+    snapshot_file::{Head, Writer},
+    view::View,
+};
+
+/// Path of the endpoint, whose `PUT` has a body of any length.
+pub(super) const PATH: &str = "/v1/snapshot";
+
+#[rustfmt::skip]
+pub(crate) static ROUTES: &[Route] = route_table! {
+    "/v1/snapshot" GET save, PUT without_body;
+};
+
+/// Limits for snapshots in progress.
+pub(super) struct SnapshotPermits {
+    sending: Arc<Semaphore>,
+    restoring: Arc<Semaphore>,
+}
+
+impl Default for SnapshotPermits {
+    fn default() -> Self {
+        Self {
+            sending: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)),
+            restoring: Arc::new(Semaphore::new(1)),
+        }
+    }
+}
+
+fn permit(permits: &Arc<Semaphore>, what: &str, limit: usize) -> Result<OwnedSemaphorePermit, Error> {
+    permits
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| Error::Overloaded {
+            what: what.into(),
+            limit: limit as u64,
+        })
+}
+
+/// Parts of a file that wait for the connection.
+const PARTS_AHEAD: usize = 4;
+
+type Parts = mpsc::Sender<io::Result<Bytes>>;
+
+/// Sends a snapshot file.
+async fn save(call: Call) -> HandlerResult {
+    // The snapshot is the state at one moment, whatever changes later, so nothing waits for a change.
+    let is_new = |view: &View| {
+        let head = view.head(&WholeState)?;
+        Ok(Answer {
+            index: Index(u64::MAX),
+            ..head
+        })
+    };
+    let requested = call.requested_view(&is_new).await?;
+    let Answer { value: state, .. } = requested.view.ask(&WholeState)?;
+    // Taken after the rights are checked, so that no stranger holds one.
+    let permit = permit(
+        &call.dialect.snapshots.sending,
+        "snapshots in progress",
+        limits::SNAPSHOTS_SENT_MAX,
+    )?;
+    let header = state.header();
+    let status = call.registry().status();
+    let head = Head {
+        state: header.encode().into(),
+        cluster: status.cluster_id.to_string(),
+        server: status.name.to_string(),
+        release: call.settings().version.to_string(),
+    };
+    let headers = requested.headers(header.index, &status);
+    let (parts, sent) = mpsc::channel(PARTS_AHEAD);
+    // The task ends with the snapshot, with the connection, or after a timeout. Nothing waits for it.
+    tokio::spawn(async move {
+        let _permit = permit;
+        send(&call, &state, &head, parts).await;
+    });
+    Ok(Reply::stream("application/octet-stream", sent).with_all(headers))
+}
+
+/// Sends all parts. A client that stops reading or loses its right gets a broken response, so that it doesn't take the file for complete.
+async fn send(call: &Call, state: &StateSnapshot, head: &Head, mut parts: Parts) {
+    if let Err(error) = send_all(call, state, head, &mut parts).await {
+        // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
+        let _ = parts.clone().try_send(Err(error));
+    }
+}
+
+async fn send_all(call: &Call, state: &StateSnapshot, head: &Head, parts: &mut Parts) -> io::Result<()> {
+    let mut writer = Writer::new(Vec::new(), head)?;
+    let cx = call.context(Consistency::Stale);
+    for chunk in state.chunks() {
+        call.registry()
+            .newest_view(&cx)
+            .ask(&WholeState)
+            .map_err(io::Error::other)?;
+        writer.chunk(&chunk)?;
+        send_part(parts, writer.take()).await?;
+    }
+    let (_, rest) = writer.finish()?;
+    send_part(parts, rest).await
+}
+
+async fn send_part(parts: &mut Parts, part: Vec<u8>) -> io::Result<()> {
+    match timeout(limits::SNAPSHOT_PAUSE_MAX, parts.send(Ok(part.into()))).await {
+        Ok(sent) => sent.map_err(|_| io::ErrorKind::BrokenPipe.into()),
+        Err(_) => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+/// Restores a snapshot file. Nothing is changed unless the whole file is valid.
+pub(super) async fn restore(call: Call, body: Body) -> HandlerResult {
+    let cx = call.context(Consistency::Linearizable);
+    let view = call.registry().consistent_view(&cx).await?;
+    view.require(Need::unnamed(Access::Write, Resource::Governance))?;
+    drop(view);
+    let _permit = permit(&call.dialect.snapshots.restoring, "restores in progress", 1)?;
+    let bytes_max = limits::RESTORED_FILE_QUOTAS * call.registry().status().state_quota;
+    let saved = upload::read(body, bytes_max).await?;
+    restore::restore(call.registry(), &cx, Arc::new(saved.state)).await?;
+    Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Handler for the table of routes, which gives the methods. The body would be too long for it: see [`restore`].
+async fn without_body(call: Call) -> HandlerResult {
+    restore(call, Body::empty()).await
+}

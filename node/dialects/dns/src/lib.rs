@@ -1,0 +1,219 @@
+//! DNS: names of services and nodes, in the form that Consul gives them.
+//!
+//! | name | answer |
+//! |---|---|
+//! | `[TAG.]SERVICE.service[.DC].consul`, `_SERVICE._TAG.service[.DC].consul` | addresses (A, AAAA) or places (SRV) of the instances that aren't critical |
+//! | `NAME.query[.DC].consul` | the same of the instances that a prepared query finds |
+//! | `NODE.node[.DC].consul` | address and metadata (TXT) of a node |
+//! | `HEX.addr[.DC].consul` | the address in the name, for SRV records of instances with an address of their own |
+//! | `consul` | SOA and NS |
+//! | `….in-addr.arpa`, `….ip6.arpa` | the node or the service with an address (PTR) |
+//!
+//! [`Dns::try_answer`] takes the bytes of a message and returns those of the answer. It needs no socket and never waits: it
+//! reads the newest state that this server has applied. `question.rs` reads names, `lookup.rs` asks the registry, and
+//! `encode.rs` makes the answer fit.
+//!
+//! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
+
+mod alias;
+mod allowance;
+mod encode;
+pub mod limits;
+mod lookup;
+mod message;
+mod names;
+mod question;
+mod records;
+mod settings;
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use hickory_proto::{
+    op::ResponseCode,
+    rr::{Name, RecordType},
+};
+use spine_core::{Dialect, NodeName, Rejection};
+
+pub use self::{
+    alias::Unresolved,
+    allowance::Allowance,
+    message::{ask_over_tcp, outcome, unavailable},
+    settings::{Domain, DomainError, ServiceTtls, Settings},
+};
+
+use self::{
+    encode::Limits,
+    lookup::{Found, Lookup},
+    names::AddressNames,
+    question::Question,
+};
+use crate::limits::DNS_ALIASES_MAX;
+use spine_registry::{
+    compiling,
+    read::Read,
+    registry::{Consistency, Context, Error, Registry},
+};
+
+/// DNS over a registry.
+pub struct Dns {
+    registry: Arc<dyn Registry>,
+    /// Node of this server.
+    node: NodeName,
+    settings: Settings,
+    names: AddressNames,
+    /// Number of answers so far. Each one has another order of its records.
+    answered: AtomicU64,
+}
+
+/// Protocol that carried a message. It limits the size of the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// Datagrams. Their sender's address may be forged.
+    Udp,
+    /// A connection.
+    Tcp,
+}
+
+/// Reaction to a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// Message for the client.
+    Answer(Vec<u8>),
+    /// The name belongs to nobody here. The message goes to a recursor, whose answer goes back to the client. Only with
+    /// [`Settings::has_recursors`].
+    Recurse,
+    /// The registry only knows another name of the host. A recursor knows its address. Only with
+    /// [`Settings::has_recursors`].
+    Resolve(Box<Unresolved>),
+    /// Nothing is sent, because the message is no question.
+    Silence,
+}
+
+impl Dns {
+    /// Creates the DNS interface of a registry.
+    pub fn new(registry: Arc<dyn Registry>, settings: Settings) -> Self {
+        Self {
+            node: registry.status().name,
+            registry,
+            settings,
+            names: AddressNames::default(),
+            answered: AtomicU64::new(0),
+        }
+    }
+
+    /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that serves other
+    /// clients calls [`try_answer`](Self::try_answer) instead.
+    pub fn answer(&self, message: &[u8], transport: Transport) -> Reply {
+        self.reply(message, transport, true)
+            .unwrap_or_else(|| unavailable(message))
+    }
+
+    /// Answers a message unless that would compile a template. Then [`answer_in_turn`](Self::answer_in_turn) answers it.
+    pub fn try_answer(&self, message: &[u8], transport: Transport) -> Option<Reply> {
+        self.reply(message, transport, false)
+    }
+
+    /// Answers a message on one of the threads for compiling. If too many requests wait for them, the answer is `SERVFAIL`.
+    pub async fn answer_in_turn(self: Arc<Self>, message: &[u8], transport: Transport) -> Reply {
+        let copy = message.to_vec();
+        let reply = compiling::run(move || self.answer(&copy, transport)).await;
+        reply.unwrap_or_else(|_| unavailable(message))
+    }
+
+    /// `None` if a template must be compiled, and this thread may not do that.
+    fn reply(&self, message: &[u8], transport: Transport, may_compile: bool) -> Option<Reply> {
+        let (request, mut response) = match message::begin(message) {
+            Ok(both) => both,
+            Err(reply) => return Some(reply),
+        };
+        response.metadata.recursion_available = self.settings.has_recursors;
+        let limits = Limits::of(&request, transport, self.settings.truncate);
+        let code = match message::question(&request) {
+            Err(code) => code,
+            Ok(query) => match self.find(query.name(), query.query_type(), limits, may_compile) {
+                Some(Ok(found)) if found.needs_compiling => return None,
+                Some(Ok(found)) if !(found.is_foreign && self.settings.has_recursors) => {
+                    return Some(match found.alias(query.query_type()) {
+                        Some(target) if self.settings.has_recursors => {
+                            let question = alias::question(target.clone(), query.query_type());
+                            Reply::Resolve(Box::new(Unresolved::new(question, response, found, limits)))
+                        }
+                        Some(_) | None => Reply::Answer(encode::found(response, found, limits)),
+                    });
+                }
+                Some(Err(error)) => response_code(&error),
+                _ if self.settings.has_recursors => return Some(Reply::Recurse),
+                _ => ResponseCode::Refused,
+            },
+        };
+        response.metadata.response_code = code;
+        Some(Reply::Answer(encode::bytes(&response)))
+    }
+
+    /// Finds the records of a name. If it is an alias of another name that is answered here, those of that one follow.
+    /// `None` if the name isn't in a domain that is answered here.
+    fn find(
+        &self,
+        name: &Name,
+        wanted: RecordType,
+        limits: Limits,
+        may_compile: bool,
+    ) -> Option<Result<Found, Error>> {
+        let question = Question::of(name, wanted, &self.settings)?;
+        let mut found = match self.look_up(question, wanted, limits, may_compile) {
+            Ok(found) => found,
+            Err(error) => return Some(Err(error)),
+        };
+        for _ in 0..DNS_ALIASES_MAX {
+            // Aliases may lead back to one another.
+            let is_new = |target: &&Name| found.items.iter().all(|item| item.answer.name != **target);
+            let target = found.alias(wanted).filter(is_new);
+            let next = target.and_then(|target| Question::of(target, wanted, &self.settings));
+            match next.map(|question| self.look_up(question, wanted, limits, may_compile)) {
+                Some(Ok(next)) if next.needs_compiling => return Some(Ok(next)),
+                Some(Ok(next)) if !next.items.is_empty() => found.items.extend(next.items),
+                // The alias itself is an answer, too.
+                Some(_) | None => break,
+            }
+        }
+        Some(Ok(found))
+    }
+
+    fn look_up(
+        &self,
+        question: Question,
+        wanted: RecordType,
+        limits: Limits,
+        may_compile: bool,
+    ) -> Result<Found, Error> {
+        let cx = Context {
+            credential: self.settings.credential.clone(),
+            consistency: Consistency::Stale,
+            // Consul's tokens decide here, and refusals are counted with those of its HTTP API.
+            ..Context::new(Dialect::Consul)
+        };
+        let lookup = Lookup {
+            view: &self.registry.newest_view(&cx),
+            settings: &self.settings,
+            names: &self.names,
+            agent: &self.node,
+            domain: question.domain,
+            name: question.name,
+            wanted,
+            items_max: limits.items,
+            order: self.answered.fetch_add(1, Ordering::Relaxed),
+            may_compile,
+        };
+        lookup.run(&question.subject)
+    }
+}
+
+fn response_code(error: &Error) -> ResponseCode {
+    match error {
+        Error::Refused(Rejection::Forbidden(_)) => ResponseCode::Refused,
+        _ => ResponseCode::ServFail,
+    }
+}

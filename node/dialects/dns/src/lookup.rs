@@ -1,0 +1,413 @@
+//! Answers of the registry to questions.
+
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+
+use hickory_proto::rr::{Name, RData, Record, RecordType, rdata::CNAME};
+use spine_core::{
+    Endpoint, ExecutePreparedQuery, Members, Node, NodeName, NodeServices, ServiceHealth, ServiceName,
+    Status, Ttl, member::MemberStatus,
+};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{
+    names::{AddressNames, Holder},
+    question::Subject,
+    records,
+    settings::Settings,
+};
+use crate::limits::DNS_SERVERS_MAX;
+use spine_registry::{registry::Error, view::View};
+
+/// Question to the registry.
+pub(super) struct Lookup<'a> {
+    pub(super) view: &'a View,
+    pub(super) settings: &'a Settings,
+    pub(super) names: &'a AddressNames,
+    /// Node of this server.
+    pub(super) agent: &'a NodeName,
+    /// Domain of the question, in which the names of the answer are.
+    pub(super) domain: Name,
+    /// Name in the question.
+    pub(super) name: Name,
+    /// Type of the wanted records.
+    pub(super) wanted: RecordType,
+    /// Greatest number of items in the answer.
+    pub(super) items_max: usize,
+    /// Number from which the order of the instances follows.
+    pub(super) order: u64,
+    /// True if this thread may compile the template of a prepared query.
+    pub(super) may_compile: bool,
+}
+
+/// Answer of the registry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of an answer"
+)]
+pub(super) struct Found {
+    /// True if the name exists.
+    pub(super) exists: bool,
+    pub(super) items: Vec<Item>,
+    /// Records about the domain.
+    pub(super) authorities: Vec<Record>,
+    /// True if there are more items.
+    pub(super) is_cut: bool,
+    /// True if others may know the name.
+    pub(super) is_foreign: bool,
+    /// True if there is no answer before a template is compiled.
+    pub(super) needs_compiling: bool,
+}
+
+/// Record of an answer, and those that a client needs to use it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Item {
+    pub(super) answer: Record,
+    pub(super) additional: Option<Record>,
+}
+
+impl From<Record> for Item {
+    fn from(answer: Record) -> Self {
+        Self {
+            answer,
+            additional: None,
+        }
+    }
+}
+
+/// Location of a node or an instance.
+enum Location {
+    Address(IpAddr),
+    /// Name that another DNS server resolves.
+    Name(Name),
+}
+
+impl Lookup<'_> {
+    pub(super) fn run(&self, subject: &Subject) -> Result<Found, Error> {
+        let mut found = match subject {
+            Subject::Service { name, tag } => self.service(name, tag.as_deref())?,
+            Subject::PreparedQuery(name) => self.prepared_query(name)?,
+            Subject::Node(name) => self.node(name)?,
+            Subject::Address(address) => {
+                let is_wanted = records::is_wanted(self.wanted, *address) && self.wanted != RecordType::SRV;
+                let record =
+                    is_wanted.then(|| records::address(&self.name, self.settings.node_ttl, *address));
+                Found::existing(record)
+            }
+            Subject::Reverse(address) => self.reverse(*address)?,
+            Subject::Domain => self.domain()?,
+            Subject::Parent => Found::existing(None),
+            Subject::Nothing => Found::default(),
+        };
+        if found.items.is_empty() && !found.is_foreign {
+            found.authorities.extend(self.authority());
+        }
+        Ok(found)
+    }
+
+    fn authority(&self) -> Option<Record> {
+        records::authority(&self.domain, self.view.index().0)
+    }
+
+    fn service(&self, name: &str, tag: Option<&str>) -> Result<Found, Error> {
+        let Ok(service) = ServiceName::parse(name) else {
+            return Ok(Found::default());
+        };
+        let ttl = self.settings.service_ttls.of(name);
+        let endpoints = self.view.ask(&ServiceHealth(service))?.value;
+        let served = endpoints.into_iter().filter(|endpoint| {
+            let tags = &endpoint.instance.service.tags;
+            self.is_served(endpoint.status())
+                && tag.is_none_or(|tag| tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+        });
+        Ok(self.instances(&self.shuffled(served), ttl))
+    }
+
+    /// Instances that a prepared query finds, in its order. The query decides which ones are healthy enough.
+    fn prepared_query(&self, name: &str) -> Result<Found, Error> {
+        let query = ExecutePreparedQuery {
+            name: name.into(),
+            near: "".into(),
+            only_passing: false,
+            agent: self.agent.clone(),
+            // The question may come from the client's DNS server.
+            client: "".into(),
+            seed: self.order,
+            datacenter: self.settings.datacenter.clone(),
+            wall: self.view.wall(),
+        };
+        if self.view.is_large(&query) {
+            // Checks the credential, and compiles nothing.
+            self.view.head(&query)?;
+            if !self.may_compile {
+                return Ok(Found {
+                    needs_compiling: true,
+                    ..Found::default()
+                });
+            }
+        }
+        let Some(execution) = self.view.ask(&query)?.value else {
+            return Ok(Found::default());
+        };
+        let service_ttl = || self.settings.service_ttls.of(&execution.query.target.service);
+        let ttl = execution.query.dns_ttl;
+        let ttl = ttl.map_or_else(service_ttl, |Ttl(ms)| Duration::from_millis(ms));
+        Ok(self.instances(&execution.endpoints, ttl))
+    }
+
+    /// Records of these instances. Without any, the name doesn't exist.
+    fn instances(&self, endpoints: &[Endpoint], ttl: Duration) -> Found {
+        if endpoints.is_empty() {
+            return Found::default();
+        }
+        let records = endpoints.iter().filter_map(|endpoint| match self.wanted {
+            RecordType::SRV => self.place(endpoint, ttl),
+            _ => self.location(endpoint, ttl).map(Item::from),
+        });
+        self.distinct(records)
+    }
+
+    fn is_served(&self, status: Status) -> bool {
+        match status {
+            Status::Passing => true,
+            Status::Warning => !self.settings.only_passing,
+            Status::Critical => false,
+        }
+    }
+
+    /// Puts the instances into an order that differs with each answer, so that clients that take the first one are spread.
+    fn shuffled(&self, endpoints: impl Iterator<Item = Endpoint>) -> Vec<Endpoint> {
+        let mut numbered: Vec<_> = (0_u64..)
+            .zip(endpoints)
+            .map(|(number, endpoint)| (xxh3_64_with_seed(&number.to_le_bytes(), self.order), endpoint))
+            .collect();
+        numbered.sort_unstable_by_key(|(rank, _)| *rank);
+        numbered.into_iter().map(|(_, endpoint)| endpoint).collect()
+    }
+
+    /// Takes as many items as the answer may have. Instances with the same address, or with the same address and port, give
+    /// one.
+    fn distinct(&self, items: impl Iterator<Item = Item>) -> Found {
+        let mut seen = BTreeSet::new();
+        let mut items = items.filter(|item| seen.insert(item.answer.data.to_string()));
+        let is_alias = |item: &Item| item.answer.record_type() == RecordType::CNAME;
+        let mut taken: Vec<Item> = items.by_ref().take(self.items_max).collect();
+        let is_cut = items.next().is_some();
+        // A name has either one alias or other records.
+        if taken.iter().all(is_alias) {
+            taken.truncate(1);
+        } else {
+            taken.retain(|item| !is_alias(item));
+        }
+        Found {
+            exists: true,
+            items: taken,
+            is_cut,
+            ..Found::default()
+        }
+    }
+
+    /// Address record of an instance.
+    fn location(&self, endpoint: &Endpoint, ttl: Duration) -> Option<Record> {
+        let service = &endpoint.instance.service;
+        let tagged = |key: &str| service.tagged_addresses.get(key).map(|tagged| &*tagged.address);
+        if service.address.is_empty() {
+            self.node_location(&endpoint.node, ttl)
+        } else {
+            self.record(&service.address, tagged, ttl)
+        }
+    }
+
+    fn node_location(&self, node: &Node, ttl: Duration) -> Option<Record> {
+        let tagged = |key: &str| {
+            node.definition
+                .tagged_addresses
+                .get(key)
+                .map(|address| &**address)
+        };
+        self.record(&node.definition.address, tagged, ttl)
+    }
+
+    /// Record with an address of the wanted family. A host with two addresses gives the other one in `lan_ipv4` or
+    /// `lan_ipv6`.
+    fn record<'a>(
+        &self,
+        address: &str,
+        tagged: impl Fn(&str) -> Option<&'a str>,
+        ttl: Duration,
+    ) -> Option<Record> {
+        let of_family = match self.wanted {
+            RecordType::A => tagged("lan_ipv4"),
+            RecordType::AAAA => tagged("lan_ipv6"),
+            _ => None,
+        };
+        let of_family = of_family.and_then(|address| address.parse::<IpAddr>().ok());
+        let location = of_family
+            .map(Location::Address)
+            .or_else(|| Location::of(address))?;
+        match location {
+            Location::Address(address) if self.wanted != RecordType::SRV => {
+                records::is_wanted(self.wanted, address).then(|| records::address(&self.name, ttl, address))
+            }
+            Location::Address(_) => None,
+            Location::Name(target) => {
+                let follows = matches!(
+                    self.wanted,
+                    RecordType::A | RecordType::AAAA | RecordType::CNAME | RecordType::ANY
+                );
+                (follows && target != self.name).then(|| records::alias(&self.name, ttl, target))
+            }
+        }
+    }
+
+    /// SRV record of an instance.
+    fn place(&self, endpoint: &Endpoint, ttl: Duration) -> Option<Item> {
+        let (service, node) = (&endpoint.instance.service, &endpoint.node);
+        let has_own = !service.address.is_empty() && service.address != node.definition.address;
+        let (target, address) = match Location::of(endpoint.address())? {
+            Location::Name(target) => (target, None),
+            Location::Address(address) => {
+                let node = (!has_own).then(|| self.node_name(node.name.as_str())).flatten();
+                (node.or_else(|| self.address_name(address))?, Some(address))
+            }
+        };
+        let additional = address.map(|address| records::address(&target, ttl, address));
+        Some(Item {
+            answer: records::place(&self.name, ttl, endpoint.weight(), service.port, target),
+            additional,
+        })
+    }
+
+    /// Name `NODE.node.DC.DOMAIN`. `None` if host names can't hold the node's name.
+    fn node_name(&self, node: &str) -> Option<Name> {
+        let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        if !node.bytes().all(plain) || node.split('.').any(str::is_empty) {
+            return None;
+        }
+        self.below(node.split('.').chain(["node"]))
+    }
+
+    /// Name `HEX.addr.DC.DOMAIN`, which holds the address.
+    fn address_name(&self, address: IpAddr) -> Option<Name> {
+        let digits = match address {
+            IpAddr::V4(address) => hex::encode(address.octets()),
+            IpAddr::V6(address) => hex::encode(address.octets()),
+        };
+        self.below([&*digits, "addr"].into_iter())
+    }
+
+    fn below<'a>(&'a self, labels: impl Iterator<Item = &'a str>) -> Option<Name> {
+        let labels = labels.chain([&*self.settings.datacenter]).map(str::as_bytes);
+        let name = Name::from_labels(labels).ok()?;
+        name.append_domain(&self.domain).ok()
+    }
+
+    fn node(&self, name: &str) -> Result<Found, Error> {
+        let query = NodeServices { node: name.into() };
+        let Some(found) = self.view.ask(&query)?.value else {
+            return Ok(Found::default());
+        };
+        let (node, ttl) = (found.node, self.settings.node_ttl);
+        let address = self.node_location(&node, ttl);
+        let is_alias = address
+            .as_ref()
+            .is_some_and(|record| record.record_type() == RecordType::CNAME);
+        let describes = matches!(self.wanted, RecordType::TXT | RecordType::ANY) && !is_alias;
+        let meta = node.definition.meta.iter().filter(|_| describes);
+        let meta = meta.filter_map(|(key, value)| records::text(&self.name, ttl, &attribute(key, value)));
+        Ok(Found::existing(address.into_iter().chain(meta)))
+    }
+
+    fn reverse(&self, address: IpAddr) -> Result<Found, Error> {
+        let name = match self.names.holder(self.view, address)? {
+            Some(Holder::Node(node)) => self.node_name(node.as_str()),
+            // The datacenter isn't part of this name, as in Consul.
+            Some(Holder::Service(service)) => {
+                let labels = [service.as_str().as_bytes(), b"service"];
+                let name = Name::from_labels(labels).ok();
+                name.and_then(|name| name.append_domain(&self.domain).ok())
+            }
+            None => None,
+        };
+        let pointer = name.map(|target| records::pointer(&self.name, self.settings.node_ttl, target));
+        Ok(Found {
+            exists: pointer.is_some(),
+            is_foreign: pointer.is_none(),
+            items: pointer.into_iter().map(Item::from).collect(),
+            ..Found::default()
+        })
+    }
+
+    fn domain(&self) -> Result<Found, Error> {
+        let mut items = Vec::new();
+        if matches!(self.wanted, RecordType::SOA | RecordType::ANY) {
+            items.extend(self.authority().map(Item::from));
+        }
+        if matches!(self.wanted, RecordType::NS | RecordType::ANY) {
+            let members = self.view.ask(&Members)?.value;
+            let alive = members
+                .iter()
+                .filter(|view| view.liveness.status == MemberStatus::Alive);
+            let servers = alive.filter_map(|view| {
+                let name = self.node_name(view.member.name.as_str())?;
+                let address = view.member.host.parse().ok();
+                Some(Item {
+                    additional: address
+                        .map(|address| records::address(&name, self.settings.node_ttl, address)),
+                    answer: records::server(&self.domain, self.settings.node_ttl, name),
+                })
+            });
+            items.extend(servers.take(DNS_SERVERS_MAX));
+        }
+        Ok(Found {
+            exists: true,
+            items,
+            ..Found::default()
+        })
+    }
+}
+
+impl Found {
+    /// Name whose address the client needs: the last record is an alias, and an address is wanted.
+    pub(super) fn alias(&self, wanted: RecordType) -> Option<&Name> {
+        match &self.items.last()?.answer.data {
+            RData::CNAME(CNAME(target)) if matches!(wanted, RecordType::A | RecordType::AAAA) => Some(target),
+            _ => None,
+        }
+    }
+
+    /// Answer about a name that exists, with these records.
+    fn existing(records: impl IntoIterator<Item = Record>) -> Self {
+        Self {
+            exists: true,
+            items: records.into_iter().map(Item::from).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl Location {
+    /// Reads a registered address. `None` if it is empty, or no host has such a name.
+    fn of(address: &str) -> Option<Self> {
+        if let Ok(address) = address.parse() {
+            return Some(Self::Address(address));
+        }
+        let labels = address.trim_end_matches('.').split('.');
+        if labels.clone().any(str::is_empty) {
+            return None;
+        }
+        Name::from_labels(labels.map(str::as_bytes)).ok().map(Self::Name)
+    }
+}
+
+/// Text of an attribute as in RFC 1464. That of a key that begins with `rfc1035-` is the value alone.
+fn attribute(key: &str, value: &str) -> String {
+    let is_raw = key
+        .get(..8)
+        .is_some_and(|start| start.eq_ignore_ascii_case("rfc1035-"));
+    if is_raw {
+        return value.to_owned();
+    }
+    // Keys of metadata hold nothing that needs a quote.
+    format!("{key}={}", value.replace('`', "``"))
+}

@@ -1,0 +1,110 @@
+//! The service `Auth`, and the identity of a call's sender.
+//!
+//! Authentication is on whenever the cluster's mode isn't `open`. The server that receives a call verifies the user's token or
+//! certificate. What the user may do is decided by the same authorizer as for every other credential.
+
+mod jwt;
+mod passwords;
+pub(crate) mod roles;
+mod tokens;
+pub(crate) mod users;
+
+use std::sync::Arc;
+
+use spine_core::{
+    Command, GovernanceChange, GovernanceStatus, GovernanceTables, GovernanceUpdate,
+    access::{AuthChange, Governance, Mode, User, UserLogin},
+};
+use spine_etcd_proto::etcdserverpb as pb;
+use spine_registry::access::check_protection;
+
+pub(crate) use self::tokens::identify;
+pub use self::tokens::{TokenSettings, token_of};
+use crate::{
+    call::{Api, Call},
+    status::{self, Result},
+};
+
+/// Work on passwords and tokens that is in progress.
+#[derive(Default)]
+pub(crate) struct Logins {
+    hasher: passwords::Hasher,
+    extensions: tokens::Extensions,
+}
+
+fn is_enabled(api: &Api) -> bool {
+    api.own(&GovernanceStatus).settings.mode != Mode::Open
+}
+
+/// Proposes a change, and returns the header of its response.
+async fn change(call: &Call, change: AuthChange) -> Result<Option<pb::ResponseHeader>> {
+    let update = GovernanceUpdate::always(GovernanceChange::Auth(change));
+    call.propose(Command::Governance(Box::new(update))).await?;
+    Ok(call.header())
+}
+
+/// Reads the tables to show one row. A user needs no right if `is_own` says that the row belongs to it.
+async fn tables(call: &Call, is_own: impl FnOnce(&User) -> bool) -> Result<Governance> {
+    let view = call.consistent_view().await?;
+    let tables = call.api.own(&GovernanceTables);
+    let login = call
+        .cx
+        .credential
+        .as_ref()
+        .and_then(|credential| credential.login(call.cx.dialect));
+    let user = login
+        .filter(|login| tables.login(login).is_ok())
+        .and_then(|login| tables.users().get(&login.user));
+    if user.is_some_and(|user| is_own(&user.content)) {
+        return Ok(tables);
+    }
+    Ok(view.ask(&GovernanceTables)?.value)
+}
+
+pub(crate) async fn enable(call: Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
+    check_protection(Mode::All, call.api.host.unprotected_ports())?;
+    let header = change(&call, AuthChange::Enable).await?;
+    Ok(pb::AuthEnableResponse { header })
+}
+
+pub(crate) async fn disable(call: Call, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse> {
+    let header = change(&call, AuthChange::Disable).await?;
+    Ok(pb::AuthDisableResponse { header })
+}
+
+pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
+    call.consistent_view().await?;
+    Ok(pb::AuthStatusResponse {
+        header: call.header(),
+        enabled: is_enabled(&call.api),
+        auth_revision: call.api.store().auth_revision,
+    })
+}
+
+pub(crate) async fn authenticate(
+    call: Call,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse> {
+    call.consistent_view().await?;
+    let (api, user) = (&call.api, Arc::from(request.name));
+    if !is_enabled(api) {
+        return Err(status::unmet("authentication is not enabled"));
+    }
+    // If the password changes from here on, the login is void, because it names this revision.
+    let tables = api.own(&GovernanceTables);
+    let verified_at = Some(tables.auth_revision());
+    let hash = tables
+        .users()
+        .get(&user)
+        .and_then(|row| row.content.password.clone());
+    if !api.logins.hasher.verify(request.password, hash).await? {
+        return Err(status::invalid(
+            "authentication failed, invalid user ID or password",
+        ));
+    }
+    let token = tokens::issue(&call, UserLogin { user, verified_at }).await?;
+    Ok(pb::AuthenticateResponse {
+        header: call.header(),
+        token,
+    })
+}

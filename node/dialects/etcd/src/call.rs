@@ -1,0 +1,233 @@
+//! State that all calls share, and the context of one call.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use http::HeaderMap;
+use spine_core::{
+    Command, Dialect, Members, Outcome, Query, Revision, StoreStatus, StoreStatusView,
+    access::{Access, Need, Resource},
+};
+use spine_etcd_proto::etcdserverpb::ResponseHeader;
+use spine_registry::{
+    Consistency, Context, Error, Read, Registry, View,
+    access::{Demand, precheck},
+    registry::Credential,
+};
+use tokio::sync::Semaphore;
+
+use crate::{
+    ClientConnection, Host, Settings,
+    auth::{Logins, token_of},
+    limits,
+    methods::MethodId,
+    metrics::Counters,
+    status::{self, CallError, Result},
+};
+
+/// Interval between two checks of a condition that wakes no waiter.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// State that all calls of a server share.
+pub(crate) struct Api {
+    pub(crate) registry: Arc<dyn Registry>,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) settings: Settings,
+    pub(crate) counters: Counters,
+    pub(crate) logins: Logins,
+    /// Room for further watchers.
+    pub(crate) watchers: Semaphore,
+    /// Room for further snapshots in progress.
+    pub(crate) snapshots: Semaphore,
+    cluster_id: u64,
+    node_id: u64,
+    /// Member id, once this server has its row among the members.
+    member_id: OnceLock<u64>,
+}
+
+impl Api {
+    pub(crate) fn new(registry: Arc<dyn Registry>, host: Arc<dyn Host>, settings: Settings) -> Self {
+        let status = registry.status();
+        Self {
+            registry,
+            host,
+            settings,
+            counters: Counters::default(),
+            logins: Logins::default(),
+            watchers: Semaphore::new(limits::WATCHERS_MAX),
+            snapshots: Semaphore::new(spine_registry::limits::SNAPSHOTS_SENT_MAX),
+            cluster_id: xxhash_rust::xxh3::xxh3_64(status.cluster_id.as_bytes()).max(1),
+            node_id: status.node_id,
+            member_id: OnceLock::new(),
+        }
+    }
+
+    /// Answers a query of the server itself from its newest state.
+    pub(crate) fn own<Q: Query>(&self, query: &Q) -> Q::Value {
+        let view = self.registry.newest_view(&Context::new(Dialect::Internal));
+        view.ask(query).expect("the server may read everything").value
+    }
+
+    pub(crate) fn store(&self) -> StoreStatusView {
+        self.own(&StoreStatus)
+    }
+
+    pub(crate) fn member_id(&self) -> u64 {
+        if let Some(id) = self.member_id.get() {
+            return *id;
+        }
+        if !self
+            .own(&Members)
+            .iter()
+            .any(|view| view.member.id == self.node_id)
+        {
+            return self.node_id;
+        }
+        *self
+            .member_id
+            .get_or_init(|| self.store().cluster.member_id(self.node_id))
+    }
+
+    /// Random id of a lease or a member: positive as a signed number, too.
+    pub(crate) fn random_id(&self) -> u64 {
+        let id = u64::try_from(self.host.random_bits() >> 65).expect("63 bits are left");
+        id.max(1)
+    }
+}
+
+/// One call of a client.
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub(crate) api: Arc<Api>,
+    pub(crate) cx: Context,
+    /// Token as the client sent it.
+    pub(crate) token: Option<Credential>,
+    pub(crate) method: MethodId,
+    /// True if the client wants an error from a server without a leader.
+    needs_leader: bool,
+}
+
+impl Call {
+    /// Reads the metadata of a call. Its credential is still missing.
+    pub(crate) fn new(
+        api: Arc<Api>,
+        method: MethodId,
+        headers: &HeaderMap,
+        connection: &ClientConnection,
+    ) -> Result<Self> {
+        let version = headers.get("client-api-version");
+        if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
+            return Err(status::invalid("invalid client api version"));
+        }
+        let wish = headers
+            .get("hasleader")
+            .or_else(|| headers.get("grpc-metadata-hasleader"));
+        let needs_leader = wish.is_some_and(|wish| wish == "true");
+        if needs_leader && (api.host.raft().leader.is_none() || !*api.registry.ready().borrow()) {
+            return Err(status::no_leader().into());
+        }
+        let mut cx = Context::new(Dialect::Etcd);
+        cx.peer.clone_from(&connection.address);
+        Ok(Self {
+            api,
+            cx,
+            token: token_of(headers),
+            method,
+            needs_leader,
+        })
+    }
+
+    /// Refuses the call on a server without a vote.
+    pub(crate) fn require_voter(&self) -> Result<()> {
+        if self.api.host.raft().is_learner {
+            return Err(status::unmet("rpc not supported for learner"));
+        }
+        Ok(())
+    }
+
+    /// Refuses the call unless its sender may administer the cluster.
+    pub(crate) fn require_operator(&self) -> Result<()> {
+        Ok(self
+            .newest()
+            .require(Need::unnamed(Access::Write, Resource::Operator))?)
+    }
+
+    /// Refuses the call before costly work for it, unless its credential meets the demand.
+    pub(crate) async fn precheck(&self, demand: &Demand) -> Result<()> {
+        Ok(precheck(&*self.api.registry, &self.cx, demand).await?)
+    }
+
+    /// Lets the call read this server's state without asking the leader, if `is_serializable`.
+    pub(crate) fn serializable(mut self, is_serializable: bool) -> Self {
+        if is_serializable {
+            self.cx.consistency = Consistency::Stale;
+        }
+        self
+    }
+
+    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome> {
+        Ok(self.api.registry.propose(&self.cx, command).await?.result?)
+    }
+
+    /// View with the call's consistency.
+    pub(crate) async fn consistent_view(&self) -> Result<View> {
+        Ok(self.api.registry.consistent_view(&self.cx).await?)
+    }
+
+    /// View of what this server has applied.
+    pub(crate) fn newest(&self) -> View {
+        self.api.registry.newest_view(&self.cx)
+    }
+
+    /// Answers a query, on another thread if that takes long. Returns the revision of the store as well.
+    pub(crate) async fn read<Q: Query + 'static>(&self, query: Q) -> Result<(Q::Value, Revision)> {
+        let view = self.consistent_view().await?;
+        let revision = view.revision();
+        let answer = if view.is_large(&query) {
+            let asking = tokio::task::spawn_blocking(move || view.ask(&query));
+            asking.await.map_err(|_| Error::ShuttingDown)?
+        } else {
+            view.ask(&query)
+        };
+        Ok((answer?.value, revision))
+    }
+
+    /// Waits for a condition that wakes no waiter, for as long as a call may take.
+    pub(crate) async fn poll_until(&self, holds: impl Fn(&Api) -> bool) -> Result<()> {
+        let polling = async {
+            while !holds(&self.api) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let polled = tokio::time::timeout(spine_registry::limits::REQUEST_DEADLINE_MAX, polling).await;
+        Ok(polled.map_err(|_| Error::Deadline("waiting for the effect of the request".into()))?)
+    }
+
+    /// Waits until a stream must end, and returns its error.
+    pub(crate) async fn interrupted(&self) -> CallError {
+        tokio::select! {
+            () = self.api.registry.stopping() => Error::ShuttingDown.into(),
+            () = self.api.registry.cut_off(), if self.needs_leader => Error::NoLeader.into(),
+        }
+    }
+
+    /// Header with the newest revision of this server.
+    pub(crate) fn header(&self) -> Option<ResponseHeader> {
+        self.header_at(self.newest().revision())
+    }
+
+    #[expect(
+        clippy::unnecessary_wraps,
+        reason = "every message has the field in this form"
+    )]
+    pub(crate) fn header_at(&self, revision: Revision) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.api.cluster_id,
+            member_id: self.api.member_id(),
+            revision: revision.0.cast_signed(),
+            raft_term: self.api.host.raft().term,
+        })
+    }
+}

@@ -1,0 +1,176 @@
+//! The service `KV`: reads, writes, transactions and compaction.
+
+use prost::Message;
+use spine_core::{
+    Command, Guard, Outcome, Put, Repeat,
+    etcd::{KeyOp, KeyPut, LeaseChoice, NestedTxn, TxnResult},
+    kv::{RangeRead, Selection, SortOrder},
+    limits::VALUE_BYTES_MAX,
+};
+use spine_etcd_proto::etcdserverpb::{self as pb, response_op::Response};
+use spine_registry::Error;
+use tonic::Status;
+
+use crate::{
+    call::Call,
+    decode, encode,
+    messages::{self, Outbox, Responses},
+    status::Result,
+};
+
+/// Size of the rows from which on a piece of a range takes no further one.
+const PIECE_BYTES: usize = 512 << 10;
+/// Approximate size of a row besides its key and value.
+const ROW_BYTES: usize = 32;
+
+/// Response to a range in pieces. Protobuf merges them if they follow each other.
+#[derive(Clone)]
+pub(crate) struct RangePieces {
+    selection: Selection,
+    /// Header, until the last piece has taken it.
+    header: Option<pb::ResponseHeader>,
+}
+
+impl RangePieces {
+    pub(crate) async fn read(call: Call, is_local: bool, read: RangeRead) -> Result<Self> {
+        if !is_local {
+            call.require_voter()?;
+        }
+        let call = call.serializable(is_local);
+        let (selection, revision) = call.read(read).await?;
+        Ok(Self {
+            selection: selection?,
+            header: call.header_at(revision),
+        })
+    }
+}
+
+impl Iterator for RangePieces {
+    type Item = pb::RangeResponse;
+
+    fn next(&mut self) -> Option<pb::RangeResponse> {
+        self.header?;
+        let (mut piece, mut bytes) = (pb::RangeResponse::default(), 0);
+        self.selection.take_rows(|key, row| {
+            piece.kvs.push(encode::key_value(key, row));
+            bytes += ROW_BYTES + key.len() + row.value.len();
+            bytes < PIECE_BYTES
+        });
+        if self.selection.remaining() == 0 {
+            piece.header = self.header.take();
+            (piece.more, piece.count) = (self.selection.more, self.selection.count.cast_signed());
+        }
+        Some(piece)
+    }
+}
+
+/// Answers with one message. A long one is never in memory as a whole: its rows are read once for the length and once to
+/// be sent.
+pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Responses> {
+    let is_local = decode::is_local(&request, || call.newest().revision());
+    let mut pieces = RangePieces::read(call, is_local, decode::range(request)?).await?;
+    let first = pieces.next().expect("there is a piece with the header");
+    if first.header.is_some() {
+        return Responses::one(&first);
+    }
+    let mut length = first.encoded_len();
+    for piece in pieces.clone() {
+        length += piece.encoded_len();
+        tokio::task::yield_now().await;
+    }
+    let prefix = messages::prefix(length)?;
+    Ok(Responses::written(move |mut out| async move {
+        out.send_piece_in_time(prefix.into()).await?;
+        for piece in std::iter::once(first).chain(pieces) {
+            out.send_piece_in_time(piece.encode_to_vec()).await?;
+        }
+        Ok(())
+    }))
+}
+
+pub(crate) async fn range_stream(call: Call, request: pb::RangeRequest, mut out: Outbox) -> Result<()> {
+    let is_local = decode::is_local(&request, || call.newest().revision());
+    let read = decode::range(request)?;
+    if read.order != SortOrder::default() {
+        return Err(Status::unimplemented("RangeStream does not support custom sort orders").into());
+    }
+    if read.has_filters() {
+        return Err(Status::unimplemented("RangeStream does not support revision filters").into());
+    }
+    for piece in RangePieces::read(call, is_local, read).await? {
+        let range_response = Some(piece);
+        out.send_in_time(&pb::RangeStreamResponse { range_response })
+            .await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
+    let plain = match decode::put(request)? {
+        KeyPut {
+            key,
+            value: Some(value),
+            lease: LeaseChoice::Set(lease),
+            returns_previous: false,
+        } if value.len() <= VALUE_BYTES_MAX => Put {
+            key,
+            value,
+            flags: 0,
+            lease,
+            guard: Guard::Always,
+            repeat: Repeat::Write,
+        },
+        put => match execute_one(&call, KeyOp::Put(put)).await? {
+            Response::ResponsePut(response) => return Ok(response),
+            other => unreachable!("a put has no result {other:?}"),
+        },
+    };
+    match call.propose(Command::Put(plain)).await? {
+        Outcome::Put { revision, .. } => Ok(pb::PutResponse {
+            header: call.header_at(revision),
+            prev_kv: None,
+        }),
+        other => Err(Error::unexpected(&other).into()),
+    }
+}
+
+pub(crate) async fn delete(call: Call, request: pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse> {
+    match execute_one(&call, KeyOp::Delete(decode::delete(request)?)).await? {
+        Response::ResponseDeleteRange(response) => Ok(response),
+        other => unreachable!("a deletion has no result {other:?}"),
+    }
+}
+
+pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
+    let is_local = decode::has_only_local_reads(&request, || call.newest().revision());
+    let call = call.serializable(is_local);
+    let result = execute(&call, decode::txn(request)?).await?;
+    Ok(encode::txn(call.header_at(result.revision), &result))
+}
+
+pub(crate) async fn compact(call: Call, request: pb::CompactionRequest) -> Result<pb::CompactionResponse> {
+    let revision = decode::revision(request.revision).unwrap_or_default();
+    call.propose(Command::Compact(revision)).await?;
+    if request.physical {
+        call.poll_until(|api| api.store().is_swept).await?;
+    }
+    Ok(pb::CompactionResponse {
+        header: call.header(),
+    })
+}
+
+pub(crate) async fn execute(call: &Call, txn: NestedTxn) -> Result<TxnResult> {
+    if txn.is_read_only() {
+        return Ok(call.read(txn).await?.0?);
+    }
+    match call.propose(Command::NestedTxn(txn)).await? {
+        Outcome::NestedTxn(result) => Ok(result),
+        other => Err(Error::unexpected(&other).into()),
+    }
+}
+
+async fn execute_one(call: &Call, op: KeyOp) -> Result<Response> {
+    let result = execute(call, op.into()).await?.results.pop();
+    let (revision, result) = result.expect("a transaction without conditions executes its operation");
+    Ok(encode::op(call.header_at(revision), &result))
+}

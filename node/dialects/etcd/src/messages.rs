@@ -1,0 +1,266 @@
+//! Messages of a call in both directions, in the framing of gRPC: a flag, the length, the content.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures::{FutureExt, Stream, StreamExt, stream::BoxStream};
+use prost::Message;
+use spine_core::etcd::EtcdRejection;
+use spine_registry::limits::UNCHECKED_BYTES_MAX;
+use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use tonic::Status;
+
+use crate::{
+    call::Call,
+    limits,
+    status::{CallError, Result},
+};
+
+const PREFIX_BYTES: usize = 5;
+/// Size from which on collected messages are sent.
+const SEND_FROM_BYTES: usize = 64 << 10;
+
+/// Prefix of a message with this length.
+pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX_BYTES]> {
+    let too_long =
+        |_| Status::resource_exhausted("the response exceeds 2 GiB: read it in pages or as a stream");
+    let [a, b, c, d] = i32::try_from(length).map_err(too_long)?.to_be_bytes();
+    Ok([0, a, b, c, d])
+}
+
+fn append(message: &impl Message, fields: &[&[u8]], to: &mut Vec<u8>) -> Result<()> {
+    let length = message.encoded_len() + fields.iter().map(|field| field.len()).sum::<usize>();
+    let prefix = prefix(length)?;
+    to.reserve(PREFIX_BYTES + length);
+    to.extend_from_slice(&prefix);
+    message.encode(to).expect("a vector grows");
+    for field in fields {
+        to.extend_from_slice(field);
+    }
+    Ok(())
+}
+
+/// Splits a stream of bytes into messages.
+pub(crate) struct Deframer<S> {
+    source: S,
+    buffer: BytesMut,
+    bytes_max: usize,
+}
+
+impl<S> Deframer<S> {
+    pub(crate) fn new(source: S, bytes_max: usize) -> Self {
+        let buffer = BytesMut::new();
+        Self {
+            source,
+            buffer,
+            bytes_max,
+        }
+    }
+
+    fn complete_message(&mut self) -> Result<Option<Bytes>> {
+        let Some(&[flag, ref length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
+            return Ok(None);
+        };
+        let length = u32::from_be_bytes(*length) as usize;
+        if flag != 0 {
+            return Err(Status::unimplemented("compressed messages are not supported").into());
+        }
+        if length > self.bytes_max {
+            let text = format!(
+                "grpc: received message larger than max ({length} vs. {})",
+                self.bytes_max
+            );
+            return Err(Status::resource_exhausted(text).into());
+        }
+        if self.buffer.len() < PREFIX_BYTES + length {
+            return Ok(None);
+        }
+        self.buffer.advance(PREFIX_BYTES);
+        Ok(Some(self.buffer.split_to(length).freeze()))
+    }
+}
+
+impl<S: Stream<Item = Result<Bytes>> + Unpin> Stream for Deframer<S> {
+    type Item = Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(message) = self.complete_message()? {
+                return Poll::Ready(Some(Ok(message)));
+            }
+            match ready!(self.source.poll_next_unpin(cx)?) {
+                Some(bytes) => self.buffer.extend_from_slice(&bytes),
+                None if self.buffer.is_empty() => return Poll::Ready(None),
+                None => {
+                    return Poll::Ready(Some(Err(
+                        Status::internal("the stream ends within a message").into()
+                    )));
+                }
+            }
+        }
+    }
+}
+
+/// Encoded requests of a call.
+pub(crate) struct Requests {
+    messages: BoxStream<'static, Result<Bytes>>,
+    /// Converts the only request of a call to protobuf, if it has another encoding.
+    convert: Option<Box<dyn FnOnce(Bytes) -> Result<Bytes> + Send>>,
+}
+
+impl Requests {
+    pub(crate) fn new(messages: BoxStream<'static, Result<Bytes>>) -> Self {
+        let convert = None;
+        Self { messages, convert }
+    }
+
+    /// The only request of a call, in another encoding.
+    pub(crate) fn converted(
+        message: impl Future<Output = Result<Bytes>> + Send + 'static,
+        convert: impl FnOnce(Bytes) -> Result<Bytes> + Send + 'static,
+    ) -> Self {
+        Self {
+            messages: message.into_stream().boxed(),
+            convert: Some(Box::new(convert)),
+        }
+    }
+
+    /// Next request, or `None` after the last one. Dropping the future loses nothing.
+    pub(crate) async fn next<T: Message + Default>(&mut self) -> Result<Option<T>> {
+        self.messages.next().await.transpose()?.map(decode).transpose()
+    }
+
+    /// The only request of a call. A large one isn't decoded for a sender who may do nothing.
+    pub(crate) async fn only<T: Message + Default>(mut self, call: &Call) -> Result<T> {
+        let reading = async {
+            let request = self.messages.next().await.transpose()?;
+            // Without its end read, the stream would be reset after the response.
+            match (request, self.messages.next().await) {
+                (Some(request), None) => Ok(request),
+                _ => Err(CallError(Status::internal("the call needs exactly one request"))),
+            }
+        };
+        let late = |_| Status::deadline_exceeded("the request did not arrive in time");
+        let request = timeout(limits::REQUEST_TIME_MAX, reading).await.map_err(late)??;
+        if request.len() > UNCHECKED_BYTES_MAX {
+            Box::pin(call.precheck(&call.method.demand())).await?;
+        }
+        match self.convert {
+            Some(convert) => decode(convert(request)?),
+            None => decode(request),
+        }
+    }
+}
+
+fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {
+    if bytes.len() > limits::REQUEST_BYTES_MAX {
+        return Err(EtcdRejection::RequestTooLarge.into());
+    }
+    let malformed = |error| Status::internal(format!("grpc: error unmarshalling request: {error}"));
+    Ok(T::decode(bytes).map_err(malformed)?)
+}
+
+/// Framed responses of a call, in pieces of any size.
+pub(crate) enum Responses {
+    /// All bytes, until they are taken.
+    Complete(Option<Bytes>),
+    /// Bytes that a task writes. The task ends when this is dropped.
+    Written(mpsc::Receiver<Bytes>, JoinHandle<Result<()>>),
+}
+
+impl Responses {
+    pub(crate) fn one(message: &impl Message) -> Result<Self> {
+        let mut bytes = Vec::new();
+        append(message, &[], &mut bytes)?;
+        Ok(Self::Complete(Some(bytes.into())))
+    }
+
+    /// Starts a task that writes the responses.
+    pub(crate) fn written<F>(write: impl FnOnce(Outbox) -> F) -> Self
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let (sender, pieces) = mpsc::channel(1);
+        let collected = Vec::new();
+        Self::Written(pieces, tokio::spawn(write(Outbox { sender, collected })))
+    }
+}
+
+impl Stream for Responses {
+    type Item = Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let (pieces, task) = match &mut *self {
+            Self::Complete(bytes) => return Poll::Ready(bytes.take().map(Ok)),
+            Self::Written(pieces, task) => (pieces, task),
+        };
+        if let Some(piece) = ready!(pieces.poll_recv(cx)) {
+            return Poll::Ready(Some(Ok(piece)));
+        }
+        let ended =
+            ready!(task.poll_unpin(cx)).unwrap_or_else(|_| Err(spine_registry::Error::ShuttingDown.into()));
+        *self = Self::Complete(None);
+        Poll::Ready(ended.err().map(Err))
+    }
+}
+
+impl Drop for Responses {
+    fn drop(&mut self) {
+        if let Self::Written(_, task) = self {
+            task.abort();
+        }
+    }
+}
+
+/// Writing end of a call's responses. It collects small messages, and waits while the client doesn't read.
+pub(crate) struct Outbox {
+    sender: mpsc::Sender<Bytes>,
+    collected: Vec<u8>,
+}
+
+impl Outbox {
+    /// Adds a message. It may stay here until the next [`flush`](Self::flush).
+    pub(crate) async fn push(&mut self, message: &impl Message) -> Result<()> {
+        self.push_with(message, &[]).await
+    }
+
+    /// Adds a message with further fields that are encoded already.
+    pub(crate) async fn push_with(&mut self, message: &impl Message, fields: &[&[u8]]) -> Result<()> {
+        append(message, fields, &mut self.collected)?;
+        if self.collected.len() >= SEND_FROM_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn flush(&mut self) -> Result<()> {
+        if !self.collected.is_empty() {
+            let sent = self.sender.send(std::mem::take(&mut self.collected).into()).await;
+            sent.map_err(|_| Status::cancelled("the client is gone"))?;
+        }
+        Ok(())
+    }
+
+    /// Sends a message of a response that keeps old data in memory.
+    pub(crate) async fn send_in_time(&mut self, message: &impl Message) -> Result<()> {
+        let mut bytes = Vec::new();
+        append(message, &[], &mut bytes)?;
+        self.send_piece_in_time(bytes).await
+    }
+
+    /// Sends a piece of such a message.
+    pub(crate) async fn send_piece_in_time(&mut self, piece: Vec<u8>) -> Result<()> {
+        debug_assert!(self.collected.is_empty(), "such a response has no other messages");
+        self.collected = piece;
+        let late = |_| Status::deadline_exceeded("the client has stopped reading the response");
+        timeout(limits::READ_PAUSE_MAX, self.flush())
+            .await
+            .map_err(late)??;
+        // The next piece takes a while to encode.
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+}

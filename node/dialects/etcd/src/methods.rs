@@ -1,0 +1,277 @@
+//! Table of all methods, and the steps that each call takes.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, future::BoxFuture};
+use http::HeaderMap;
+use spine_registry::access::Demand;
+use tonic::Code;
+
+use crate::{
+    ClientConnection, auth,
+    call::{Api, Call},
+    cluster, election, kv, lease, maintenance,
+    messages::{Requests, Responses},
+    probes,
+    status::Result,
+    watch,
+};
+
+/// Method of a service.
+pub(crate) struct Method {
+    /// Path in gRPC: `/SERVICE/METHOD`.
+    pub(crate) path: &'static str,
+    /// Paths in the gateway, behind `/v3/`.
+    pub(crate) gateway: &'static [&'static str],
+    pub(crate) shape: Shape,
+    served: Served,
+    handle: Handler,
+}
+
+type Handler = fn(Call, Requests) -> BoxFuture<'static, Result<Responses>>;
+
+/// Numbers of messages in a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shape {
+    Unary,
+    ServerStream,
+    Bidirectional,
+}
+
+/// Servers that serve a method.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Served {
+    Voters,
+    /// Voters and learners.
+    Learners,
+    /// Voters and learners, which ignore the call's credential.
+    Anonymous,
+}
+
+/// Shape and handler for each kind of function:
+/// - `unary` returns a message, and `encoded` returns [`Responses`] with one message;
+/// - `stream` writes to an outbox until it is [interrupted](Call::interrupted), and `lasting` chooses its own end;
+/// - `duplex` is a `stream` that reads the requests itself.
+macro_rules! handler {
+    (unary $handle:path) => {
+        (Shape::Unary, |call, requests: Requests| {
+            Box::pin(async {
+                let request = requests.only(&call).await?;
+                Responses::one(&$handle(call, request).await?)
+            })
+        })
+    };
+    (encoded $handle:path) => {
+        (Shape::Unary, |call, requests: Requests| {
+            Box::pin(async {
+                let request = requests.only(&call).await?;
+                $handle(call, request).await
+            })
+        })
+    };
+    (lasting $handle:path) => {
+        (Shape::ServerStream, |call, requests: Requests| {
+            Box::pin(async {
+                let request = requests.only(&call).await?;
+                Ok(Responses::written(|out| $handle(call, request, out)))
+            })
+        })
+    };
+    (stream $handle:path) => {
+        (Shape::ServerStream, |call: Call, requests: Requests| {
+            Box::pin(async {
+                let request = requests.only(&call).await?;
+                Ok(Responses::written(|out| {
+                    interruptible(call.clone(), $handle(call, request, out))
+                }))
+            })
+        })
+    };
+    (duplex $handle:path) => {
+        (Shape::Bidirectional, |call: Call, requests| {
+            Box::pin(async {
+                Ok(Responses::written(|out| {
+                    interruptible(call.clone(), $handle(call, requests, out))
+                }))
+            })
+        })
+    };
+}
+
+macro_rules! methods {
+    ($($path:literal $kind:ident $handle:path, $served:ident, $gateway:expr;)*) => {
+        &[$({
+            let (shape, handle): (Shape, Handler) = handler!($kind $handle);
+            Method { path: $path, gateway: &$gateway, shape, served: Served::$served, handle }
+        }),*]
+    };
+}
+
+/// All methods, the frequent ones first.
+pub(crate) static METHODS: &[Method] = methods! {
+    "/etcdserverpb.KV/Range" encoded kv::range, Learners, ["kv/range"];
+    "/etcdserverpb.KV/Put" unary kv::put, Voters, ["kv/put"];
+    "/etcdserverpb.KV/Txn" unary kv::txn, Voters, ["kv/txn"];
+    "/etcdserverpb.KV/DeleteRange" unary kv::delete, Voters, ["kv/deleterange"];
+    "/etcdserverpb.KV/RangeStream" stream kv::range_stream, Learners, [];
+    "/etcdserverpb.KV/Compact" unary kv::compact, Voters, ["kv/compaction"];
+    "/etcdserverpb.Watch/Watch" duplex watch::watch, Voters, ["watch"];
+    "/etcdserverpb.Lease/LeaseGrant" unary lease::grant, Voters, ["lease/grant"];
+    "/etcdserverpb.Lease/LeaseRevoke" unary lease::revoke, Voters, ["lease/revoke", "kv/lease/revoke"];
+    "/etcdserverpb.Lease/LeaseKeepAlive" duplex lease::keep_alive, Voters, ["lease/keepalive"];
+    "/etcdserverpb.Lease/LeaseTimeToLive" unary lease::time_to_live, Voters, ["lease/timetolive", "kv/lease/timetolive"];
+    "/etcdserverpb.Lease/LeaseLeases" unary lease::list, Voters, ["lease/leases", "kv/lease/leases"];
+    "/etcdserverpb.Cluster/MemberAdd" unary cluster::add, Voters, ["cluster/member/add"];
+    "/etcdserverpb.Cluster/MemberRemove" unary cluster::remove, Voters, ["cluster/member/remove"];
+    "/etcdserverpb.Cluster/MemberUpdate" unary cluster::update, Voters, ["cluster/member/update"];
+    "/etcdserverpb.Cluster/MemberList" unary cluster::list, Voters, ["cluster/member/list"];
+    "/etcdserverpb.Cluster/MemberPromote" unary cluster::promote, Voters, ["cluster/member/promote"];
+    "/etcdserverpb.Maintenance/Alarm" unary maintenance::alarm, Voters, ["maintenance/alarm"];
+    "/etcdserverpb.Maintenance/Status" unary maintenance::status, Learners, ["maintenance/status"];
+    "/etcdserverpb.Maintenance/Defragment" unary maintenance::defragment, Voters, ["maintenance/defragment"];
+    "/etcdserverpb.Maintenance/Hash" unary maintenance::hash, Voters, ["maintenance/hash"];
+    "/etcdserverpb.Maintenance/HashKV" unary maintenance::hash_kv, Voters, ["maintenance/hashkv"];
+    "/etcdserverpb.Maintenance/Snapshot" stream maintenance::snapshot, Learners, ["maintenance/snapshot"];
+    "/etcdserverpb.Maintenance/MoveLeader" unary cluster::move_leader, Voters, ["maintenance/transfer-leadership"];
+    "/etcdserverpb.Maintenance/Downgrade" unary maintenance::downgrade, Voters, ["maintenance/downgrade"];
+    "/etcdserverpb.Auth/AuthEnable" unary auth::enable, Voters, ["auth/enable"];
+    "/etcdserverpb.Auth/AuthDisable" unary auth::disable, Voters, ["auth/disable"];
+    "/etcdserverpb.Auth/AuthStatus" unary auth::status, Voters, ["auth/status"];
+    "/etcdserverpb.Auth/Authenticate" unary auth::authenticate, Anonymous, ["auth/authenticate"];
+    "/etcdserverpb.Auth/UserAdd" unary auth::users::add, Voters, ["auth/user/add"];
+    "/etcdserverpb.Auth/UserGet" unary auth::users::get, Voters, ["auth/user/get"];
+    "/etcdserverpb.Auth/UserList" unary auth::users::list, Voters, ["auth/user/list"];
+    "/etcdserverpb.Auth/UserDelete" unary auth::users::delete, Voters, ["auth/user/delete"];
+    "/etcdserverpb.Auth/UserChangePassword" unary auth::users::change_password, Voters, ["auth/user/changepw"];
+    "/etcdserverpb.Auth/UserGrantRole" unary auth::users::grant, Voters, ["auth/user/grant"];
+    "/etcdserverpb.Auth/UserRevokeRole" unary auth::users::revoke, Voters, ["auth/user/revoke"];
+    "/etcdserverpb.Auth/RoleAdd" unary auth::roles::add, Voters, ["auth/role/add"];
+    "/etcdserverpb.Auth/RoleGet" unary auth::roles::get, Voters, ["auth/role/get"];
+    "/etcdserverpb.Auth/RoleList" unary auth::roles::list, Voters, ["auth/role/list"];
+    "/etcdserverpb.Auth/RoleDelete" unary auth::roles::delete, Voters, ["auth/role/delete"];
+    "/etcdserverpb.Auth/RoleGrantPermission" unary auth::roles::grant, Voters, ["auth/role/grant"];
+    "/etcdserverpb.Auth/RoleRevokePermission" unary auth::roles::revoke, Voters, ["auth/role/revoke"];
+    "/v3lockpb.Lock/Lock" unary election::lock, Voters, ["lock/lock"];
+    "/v3lockpb.Lock/Unlock" unary election::unlock, Voters, ["lock/unlock"];
+    "/v3electionpb.Election/Campaign" unary election::campaign, Voters, ["election/campaign"];
+    "/v3electionpb.Election/Proclaim" unary election::proclaim, Voters, ["election/proclaim"];
+    "/v3electionpb.Election/Leader" unary election::leader, Voters, ["election/leader"];
+    "/v3electionpb.Election/Observe" stream election::observe, Voters, ["election/observe"];
+    "/v3electionpb.Election/Resign" unary election::resign, Voters, ["election/resign"];
+    "/grpc.health.v1.Health/Check" unary probes::check, Anonymous, [];
+    "/grpc.health.v1.Health/Watch" lasting probes::watch, Anonymous, [];
+};
+
+async fn interruptible(call: Call, writing: impl Future<Output = Result<()>>) -> Result<()> {
+    tokio::select! {
+        biased;
+        written = writing => written,
+        error = call.interrupted() => Err(error),
+    }
+}
+
+/// Position of a method in [`METHODS`].
+#[derive(Clone, Copy)]
+pub(crate) struct MethodId(pub(crate) usize);
+
+impl MethodId {
+    pub(crate) fn find(is_wanted: impl Fn(&Method) -> bool) -> Option<Self> {
+        METHODS.iter().position(is_wanted).map(Self)
+    }
+
+    pub(crate) fn method(self) -> &'static Method {
+        &METHODS[self.0]
+    }
+
+    /// Least that the sender of a large request must be allowed.
+    pub(crate) fn demand(self) -> Demand {
+        match self.method().names() {
+            (_, "Range" | "RangeStream" | "Txn" | "Leader" | "Observe") => Demand::AnyAccess,
+            _ => Demand::AnyWrite,
+        }
+    }
+
+    /// Executes a call up to the beginning of its responses.
+    pub(crate) async fn call(
+        self,
+        api: Arc<Api>,
+        headers: &HeaderMap,
+        connection: &ClientConnection,
+        requests: Requests,
+    ) -> Result<CountedResponses> {
+        api.counters.started(self);
+        let mut counted = CountedResponses {
+            responses: Responses::Complete(None),
+            api: api.clone(),
+            method: self,
+            code: Code::Cancelled,
+        };
+        let Method {
+            served,
+            handle,
+            shape,
+            ..
+        } = self.method();
+        let responses = async {
+            let mut call = Call::new(api, self, headers, connection)?;
+            if *served == Served::Voters {
+                call.require_voter()?;
+            }
+            if *served != Served::Anonymous {
+                match auth::identify(&call, headers, connection).await {
+                    Ok(credential) => call.cx.credential = credential,
+                    // The stream begins all the same, and its first request is refused.
+                    Err(_) if *shape == Shape::Bidirectional => call.cx.credential = auth::token_of(headers),
+                    Err(error) => return Err(error),
+                }
+            }
+            handle(call, requests).await
+        };
+        counted.responses = responses
+            .await
+            .inspect_err(|error| counted.code = error.0.code())?;
+        Ok(counted)
+    }
+}
+
+impl Method {
+    /// Names of the service and of the method.
+    pub(crate) fn names(&self) -> (&'static str, &'static str) {
+        self.path[1..].split_once('/').expect("each path has two parts")
+    }
+}
+
+/// Responses of a call, which counts as handled when they are dropped.
+pub(crate) struct CountedResponses {
+    responses: Responses,
+    api: Arc<Api>,
+    method: MethodId,
+    code: Code,
+}
+
+impl Stream for CountedResponses {
+    type Item = Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = ready!(self.responses.poll_next_unpin(cx));
+        match &next {
+            Some(Ok(bytes)) => {
+                self.api.counters.sent_bytes.inc_by(bytes.len() as u64);
+            }
+            Some(Err(error)) => self.code = error.0.code(),
+            None => self.code = Code::Ok,
+        }
+        Poll::Ready(next)
+    }
+}
+
+impl Drop for CountedResponses {
+    fn drop(&mut self) {
+        self.api.counters.handled(self.method, self.code);
+    }
+}

@@ -1,0 +1,219 @@
+//! Administration: snapshots, diagnosis, and the state of upgrades.
+//!
+//! The state is an immutable value, so sending it blocks nothing. But it keeps overwritten data in memory, so
+//! the number of simultaneous snapshots is limited, and a client that stops reading is disconnected.
+
+use std::{pin::Pin, sync::Arc};
+
+use futures::{Stream, channel::mpsc};
+use spine_core::{
+    StateSnapshot, WholeState,
+    access::{Access, Need, Resource},
+};
+use spine_proto::v1::{self, admin_server::Admin, save_snapshot_response::Part};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
+use tonic::{Request, Response, Status};
+
+use super::{Api, Host, consistency, status};
+use crate::limits;
+use spine_registry::{
+    read::Read,
+    registry::{AdminCommand, AdminOutcome, Context, Error, Registry},
+    upgrade::UpgradeStatus,
+};
+
+/// Number of encoded parts that wait for the connection.
+const PARTS_AHEAD: usize = 4;
+
+type Parts = mpsc::Sender<Result<v1::SaveSnapshotResponse, Status>>;
+
+/// gRPC service `spine.v1.Admin`.
+#[derive(Clone)]
+pub(super) struct Administration {
+    api: Api,
+    permits: Arc<Semaphore>,
+}
+
+impl Administration {
+    pub(super) fn new(api: Api) -> Self {
+        Self {
+            api,
+            permits: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)),
+        }
+    }
+
+    /// Server process that contains the registry.
+    fn host(&self) -> Result<&dyn Host, Error> {
+        let none = || Error::Unsupported("this registry is embedded in another program".into());
+        self.api.settings.host.as_deref().ok_or_else(none)
+    }
+
+    /// Checks that the sender may read data of the server itself.
+    fn check_operator<T>(&self, request: Request<T>) -> Result<(), Error> {
+        let (cx, _) = self.api.open(request);
+        let view = self.api.registry.newest_view(&cx);
+        view.require(Need::unnamed(Access::Read, Resource::Operator))
+    }
+
+    async fn begin(&self, cx: &Context) -> Result<(SnapshotSender, v1::SnapshotStart), Error> {
+        let view = self.api.registry.consistent_view(cx).await?;
+        let state = view.ask(&WholeState)?.value;
+        // Taken after the rights are checked, so that no stranger holds one.
+        let permit = self.permits.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| Error::Overloaded {
+            what: "snapshots in progress".into(),
+            limit: limits::SNAPSHOTS_SENT_MAX as u64,
+        })?;
+        let header = state.header();
+        let node = self.api.registry.status();
+        let start = v1::SnapshotStart {
+            state: header.encode().into(),
+            cluster_id: node.cluster_id.to_string(),
+            server: node.name.to_string(),
+            version: self.api.settings.version.to_string(),
+            index: header.index.0,
+            revision: header.revision.0,
+            time_ms: header.time.0,
+            state_bytes: state.bytes(),
+        };
+        let sender = SnapshotSender {
+            state,
+            registry: self.api.registry.clone(),
+            cx: cx.clone(),
+            _permit: permit,
+        };
+        Ok((sender, start))
+    }
+}
+
+#[tonic::async_trait]
+impl Admin for Administration {
+    type SaveSnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::SaveSnapshotResponse, Status>> + Send>>;
+
+    async fn save_snapshot(
+        &self,
+        request: Request<v1::SaveSnapshotRequest>,
+    ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
+        let (mut cx, request) = self.api.open(request);
+        cx.consistency = consistency(request.consistency);
+        let (sender, start) = self.begin(&cx).await?;
+        let (parts, sent) = mpsc::channel(PARTS_AHEAD);
+        // The task ends with the snapshot, with the connection, or after a timeout. Nothing waits for it.
+        tokio::spawn(sender.run(start, parts));
+        Ok(Response::new(Box::pin(sent)))
+    }
+
+    async fn diagnose(
+        &self,
+        request: Request<v1::DiagnoseRequest>,
+    ) -> Result<Response<v1::DiagnoseResponse>, Status> {
+        self.check_operator(request)?;
+        Ok(Response::new(self.host()?.diagnose().await))
+    }
+
+    async fn debug(&self, request: Request<v1::DebugRequest>) -> Result<Response<v1::DebugResponse>, Status> {
+        let (cx, _) = self.api.open(request);
+        let view = self.api.registry.newest_view(&cx);
+        let need = Need::unnamed(Access::Read, Resource::Operator);
+        // The log names tokens and secrets, which the mode `writes` protects.
+        let shows_log = view.allows_protected(&need);
+        view.require(need)?;
+        let mut report = self.host()?.debug().await;
+        if !shows_log {
+            report.log = vec!["The log is left out. It needs a credential that may read `operator`.".into()];
+        }
+        Ok(Response::new(report))
+    }
+
+    async fn upgrade_status(
+        &self,
+        request: Request<v1::UpgradeStatusRequest>,
+    ) -> Result<Response<v1::UpgradeStatusResponse>, Status> {
+        let (cx, _) = self.api.open(request);
+        let status = upgrade(&self.api, &cx, AdminCommand::UpgradeStatus).await?;
+        Ok(Response::new(v1::UpgradeStatusResponse {
+            rules: status.rules,
+            next_rules: status.next_rules,
+            final_in_ms: status
+                .final_in
+                .map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+            held_by: status.held_by.iter().map(ToString::to_string).collect(),
+        }))
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<v1::FinalizeUpgradeRequest>,
+    ) -> Result<Response<v1::FinalizeUpgradeResponse>, Status> {
+        let (cx, _) = self.api.open(request);
+        let status = upgrade(&self.api, &cx, AdminCommand::FinalizeUpgrade).await?;
+        Ok(Response::new(v1::FinalizeUpgradeResponse { rules: status.rules }))
+    }
+}
+
+async fn upgrade(api: &Api, cx: &Context, command: AdminCommand) -> Result<UpgradeStatus, Error> {
+    match api.registry.admin(cx, command).await? {
+        AdminOutcome::Upgrade(status) => Ok(status),
+        other => unreachable!("an upgrade has no outcome {other:?}"),
+    }
+}
+
+/// Snapshot that is being sent.
+struct SnapshotSender {
+    state: StateSnapshot,
+    registry: Arc<dyn Registry>,
+    cx: Context,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl SnapshotSender {
+    async fn run(self, start: v1::SnapshotStart, mut parts: Parts) {
+        let status = match self.send_all(start, &mut parts).await {
+            Ok(()) | Err(SendError::Disconnected) => return,
+            Err(SendError::TimedOut) => status::slow_reader(limits::SNAPSHOT_PAUSE_MAX),
+            Err(SendError::Forbidden(error)) => error.into(),
+        };
+        // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
+        let _ = parts.clone().try_send(Err(status));
+    }
+
+    async fn send_all(&self, start: v1::SnapshotStart, parts: &mut Parts) -> Result<(), SendError> {
+        send(parts, Part::Start(start)).await?;
+        let (mut chunks, mut bytes) = (0, 0);
+        for data in self.state.chunks() {
+            self.registry
+                .newest_view(&self.cx)
+                .ask(&WholeState)
+                .map_err(SendError::Forbidden)?;
+            chunks += 1;
+            bytes += data.len() as u64;
+            let crc32c = crc32c::crc32c(&data);
+            let data = data.into();
+            send(parts, Part::Chunk(v1::SnapshotChunk { data, crc32c })).await?;
+        }
+        send(parts, Part::End(v1::SnapshotEnd { chunks, bytes })).await
+    }
+}
+
+/// Reason for which a snapshot was not sent completely.
+enum SendError {
+    /// The client has disconnected.
+    Disconnected,
+    /// The client has stopped reading.
+    TimedOut,
+    /// The client has lost its right.
+    Forbidden(Error),
+}
+
+async fn send(parts: &mut Parts, part: Part) -> Result<(), SendError> {
+    use futures::SinkExt;
+    let message = v1::SaveSnapshotResponse { part: Some(part) };
+    match timeout(limits::SNAPSHOT_PAUSE_MAX, parts.send(Ok(message))).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err(SendError::Disconnected),
+        Err(_) => Err(SendError::TimedOut),
+    }
+}

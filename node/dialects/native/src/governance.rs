@@ -1,0 +1,212 @@
+//! Settings of the cluster's governance, authorities and revocations.
+
+mod rules;
+mod settings;
+
+use spine_core::{
+    Command, GovernanceChange, GovernanceDone, GovernanceStatus, GovernanceTables, GovernanceUpdate,
+    GrantRevocation, Guard, Index, Outcome, Ttl, WallTime,
+    access::{AccessSettings, Authority, GovernanceRow, Mode},
+};
+use spine_grant::PublicKey;
+use spine_proto::v1::{self, governance_server::Governance};
+use tonic::{Request, Response, Status};
+
+use super::{Api, decode};
+use spine_registry::{
+    read::Read,
+    registry::{Context, Error},
+};
+
+#[tonic::async_trait]
+impl Governance for Api {
+    async fn governance_status(
+        &self,
+        request: Request<v1::GovernanceStatusRequest>,
+    ) -> Result<Response<v1::GovernanceStatusResponse>, Status> {
+        let (cx, _) = self.open(request);
+        let view = self.registry.newest_view(&cx).ask(&GovernanceStatus)?.value;
+        let mode = match view.settings.mode {
+            Mode::Open => v1::GovernanceMode::Open,
+            Mode::Writes => v1::GovernanceMode::Writes,
+            Mode::All => v1::GovernanceMode::All,
+        };
+        Ok(Response::new(v1::GovernanceStatusResponse {
+            mode: mode.into(),
+            dry_run: view.settings.dry_run,
+            bootstrapped: view.bootstrapped.is_some(),
+            revision: view.revision.0,
+            grants_accepted_from_ms: view.settings.grants_accepted_from.0,
+        }))
+    }
+
+    async fn set_governance_mode(
+        &self,
+        request: Request<v1::SetGovernanceModeRequest>,
+    ) -> Result<Response<v1::SetGovernanceModeResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let mode = match v1::GovernanceMode::try_from(request.mode) {
+            Ok(v1::GovernanceMode::Open) => Mode::Open,
+            Ok(v1::GovernanceMode::Writes) => Mode::Writes,
+            Ok(v1::GovernanceMode::All) => Mode::All,
+            Ok(v1::GovernanceMode::Unspecified) | Err(_) => {
+                return decode::invalid("the mode is open, writes or all").map_err(Status::from);
+            }
+        };
+        self.check_protection(mode)?;
+        let set_mode = |settings: &mut AccessSettings| {
+            (settings.mode, settings.dry_run) = (mode, request.dry_run);
+        };
+        self.change_settings(&cx, set_mode).await?;
+        Ok(Response::new(v1::SetGovernanceModeResponse {}))
+    }
+
+    async fn set_authority(
+        &self,
+        request: Request<v1::SetAuthorityRequest>,
+    ) -> Result<Response<v1::SetAuthorityResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let guard = if request.replace {
+            Guard::Always
+        } else {
+            Guard::Absent
+        };
+        let change = GovernanceChange::SetAuthority(authority(request)?);
+        let done = self.govern(&cx, GovernanceUpdate { change, guard }).await?;
+        Ok(Response::new(v1::SetAuthorityResponse {
+            stored: done == GovernanceDone::Stored,
+        }))
+    }
+
+    async fn list_authorities(
+        &self,
+        request: Request<v1::ListAuthoritiesRequest>,
+    ) -> Result<Response<v1::ListAuthoritiesResponse>, Status> {
+        let (cx, _) = self.open(request);
+        let view = self.registry.consistent_view(&cx).await?;
+        let tables = view.ask(&GovernanceTables)?.value;
+        let authorities = tables.authorities().iter().map(|(_, row)| encoded(row));
+        Ok(Response::new(v1::ListAuthoritiesResponse {
+            authorities: authorities.collect(),
+        }))
+    }
+
+    async fn revoke_authority(
+        &self,
+        request: Request<v1::RevokeAuthorityRequest>,
+    ) -> Result<Response<v1::RevokeAuthorityResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let change = GovernanceChange::RevokeAuthority(request.name.into());
+        let done = self.govern(&cx, GovernanceUpdate::always(change)).await?;
+        Ok(Response::new(v1::RevokeAuthorityResponse {
+            found: done == GovernanceDone::Removed { found: true },
+        }))
+    }
+
+    async fn revoke_grants(
+        &self,
+        request: Request<v1::RevokeGrantsRequest>,
+    ) -> Result<Response<v1::RevokeGrantsResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let change = GovernanceChange::RevokeGrants(GrantRevocation {
+            ids: request.ids,
+            expires: request.expires_ms.map(WallTime),
+        });
+        let (index, _) = self.govern_at(&cx, GovernanceUpdate::always(change)).await?;
+        Ok(Response::new(v1::RevokeGrantsResponse { index: index.0 }))
+    }
+
+    async fn explain(
+        &self,
+        request: Request<v1::ExplainRequest>,
+    ) -> Result<Response<v1::ExplainResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let need = rules::need(request)?;
+        let decision = self.registry.consistent_view(&cx).await?.explain(&need);
+        let refusal = decision.reason.row();
+        Ok(Response::new(v1::ExplainResponse {
+            allowed: decision.allowed,
+            code: refusal.map(|row| row.code.to_owned()).unwrap_or_default(),
+            explanation: refusal.map(|row| row.meaning.to_owned()).unwrap_or_default(),
+            rule: decision.rule.map(|rule| rule.to_string()).unwrap_or_default(),
+        }))
+    }
+
+    async fn refuse_grants_before(
+        &self,
+        request: Request<v1::RefuseGrantsBeforeRequest>,
+    ) -> Result<Response<v1::RefuseGrantsBeforeResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let set_time = |settings: &mut AccessSettings| {
+            settings.grants_accepted_from = WallTime(request.issued_ms);
+        };
+        self.change_settings(&cx, set_time).await?;
+        Ok(Response::new(v1::RefuseGrantsBeforeResponse {}))
+    }
+
+    async fn login(&self, request: Request<v1::LoginRequest>) -> Result<Response<v1::LoginResponse>, Status> {
+        let (cx, request) = self.open(request);
+        Ok(Response::new(self.log_in(&cx, request).await?))
+    }
+
+    async fn logout(
+        &self,
+        request: Request<v1::LogoutRequest>,
+    ) -> Result<Response<v1::LogoutResponse>, Status> {
+        let (cx, _) = self.open(request);
+        Ok(Response::new(self.log_out(&cx).await?))
+    }
+}
+
+/// Authority of a request.
+fn authority(request: v1::SetAuthorityRequest) -> Result<Authority, Error> {
+    let mut authority = Authority::default();
+    authority.name = request.name.into();
+    if PublicKey::from_bytes(&request.public_key).is_err() {
+        return decode::invalid("public_key: this is no Ed25519 key");
+    }
+    authority.key = request.public_key;
+    authority.parent = request.parent.map(Into::into);
+    authority.ceiling = rules::rule_set(request.ceiling)?;
+    authority.longest_lifetime = Ttl(request.longest_lifetime_ms);
+    Ok(authority)
+}
+
+fn encoded(row: &GovernanceRow<Authority>) -> v1::Authority {
+    let authority = &row.content;
+    let ceiling = authority.ceiling.rules().iter();
+    v1::Authority {
+        name: authority.name.to_string(),
+        public_key: authority.key.clone(),
+        parent: authority.parent.as_deref().map(str::to_owned),
+        ceiling: ceiling.map(ToString::to_string).collect(),
+        longest_lifetime_ms: authority.longest_lifetime.0,
+        is_revoked: authority.is_revoked,
+    }
+}
+
+impl Api {
+    /// Changes the governance tables.
+    async fn govern(&self, cx: &Context, update: GovernanceUpdate) -> Result<GovernanceDone, Error> {
+        self.govern_at(cx, update).await.map(|(_, done)| done)
+    }
+
+    /// Changes the governance tables. Returns the index of the change as well.
+    async fn govern_at(
+        &self,
+        cx: &Context,
+        update: GovernanceUpdate,
+    ) -> Result<(Index, GovernanceDone), Error> {
+        match self.propose(cx, Command::Governance(Box::new(update))).await? {
+            (index, Outcome::Governance(done)) => Ok((index, done)),
+            (_, other) => Err(Error::unexpected(&other)),
+        }
+    }
+
+    /// Refuses to protect writes while everybody on the network can read the credentials.
+    fn check_protection(&self, mode: Mode) -> Result<(), Error> {
+        let host = self.settings.host.as_deref();
+        let ports = host.map_or_else(Vec::new, super::Host::unprotected_ports);
+        spine_registry::access::check_protection(mode, &ports)
+    }
+}

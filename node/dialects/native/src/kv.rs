@@ -1,0 +1,169 @@
+//! The key/value store.
+
+use spine_core::{
+    Command, CountKeys, Delete, FirstKeysAt, GetKey, KeyRange, ListKeys, ListKeysAt, Outcome, ReadTxn,
+    Revision,
+};
+use spine_proto::v1::{self, kv_server::Kv};
+use tonic::{Request, Response, Status};
+
+use super::{
+    Api, consistency, decode, encode, page,
+    scan::{Pages, Scan},
+    txn,
+};
+use spine_registry::registry::Error;
+
+#[tonic::async_trait]
+impl Kv for Api {
+    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let key = request.key;
+        let (row, header) = if let Some(revision) = request.revision {
+            let query = ListKeysAt {
+                range: KeyRange::one(key.clone()),
+                revision: Revision(revision),
+                limit: None,
+            };
+            let (found, header) = self.ask(&cx, &query).await?;
+            let row = found.map_err(Error::from)?.rows.pop().map(|(_, row)| row);
+            (row, header)
+        } else {
+            self.ask(&cx, &GetKey(key.clone())).await?
+        };
+        Ok(Response::new(v1::GetResponse {
+            header: Some(header),
+            kv: row.map(|row| encode::key_value(key, &row)),
+        }))
+    }
+
+    async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let range = decode::key_range(request.range)?;
+        let page_limit = page::limit(request.limit);
+        // One row more than requested shows where the next page begins.
+        let limit = page_limit + 1;
+        let (rows, revision, header) = if let Some(revision) = request.revision.map(Revision) {
+            let query = FirstKeysAt {
+                range,
+                revision,
+                limit,
+            };
+            let (rows, header) = self.ask(&cx, &query).await?;
+            (rows.map_err(Error::from)?, revision, header)
+        } else {
+            let limit = Some(limit);
+            let (page, header) = self.ask(&cx, &ListKeys { range, limit }).await?;
+            (page.rows, page.revision, header)
+        };
+        let names: Vec<_> = rows.iter().map(|(key, _)| key.clone()).collect();
+        let encoded = rows.into_iter().map(|(key, row)| {
+            let mut kv = encode::key_value(key, &row);
+            if request.keys_only {
+                kv.value.clear();
+            }
+            kv
+        });
+        let (kvs, more) = page::cut(encoded, page_limit);
+        Ok(Response::new(v1::ListResponse {
+            header: Some(header),
+            next: more.then(|| names[kvs.len()].clone()),
+            kvs,
+            revision: revision.0,
+        }))
+    }
+
+    async fn count(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let query = CountKeys(decode::key_range(request.range)?);
+        let (count, header) = self.ask(&cx, &query).await?;
+        Ok(Response::new(v1::CountResponse {
+            header: Some(header),
+            count,
+        }))
+    }
+
+    async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        let command = Command::Put(txn::put(request)?);
+        let (index, outcome) = self.propose(&cx, command).await?;
+        let (outcome, revision) = match outcome {
+            Outcome::Put {
+                revision,
+                written: true,
+            } => (v1::PutOutcome::Written, revision),
+            Outcome::Put {
+                revision,
+                written: false,
+            } => (v1::PutOutcome::Unchanged, revision),
+            Outcome::GuardFailed { revision } => (v1::PutOutcome::GuardFailed, revision),
+            other => return Err(Error::unexpected(&other).into()),
+        };
+        Ok(Response::new(v1::PutResponse {
+            index: index.0,
+            outcome: outcome.into(),
+            revision: revision.0,
+        }))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteRequest>,
+    ) -> Result<Response<v1::DeleteResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        let command = Command::Delete(Delete {
+            range: decode::key_range(request.range)?,
+            guard: decode::guard(request.guard)?,
+        });
+        let (index, outcome) = self.propose(&cx, command).await?;
+        let (deleted, guard_failed, revision) = match outcome {
+            Outcome::Deleted { count, revision } => (count, false, revision),
+            Outcome::GuardFailed { revision } => (0, true, revision),
+            other => return Err(Error::unexpected(&other).into()),
+        };
+        Ok(Response::new(v1::DeleteResponse {
+            index: index.0,
+            deleted,
+            guard_failed,
+            revision: revision.0,
+        }))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<v1::CompactRequest>,
+    ) -> Result<Response<v1::CompactResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let command = Command::Compact(Revision(request.revision));
+        match self.propose(&cx, command).await? {
+            (index, Outcome::Compacted) => Ok(Response::new(v1::CompactResponse { index: index.0 })),
+            (_, other) => Err(Error::unexpected(&other).into()),
+        }
+    }
+
+    type ScanStream = Pages;
+
+    async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<Pages>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let scan = Scan::begin(self, cx, request).await?;
+        Ok(Response::new(scan.pages()))
+    }
+
+    async fn txn(&self, request: Request<v1::TxnRequest>) -> Result<Response<v1::TxnResponse>, Status> {
+        let (mut cx, request) = self.open_numbered(request);
+        cx.consistency = consistency(request.consistency);
+        let txn = txn::decode(request)?;
+        let (index, outcome) = if txn.is_read_only() {
+            let (outcome, header) = self.ask(&cx, &ReadTxn(txn)).await?;
+            (header.applied_index, outcome.map_err(Error::from)?)
+        } else {
+            let (index, outcome) = self.propose(&cx, Command::Txn(txn)).await?;
+            (index.0, outcome)
+        };
+        Ok(Response::new(txn::encode(index, outcome)?))
+    }
+}

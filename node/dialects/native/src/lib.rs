@@ -1,0 +1,266 @@
+//! The native API, `spine.v1` over gRPC. The definitions in `proto/spine/v1` document each call.
+//!
+//! A call has three steps. [`decode`] converts the message to a command or a query, the [`Registry`] or a
+//! [`View`] executes it, and [`encode`] or [`status`] converts the result to a message or an error status. Watches are in
+//! [`watch`], and the standard health service, which reports whether this server is ready, is in
+//! [`readiness`]. [`unread`] handles requests that can't be decoded.
+//!
+//! The crate depends on `spine-registry` and `spine-core`, on `spine-proto` and `spine-grant`, and on nothing
+//! that implements the registry.
+
+mod admin;
+mod audit;
+mod catalog;
+mod decode;
+mod encode;
+mod governance;
+mod health;
+mod kv;
+mod leader;
+mod lease;
+pub mod limits;
+mod lock;
+mod login;
+mod members;
+mod mesh;
+mod mirror;
+mod page;
+mod readiness;
+mod scan;
+mod secrets;
+mod session;
+mod txn;
+mod unread;
+mod watch;
+
+pub use spine_registry::bearer::credential_of;
+use spine_registry::grpc_status as status;
+use std::{fmt::Debug, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use spine_core::{Applied, Command, Dialect, Index, NodeName, Outcome, Query, Ttl};
+use spine_proto::v1;
+use tokio::time::Instant;
+use tonic::{Request, Status, metadata::MetadataMap, service::Routes};
+
+pub use self::status::{client_limit, not_ready, tls_required};
+use spine_registry::{
+    draw::LeaseIdGenerator,
+    mesh::{ConfigDecoder, ca::Leaves},
+    read::Read,
+    registry::{Consistency, Context, Credential, Error, Registry},
+    view::View,
+};
+
+/// Functions of the server process that the native API needs: those that concern the process and its machine,
+/// not the registry.
+#[async_trait]
+pub trait Host: Debug + Send + Sync + 'static {
+    /// Diagnoses the server. Takes a few seconds at most.
+    async fn diagnose(&self) -> v1::DiagnoseResponse;
+
+    /// Collects the data for a bug report. It contains no secrets.
+    async fn debug(&self) -> v1::DebugResponse;
+
+    /// Ports that other machines reach without TLS, unless the configuration says that this is intended. With them, no
+    /// mode but `open` protects anything.
+    fn unprotected_ports(&self) -> Vec<String>;
+}
+
+/// Settings of the native API.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Deadline of a request without `grpc-timeout`.
+    pub deadline: Duration,
+    /// Longest `grpc-timeout` that is respected; a longer one is reduced to it.
+    pub deadline_max: Duration,
+    /// Time to live of a registration that has no checks, relies on heartbeats and sets none itself. `None`:
+    /// it doesn't expire.
+    pub default_service_ttl: Option<Ttl>,
+    /// Version of this release, as reported by `ServerStatus`.
+    pub version: Arc<str>,
+    /// Server process that contains the registry; `None` if the registry is embedded in another program.
+    pub host: Option<Arc<dyn Host>>,
+    /// Decoder of config entries. `None`: they can be read and removed, but not stored.
+    pub config_decoder: Option<ConfigDecoder>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            deadline: limits::REQUEST_DEADLINE,
+            deadline_max: limits::REQUEST_DEADLINE_MAX,
+            default_service_ttl: None,
+            version: env!("CARGO_PKG_VERSION").into(),
+            host: None,
+            config_decoder: None,
+        }
+    }
+}
+
+/// Builds all services of the native API, with the standard health service and reflection.
+pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
+    let api = Api {
+        registry,
+        settings: Arc::new(settings),
+        draw: Arc::default(),
+        leaves: Arc::default(),
+    };
+    let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
+    macro_rules! bounded {
+        ($server:path) => {
+            <$server>::new(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
+        };
+    }
+    let mut single = Routes::builder();
+    single
+        .add_service(bounded!(v1::kv_server::KvServer<Api>))
+        .add_service(bounded!(v1::catalog_server::CatalogServer<Api>))
+        .add_service(bounded!(v1::health_server::HealthServer<Api>))
+        .add_service(bounded!(v1::lease_server::LeaseServer<Api>))
+        .add_service(bounded!(v1::lock_server::LockServer<Api>))
+        .add_service(bounded!(v1::election_server::ElectionServer<Api>))
+        .add_service(bounded!(v1::members_server::MembersServer<Api>))
+        .add_service(bounded!(v1::mesh_server::MeshServer<Api>))
+        .add_service(bounded!(v1::watch_server::WatchServer<Api>))
+        .add_service(bounded!(v1::sessions_server::SessionsServer<Api>))
+        .add_service(bounded!(v1::governance_server::GovernanceServer<Api>))
+        .add_service(bounded!(v1::audit_server::AuditServer<Api>))
+        .add_service(bounded!(v1::secrets_server::SecretsServer<Api>))
+        .add_service(bounded!(v1::mirror_server::MirrorServer<Api>))
+        .add_service(administration.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
+        .add_service(
+            readiness::service(api.clone()).max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX),
+        );
+    // Reflection is the only service whose requests are a stream. Many tools only support its older version.
+    let compiled = "the definitions were compiled with this crate";
+    let newer = reflection().build_v1().expect(compiled);
+    let older = reflection().build_v1alpha().expect(compiled);
+    let routes = unread::guarded(single.routes(), api.registry.clone())
+        .add_service(newer.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
+        .add_service(older.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX));
+    leader::name_leader(routes, api)
+}
+
+/// Reflection service, which describes the API to clients.
+fn reflection() -> tonic_reflection::server::Builder<'static> {
+    tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+}
+
+/// Shared state of all services.
+#[derive(Clone)]
+struct Api {
+    registry: Arc<dyn Registry>,
+    settings: Arc<Settings>,
+    draw: Arc<LeaseIdGenerator>,
+    leaves: Arc<Leaves>,
+}
+
+impl Api {
+    /// Splits a request into its context (caller, deadline) and its message.
+    fn open<T>(&self, request: Request<T>) -> (Context, T) {
+        let peer = request.remote_addr().map(|address| address.to_string().into());
+        let (metadata, _, message) = request.into_parts();
+        let budget = budget(&metadata).map_or(self.settings.deadline, |asked| {
+            leave_time_to_answer(asked.min(self.settings.deadline_max))
+        });
+        let cx = Context {
+            credential: credential(&metadata),
+            peer,
+            deadline: Instant::now() + budget,
+            ..Context::new(Dialect::Native)
+        };
+        (cx, message)
+    }
+
+    /// Splits a request for a single command. Its context also contains the client's request number, if there
+    /// is one.
+    fn open_numbered<T>(&self, request: Request<T>) -> (Context, T) {
+        let number = session::number(request.metadata());
+        let (mut cx, message) = self.open(request);
+        cx.request = number;
+        (cx, message)
+    }
+
+    /// Proposes a command. A rejection is returned as an error.
+    async fn propose(&self, cx: &Context, command: Command) -> Result<(Index, Outcome), Error> {
+        let Applied { index, result } = self.registry.propose(cx, command).await?;
+        Ok((index, result?))
+    }
+
+    /// Runs a query on one up-to-date state.
+    async fn ask<Q: Query>(&self, cx: &Context, query: &Q) -> Result<(Q::Value, v1::ReadHeader), Error> {
+        let view = self.registry.consistent_view(cx).await?;
+        self.ask_view(&view, query)
+    }
+
+    /// Runs a query on a view. The header contains the index after which a watch can continue.
+    fn ask_view<Q: Query>(&self, view: &View, query: &Q) -> Result<(Q::Value, v1::ReadHeader), Error> {
+        let answer = view.ask(query)?;
+        let header = v1::ReadHeader {
+            index: answer.index.0,
+            applied_index: view.index().0,
+            server: self.name().to_string(),
+        };
+        Ok((answer.value, header))
+    }
+
+    /// Name of this server, which is also the name of its node.
+    fn name(&self) -> NodeName {
+        self.registry.status().name
+    }
+}
+
+/// Waits for the next message of a stream. Fails if this server is cut off from its cluster: it would
+/// otherwise report forever that nothing happens.
+async fn unless_cut_off<T>(
+    registry: &dyn Registry,
+    next: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        () = registry.cut_off() => {
+            Err(not_ready("this server has heard of no leader for some time"))
+        }
+        next = next => next,
+    }
+}
+
+fn consistency(wire: i32) -> Consistency {
+    match v1::Consistency::try_from(wire) {
+        Ok(v1::Consistency::Stale) => Consistency::Stale,
+        // Unknown values of later releases are treated as the safe one.
+        Ok(v1::Consistency::Unspecified | v1::Consistency::Linearizable) | Err(_) => {
+            Consistency::Linearizable
+        }
+    }
+}
+
+/// Credential of a call: `authorization: Bearer TOKEN`, or the token alone, as clients of etcd send it.
+fn credential(metadata: &MetadataMap) -> Option<Credential> {
+    credential_of(metadata.as_ref())
+}
+
+/// Reads the client's `grpc-timeout`: up to eight digits and a unit.
+fn budget(metadata: &MetadataMap) -> Option<Duration> {
+    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let count: u64 = (1..=8).contains(&digits.len()).then(|| digits.parse().ok())??;
+    match unit {
+        "H" => Some(Duration::from_secs(count * 3_600)),
+        "M" => Some(Duration::from_secs(count * 60)),
+        "S" => Some(Duration::from_secs(count)),
+        "m" => Some(Duration::from_millis(count)),
+        "u" => Some(Duration::from_micros(count)),
+        "n" => Some(Duration::from_nanos(count)),
+        _ => None,
+    }
+}
+
+/// Shortens a timeout so that the response is sent before the client's deadline. An "outcome unknown" error
+/// is more useful to the client than a broken connection.
+fn leave_time_to_answer(budget: Duration) -> Duration {
+    budget.saturating_sub((budget / 10).min(Duration::from_millis(100)))
+}

@@ -1,0 +1,246 @@
+//! The service mesh: sidecars, config entries and certificates.
+
+use serde_json::{Map, Value};
+use spine_core::{
+    Command, ConfigEntriesOfKind, ConfigEntry, ConfigKind, ConfigUpdate, Guard, Index, InstanceId,
+    InstanceKey, MeshCa, NodeName, OneConfigEntry, Outcome, PlanSidecar, SidecarChanges, SidecarSource,
+    StoredDone, StoredRow, Ttl,
+    mesh::{CaUpdate, Upstream},
+    stored::{ConfigChange, ConfigKey},
+};
+use spine_proto::v1::{self, mesh_server::Mesh};
+use tonic::{Request, Response, Status};
+
+use super::{
+    Api, consistency,
+    decode::{self, Decoded, invalid},
+    page,
+};
+use spine_registry::{
+    compiling,
+    mesh::{self, ca},
+    read::Read,
+    registry::{Consistency, Context, Error},
+};
+
+#[tonic::async_trait]
+impl Mesh for Api {
+    async fn register_sidecar(
+        &self,
+        request: Request<v1::RegisterSidecarRequest>,
+    ) -> Result<Response<v1::RegisterSidecarResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let done = mesh::register_sidecar(&*self.registry, &cx, &plan(request, self.name())?).await?;
+        let (service, proxy) = done
+            .register
+            .service
+            .zip(done.service.proxy)
+            .expect("a sidecar is a service and a proxy");
+        Ok(Response::new(v1::RegisterSidecarResponse {
+            node: done.register.node.to_string(),
+            id: service.id.to_string(),
+            service: proxy.destination.to_string(),
+            address: service.address.to_string(),
+            port: service.port.into(),
+            metrics_port: proxy.metrics_port.into(),
+        }))
+    }
+
+    async fn put_config_entry(
+        &self,
+        request: Request<v1::PutConfigEntryRequest>,
+    ) -> Result<Response<v1::PutConfigEntryResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        let unsupported = || Error::Unsupported("this program stores no config entries".into());
+        let decode = self.settings.config_decoder.ok_or_else(unsupported)?;
+        let entry = compiling::config_entry(&*self.registry, &cx, request.json.into(), decode).await?;
+        let change = ConfigChange::Set(entry?);
+        let (index, stored) = self.change_config(&cx, change, request.expected_index).await?;
+        Ok(Response::new(v1::PutConfigEntryResponse { index, stored }))
+    }
+
+    async fn get_config_entry(
+        &self,
+        request: Request<v1::GetConfigEntryRequest>,
+    ) -> Result<Response<v1::GetConfigEntryResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let key = ConfigKey::new(kind(&request.kind)?, &request.name);
+        let (row, header) = self.ask(&cx, &OneConfigEntry(key)).await?;
+        Ok(Response::new(v1::GetConfigEntryResponse {
+            header: Some(header),
+            entry: row.as_deref().map(entry),
+        }))
+    }
+
+    async fn list_config_entries(
+        &self,
+        request: Request<v1::ListConfigEntriesRequest>,
+    ) -> Result<Response<v1::ListConfigEntriesResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let after = ConfigKey::new(kind(&request.kind)?, &request.after);
+        let (rows, header) = self.ask(&cx, &ConfigEntriesOfKind(after.kind)).await?;
+        let behind = &rows[rows.partition_point(|row| row.content.key() <= after)..];
+        let (entries, more) = page::cut(behind.iter().map(|row| entry(row)), page::limit(request.limit));
+        Ok(Response::new(v1::ListConfigEntriesResponse {
+            header: Some(header),
+            entries,
+            more,
+        }))
+    }
+
+    async fn delete_config_entry(
+        &self,
+        request: Request<v1::DeleteConfigEntryRequest>,
+    ) -> Result<Response<v1::DeleteConfigEntryResponse>, Status> {
+        let (cx, request) = self.open_numbered(request);
+        let change = ConfigChange::Remove(ConfigKey::new(kind(&request.kind)?, &request.name));
+        let (index, deleted) = self.change_config(&cx, change, request.expected_index).await?;
+        Ok(Response::new(v1::DeleteConfigEntryResponse { index, deleted }))
+    }
+
+    async fn get_ca(
+        &self,
+        request: Request<v1::GetCaRequest>,
+    ) -> Result<Response<v1::GetCaResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = consistency(request.consistency);
+        let (found, header) = self.ask(&cx, &MeshCa).await?;
+        let roots = found.roots.iter().map(|view| v1::TrustedRoot {
+            id: view.root.id.to_string(),
+            certificate_pem: view.root.certificate_pem.to_string(),
+            active: view.active,
+            not_after_ms: view.root.not_after.0,
+            trusted_for_ms: found.trusted_for.get(&view.root.id).map(|time| time.0),
+        });
+        let problem = ca::check_signing(&found, self.registry.seal_keys()).err();
+        Ok(Response::new(v1::GetCaResponse {
+            header: Some(header),
+            trust_domain: found.trust_domain().to_owned(),
+            roots: roots.collect(),
+            leaf_ttl_ms: found.leaf_ttl.0,
+            signing_problem: problem.map(|error| error.to_string()).unwrap_or_default(),
+        }))
+    }
+
+    async fn get_leaf(
+        &self,
+        request: Request<v1::GetLeafRequest>,
+    ) -> Result<Response<v1::GetLeafResponse>, Status> {
+        let (mut cx, request) = self.open(request);
+        cx.consistency = Consistency::Stale;
+        let view = self.registry.consistent_view(&cx).await?;
+        let leaf = self.leaves.get(&*self.registry, &view, &request.service)?;
+        Ok(Response::new(v1::GetLeafResponse {
+            chain_pem: leaf.chain_pem.clone(),
+            private_key_pem: leaf.key_pem.clone(),
+            uri: leaf.uri.clone(),
+            not_after_ms: leaf.not_after.0,
+            renew_at_ms: leaf.term.renew_at.0,
+        }))
+    }
+
+    async fn rotate_ca(
+        &self,
+        request: Request<v1::RotateCaRequest>,
+    ) -> Result<Response<v1::RotateCaResponse>, Status> {
+        let (cx, _) = self.open(request);
+        let (Index(index), id) = ca::rotate(&*self.registry, &cx).await?;
+        Ok(Response::new(v1::RotateCaResponse {
+            index,
+            root_id: id.to_string(),
+        }))
+    }
+
+    async fn retire_ca_roots(
+        &self,
+        request: Request<v1::RetireCaRootsRequest>,
+    ) -> Result<Response<v1::RetireCaRootsResponse>, Status> {
+        let (cx, _) = self.open(request);
+        let Index(index) = ca::update(&*self.registry, &cx, CaUpdate::RetireOldRoots).await?;
+        Ok(Response::new(v1::RetireCaRootsResponse { index }))
+    }
+
+    async fn configure_ca(
+        &self,
+        request: Request<v1::ConfigureCaRequest>,
+    ) -> Result<Response<v1::ConfigureCaResponse>, Status> {
+        let (cx, request) = self.open(request);
+        let update = CaUpdate::SetLeafTtl(Ttl(request.leaf_ttl_ms));
+        let Index(index) = ca::update(&*self.registry, &cx, update).await?;
+        Ok(Response::new(v1::ConfigureCaResponse { index }))
+    }
+}
+
+impl Api {
+    /// Changes a config entry. Returns the index of the request, and whether the change was made.
+    async fn change_config(
+        &self,
+        cx: &Context,
+        change: ConfigChange,
+        expected: Option<u64>,
+    ) -> Result<(u64, bool), Error> {
+        let guard = match expected {
+            None => Guard::Always,
+            Some(0) => Guard::Absent,
+            Some(index) => Guard::ModifyIndex(Index(index)),
+        };
+        let command = Command::ConfigEntry(Box::new(ConfigUpdate { change, guard }));
+        let (Index(index), outcome) = self.propose(cx, command).await?;
+        match outcome {
+            Outcome::Stored(StoredDone::Stored | StoredDone::Removed) => Ok((index, true)),
+            Outcome::Stored(StoredDone::Missing | StoredDone::GuardFailed) => Ok((index, false)),
+            Outcome::Stored(StoredDone::Needed(reason)) => {
+                invalid(format!("other config entries need this one: {reason}"))
+            }
+            other => Err(Error::unexpected(&other)),
+        }
+    }
+}
+
+fn plan(wire: v1::RegisterSidecarRequest, own: NodeName) -> Decoded<PlanSidecar> {
+    let (node, scope) = decode::node_and_scope(&wire.node, own)?;
+    let id = InstanceId::parse(&wire.instance_id)?;
+    let changes = SidecarChanges {
+        port: port(wire.port)?,
+        metrics_port: port(wire.metrics_port)?,
+        upstreams: wire.upstreams.into_iter().map(upstream).collect::<Decoded<_>>()?,
+    };
+    Ok(PlanSidecar {
+        instance: InstanceKey { node, id },
+        scope,
+        source: SidecarSource::Itself(changes),
+    })
+}
+
+fn upstream(wire: v1::Upstream) -> Decoded<Upstream> {
+    let mut upstream = Upstream::default();
+    upstream.service = wire.service.into();
+    upstream.port_name = wire.port_name.into();
+    upstream.bind_address = wire.bind_address.into();
+    upstream.bind_port = port(wire.bind_port)?;
+    Ok(upstream)
+}
+
+fn port(wire: u32) -> Decoded<u16> {
+    u16::try_from(wire).or_else(|_| invalid(format!("port {wire} must be at most 65535")))
+}
+
+fn kind(wire: &str) -> Decoded<ConfigKind> {
+    let unknown = || invalid("there is no such kind of config entries; an example is service-defaults");
+    ConfigKind::parse(wire).map_or_else(unknown, Ok)
+}
+
+fn entry(row: &StoredRow<ConfigEntry>) -> v1::ConfigEntry {
+    let (kind, name) = (row.content.kind.as_str(), &*row.content.name);
+    let mut fields: Map<_, _> = serde_json::from_str(&row.content.text).unwrap_or_default();
+    fields.extend([("Kind".into(), kind.into()), ("Name".into(), name.into())]);
+    v1::ConfigEntry {
+        kind: kind.into(),
+        name: name.into(),
+        json: Value::Object(fields).to_string(),
+        create_index: row.create_index.0,
+        modify_index: row.modify_index.0,
+    }
+}

@@ -1,0 +1,169 @@
+//! Watches: a position in the change log, and a set of topics. Between two messages a stream holds the events
+//! of at most one batch.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use futures::{Stream, stream};
+use prost::Message;
+use spine_core::{Event, Index, Interest, Rejection};
+use spine_proto::v1::{self, watch_server::Watch};
+use tonic::{Request, Response, Status};
+
+use super::{Api, decode, encode, status, unless_cut_off};
+use crate::limits;
+use spine_registry::{
+    read::Read,
+    registry::{Context, Error, Registry},
+};
+
+/// Default interval of messages without events.
+const PROGRESS_DEFAULT: Duration = Duration::from_secs(10);
+
+#[tonic::async_trait]
+impl Watch for Api {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchResponse, Status>> + Send>>;
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let (cx, request) = self.open(request);
+        let sender = EventSender::begin(self, cx, request).await?;
+        Ok(Response::new(Box::pin(stream::unfold(
+            Some(sender),
+            next_message,
+        ))))
+    }
+}
+
+/// State of a watch's stream between two messages.
+struct EventSender {
+    registry: Arc<dyn Registry>,
+    cx: Context,
+    interest: Interest,
+    with_before: bool,
+    idle: Duration,
+    /// Index up to which all events were sent.
+    position: Index,
+    /// Events that were fetched and not sent yet, newest first. All of them are after `position`.
+    pending: Vec<Event>,
+    /// Value of `position` once all `pending` events are sent.
+    through: Index,
+    /// Set until the first message is sent, which contains the start index.
+    opening: bool,
+}
+
+async fn next_message(
+    sender: Option<EventSender>,
+) -> Option<(Result<v1::WatchResponse, Status>, Option<EventSender>)> {
+    let mut sender = sender?;
+    let registry = sender.registry.clone();
+    match unless_cut_off(&*registry, sender.next()).await {
+        Ok(message) => Some((Ok(message), Some(sender))),
+        Err(status) => Some((Err(status), None)),
+    }
+}
+
+impl EventSender {
+    async fn begin(api: &Api, cx: Context, request: v1::WatchRequest) -> Result<Self, Status> {
+        let interest = interest(request.topics)?;
+        let idle = match request.progress_interval_ms {
+            0 => PROGRESS_DEFAULT,
+            asked => {
+                Duration::from_millis(asked).clamp(limits::WATCH_PROGRESS_MIN, limits::WATCH_PROGRESS_MAX)
+            }
+        };
+        let position = match request.from_index {
+            Some(index) => resume(api, &cx, Index(index), &request.cluster_id).await?,
+            // The start index includes every write that was acknowledged before the request.
+            None => api.registry.consistent_view(&cx).await?.index(),
+        };
+        Ok(Self {
+            registry: api.registry.clone(),
+            cx,
+            interest,
+            with_before: request.with_before,
+            idle,
+            position,
+            pending: Vec::new(),
+            through: position,
+            opening: true,
+        })
+    }
+
+    /// Waits for the next message. Dropping the future loses nothing.
+    async fn next(&mut self) -> Result<v1::WatchResponse, Status> {
+        if std::mem::take(&mut self.opening) {
+            return Ok(v1::WatchResponse {
+                events: Vec::new(),
+                index: self.position.0,
+                cluster_id: self.registry.status().cluster_id.to_string(),
+            });
+        }
+        if self.pending.is_empty() {
+            let interest = self.interest.clone();
+            let mut cursor = self.registry.events(&self.cx, interest, self.position);
+            let batch = cursor.next(Some(self.idle)).await?;
+            self.through = batch.through;
+            self.pending = batch.events;
+            self.pending.reverse();
+        }
+        Ok(self.message())
+    }
+
+    /// Takes pending events for one message, up to its size limit, but at least one.
+    fn message(&mut self) -> v1::WatchResponse {
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        while let Some(event) = self.pending.last() {
+            let encoded = encode::event(event, self.with_before);
+            bytes += encoded.encoded_len();
+            if bytes > limits::PAGE_BYTES_MAX && !events.is_empty() {
+                break;
+            }
+            events.push(encoded);
+            self.pending.pop();
+        }
+        self.position = match self.pending.last() {
+            None => self.through,
+            // Not all events of the next index are sent yet, so a stream that breaks here must send them
+            // again.
+            Some(next) => Index(next.index.0 - 1).max(self.position),
+        };
+        v1::WatchResponse {
+            events,
+            index: self.position.0,
+            cluster_id: String::new(),
+        }
+    }
+}
+
+fn interest(topics: Vec<v1::Topic>) -> Result<Interest, Error> {
+    if topics.len() > limits::WATCH_TOPICS_MAX {
+        return Err(Rejection::TooMany {
+            what: "topics".into(),
+            limit: limits::WATCH_TOPICS_MAX as u64,
+        }
+        .into());
+    }
+    let interest: Interest = topics.into_iter().map(decode::topic).collect::<Result<_, _>>()?;
+    if interest.is_empty() {
+        return decode::invalid("a watch needs a topic");
+    }
+    Ok(interest)
+}
+
+/// Start index for a client that has received all events up to `position` of the given cluster.
+///
+/// An index is only valid in one history of a cluster. After a restore, for example, the same index stands
+/// for other events, and a stream that continued from it would silently skip changes.
+async fn resume(api: &Api, cx: &Context, position: Index, cluster: &str) -> Result<Index, Status> {
+    let mut view = api.registry.newest_view(cx);
+    if position > view.index() {
+        // This server may only lag behind the one that sent the index.
+        view = api.registry.consistent_view(cx).await?;
+    }
+    let same_cluster = cluster.is_empty() || cluster == &*api.registry.status().cluster_id;
+    if same_cluster && position <= view.index() {
+        Ok(position)
+    } else {
+        Err(status::of_other_history(position, &view))
+    }
+}

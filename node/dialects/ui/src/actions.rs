@@ -1,0 +1,164 @@
+//! Forms that were sent. Each one becomes a request like that of any client, with the credential of the login.
+
+use axum::response::{IntoResponse, Redirect, Response};
+use bytes::Bytes;
+use http::{StatusCode, header};
+use spine_core::{
+    Command, Delete, Deregister, GetKey, Guard, Index, Key, KeyRange, KvRow, Outcome, Put, Rejection, Repeat,
+    Scope, Target,
+    access::{Access, Need, Reason, Resource},
+};
+
+use super::{
+    page::Page,
+    pages::{self, key_forms},
+    path::PagePath,
+    visit::Visit,
+};
+use spine_registry::{AdminCommand, Error};
+
+/// Longest cookie that all browsers store, in bytes.
+const COOKIE_BYTES_MAX: usize = 4_096;
+
+/// Carries out the form of a page. After a change the browser is sent to the page that shows it. Otherwise it gets the form
+/// again, with the reason and with what its user has typed.
+pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
+    let form = || pages::of(visit, None);
+    let page = match &visit.path {
+        PagePath::Login => match check_login(visit) {
+            Ok(cookie) => {
+                return Ok((
+                    [(header::SET_COOKIE, cookie)],
+                    go_to(visit, &page_after_login(visit)),
+                )
+                    .into_response());
+            }
+            Err(reason) => form()?.with_notice(StatusCode::FORBIDDEN, format!("Not logged in: {reason}.")),
+        },
+        PagePath::Logout => {
+            return Ok((
+                [(header::SET_COOKIE, visit.cookie(""))],
+                go_to(visit, &PagePath::Services),
+            )
+                .into_response());
+        }
+        PagePath::AccessCheck => pages::credentials::decision(visit),
+        _ => match change(visit).await {
+            Ok(Some(next)) => return Ok(go_to(visit, &next).into_response()),
+            Ok(None) if matches!(visit.path, PagePath::NewKey(_)) => form()?.with_notice(
+                StatusCode::CONFLICT,
+                "This key exists already. Nothing was changed.",
+            ),
+            Ok(None) => form()?.with_notice(
+                StatusCode::CONFLICT,
+                "Somebody has changed this key meanwhile. Nothing was changed: look at it again.",
+            ),
+            Err(error) => form()?.with_error(&error),
+        },
+    };
+    Ok(Page::respond(&page, visit))
+}
+
+fn go_to(visit: &Visit, page: &PagePath) -> Redirect {
+    Redirect::to(&format!("{}{page}", visit.base()))
+}
+
+/// Returns the cookie for a valid credential, whatever its rights are.
+fn check_login(visit: &Visit) -> Result<String, &'static str> {
+    let credential = visit.field("credential").trim();
+    let reason = visit
+        .view_of(credential)
+        .explain(&Need::unnamed(Access::Read, Resource::Operator))
+        .reason;
+    let cookie = visit.cookie(credential);
+    match reason.row() {
+        _ if credential.is_empty() => Err("enter a token or a grant"),
+        _ if cookie.len() > COOKIE_BYTES_MAX => {
+            Err("browsers don't keep a credential that is this long; use one with fewer rules")
+        }
+        Some(refusal) if !matches!(reason, Reason::Denied | Reason::NoRule) => Err(refusal.meaning),
+        Some(_) | None => Ok(cookie),
+    }
+}
+
+fn page_after_login(visit: &Visit) -> PagePath {
+    let next = PagePath::within_datacenter(&visit.field("next").split('/').collect::<Vec<_>>());
+    next.filter(|next| next.section() != PagePath::Unknown)
+        .unwrap_or(PagePath::Services)
+}
+
+/// Makes the change that a form asks for, and returns the page that shows it. `None` if a key is no longer as the form showed it.
+async fn change(visit: &Visit) -> Result<Option<PagePath>, Error> {
+    let (registry, cx) = (&visit.site.registry, visit.context());
+    let (command, next) = match &visit.path {
+        PagePath::NewKey(_) => {
+            let key = Key::from(visit.field("key").to_owned());
+            (
+                put(visit, &key, key_forms::typed_value(visit, None), None),
+                PagePath::Key(key),
+            )
+        }
+        PagePath::EditKey(key) => {
+            let row = visit.ask(&GetKey(key.clone()))?;
+            let value = key_forms::typed_value(visit, row.as_deref());
+            (put(visit, key, value, row.as_deref()), PagePath::Key(key.clone()))
+        }
+        PagePath::KeyVersion(key, revision) => {
+            let value = key_forms::version(visit, key, *revision)?.value.clone();
+            let row = visit.ask(&GetKey(key.clone()))?;
+            (put(visit, key, value, row.as_deref()), PagePath::Key(key.clone()))
+        }
+        PagePath::DeleteKey(key) => {
+            let delete = Delete {
+                range: KeyRange::one(key.clone()),
+                guard: guard(visit),
+            };
+            (Command::Delete(delete), PagePath::Key(key.clone()))
+        }
+        PagePath::Deregister(_, instance) => {
+            let (node, target) = (instance.node.clone(), Target::Instance(instance.id.clone()));
+            (
+                Command::Deregister(Deregister {
+                    node,
+                    target,
+                    scope: Scope::Node,
+                }),
+                PagePath::Node(instance.node.clone()),
+            )
+        }
+        PagePath::Transfer(server) => {
+            registry
+                .admin(
+                    &cx,
+                    AdminCommand::Transfer {
+                        name: Some(server.as_str().into()),
+                    },
+                )
+                .await?;
+            return Ok(Some(PagePath::Cluster));
+        }
+        _ => return Err(Rejection::Invalid("this page has no form".into()).into()),
+    };
+    let outcome = registry.propose(&cx, command).await?.result?;
+    Ok((!matches!(outcome, Outcome::GuardFailed { .. })).then_some(next))
+}
+
+/// Command that changes the value of a key. Its flags and its lease stay.
+fn put(visit: &Visit, key: &Key, value: Bytes, present: Option<&KvRow>) -> Command {
+    Command::Put(Put {
+        key: key.clone(),
+        value,
+        flags: present.map_or(0, |row| row.flags),
+        lease: present.and_then(|row| row.lease),
+        guard: guard(visit),
+        repeat: Repeat::Skip,
+    })
+}
+
+/// Condition that the key is as the form showed it.
+fn guard(visit: &Visit) -> Guard {
+    match visit.field("index").parse() {
+        Ok(0) | Err(_) => Guard::Absent,
+        Ok(index) => Guard::ModifyIndex(Index(index)),
+    }
+}

@@ -1,0 +1,158 @@
+//! The web page under `/ui/`.
+//!
+//! ```text
+//!  request ──► visit ──► path ──► pages ──► page ──► templates/page.html
+//!                          └────► actions (POST)
+//!  live: tells the script in the browser when to fetch its page again
+//! ```
+//!
+//! A function in [`pages`] turns a view into a [`Page`]: tables, facts and forms, without any markup. One template renders
+//! them all, so text of users is escaped in one place. Every page and form works without the script.
+//!
+//! Pages show the state that this server has applied. So they also work while the cluster has no leader, and then say so.
+//!
+//! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
+
+mod actions;
+pub mod limits;
+mod live;
+mod page;
+mod pages;
+mod path;
+mod visit;
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
+    middleware::{self, Next},
+    response::{IntoResponse, Redirect, Response},
+    routing::get,
+};
+use tokio::sync::Semaphore;
+
+use self::{page::Page, path::PagePath, visit::Visit};
+use spine_registry::Registry;
+
+/// Permits only scripts, styles and connections of this server, and forbids frames around the page.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+     img-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+
+/// Number of pages that are rendered at the same time. A list of a large registry keeps a processor busy for a while.
+const RENDERED_AT_ONCE: usize = 2;
+
+/// Functions of the server process that the page needs.
+pub trait Host: Send + Sync {
+    /// Available and total bytes on the disk with the server's data. It may block.
+    fn disk_space(&self) -> Option<(u64, u64)>;
+}
+
+/// State that all requests share.
+#[derive(Clone)]
+struct Site {
+    registry: Arc<dyn Registry>,
+    host: Option<Arc<dyn Host>>,
+    rendering: Arc<Semaphore>,
+}
+
+/// Builds the routes of the page, which all start with `/ui`.
+pub fn router(registry: Arc<dyn Registry>) -> Router {
+    router_with_host(registry, None)
+}
+
+/// Like [`router`], with data about the server's machine.
+pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>) -> Router {
+    let rendering = Arc::new(Semaphore::new(RENDERED_AT_ONCE));
+    Router::new()
+        .route("/ui", get(|| async { Redirect::permanent("/ui/") }))
+        .route("/ui/", get(show))
+        .route("/ui/events", get(live::events))
+        .route(
+            "/ui/assets/app.js",
+            get(async |headers: HeaderMap| asset(&headers, "text/javascript", include_str!("assets/app.js"))),
+        )
+        .route(
+            "/ui/assets/style.css",
+            get(async |headers: HeaderMap| asset(&headers, "text/css", include_str!("assets/style.css"))),
+        )
+        .route(
+            "/ui/assets/icon.svg",
+            get(async |headers: HeaderMap| asset(&headers, "image/svg+xml", include_str!("assets/icon.svg"))),
+        )
+        .route("/ui/{*page}", get(show).post(submit))
+        .layer(middleware::from_fn(harden))
+        .with_state(Site {
+            registry,
+            host,
+            rendering,
+        })
+}
+
+async fn show(State(site): State<Site>, request: Request) -> Response {
+    let visit = Visit::new(site, &request.into_parts().0);
+    let report = match visit.path {
+        PagePath::Cluster => pages::cluster::report(&visit).await,
+        _ => None,
+    };
+    let permit = visit.site.rendering.clone().acquire_owned().await;
+    let rendering = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        pages::of(&visit, report)
+            .unwrap_or_else(Page::from)
+            .respond(&visit)
+    });
+    rendering
+        .await
+        .unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+async fn submit(State(site): State<Site>, request: Request) -> Response {
+    let (request, body) = request.into_parts();
+    let form = visit::read_form(&request.headers, body).await;
+    let mut visit = Visit::new(site, &request);
+    match form {
+        Ok(fields) => visit.fields = fields,
+        Err(page) => return page.respond(&visit),
+    }
+    actions::run(&visit)
+        .await
+        .unwrap_or_else(|error| Page::from(error).respond(&visit))
+}
+
+/// Response with an embedded file. The browser caches it, but checks for a new version each time, so an
+/// upgrade takes effect at once.
+fn asset(headers: &HeaderMap, media_type: &'static str, text: &'static str) -> Response {
+    let tag = format!(
+        "\"{}-{}\"",
+        env!("CARGO_PKG_VERSION"),
+        spine_core::codec::content_hash(&text)
+    );
+    let known = headers
+        .get(header::IF_NONE_MATCH)
+        .is_some_and(|known| known.as_bytes() == tag.as_bytes());
+    let caching = [
+        (header::ETAG, tag),
+        (header::CACHE_CONTROL, "no-cache".to_owned()),
+    ];
+    if known {
+        return (StatusCode::NOT_MODIFIED, caching).into_response();
+    }
+    let media_type = [(header::CONTENT_TYPE, format!("{media_type}; charset=utf-8"))];
+    (caching, media_type, text).into_response()
+}
+
+async fn harden(request: Request, next: Next) -> Response {
+    let mut response = next.run(request).await;
+    let mut set = |name: HeaderName, value| {
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value))
+    };
+    set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
+    set(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+    // With `no-referrer`, browsers would hide the origin of this page's own forms.
+    set(header::REFERRER_POLICY, "same-origin");
+    response
+}

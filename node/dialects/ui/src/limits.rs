@@ -1,0 +1,13 @@
+//! Limits on what clients can make the web page use. `spine_registry::limits` has those that
+//! several dialects share. A test reaches each of them.
+
+pub(crate) use spine_registry::limits::BODY_TIME_MAX;
+
+use spine_core::limits::VALUE_BYTES_MAX;
+
+/// Rows of a table that the web page shows at once. Links lead to the others.
+pub const UI_ROWS_MAX: usize = 100;
+/// Size of a form of the web page. A browser sends up to six bytes for one byte of a value.
+pub const UI_FORM_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
+/// Bytes of a check's output, or of a value, in a table of the web page. Its own page shows all of it.
+pub const UI_OUTPUT_BYTES_MAX: usize = 300;

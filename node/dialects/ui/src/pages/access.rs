@@ -1,0 +1,172 @@
+//! Page of authorities, grants and tokens. It shows no secrets, because the cluster stores none.
+
+use std::collections::BTreeSet;
+
+use spine_core::{
+    GovernanceStatus, GovernanceTables, NewestAuditRecords, Status, TokenWithLinks, WallTime,
+    access::{CredentialId, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Governance, Mode},
+    audit::AuditRecord,
+};
+
+use super::{PageResult, parts::first_tags};
+use crate::{
+    page::{Page, Piece, cells, code, link, quiet, text},
+    path::PagePath,
+    visit::Visit,
+};
+
+pub(super) fn overview(visit: &Visit) -> PageResult {
+    let mut page = Page::new("Access");
+    let settings = visit.ask(&GovernanceStatus)?.settings;
+    let meaning = match settings.mode {
+        Mode::Open => "everybody who reaches a port may do everything",
+        _ if settings.dry_run => "dry run, in which refusals are only counted and logged",
+        Mode::Writes => "every write needs a credential",
+        Mode::All => "every request needs a credential",
+    };
+    page.paragraph([
+        text(format!("Mode {}: {meaning}.", settings.mode.as_str())),
+        link("Check a right", PagePath::AccessCheck),
+    ]);
+    match visit.ask(&GovernanceTables) {
+        Ok(tables) => {
+            add_authorities(&mut page, visit, &tables);
+            add_grants(
+                &mut page,
+                visit,
+                &tables,
+                visit.ask(&NewestAuditRecords { before: None })?.rows,
+            );
+            add_tokens(&mut page, visit, &tables);
+            Ok(page)
+        }
+        Err(error) => Ok(page.with_error(&error)),
+    }
+}
+
+fn add_authorities(page: &mut Page, visit: &Visit, tables: &Governance) {
+    let authorities: Vec<_> = tables.authorities().iter().map(|(_, row)| &row.content).collect();
+    page.heading("Authorities");
+    let columns = ["State", "Authority", "Below", "Longest grant", "May grant"];
+    page.table(visit, "authorities", columns, &authorities, |authority| {
+        cells![
+            validity(visit, is_revoked(tables, &authority.name), None),
+            text(&authority.name),
+            authority.parent.as_ref().map(text),
+            if authority.longest_lifetime.0 == 0 {
+                quiet("no limit")
+            } else {
+                text(authority.longest_lifetime)
+            },
+            first_tags(authority.ceiling.rules()),
+        ]
+    });
+}
+
+/// Grants are signed offline, so the cluster knows one only once it is used or revoked.
+fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: Vec<AuditRecord>) {
+    let ids = |record: &AuditRecord| -> Vec<_> {
+        let ids = record.author.credentials.iter();
+        ids.filter_map(|id| {
+            if let CredentialId::Grant(id) = id {
+                Some(id.clone())
+            } else {
+                None
+            }
+        })
+        .collect()
+    };
+    let mut seen = BTreeSet::new();
+    records.retain(|record| ids(record).pop().is_some_and(|id| seen.insert(id)));
+    page.heading("Grants in the newest changes");
+    page.table(
+        visit,
+        "grants",
+        ["State", "Subject", "Authority", "Last change", "Expires", "ID"],
+        &records,
+        |record| {
+            let (author, ids) = (&record.author, ids(record));
+            let is_revoked = ids.iter().any(|id| tables.is_revoked(id))
+                || author.authority.iter().any(|name| is_revoked(tables, name));
+            cells![
+                validity(visit, is_revoked, author.expires),
+                text(&author.principal),
+                author.authority.as_ref().map(text),
+                quiet(record.wall),
+                author.expires.map(quiet),
+                ids.last().map(|id| code(hex::encode(id))),
+            ]
+        },
+    );
+    let revocations: Vec<_> = tables.revocations().iter().collect();
+    page.heading("Revoked grants");
+    page.table(
+        visit,
+        "revocations",
+        ["Index", "Kept until", "ID"],
+        &revocations,
+        |(id, row)| {
+            cells![
+                text(row.create_index),
+                row.content.expires.map(quiet),
+                code(hex::encode(id))
+            ]
+        },
+    );
+}
+
+fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
+    let tokens: Vec<_> = tables.tokens().iter().map(|(_, row)| row).collect();
+    page.heading("Tokens");
+    page.table(
+        visit,
+        "tokens",
+        ["State", "Accessor ID", "Description", "Expires", "Rights from"],
+        &tokens,
+        |row| {
+            let (token, links) = (&row.content, &row.content.links);
+            let policies = links.policies.iter().filter_map(|id| match &**id {
+                GLOBAL_MANAGEMENT => Some("global-management".to_owned()),
+                GLOBAL_READ_ONLY => Some("builtin/global-read-only".to_owned()),
+                _ => Some(tables.policies().get(id)?.content.name.to_string()),
+            });
+            let roles = TokenWithLinks::of(tables, row)
+                .roles
+                .into_iter()
+                .map(|role| format!("role {}", role.content.name));
+            let services = links
+                .services
+                .iter()
+                .map(|identity| format!("service {}", identity.service));
+            let nodes = links
+                .nodes
+                .iter()
+                .map(|identity| format!("node {}", identity.node));
+            cells![
+                validity(visit, false, token.expires),
+                code(&token.accessor),
+                text(&token.description),
+                token.expires.map(quiet),
+                first_tags(policies.chain(roles).chain(services).chain(nodes)),
+            ]
+        },
+    );
+}
+
+/// True if an authority is revoked, or one above it.
+fn is_revoked(tables: &Governance, authority: &std::sync::Arc<str>) -> bool {
+    tables
+        .authority_chain(authority)
+        .iter()
+        .any(|row| row.content.is_revoked)
+}
+
+fn validity(visit: &Visit, is_revoked: bool, expires: Option<WallTime>) -> Piece {
+    if is_revoked {
+        Piece::Health(Status::Critical, "revoked".into())
+    } else if expires.is_some_and(|expires| expires <= visit.view.wall()) {
+        Piece::Health(Status::Warning, "expired".into())
+    } else {
+        Piece::Health(Status::Passing, "active".into())
+    }
+}

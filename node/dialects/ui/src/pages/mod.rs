@@ -1,0 +1,50 @@
+//! The pages. Each function reads a view and returns a [`Page`].
+
+mod access;
+pub(super) mod cluster;
+pub(super) mod credentials;
+mod events;
+pub(super) mod key_forms;
+mod keys;
+mod leases;
+mod nodes;
+mod parts;
+mod service;
+mod services;
+
+use http::StatusCode;
+
+use super::{page::Page, path::PagePath, visit::Visit};
+use spine_registry::{Error, registry::ServersReport};
+
+type PageResult = Result<Page, Error>;
+
+/// Page that a visit asks for. `report` is for the page of the cluster.
+pub(super) fn of(visit: &Visit, report: Option<ServersReport>) -> PageResult {
+    match &visit.path {
+        PagePath::Services => services::list(visit),
+        PagePath::Service(name) => service::one(visit, name),
+        PagePath::Instance(service, key) | PagePath::Deregister(service, key) => {
+            service::instance(visit, service, key)
+        }
+        PagePath::Nodes => nodes::list(visit),
+        PagePath::Node(name) => nodes::one(visit, name),
+        PagePath::Folder(prefix) => keys::folder(visit, prefix),
+        PagePath::Key(key) => keys::one(visit, key),
+        PagePath::NewKey(prefix) => Ok(key_forms::create(visit, prefix)),
+        PagePath::EditKey(key) => key_forms::edit(visit, key),
+        PagePath::DeleteKey(key) => key_forms::delete(visit, key),
+        PagePath::KeyVersion(key, revision) => key_forms::restore(visit, key, *revision),
+        PagePath::Leases => leases::list(visit),
+        PagePath::Lease(id) => leases::one(visit, *id),
+        PagePath::Cluster => cluster::overview(visit, &report.unwrap_or_default()),
+        PagePath::Transfer(server) => Ok(cluster::transfer(server)),
+        PagePath::Access => access::overview(visit),
+        PagePath::AccessCheck => Ok(credentials::question(visit)),
+        PagePath::Events => events::list(visit),
+        PagePath::Login => Ok(credentials::login(visit)),
+        PagePath::Logout | PagePath::Unknown => {
+            Ok(Page::problem(StatusCode::NOT_FOUND, "There is no such page."))
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Parts that several pages have: searches, counts by health, and the tables of instances and checks.
+
+use std::{cmp::Reverse, collections::BTreeMap, fmt::Display, sync::Arc};
+
+use http::StatusCode;
+use spine_core::{Check, Endpoint, Key, LeaseId, NodeName, ServiceName, Status};
+
+use crate::{
+    limits,
+    page::{Field, Form, Input, Line, Page, Piece, cells, code, health, link, quiet, tag, text, wrapped},
+    path::PagePath,
+    visit::Visit,
+};
+
+/// Statuses, the worst first.
+const STATUSES: [Status; 3] = [Status::Critical, Status::Warning, Status::Passing];
+/// Tags that one line of a list shows.
+const TAGS_SHOWN: usize = 4;
+/// Words of a search that count.
+const WORDS_MAX: usize = 8;
+
+/// Words that a row must contain, in any case, and the status that it must have.
+pub(super) struct Search {
+    words: Vec<String>,
+    status: Option<Status>,
+}
+
+impl Search {
+    /// Reads the search of a visit, and adds its form to the page.
+    pub(super) fn on(page: &mut Page, visit: &Visit, label: &'static str) -> Self {
+        let field = Field::new("q", label, Input::Typed("search"), visit.field("q"));
+        page.search = Some(Form {
+            fields: vec![field],
+            button: "Search",
+        });
+        Self {
+            words: visit
+                .field("q")
+                .split_whitespace()
+                .take(WORDS_MAX)
+                .map(str::to_lowercase)
+                .collect(),
+            status: Status::parse(visit.field("state")),
+        }
+    }
+
+    /// The same, with a choice of the status.
+    pub(super) fn with_status(page: &mut Page, visit: &Visit, label: &'static str) -> Self {
+        let search = Self::on(page, visit, label);
+        let choice = Input::Choice(["any"].into_iter().chain(STATUSES.map(Status::as_str)).collect());
+        if let Some(form) = &mut page.search {
+            form.fields
+                .push(Field::new("state", "State", choice, visit.field("state")));
+        }
+        search
+    }
+
+    /// True if each word is in one of the texts.
+    pub(super) fn finds<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
+        if self.words.is_empty() {
+            return true;
+        }
+        let all = texts.into_iter().collect::<Vec<_>>().join(" ").to_lowercase();
+        self.words.iter().all(|word| all.contains(word))
+    }
+
+    pub(super) fn allows(&self, status: Status) -> bool {
+        self.status.is_none_or(|wanted| wanted == status)
+    }
+}
+
+/// Numbers of rows by status.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Tally([usize; 3]);
+
+impl Tally {
+    pub(super) fn of(statuses: impl IntoIterator<Item = Status>) -> Self {
+        let mut tally = Self::default();
+        statuses.into_iter().for_each(|status| tally.add(status));
+        tally
+    }
+
+    pub(super) fn add(&mut self, status: Status) {
+        self.0[status as usize] += 1;
+    }
+
+    /// Health of a service: critical if no instance can be called, passing if all pass.
+    pub(super) fn status(self) -> Status {
+        match STATUSES.map(|status| self.0[status as usize]) {
+            [0, 0, _] => Status::Passing,
+            [_, 0, 0] => Status::Critical,
+            _ => Status::Warning,
+        }
+    }
+
+    /// Counts that aren't zero, the worst first.
+    pub(super) fn pieces(self) -> impl Iterator<Item = Piece> {
+        STATUSES.into_iter().filter_map(move |status| {
+            let count = self.0[status as usize];
+            (count > 0).then(|| Piece::Health(status, format!("{count} {}", status.as_str())))
+        })
+    }
+}
+
+/// Adds a table of instances, the least healthy first.
+pub(super) fn instances(page: &mut Page, visit: &Visit, mut endpoints: Vec<&Endpoint>) {
+    endpoints.sort_by_key(|endpoint| Reverse(endpoint.status()));
+    let is_of_node = matches!(visit.path, PagePath::Node(_));
+    let columns = [
+        "State",
+        "Instance",
+        if is_of_node { "Service" } else { "Node" },
+        "Address",
+        "Version",
+        "Weight",
+        "Tags",
+    ];
+    page.heading("Instances");
+    page.table(visit, "instances", columns, &endpoints, |endpoint| {
+        let service = &endpoint.instance.service;
+        cells![
+            [
+                health(endpoint.status()),
+                quiet(if endpoint.held { "held" } else { "" })
+            ],
+            instance_link(endpoint),
+            if is_of_node {
+                service_link(&service.name)
+            } else {
+                node_link(&endpoint.node.name)
+            },
+            code(address(endpoint.address(), service.port)),
+            version(endpoint).map(text),
+            text(endpoint.weight()),
+            first_tags(&service.tags),
+        ]
+    });
+}
+
+/// Adds a table of checks, the failing ones first. Only the page of an instance has long texts completely.
+pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>>) {
+    checks.sort_by_cached_key(|check| (Reverse(check.status), check.key()));
+    checks.dedup_by_key(|check| check.key());
+    let is_complete = matches!(visit.path, PagePath::Instance(..));
+    let shown = |text: &str| {
+        if is_complete {
+            wrapped(text)
+        } else {
+            wrapped(excerpt(text.trim()))
+        }
+    };
+    page.heading("Checks");
+    page.table(
+        visit,
+        "checks",
+        ["State", "Check", "Instance", "Node", "Kind", "Notes", "Output"],
+        &checks,
+        |check| {
+            let definition = &check.definition;
+            cells![
+                health(check.status),
+                text(if definition.name.is_empty() {
+                    definition.id.as_str()
+                } else {
+                    &definition.name
+                }),
+                definition.service.as_ref().map_or_else(|| quiet("all"), text),
+                text(&check.node),
+                quiet(definition.kind.as_str()),
+                shown(&definition.notes),
+                shown(&check.output),
+            ]
+        },
+    );
+}
+
+/// Page for something that doesn't exist, or that the visitor may not see.
+pub(super) fn missing(page: Page, what: &str) -> Page {
+    page.with_notice(
+        StatusCode::NOT_FOUND,
+        format!("There is no such {what}, or you may not read it."),
+    )
+}
+
+/// Page with a link to the one above it.
+pub(super) fn below(label: &str, above: &PagePath, title: impl Display) -> Page {
+    Page {
+        trail: vec![link(label, above)],
+        ..Page::new(title)
+    }
+}
+
+/// First items as tags, and the number of the others.
+pub(super) fn first_tags<T: Display>(all: impl IntoIterator<Item = T>) -> Line {
+    let mut all = all.into_iter();
+    let mut tags: Vec<_> = all
+        .by_ref()
+        .take(TAGS_SHOWN)
+        .map(|item| tag(excerpt(&item.to_string())))
+        .collect();
+    tags.extend(
+        Some(all.count())
+            .filter(|more| *more > 0)
+            .map(|more| quiet(format!("+{more}"))),
+    );
+    tags.into()
+}
+
+/// Names with their values, as `NAME=VALUE`.
+pub(super) fn pairs(map: &BTreeMap<Arc<str>, Arc<str>>) -> impl Iterator<Item = String> {
+    map.iter().map(|(name, value)| format!("{name}={value}"))
+}
+
+/// Beginning of a long text.
+pub(super) fn excerpt(text: &str) -> String {
+    let end = text.floor_char_boundary(limits::UI_OUTPUT_BYTES_MAX);
+    format!("{}{}", &text[..end], if end < text.len() { "…" } else { "" })
+}
+
+/// Key as text. Bytes that aren't printable are escaped.
+pub(super) fn readable(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        Ok(_) | Err(_) => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// Number of bytes in the greatest unit that leaves at least two digits.
+pub(super) fn size(bytes: u64) -> String {
+    let mut units = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    let (shift, unit) = units.find(|(shift, _)| bytes >> shift >= 10).unwrap_or((0, "B"));
+    format!("{} {unit}", bytes >> shift)
+}
+
+pub(super) fn address(host: &str, port: u16) -> String {
+    match port {
+        0 => host.to_owned(),
+        _ if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
+        _ => format!("{host}:{port}"),
+    }
+}
+
+pub(super) fn version(endpoint: &Endpoint) -> Option<&Arc<str>> {
+    endpoint.instance.service.meta.get("version")
+}
+
+pub(super) fn service_link(name: &ServiceName) -> Piece {
+    link(name, PagePath::Service(name.clone()))
+}
+
+pub(super) fn instance_link(Endpoint { instance, .. }: &Endpoint) -> Piece {
+    link(
+        &instance.service.id,
+        PagePath::Instance(instance.service.name.clone(), instance.key()),
+    )
+}
+
+pub(super) fn node_link(name: &NodeName) -> Piece {
+    link(name, PagePath::Node(name.clone()))
+}
+
+pub(super) fn key_link(key: &Key) -> Piece {
+    link(readable(key), PagePath::Key(key.clone()))
+}
+
+pub(super) fn lease_link(id: LeaseId) -> Piece {
+    link(uuid::Uuid::from_u128(id.0), PagePath::Lease(id))
+}

@@ -1,0 +1,167 @@
+//! Request of a browser: its page, its fields, and the view that its credential allows.
+//!
+//! The credential comes from the login form and stays in a cookie, which scripts can't read. It is never taken from a URL.
+
+use std::collections::BTreeMap;
+
+use axum::body::{Body, to_bytes};
+use http::{HeaderMap, StatusCode, header, request::Parts};
+use spine_core::{Dialect, Query};
+use tokio::time::timeout;
+use url::form_urlencoded;
+
+use super::{
+    Site,
+    page::Page,
+    path::{self, PagePath},
+};
+use crate::limits;
+use spine_registry::{
+    Consistency, Context, Error, NodeStatus, Read, View, client_address, registry::Credential,
+};
+
+/// Parameters of a URL, or fields of a form.
+pub(super) type Fields = BTreeMap<String, String>;
+
+/// Request of a browser.
+pub(super) struct Visit {
+    pub(super) site: Site,
+    pub(super) status: NodeStatus,
+    pub(super) path: PagePath,
+    pub(super) fields: Fields,
+    pub(super) view: View,
+    /// True if the form was sent from a page with TLS.
+    is_secure: bool,
+}
+
+impl Visit {
+    pub(super) fn new(site: Site, request: &Parts) -> Self {
+        let status = site.registry.status();
+        let cx = Context {
+            credential: credential(&request.headers, &status),
+            peer: client_address::of(&request.extensions),
+            consistency: Consistency::Stale,
+            ..Context::new(Dialect::Native)
+        };
+        Self {
+            path: PagePath::parse(request.uri.path(), &status.datacenter),
+            fields: parse_fields(request.uri.query().unwrap_or_default().as_bytes()),
+            view: site.registry.newest_view(&cx),
+            is_secure: text(&request.headers, "origin").is_some_and(|origin| origin.starts_with("https:")),
+            status,
+            site,
+        }
+    }
+
+    pub(super) fn ask<Q: Query>(&self, query: &Q) -> Result<Q::Value, Error> {
+        Ok(self.view.ask(query)?.value)
+    }
+
+    /// Value of a field. Empty if it is missing.
+    pub(super) fn field(&self, name: &str) -> &str {
+        self.fields.get(name).map_or("", String::as_str)
+    }
+
+    /// Address of this page behind [`base`](Self::base), with another value of one parameter.
+    pub(super) fn with_field(&self, name: &str, value: impl std::fmt::Display) -> String {
+        let mut fields = self.fields.clone();
+        fields.insert(name.to_owned(), value.to_string());
+        format!(
+            "{}?{}",
+            self.path,
+            form_urlencoded::Serializer::new(String::new())
+                .extend_pairs(fields)
+                .finish()
+        )
+    }
+
+    /// Beginning of the addresses of all pages.
+    pub(super) fn base(&self) -> String {
+        format!("/ui/{}/", path::encode(&*self.status.datacenter))
+    }
+
+    /// Context for a request that needs the leader.
+    pub(super) fn context(&self) -> Context {
+        Context {
+            consistency: Consistency::Linearizable,
+            ..self.view.context().with_default_deadline()
+        }
+    }
+
+    /// View of the holder of another credential. An empty one is none.
+    pub(super) fn view_of(&self, credential: &str) -> View {
+        let credential = (!credential.is_empty()).then(|| Credential(credential.into()));
+        self.site.registry.newest_view(&Context {
+            credential,
+            ..self.context()
+        })
+    }
+
+    /// Value of `Set-Cookie` that stores a credential until the browser ends, or removes it if it is empty.
+    pub(super) fn cookie(&self, credential: &str) -> String {
+        let secure = if self.is_secure { "; Secure" } else { "" };
+        let age = if credential.is_empty() { "; Max-Age=0" } else { "" };
+        format!(
+            "{}={}; Path=/ui; HttpOnly; SameSite=Strict{secure}{age}",
+            cookie_name(&self.status),
+            path::encode(credential)
+        )
+    }
+}
+
+/// Browsers share cookies between the ports of a host, so each cluster has a name of its own.
+fn cookie_name(status: &NodeStatus) -> String {
+    format!("spine-{}", status.cluster_id)
+}
+
+fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
+    let name = cookie_name(status);
+    let cookies = String::from_utf8_lossy(headers.get(header::COOKIE)?.as_bytes());
+    let value = cookies
+        .split(';')
+        .find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))?;
+    Some(Credential(String::from_utf8(path::decode(value)).ok()?.into()))
+}
+
+/// Reads the fields of a form.
+///
+/// # Errors
+/// The page for a form that another site has sent, or that is too large.
+pub(super) async fn read_form(headers: &HeaderMap, body: Body) -> Result<Fields, Box<Page>> {
+    if is_from_other_site(headers) {
+        return Err(Page::problem(
+            StatusCode::FORBIDDEN,
+            "Another site has sent this form. Nothing was changed.",
+        )
+        .into());
+    }
+    let Ok(Ok(body)) = timeout(limits::BODY_TIME_MAX, to_bytes(body, limits::UI_FORM_BYTES_MAX)).await else {
+        let text = "The form is too large, or didn't arrive in time. A value has at most 512 KiB. Nothing was changed.";
+        return Err(Page::problem(StatusCode::PAYLOAD_TOO_LARGE, text).into());
+    };
+    Ok(parse_fields(&body))
+}
+
+/// Any site can make a browser send a form here. The browser then says so in one of two headers.
+fn is_from_other_site(headers: &HeaderMap) -> bool {
+    match (text(headers, "sec-fetch-site"), text(headers, "origin")) {
+        (Some(site), _) => site != "same-origin",
+        (None, Some(origin)) => origin
+            .split_once("://")
+            .is_none_or(|(_, host)| Some(host) != text(headers, "host")),
+        (None, None) => false,
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+fn parse_fields(encoded: &[u8]) -> Fields {
+    /// No page has more.
+    const FIELDS_MAX: usize = 16;
+    form_urlencoded::parse(encoded)
+        .into_owned()
+        .take(FIELDS_MAX)
+        .collect()
+}

@@ -1,0 +1,182 @@
+//! Listeners of a gateway.
+//!
+//! Invariant: what can't be built as it is configured is closed. Such a route answers 503, and such a listener is left out.
+
+mod guards;
+mod mount;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use spine_registry::gateway::{Gateway, GatewayListener, GatewayRoute, JwtProvider};
+
+use self::{guards::Guards, mount::Mount};
+use super::{
+    common::{duration, file},
+    listener, route, tls,
+    upstream::Upstream,
+};
+use crate::{
+    envoy::{
+        DirectResponseAction, Filter, FilterChain, HttpConnectionManager, PathWithEscapedSlashesAction,
+        Route, RouteConfiguration,
+    },
+    resource::{Name, Snapshot},
+};
+
+/// Prefix of a gateway's metrics.
+const GATEWAY: &str = "gateway";
+/// Time in which a caller must send the headers of a request.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Gateway with everything that its entry refers to.
+pub(crate) struct GatewayConfig<'a> {
+    pub entry: &'a Gateway,
+    pub address: IpAddr,
+    /// Services that it may call, by name and port name.
+    pub upstreams: BTreeMap<(&'a str, &'a str), Arc<Upstream>>,
+    pub providers: BTreeMap<&'a str, JwtProvider>,
+}
+
+impl GatewayConfig<'_> {
+    pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
+        for listener in &self.entry.listeners {
+            if let Err(problem) = self.add_listener(listener, snapshot) {
+                snapshot.warn(format!("port {} is closed: {problem}", listener.port));
+            }
+        }
+    }
+
+    fn add_listener(&self, config: &GatewayListener, snapshot: &mut Snapshot) -> Result<(), String> {
+        let tls = config.tls.as_ref().unwrap_or(&self.entry.tls);
+        for fields in [&self.entry.other, &config.other, &tls.other] {
+            fields.check_unset()?;
+        }
+        if tls.enabled && tls.cert_file.is_empty() {
+            return Err("TLS without CertFile and KeyFile is not supported".into());
+        }
+        let name = format!("@gateway-{}", config.port);
+        let ((filter, clusters), protocols) = match &config.services[..] {
+            [route] if config.is_tcp() => {
+                let cluster = self.destination(route)?.main_cluster();
+                (
+                    (listener::tcp(GATEWAY, cluster), [cluster.into()].into()),
+                    &[][..],
+                )
+            }
+            routes => (self.http(&name, routes, snapshot), &["h2", "http/1.1"][..]),
+        };
+        let mut chain = FilterChain {
+            filters: vec![filter],
+            ..Default::default()
+        };
+        if !tls.cert_file.is_empty() {
+            // Envoy reads the files of a secret again when they are replaced.
+            snapshot.add(tls::certificate(&name, file(&tls.cert_file), file(&tls.key_file)));
+            chain.transport_socket = Some(tls::from_outside(&name, protocols));
+        }
+        snapshot.add(listener::resource(
+            (self.address, config.port).into(),
+            vec![chain],
+            clusters,
+        ));
+        Ok(())
+    }
+
+    /// Adds the routes of a listener. Returns its filter, and the clusters that this names.
+    fn http(&self, name: &str, routes: &[GatewayRoute], snapshot: &mut Snapshot) -> (Filter, BTreeSet<Name>) {
+        let mut routes = Vec::from_iter(routes);
+        routes.sort_by_key(|route| Reverse(route.path().len()));
+        let (mut guards, mut hosts) = (Guards::default(), BTreeMap::<_, Vec<Route>>::new());
+        for route in routes {
+            let built = self
+                .routes(route, &mut guards, snapshot)
+                .unwrap_or_else(|problem| {
+                    snapshot.warn(format!(
+                        "the route {}/ to {} answers 503: {problem}",
+                        route.path(),
+                        route.name
+                    ));
+                    unavailable(route.path())
+                });
+            for host in route.hosts() {
+                hosts.entry(host).or_default().extend_from_slice(&built);
+            }
+        }
+        // A replaced listener keeps its filters while it drains. It must not get routes that rely on other filters.
+        let name = format!("{name}-{}", guards.version());
+        let hosts = hosts
+            .into_iter()
+            .map(|(host, routes)| route::virtual_host(&host, routes));
+        snapshot.add(route::resource(&RouteConfiguration {
+            internal_only_headers: guards::IDENTITY_HEADERS.map(String::from).into(),
+            ..route::outbound(&name, hosts.collect())
+        }));
+        let (filters, clusters) = guards.finish();
+        let manager = HttpConnectionManager {
+            use_remote_address: Some(true),
+            strip_any_host_port: Some(true),
+            request_headers_timeout: Some(duration(HEADERS_TIMEOUT)),
+            // Otherwise a path such as `/public/../admin` would pass the checks of another route.
+            normalize_path: Some(true),
+            merge_slashes: true,
+            path_with_escaped_slashes_action: PathWithEscapedSlashesAction::RejectRequest.into(),
+            ..listener::http(GATEWAY, &name, filters)
+        };
+        (listener::filter("http", &manager), clusters)
+    }
+
+    /// Routes of the called service, below the path of the gateway's route and behind its guards.
+    fn routes(
+        &self,
+        route: &GatewayRoute,
+        guards: &mut Guards,
+        snapshot: &mut Snapshot,
+    ) -> Result<Vec<Route>, String> {
+        let mount = Mount {
+            outer: route.path(),
+            inner: route.rewritten_path(),
+        };
+        let own = &self.destination(route)?.routes;
+        mount.check(own)?;
+        let enabled = guards.add(route, self, snapshot)?;
+        let mounted = own.iter().flat_map(|route| mount.apply(route));
+        Ok(mounted
+            .map(|route| Route {
+                typed_per_filter_config: enabled.clone(),
+                ..route
+            })
+            .collect())
+    }
+
+    fn destination<'s>(&'s self, route: &'s GatewayRoute) -> Result<&'s Upstream, String> {
+        route.other.check_unset()?;
+        self.upstream(&route.name, &route.port_name)
+    }
+
+    fn upstream<'s>(&'s self, service: &'s str, port: &'s str) -> Result<&'s Upstream, String> {
+        let upstream = self.upstreams.get(&(service, port));
+        upstream
+            .map(Arc::as_ref)
+            .ok_or_else(|| format!("{service} can't be called"))
+    }
+}
+
+/// Routes that keep the requests for a path from the routes of shorter paths.
+fn unavailable(path: &str) -> Vec<Route> {
+    let route = Route {
+        r#match: Some(route::any_request()),
+        direct_response: Some(DirectResponseAction { status: 503 }),
+        ..Default::default()
+    };
+    Mount {
+        outer: path,
+        inner: path,
+    }
+    .apply(&route)
+}

@@ -1,0 +1,160 @@
+//! TLS: mutual between proxies, and with the outside at gateways.
+
+use std::sync::Arc;
+
+use spine_core::mesh::spiffe_id;
+use spine_registry::mesh::ca::Leaf;
+
+use super::common::{escaped, exact, file, inline, same_stream};
+use crate::{
+    envoy::{
+        CertificateValidationContext, CombinedCertificateValidationContext, CommonTlsContext, DataSource,
+        DownstreamTlsContext, Packed, SanType, SdsSecretConfig, Secret, SubjectAltNameMatcher,
+        TlsCertificate, TransportSocket, UpstreamTlsContext,
+    },
+    resource::{Resource, Version},
+};
+
+/// Secret with the proxy's own certificate and key.
+const LEAF: &str = "leaf";
+/// Secret with the roots that the proxy trusts.
+const ROOTS: &str = "roots";
+/// Domain of the server names (SNI) by which a caller chooses a named port.
+pub(super) const PORT_DOMAIN: &str = "port.spine";
+
+/// Part that the identities of all services have in common.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct TrustDomain {
+    pub name: Arc<str>,
+    pub datacenter: Arc<str>,
+}
+
+impl TrustDomain {
+    /// URI in the certificates of a service.
+    pub(super) fn id_of(&self, service: &str) -> String {
+        spiffe_id(&self.name, &self.datacenter, service)
+    }
+}
+
+/// Secrets of a proxy in the mesh.
+pub(crate) fn secrets(leaf: &Leaf, roots_pem: &str) -> [Resource; 2] {
+    let mut own = certificate(LEAF, inline(&leaf.chain_pem), inline(&leaf.key_pem));
+    // Each server signs a certificate of its own. Those of one term are as good as each other.
+    own.version = Version::of(format!("{} {}", leaf.uri, leaf.term.version).as_bytes());
+    let roots = Secret {
+        name: ROOTS.into(),
+        validation_context: Some(CertificateValidationContext {
+            trusted_ca: Some(inline(roots_pem)),
+            ..Default::default()
+        }),
+        tls_certificate: None,
+    };
+    [own, Resource::new(ROOTS, &roots)]
+}
+
+pub(super) fn certificate(name: &str, chain: DataSource, key: DataSource) -> Resource {
+    let secret = Secret {
+        name: name.into(),
+        tls_certificate: Some(TlsCertificate {
+            certificate_chain: Some(chain),
+            private_key: Some(key),
+        }),
+        validation_context: None,
+    };
+    Resource::new(name, &secret)
+}
+
+/// Server name for a named port. Empty for the default one.
+pub(super) fn port_server_name(port: &str) -> String {
+    if port.is_empty() {
+        String::new()
+    } else {
+        format!("{}.{PORT_DOMAIN}", escaped(port).to_ascii_lowercase())
+    }
+}
+
+/// TLS with a proxy that must have one of these identities.
+pub(super) fn to_mesh(ids: impl IntoIterator<Item = String>, port: &str) -> TransportSocket {
+    let names = ids.into_iter().map(|id| subject_name(SanType::Uri, id));
+    socket(&UpstreamTlsContext {
+        common_tls_context: Some(mutual(names.collect())),
+        sni: port_server_name(port),
+    })
+}
+
+/// TLS with any caller of the mesh. Intentions decide about its identity.
+pub(super) fn from_mesh() -> TransportSocket {
+    socket(&DownstreamTlsContext {
+        common_tls_context: Some(mutual(Vec::new())),
+        require_client_certificate: Some(true),
+    })
+}
+
+/// TLS with the callers of a gateway, with the certificate in a secret.
+pub(super) fn from_outside(secret_name: &str, protocols: &[&str]) -> TransportSocket {
+    let context = CommonTlsContext {
+        tls_certificate_sds_secret_configs: vec![secret(secret_name)],
+        alpn_protocols: protocols.iter().map(ToString::to_string).collect(),
+        ..Default::default()
+    };
+    socket(&DownstreamTlsContext {
+        common_tls_context: Some(context),
+        require_client_certificate: None,
+    })
+}
+
+/// TLS with a host outside of the mesh.
+pub(super) fn to_outside(host: &str, ca_file: &str) -> TransportSocket {
+    let (kind, sni) = if host.parse::<std::net::IpAddr>().is_ok() {
+        (SanType::IpAddress, "")
+    } else {
+        (SanType::Dns, host)
+    };
+    let validation = CertificateValidationContext {
+        trusted_ca: Some(file(ca_file)),
+        match_typed_subject_alt_names: vec![subject_name(kind, host.into())],
+    };
+    let context = CommonTlsContext {
+        validation_context: Some(validation),
+        ..Default::default()
+    };
+    socket(&UpstreamTlsContext {
+        common_tls_context: Some(context),
+        sni: sni.into(),
+    })
+}
+
+fn mutual(names: Vec<SubjectAltNameMatcher>) -> CommonTlsContext {
+    CommonTlsContext {
+        tls_certificate_sds_secret_configs: vec![secret(LEAF)],
+        combined_validation_context: Some(CombinedCertificateValidationContext {
+            default_validation_context: Some(CertificateValidationContext {
+                trusted_ca: None,
+                match_typed_subject_alt_names: names,
+            }),
+            validation_context_sds_secret_config: Some(secret(ROOTS)),
+        }),
+        ..Default::default()
+    }
+}
+
+fn subject_name(kind: SanType, name: String) -> SubjectAltNameMatcher {
+    SubjectAltNameMatcher {
+        san_type: kind.into(),
+        matcher: Some(exact(name)),
+    }
+}
+
+fn secret(name: &str) -> SdsSecretConfig {
+    SdsSecretConfig {
+        name: name.into(),
+        sds_config: Some(same_stream()),
+    }
+}
+
+fn socket(context: &impl Packed) -> TransportSocket {
+    TransportSocket {
+        name: "tls".into(),
+        typed_config: Some(context.pack()),
+    }
+}

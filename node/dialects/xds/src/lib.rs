@@ -1,0 +1,34 @@
+//! xDS server: configures Envoy sidecars, gateways and gRPC clients from the registry.
+//!
+//! ```text
+//!  View ──► read ──► build ──► Snapshot ──► Stream ──► responses
+//!           queries  messages  versioned    order, what the client has
+//!           rights   of Envoy  resources       ▲
+//!                                              └────── requests
+//! ```
+//!
+//! `build`, `stream` and [`bootstrap`] are pure. `read` asks a view and keeps what many proxies share. Only `server` waits.
+//!
+//! Invariants:
+//! - A server answers from the state that it has applied. It needs no leader, and a stream writes nothing.
+//! - The version of a resource is the same on every server, so a proxy that changes servers gets nothing again.
+//! - A stream has no queue. A slow proxy skips snapshots.
+//!
+//! The crate depends on `spine-registry` and `spine-core`, on `spine-proto`, on `spine-consul` for the
+//! filters of subsets, and on nothing that implements the registry.
+
+pub mod bootstrap;
+mod build;
+pub mod envoy;
+mod identity;
+pub mod limits;
+mod read;
+mod resource;
+mod server;
+mod stream;
+
+pub use self::{
+    identity::Identity,
+    resource::ResourceType,
+    server::{Observer, add_services},
+};

@@ -1,0 +1,137 @@
+//! gRPC services: the aggregated discovery service, and the list of its clients.
+
+mod connection;
+mod proxies;
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use spine_core::{
+    ConfigEntriesOfKind, Dialect,
+    access::{Access, Need, Resource},
+    stored::ConfigKind,
+};
+use spine_proto::v1::{
+    self,
+    proxies_server::{Proxies, ProxiesServer},
+};
+use spine_registry::{
+    Consistency, Context, Read, Registry,
+    access::{Demand, precheck},
+};
+use tonic::{Request, Response, Status, Streaming, service::Routes};
+
+use self::{connection::Connection, proxies::ConnectedProxies};
+use crate::{
+    envoy::{
+        self,
+        aggregated_discovery_service_server::{AggregatedDiscoveryService, AggregatedDiscoveryServiceServer},
+    },
+    limits,
+    read::Source,
+    resource::ResourceType,
+    stream::wire::WireRequest,
+};
+
+/// Receives the events of the server, for metrics. Methods must not wait.
+pub trait Observer: Send + Sync {
+    /// The number of open streams has changed.
+    fn streams(&self, open: usize);
+    /// The resources of a called service were built.
+    fn built(&self);
+    /// A response was sent, with resources of this number and size.
+    fn sent(&self, kind: ResourceType, resources: usize, bytes: usize);
+    /// A client has acknowledged a response after this time.
+    fn acknowledged(&self, kind: ResourceType, took: Duration);
+    /// A client has rejected a response.
+    fn rejected(&self, kind: ResourceType);
+}
+
+/// Adds the xDS server to the services of a gRPC port.
+pub fn add_services(routes: Routes, registry: Arc<dyn Registry>, observer: Arc<dyn Observer>) -> Routes {
+    let server = Server {
+        source: Arc::new(Source::new(registry.clone(), observer.clone())),
+        registry,
+        proxies: Arc::new(ConnectedProxies::new(observer)),
+    };
+    let limit = limits::XDS_REQUEST_BYTES_MAX;
+    routes
+        .add_service(AggregatedDiscoveryServiceServer::new(server.clone()).max_decoding_message_size(limit))
+        .add_service(ProxiesServer::new(server).max_decoding_message_size(limit))
+}
+
+type Responses<T> = BoxStream<'static, Result<T, Status>>;
+
+#[derive(Clone)]
+struct Server {
+    registry: Arc<dyn Registry>,
+    source: Arc<Source>,
+    proxies: Arc<ConnectedProxies>,
+}
+
+impl Server {
+    /// Serves a stream. It has no task of its own: it runs while the client reads, and ends with the call.
+    async fn serve<R: WireRequest>(
+        &self,
+        call: Request<Streaming<R>>,
+    ) -> Result<Response<Responses<R::Response>>, Status> {
+        let cx = context(&call);
+        // A sender who may do nothing gets no place among the streams, and none of its requests is decoded.
+        precheck(&*self.registry, &cx, &Demand::AnyAccess).await?;
+        let row = self.proxies.add()?;
+        let connection = Connection::open(self.source.clone(), cx, row, call.into_inner()).await?;
+        let responses = stream::try_unfold(Box::new(connection), |mut connection| async move {
+            let response = connection.next().await?;
+            Ok(response.map(|response| (response.into(), connection)))
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+}
+
+#[tonic::async_trait]
+impl AggregatedDiscoveryService for Server {
+    type StreamAggregatedResourcesStream = Responses<envoy::DiscoveryResponse>;
+    type DeltaAggregatedResourcesStream = Responses<envoy::DeltaDiscoveryResponse>;
+
+    async fn stream_aggregated_resources(
+        &self,
+        call: Request<Streaming<envoy::DiscoveryRequest>>,
+    ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
+        self.serve(call).await
+    }
+
+    async fn delta_aggregated_resources(
+        &self,
+        call: Request<Streaming<envoy::DeltaDiscoveryRequest>>,
+    ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
+        self.serve(call).await
+    }
+}
+
+#[tonic::async_trait]
+impl Proxies for Server {
+    async fn list_proxies(
+        &self,
+        call: Request<v1::ListProxiesRequest>,
+    ) -> Result<Response<v1::ListProxiesResponse>, Status> {
+        let view = self.source.registry.consistent_view(&context(&call)).await?;
+        view.require(Need::unnamed(Access::Read, Resource::Mesh))?;
+        // All kinds share one index.
+        let configured = view
+            .head(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter))?
+            .index;
+        Ok(Response::new(self.proxies.page(call.get_ref().from, configured)))
+    }
+}
+
+fn context<T>(call: &Request<T>) -> Context {
+    Context {
+        credential: spine_registry::bearer::credential_of(call.metadata().as_ref()),
+        peer: call.remote_addr().map(|address| address.to_string().into()),
+        consistency: Consistency::Stale,
+        ..Context::new(Dialect::Native)
+    }
+}

@@ -1,0 +1,36 @@
+//! Ids of leases for which the client chooses none.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use spine_core::LeaseId;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::registry::NodeStatus;
+
+/// Generates lease ids. They must be unique but not secret, and a simulation must generate the same ones each
+/// time. So they are a hash of the server's identity and progress and of a counter. If an id is in use
+/// nevertheless, the grant is rejected and another one is generated.
+#[derive(Debug, Default)]
+pub struct LeaseIdGenerator {
+    count: AtomicU64,
+}
+
+/// Number of ids that are tried before the request fails.
+pub const LEASE_ID_ATTEMPTS: usize = 3;
+
+impl LeaseIdGenerator {
+    /// Generates an id in the form of a random UUID, which Consul clients use.
+    pub fn lease_id(&self, status: &NodeStatus) -> LeaseId {
+        let number = self.count.fetch_add(1, Ordering::Relaxed);
+        let made_of = (
+            &*status.cluster_id,
+            status.node_id,
+            status.term,
+            status.index.0,
+            number,
+        );
+        let hash = xxh3_128(&spine_core::codec::encode_row(&made_of));
+        let uuid = uuid::Builder::from_random_bytes(hash.to_be_bytes()).into_uuid();
+        LeaseId(uuid.as_u128())
+    }
+}

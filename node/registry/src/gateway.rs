@@ -1,0 +1,315 @@
+//! Content of the config entries for gateways: `ingress-gateway` and `jwt-provider`.
+//!
+//! The fields are Consul's. Spine adds the files of a certificate, and to each service of a listener a path, a rate limit
+//! and checks of the caller. Other fields are stored too, as in every entry. A misspelt one might have been a check, so
+//! what has such fields isn't served.
+
+mod jwt;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU32,
+};
+
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::Value;
+use spine_core::ServiceName;
+
+pub use self::jwt::{JwtKeys, JwtProvider};
+use crate::limits;
+
+/// Entry `ingress-gateway`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Gateway {
+    /// TLS of the listeners that have no settings of their own.
+    #[serde(rename = "TLS")]
+    pub tls: GatewayTls,
+    /// Ports.
+    pub listeners: Vec<GatewayListener>,
+    #[serde(rename = "Meta")]
+    _meta: IgnoredAny,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+/// Port of a gateway.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct GatewayListener {
+    /// Port number.
+    pub port: u16,
+    protocol: String,
+    /// TLS instead of the gateway's.
+    #[serde(rename = "TLS")]
+    pub tls: Option<GatewayTls>,
+    /// Routes. A listener for TCP has one.
+    pub services: Vec<GatewayRoute>,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+/// TLS towards the callers of a gateway.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct GatewayTls {
+    /// True if TLS is required. Files imply it.
+    pub enabled: bool,
+    /// File with the certificate chain, on the gateway's machine.
+    pub cert_file: String,
+    /// File with the private key.
+    pub key_file: String,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+/// Route of a gateway to a service.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct GatewayRoute {
+    /// Name of the service.
+    pub name: String,
+    /// Named port of the service. Empty for the default one.
+    pub port_name: String,
+    hosts: Vec<String>,
+    path_prefix: String,
+    prefix_rewrite: Option<String>,
+    /// Limit for the route's requests, in each gateway process.
+    pub rate_limit: Option<RateLimit>,
+    /// Requirement of a JWT.
+    #[serde(rename = "JWT")]
+    pub jwt: Option<JwtRequirement>,
+    /// Service that decides about each request.
+    pub ext_authz: Option<ExternalAuthorization>,
+    /// Fields that aren't supported.
+    #[serde(flatten)]
+    pub other: OtherFields,
+}
+
+/// Token bucket.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct RateLimit {
+    /// Rate at which the bucket fills.
+    pub requests_per_second: NonZeroU32,
+    /// Size of the bucket. Default: the requests of one second.
+    pub requests_max_burst: Option<NonZeroU32>,
+}
+
+/// Requirement of a valid JWT from one of several providers.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct JwtRequirement {
+    /// Providers.
+    pub providers: Vec<ProviderName>,
+}
+
+/// Reference to a `jwt-provider`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct ProviderName {
+    /// Name of the entry.
+    pub name: String,
+}
+
+/// Service that is asked before a request goes on.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct ExternalAuthorization {
+    /// Name of the service.
+    pub service: String,
+    /// Text that is put before the path of the request.
+    #[serde(default)]
+    pub path_prefix: String,
+}
+
+/// Fields of an object that Spine doesn't know.
+#[derive(Debug, Default, Deserialize)]
+pub struct OtherFields(BTreeMap<String, Value>);
+
+impl OtherFields {
+    /// Fails if one of the fields is set. Consul's clients also send fields without content.
+    pub fn check_unset(&self) -> Result<(), String> {
+        fn is_set(value: &Value) -> bool {
+            match value {
+                Value::Null => false,
+                Value::Bool(is_true) => *is_true,
+                Value::Number(number) => number.as_u64() != Some(0),
+                Value::String(text) => !text.is_empty(),
+                Value::Array(elements) => !elements.is_empty(),
+                Value::Object(fields) => fields.values().any(is_set),
+            }
+        }
+        let set = self.0.iter().find(|(_, value)| is_set(value));
+        set.map_or(Ok(()), |(name, _)| {
+            Err(format!("the field {name:.64} is not supported"))
+        })
+    }
+}
+
+impl Gateway {
+    /// Checks the entry before it is stored.
+    pub fn check(&self) -> Result<(), String> {
+        self.tls.check()?;
+        let routes = self.listeners.iter().flat_map(|listener| &listener.services);
+        let routes: usize = routes.map(|route| route.hosts.len().max(1)).sum();
+        if routes.max(self.listeners.len()) > limits::GATEWAY_ROUTES_MAX {
+            let limit = limits::GATEWAY_ROUTES_MAX;
+            return Err(format!(
+                "a gateway may have {limit} listeners, and {limit} pairs of host and path; use several gateways"
+            ));
+        }
+        let mut ports = BTreeSet::new();
+        for listener in &self.listeners {
+            let port = listener.port;
+            if port == 0 || !ports.insert(port) {
+                return Err(format!(
+                    "each listener needs a Port of its own, which {port} is not"
+                ));
+            }
+            listener
+                .check()
+                .map_err(|problem| format!("listener on port {port}: {problem}"))?;
+        }
+        Ok(())
+    }
+}
+
+impl GatewayListener {
+    /// True if the listener passes connections on, and not requests. That is the default.
+    pub fn is_tcp(&self) -> bool {
+        self.protocol.is_empty() || self.protocol.eq_ignore_ascii_case("tcp")
+    }
+
+    fn check(&self) -> Result<(), String> {
+        self.tls.iter().try_for_each(GatewayTls::check)?;
+        if self.is_tcp() {
+            if !matches!(&self.services[..], [route] if !route.needs_http()) {
+                return Err(
+                    "Protocol tcp takes one service, without hosts, paths, limits or checks; use http".into(),
+                );
+            }
+        } else if !matches!(&*self.protocol.to_ascii_lowercase(), "http" | "http2" | "grpc") {
+            return Err("Protocol must be tcp, http, http2 or grpc".into());
+        }
+        let mut taken = BTreeSet::new();
+        for route in &self.services {
+            route.check()?;
+            for host in route.hosts() {
+                if let Some((host, path)) = taken.replace((host, route.path())) {
+                    return Err(format!("{host}{path}/ has two routes; remove one"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl GatewayTls {
+    fn check(&self) -> Result<(), String> {
+        if self.cert_file.is_empty() == self.key_file.is_empty() {
+            return Ok(());
+        }
+        Err("TLS needs both CertFile and KeyFile".into())
+    }
+}
+
+impl GatewayRoute {
+    /// Hosts in lower case and without ports. `*` stands for any. The default is Consul's: `SERVICE.ingress.*`.
+    pub fn hosts(&self) -> BTreeSet<String> {
+        if self.hosts.is_empty() {
+            return [format!("{}.ingress.*", self.name.to_ascii_lowercase())].into();
+        }
+        let hosts = self.hosts.iter().map(|host| without_port(host));
+        hosts.map(str::to_ascii_lowercase).collect()
+    }
+
+    /// Path at and below which the route applies, without a slash at its end.
+    pub fn path(&self) -> &str {
+        self.path_prefix.trim_end_matches('/')
+    }
+
+    /// Text that replaces [`path`](Self::path) in the requests to the service, in the same form.
+    pub fn rewritten_path(&self) -> &str {
+        self.prefix_rewrite
+            .as_ref()
+            .map_or(self.path(), |path| path.trim_end_matches('/'))
+    }
+
+    fn needs_http(&self) -> bool {
+        let has_guard = self.rate_limit.is_some() || self.jwt.is_some() || self.ext_authz.is_some();
+        has_guard || !self.hosts.is_empty() || !self.path().is_empty() || self.prefix_rewrite.is_some()
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let authorizer = self.ext_authz.as_ref();
+        for service in authorizer.map(|it| &it.service).into_iter().chain([&self.name]) {
+            ServiceName::parse(service).map_err(|error| error.to_string())?;
+        }
+        if let Some(host) = self.hosts.iter().find(|host| !is_host(without_port(host))) {
+            return Err(format!("host {host:?} must be a DNS name, *.NAME or *"));
+        }
+        let paths = [
+            Some(&self.path_prefix),
+            self.prefix_rewrite.as_ref(),
+            authorizer.map(|it| &it.path_prefix),
+        ];
+        if let Some(path) = paths.into_iter().flatten().find(|path| !is_path(path)) {
+            return Err(format!(
+                "path {path:?} must begin with /, and have no space, ?, #, *, // or /../"
+            ));
+        }
+        if self.jwt.as_ref().is_some_and(|jwt| jwt.providers.is_empty()) {
+            return Err("JWT needs at least one of Providers".into());
+        }
+        Ok(())
+    }
+}
+
+fn without_port(host: &str) -> &str {
+    host.split_once(':').map_or(host, |(name, _port)| name)
+}
+
+fn is_host(host: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label
+                .bytes()
+                .all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
+    };
+    host == "*" || host.strip_prefix("*.").unwrap_or(host).split('.').all(is_label)
+}
+
+/// True for a path that a normalized request can have. A route for another one would protect nothing.
+fn is_path(path: &str) -> bool {
+    let is_plain = path
+        .bytes()
+        .all(|c| c.is_ascii_graphic() && !b"?#*\\".contains(&c));
+    let is_normal = !path.contains("//") && !path.split('/').any(|segment| matches!(segment, "." | ".."));
+    path.is_empty() || path.starts_with('/') && is_plain && is_normal
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_has_a_limited_number_of_routes() {
+        let check = |count| {
+            let hosts: Vec<_> = (0..count).map(|number| format!("h{number}")).collect();
+            let entry = json!({"Listeners": [{"Port": 1, "Protocol": "http", "Services": [{"Name": "a", "Hosts": hosts}]}]});
+            Gateway::deserialize(entry).unwrap().check()
+        };
+        assert_eq!(check(limits::GATEWAY_ROUTES_MAX), Ok(()));
+        assert!(
+            check(limits::GATEWAY_ROUTES_MAX + 1)
+                .unwrap_err()
+                .contains("use several gateways")
+        );
+    }
+}

@@ -1,0 +1,54 @@
+//! The interface between Spine's APIs and its replicated state: the trait [`Registry`], the [`View`]s through
+//! which every read passes, access control, and the hub that wakes watchers. [`local::Local`] is a registry
+//! in memory.
+//!
+//! The feature `dialects` adds what several APIs share, such as logins, locks and the mesh's CA. A program
+//! that embeds a registry doesn't need it.
+//!
+//! The crate depends on `spine-core` and `spine-grant`. It knows no API, and neither Raft nor a disk.
+
+pub mod access;
+#[cfg(feature = "dialects")]
+pub mod bearer;
+#[cfg(feature = "dialects")]
+pub mod client_address;
+#[cfg(feature = "dialects")]
+pub mod compiling;
+#[cfg(feature = "dialects")]
+pub mod draw;
+#[cfg(feature = "dialects")]
+pub mod duration;
+#[cfg(feature = "dialects")]
+pub mod excess;
+#[cfg(feature = "dialects")]
+pub mod gateway;
+#[cfg(feature = "dialects")]
+pub mod grpc_status;
+pub mod hub;
+pub mod limits;
+pub mod local;
+#[cfg(feature = "dialects")]
+pub mod login;
+#[cfg(feature = "dialects")]
+pub mod mesh;
+#[cfg(feature = "dialects")]
+pub mod queue;
+pub mod read;
+pub mod registry;
+#[cfg(feature = "dialects")]
+pub mod restore;
+pub mod seal;
+pub mod secrets;
+#[cfg(feature = "dialects")]
+pub mod snapshot_file;
+pub mod upgrade;
+pub mod view;
+
+pub use self::{
+    read::{Blocking, Read},
+    registry::{AdminCommand, AdminOutcome, Consistency, Context, Error, NodeStatus, Registry, Role},
+    view::View,
+};
+
+/// Name of the request header that every HTTP probe sends. Servers and agents recognize probes by it.
+pub const PROBE_HEADER: &str = "x-spine-probe";

@@ -1,0 +1,71 @@
+//! Limits on what clients can make several APIs use. Each API has further ones of its own, and those of the
+//! replicated state are in `spine_core::limits`. A test reaches each of them.
+
+use std::time::Duration;
+
+use spine_core::limits::VALUE_BYTES_MAX;
+
+/// Size limit of an HTTP request's body, in bytes: the largest value.
+pub const BODY_BYTES_MAX: usize = VALUE_BYTES_MAX;
+/// Longest time for receiving the body of an HTTP request or the message of a gRPC call.
+pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
+/// Size in bytes above which a body or a message is decoded only if its credential allows something. A login with the
+/// longest JWT is smaller.
+pub const UNCHECKED_BYTES_MAX: usize = 32 << 10;
+
+/// Default deadline of a request that does not block.
+pub const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
+/// Longest `grpc-timeout` that is respected; a longer one is reduced to it.
+pub const REQUEST_DEADLINE_MAX: Duration = Duration::from_mins(1);
+/// Requests that wait in blocking queries and watches at the same time, in all APIs together.
+pub const WAITERS_MAX: usize = 100_000;
+
+/// Longest wait for a lock or an election; a longer one is reduced to it.
+pub const LOCK_WAIT_MAX: Duration = Duration::from_mins(10);
+/// Size limit for the name of a lock or an election, in bytes. The name and a lease id together form a key.
+pub const LOCK_NAME_BYTES_MAX: usize = 4_000;
+/// Number of places in the queue of one lock from which on no new place is given.
+pub const LOCK_PLACES_MAX: usize = 10_000;
+/// Number of places in one queue that are read. It is higher than [`LOCK_PLACES_MAX`], because simultaneous
+/// requests can exceed that limit, and clients can create such keys directly. Above it, requests for the
+/// holder fail.
+pub const LOCK_PLACES_READ_MAX: usize = LOCK_PLACES_MAX + 2_000;
+
+/// Largest number of events in one batch of a watch. Events of one request stay together, even above this
+/// limit.
+pub const WATCH_BATCH_EVENTS: usize = 1_000;
+/// Rows on a page of a native list.
+pub const PAGE_ROWS_MAX: usize = 1_000;
+
+/// Length of a secret's value in bytes.
+pub const SECRET_BYTES_MAX: usize = 64 << 10;
+
+/// Snapshots that a server sends at the same time. Each keeps a state in memory, with data that was
+/// overwritten since.
+pub const SNAPSHOTS_SENT_MAX: usize = 4;
+/// Longest time for which a command of a restore is repeated while there is no leader.
+pub const RESTORE_RETRIES_TIME_MAX: Duration = Duration::from_secs(30);
+/// Longest time for which a client may read nothing of a snapshot before it is disconnected.
+pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Credentials of which a server keeps the merged rules.
+pub const PRINCIPALS_CACHED_MAX: usize = 16_384;
+/// Length of a JWT in bytes. The headers of a request aren't longer either.
+pub const JWT_BYTES_MAX: usize = 16 << 10;
+/// Public keys of one auth method.
+pub const ISSUER_KEYS_MAX: usize = 64;
+/// Static keys of a new auth method that fit one algorithm. They have no ids, so a forged JWT is tried with each.
+pub const JWT_KEYS_TRIED_MAX: usize = 8;
+/// Credentials for which a server fetches keys in the background at the same time.
+pub const PREPARED_MAX: usize = 16;
+/// Requests in the queue for compiling, including those that run. Requests with costly filters have a second queue of this
+/// length.
+pub const COSTLY_REQUESTS_MAX: usize = 1_024;
+/// Size of one compiled regular expression of a filter, in bytes.
+pub const FILTER_REGEX_BYTES_MAX: usize = spine_core::limits::REGEX_COMPILED_BYTES_MAX;
+
+/// Leaf certificates that one cache keeps. Further ones replace others, which are signed again when they are needed.
+pub const LEAVES_KEPT_MAX: usize = 4_096;
+
+/// Pairs of host and path in one `ingress-gateway`, and its listeners.
+pub const GATEWAY_ROUTES_MAX: usize = 512;

@@ -1,0 +1,212 @@
+//! Binding rules: the rights that the holder of a verified credential gets.
+
+use std::{collections::HashMap, sync::Arc};
+
+use sha2::{Digest, Sha256};
+use spine_core::{
+    access::{
+        AuthMethodKind, BindingKind, BindingRule, BoundIdentity, GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY,
+        Governance, NodeIdentity, PolicyLinks, ServiceIdentity, TokenOrigin,
+    },
+    codec,
+};
+
+use super::{Identity, Notation, method::MethodConfig};
+use crate::access::IdentityError;
+
+/// Applies the binding rules of an auth method.
+///
+/// # Errors
+/// No rule gives a right, or a name that follows from the credential is invalid.
+pub(super) fn bind(
+    governance: &Governance,
+    method: &Arc<str>,
+    identity: &Identity,
+    datacenter: &str,
+    notation: Notation,
+) -> Result<BoundIdentity, IdentityError> {
+    let row = governance.auth_methods().get(method);
+    let row = row.ok_or_else(|| IdentityError::NoMethod(method.clone()))?;
+    let rules = governance.binding_rules().iter().map(|(_, row)| &row.content);
+    let kind = row.content.kind;
+    let (mut links, mut roles) = (PolicyLinks::default(), Vec::new());
+    for rule in rules.filter(|rule| rule.method == *method && selects(rule, identity, kind, notation)) {
+        let Some(name) = name(rule, &identity.variables)? else {
+            continue;
+        };
+        match rule.kind {
+            BindingKind::Service => add(
+                &mut links.services,
+                ServiceIdentity {
+                    service: name.into(),
+                    datacenters: Vec::new(),
+                },
+            ),
+            BindingKind::Node => add(
+                &mut links.nodes,
+                NodeIdentity {
+                    node: name.into(),
+                    datacenter: datacenter.into(),
+                },
+            ),
+            // As in Consul, a rule for a missing role or policy gives nothing.
+            BindingKind::Role => {
+                let mut rows = governance.roles().iter();
+                if let Some((id, _)) = rows.find(|(_, row)| *row.content.name == *name) {
+                    add(&mut roles, id.clone());
+                }
+            }
+            BindingKind::Policy => {
+                if let Some(id) = policy(governance, &name) {
+                    add(&mut links.policies, id);
+                }
+            }
+        }
+    }
+    if links.is_empty() && roles.is_empty() {
+        return Err(IdentityError::NoRight(method.clone()));
+    }
+    let origin = TokenOrigin {
+        method: method.clone(),
+        method_since: row.create_index,
+        subject: identity.subject.clone(),
+    };
+    Ok(BoundIdentity {
+        accessor: accessor(&origin, &links, &roles),
+        origin,
+        links,
+        roles,
+        not_before: identity.not_before,
+        expires: identity.expires,
+    })
+}
+
+/// Checks a binding rule of an auth method.
+///
+/// # Errors
+/// The selector can't be parsed, or the name can't be valid.
+pub(super) fn check(
+    config: &MethodConfig,
+    rule: &BindingRule,
+    notation: Notation,
+) -> Result<(), IdentityError> {
+    let (kind, variables): (_, Vec<String>) = match config {
+        MethodConfig::Jwt(config) => {
+            let names = config.claim_mappings.values();
+            (
+                AuthMethodKind::Jwt,
+                names.map(|name| format!("value.{name}")).collect(),
+            )
+        }
+        MethodConfig::Kubernetes(_) => {
+            let names = ["namespace", "name", "uid"];
+            (
+                AuthMethodKind::Kubernetes,
+                names.map(|name| format!("serviceaccount.{name}")).into(),
+            )
+        }
+    };
+    if !rule.selector.is_empty() {
+        let invalid = |error| {
+            IdentityError::Configuration(format!("invalid Binding Rule: Selector is invalid: {error}"))
+        };
+        (notation.selector)(&rule.selector, kind)
+            .map_err(invalid)
+            .map(drop)?;
+    }
+    if rule.name.is_empty() {
+        return Err(IdentityError::Configuration(
+            "Invalid Binding Rule: no BindName is set".into(),
+        ));
+    }
+    let sample = variables
+        .into_iter()
+        .map(|name| (name, Some("fake".to_owned())))
+        .collect();
+    name(rule, &sample).map(drop)
+}
+
+/// True if a rule applies to the holder. An invalid selector selects nobody.
+fn selects(rule: &BindingRule, identity: &Identity, kind: AuthMethodKind, notation: Notation) -> bool {
+    rule.selector.is_empty()
+        || (notation.selector)(&rule.selector, kind).is_ok_and(|selects| selects(&identity.fields))
+}
+
+/// Name of the service, node, role or policy, with the values of the credential. `None` if the credential lacks one of them:
+/// the rest of `admin${value.team}` names somebody else's role.
+///
+/// # Errors
+/// The name is invalid. As in Consul, that holds also for the rest of a name.
+fn name(
+    rule: &BindingRule,
+    variables: &HashMap<String, Option<String>>,
+) -> Result<Option<String>, IdentityError> {
+    let invalid = |text: String| {
+        IdentityError::Configuration(format!("Invalid Binding Rule: invalid BindName: {text}"))
+    };
+    let (mut name, mut is_complete) = (String::new(), true);
+    let mut rest = &*rule.name;
+    while let Some((before, behind)) = rest.split_once("${") {
+        let (variable, after) = behind
+            .split_once('}')
+            .ok_or_else(|| invalid("a '}' is missing".into()))?;
+        let value = variables.get(variable.trim());
+        let value = value.ok_or_else(|| invalid(format!("unknown variable {:?}", variable.trim())))?;
+        name.push_str(before);
+        name.push_str(value.as_deref().unwrap_or_default());
+        is_complete &= value.is_some();
+        rest = after;
+    }
+    name.push_str(rest);
+    let is_valid = match rule.kind {
+        BindingKind::Service | BindingKind::Node => is_identity_name(&name),
+        BindingKind::Role | BindingKind::Policy => is_link_name(&name),
+    };
+    if is_valid {
+        Ok(is_complete.then_some(name))
+    } else {
+        Err(invalid(format!("{name:?}")))
+    }
+}
+
+/// True if an identity can have this name. Consul allows fewer names than the catalog has.
+pub fn is_identity_name(name: &str) -> bool {
+    let is_inner = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'_');
+    let is_outer = |c: Option<&u8>| c.is_some_and(|c| !matches!(c, b'-' | b'_'));
+    let name = name.as_bytes();
+    name.len() <= 256 && name.iter().copied().all(is_inner) && is_outer(name.first()) && is_outer(name.last())
+}
+
+/// True if a role or a policy can have this name.
+fn is_link_name(name: &str) -> bool {
+    let is_valid = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_' | b'/');
+    !name.is_empty() && name.len() <= 256 && name.bytes().all(is_valid)
+}
+
+fn policy(governance: &Governance, name: &str) -> Option<Arc<str>> {
+    match name {
+        "global-management" => Some(GLOBAL_MANAGEMENT.into()),
+        "builtin/global-read-only" => Some(GLOBAL_READ_ONLY.into()),
+        _ => {
+            let mut rows = governance.policies().iter();
+            rows.find(|(_, row)| *row.content.name == *name)
+                .map(|(id, _)| id.clone())
+        }
+    }
+}
+
+fn add<T: PartialEq>(list: &mut Vec<T>, element: T) {
+    if !list.contains(&element) {
+        list.push(element);
+    }
+}
+
+/// Accessor id of the tokens of a subject with these rights: a UUID of version 8, made from their hash.
+fn accessor(origin: &TokenOrigin, links: &PolicyLinks, roles: &[Arc<str>]) -> Arc<str> {
+    let hash = Sha256::digest(codec::encode_row(&(origin, links, roles)));
+    let bytes = *hash.first_chunk().expect("the hash has 32 bytes");
+    uuid::Builder::from_custom_bytes(bytes)
+        .into_uuid()
+        .to_string()
+        .into()
+}

@@ -1,0 +1,379 @@
+//! Settings for proxies in the text of config entries. The same types validate an entry when it is written, and read it for the
+//! proxies. The way of requests isn't here, but in the discovery chain.
+//!
+//! Clients written in Go send 0 for most numbers that aren't set, so these count as missing.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::{Deserialize, Deserializer, de::Error};
+use serde_json::{Map, Value};
+use spine_core::{ConfigEntry, mesh::Upstream};
+
+use crate::duration::GoDuration;
+
+/// Settings in `service-defaults`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ServiceDefaults {
+    /// Connections that each sidecar accepts at the same time.
+    #[serde(deserialize_with = "unless_zero")]
+    pub max_inbound_connections: Option<u32>,
+    /// Time limit for a sidecar's connections to its instance.
+    #[serde(deserialize_with = "unless_zero")]
+    pub local_connect_timeout_ms: Option<u32>,
+    /// Time limit for a sidecar's requests to its instance.
+    #[serde(deserialize_with = "unless_zero")]
+    pub local_request_timeout_ms: Option<u32>,
+    /// Settings for the calls that the service makes.
+    pub upstream_config: UpstreamConfig,
+}
+
+/// Settings for the calls that a service makes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct UpstreamConfig {
+    /// Settings for all upstreams.
+    pub defaults: UpstreamSettings,
+    /// Settings for single upstreams.
+    pub overrides: Vec<UpstreamSettings>,
+}
+
+/// Settings for the calls to an upstream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct UpstreamSettings {
+    /// Name of the upstream, in an override.
+    pub name: String,
+    /// Protocol instead of that of the service. Empty if it isn't set.
+    pub protocol: String,
+    /// Time limit for new connections.
+    #[serde(deserialize_with = "unless_zero")]
+    pub connect_timeout_ms: Option<u32>,
+    /// Limits beyond which calls fail at once.
+    pub limits: UpstreamLimits,
+    /// Circuit breaker for single instances.
+    pub passive_health_check: PassiveHealthCheck,
+}
+
+/// Limits of one proxy for one upstream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct UpstreamLimits {
+    /// Open connections.
+    #[serde(deserialize_with = "unless_zero")]
+    pub max_connections: Option<u32>,
+    /// Requests that wait for a connection.
+    #[serde(deserialize_with = "unless_zero")]
+    pub max_pending_requests: Option<u32>,
+    /// Requests under way.
+    #[serde(deserialize_with = "unless_zero")]
+    pub max_concurrent_requests: Option<u32>,
+}
+
+/// Circuit breaker: an instance that fails repeatedly is ejected for a time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PassiveHealthCheck {
+    /// Consecutive failures before an ejection.
+    #[serde(deserialize_with = "unless_zero")]
+    pub max_failures: Option<u32>,
+    /// Probability in percent that these failures lead to an ejection.
+    pub enforcing_consecutive_5xx: Option<u32>,
+    /// Share of the instances that may be ejected at the same time.
+    pub max_ejection_percent: Option<u32>,
+    /// Interval in which ejections end.
+    #[serde(deserialize_with = "duration")]
+    pub interval: Option<Duration>,
+    /// Length of the first ejection.
+    #[serde(deserialize_with = "duration")]
+    pub base_ejection_time: Option<Duration>,
+}
+
+/// Settings in a `service-router`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Router {
+    /// Routes, of which the first that matches counts.
+    pub routes: Vec<Route>,
+}
+
+/// Route of a router.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Route {
+    /// Requests that take the route.
+    #[serde(rename = "Match")]
+    pub condition: RouteMatch,
+    /// Treatment of these requests.
+    pub destination: Destination,
+}
+
+/// Condition of a route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RouteMatch {
+    /// Condition for HTTP and gRPC.
+    #[serde(rename = "HTTP")]
+    pub http: HttpMatch,
+}
+
+/// Conditions for a request, all of which must hold. Empty ones are left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HttpMatch {
+    /// Whole path.
+    pub path_exact: String,
+    /// Beginning of the path.
+    pub path_prefix: String,
+    /// Regular expression for the whole path.
+    pub path_regex: String,
+    /// True if the case of the path doesn't matter.
+    pub case_insensitive: bool,
+    /// Conditions for headers.
+    pub header: Vec<ValueMatch>,
+    /// Conditions for query parameters.
+    pub query_param: Vec<ValueMatch>,
+    /// Methods in any case, one of which the request must have.
+    pub methods: Vec<String>,
+}
+
+/// Condition for a header or a query parameter. It has exactly one test.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ValueMatch {
+    /// Name of the header or parameter.
+    pub name: String,
+    /// True if any value matches.
+    pub present: bool,
+    /// Whole value.
+    pub exact: String,
+    /// Beginning of the value.
+    pub prefix: String,
+    /// End of the value.
+    pub suffix: String,
+    /// Regular expression for the whole value.
+    pub regex: String,
+    /// True if the test of a header must fail.
+    pub invert: bool,
+}
+
+/// Treatment of the requests of a route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Destination {
+    /// Service that gets them. Empty for that of the router.
+    pub service: String,
+    /// Subset of its instances. Empty for the default one.
+    pub service_subset: String,
+    /// Replacement for the matched part of the path.
+    pub prefix_rewrite: String,
+    /// Time limit for a request with all its retries.
+    #[serde(deserialize_with = "duration")]
+    pub request_timeout: Option<Duration>,
+    /// Time limit for silence within a request.
+    #[serde(deserialize_with = "duration")]
+    pub idle_timeout: Option<Duration>,
+    /// Retries of a request.
+    #[serde(deserialize_with = "unless_zero")]
+    pub num_retries: Option<u32>,
+    /// True if a request is retried when no connection could be made.
+    pub retry_on_connect_failure: bool,
+    /// Further reasons for a retry, by Envoy's names.
+    pub retry_on: Vec<String>,
+    /// Status codes after which a request is retried.
+    pub retry_on_status_codes: Vec<u32>,
+    /// Changes of a request's headers.
+    pub request_headers: HeaderChanges,
+    /// Changes of a response's headers.
+    pub response_headers: HeaderChanges,
+}
+
+/// Changes of headers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HeaderChanges {
+    /// Values that are added to those of a header.
+    pub add: BTreeMap<String, String>,
+    /// Values that replace those of a header.
+    pub set: BTreeMap<String, String>,
+    /// Headers that are removed.
+    pub remove: Vec<String>,
+}
+
+/// Settings in a `service-splitter`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Splitter {
+    /// Shares.
+    pub splits: Vec<Split>,
+}
+
+/// Treatment of the requests of one share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Split {
+    /// Service that gets them. Empty for that of the splitter.
+    pub service: String,
+    /// Subset of its instances. Empty for the default one.
+    pub service_subset: String,
+    /// Changes of a request's headers.
+    pub request_headers: HeaderChanges,
+    /// Changes of a response's headers.
+    pub response_headers: HeaderChanges,
+}
+
+/// Settings in a `service-resolver`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Resolver {
+    /// Choice among the instances.
+    pub load_balancer: LoadBalancer,
+}
+
+/// Choice among instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct LoadBalancer {
+    /// `round_robin`, `random`, `least_request`, `ring_hash` or `maglev`. Empty for the first.
+    pub policy: String,
+    /// Parts of a request from which the last two policies make their hash.
+    pub hash_policies: Vec<HashPolicy>,
+}
+
+/// Part of a request that goes into its hash.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HashPolicy {
+    /// `header`, `cookie` or `query_parameter`. Empty with `source_ip`.
+    pub field: String,
+    /// Name of that field.
+    pub field_value: String,
+    /// True for the address of the caller.
+    #[serde(rename = "SourceIP")]
+    pub source_ip: bool,
+    /// True if later parts are left out when this one exists.
+    pub terminal: bool,
+}
+
+macro_rules! read_from_entries {
+    ($($settings:ident),*) => {$(
+        impl $settings {
+            /// Reads the settings of an entry of this kind. They were validated when it was written.
+            pub fn of(entry: &ConfigEntry) -> Self {
+                serde_json::from_str(&entry.text).unwrap_or_default()
+            }
+        }
+    )*};
+}
+
+read_from_entries!(ServiceDefaults, Router, Splitter, Resolver);
+
+impl ServiceDefaults {
+    /// Settings for the calls of this service to an upstream.
+    pub fn upstream(&self, name: &str) -> UpstreamSettings {
+        let UpstreamConfig { defaults, overrides } = &self.upstream_config;
+        let own = overrides.iter().find(|own| own.name.eq_ignore_ascii_case(name));
+        own.cloned().unwrap_or_default().or(defaults.clone())
+    }
+}
+
+impl UpstreamSettings {
+    /// Reads the settings in the registration of an upstream. They were validated when it was registered.
+    pub fn of(upstream: &Upstream) -> Self {
+        let config = serde_json::from_str(&upstream.config);
+        config.and_then(Self::parse).unwrap_or_default()
+    }
+
+    /// Parses the `Config` of an upstream, whose names are in snake case.
+    pub fn parse(config: Map<String, Value>) -> serde_json::Result<Self> {
+        serde_json::from_value(with_pascal_case(config.into()))
+    }
+
+    /// Fills what isn't set from other settings.
+    pub fn or(self, other: Self) -> Self {
+        let (limits, other_limits) = (self.limits, other.limits);
+        let (check, other_check) = (self.passive_health_check, other.passive_health_check);
+        Self {
+            name: self.name,
+            protocol: if self.protocol.is_empty() {
+                other.protocol
+            } else {
+                self.protocol
+            }
+            .to_ascii_lowercase(),
+            connect_timeout_ms: self.connect_timeout_ms.or(other.connect_timeout_ms),
+            limits: UpstreamLimits {
+                max_connections: limits.max_connections.or(other_limits.max_connections),
+                max_pending_requests: limits.max_pending_requests.or(other_limits.max_pending_requests),
+                max_concurrent_requests: limits
+                    .max_concurrent_requests
+                    .or(other_limits.max_concurrent_requests),
+            },
+            passive_health_check: PassiveHealthCheck {
+                max_failures: check.max_failures.or(other_check.max_failures),
+                enforcing_consecutive_5xx: check
+                    .enforcing_consecutive_5xx
+                    .or(other_check.enforcing_consecutive_5xx),
+                max_ejection_percent: check.max_ejection_percent.or(other_check.max_ejection_percent),
+                interval: check.interval.or(other_check.interval),
+                base_ejection_time: check.base_ejection_time.or(other_check.base_ejection_time),
+            },
+        }
+    }
+}
+
+fn with_pascal_case(value: Value) -> Value {
+    let Value::Object(fields) = value else {
+        return value;
+    };
+    let capital = |word: &str| {
+        let mut letters = word.chars();
+        letters
+            .next()
+            .map(|first| first.to_ascii_uppercase())
+            .into_iter()
+            .chain(letters)
+            .collect::<String>()
+    };
+    let fields = fields
+        .into_iter()
+        .map(|(name, value)| (name.split('_').map(capital).collect(), with_pascal_case(value)));
+    Value::Object(fields.collect())
+}
+
+fn unless_zero<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    u32::deserialize(deserializer).map(|number| (number != 0).then_some(number))
+}
+
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    let duration = GoDuration::deserialize(deserializer)?;
+    if duration < GoDuration(0) {
+        return Err(D::Error::custom("a duration can't be negative"));
+    }
+    Ok(duration.ttl().map(|ttl| Duration::from_millis(ttl.0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registration_comes_before_an_override_and_that_before_the_defaults() {
+        let (mut entry, mut upstream) = (ConfigEntry::default(), Upstream::default());
+        entry.text = r#"{"UpstreamConfig": {
+            "Defaults": {"ConnectTimeoutMs": 1, "PassiveHealthCheck": {"MaxFailures": 1, "Interval": 1000000000}},
+            "Overrides": [{"Name": "DB", "ConnectTimeoutMs": 0, "PassiveHealthCheck": {"MaxFailures": 2, "Interval": 2000000000}}]}}"#.into();
+        upstream.config =
+            r#"{"passive_health_check": {"interval": "3s", "enforcing_consecutive_5xx": 0}}"#.into();
+        let settings = UpstreamSettings::of(&upstream).or(ServiceDefaults::of(&entry).upstream("db"));
+        let check = settings.passive_health_check;
+        assert_eq!(
+            (settings.connect_timeout_ms, check.max_failures),
+            (Some(1), Some(2))
+        );
+        assert_eq!(
+            (check.interval, check.enforcing_consecutive_5xx),
+            (Some(Duration::from_secs(3)), Some(0))
+        );
+    }
+}

@@ -1,0 +1,213 @@
+//! View of the registry's state for one request.
+
+mod check_secrets;
+
+use std::sync::Arc;
+
+use spine_core::{
+    Answer, Index, Query, Revision, State, Topic, WallTime,
+    access::{Decision, Mode, Need, Secrecy},
+};
+
+use crate::{
+    access::{AccessControl, ReadRights, RightsId},
+    registry::{Context, Error},
+};
+
+/// State at one index, as the sender of a request may read it.
+///
+/// The APIs have no other access to the state. [`View::ask`] answers all of their queries, those of watches and blocking
+/// queries included. Here, and nowhere else, an answer is restricted to what the sender may read.
+#[derive(Clone, Debug)]
+pub struct View {
+    state: Arc<State>,
+    cx: Context,
+    access: Arc<AccessControl>,
+    /// Index that the client has, if this is the first view of a blocking query.
+    waits_beyond: Option<Index>,
+}
+
+impl View {
+    pub(crate) fn new(state: Arc<State>, cx: &Context, access: &Arc<AccessControl>) -> Self {
+        Self {
+            state,
+            cx: cx.clone(),
+            access: access.clone(),
+            waits_beyond: None,
+        }
+    }
+
+    /// Marks the first view of a query that waits for an index above `floor`.
+    pub(crate) fn before_wait(mut self, floor: Index) -> Self {
+        self.waits_beyond = Some(floor);
+        self
+    }
+
+    /// Answers a query, without the rows that the sender may not read, and without the secrets of checks that it may not write.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at all.
+    pub fn ask<Q: Query>(&self, query: &Q) -> Result<Answer<Q::Value>, Error> {
+        let mut answer = match self.access.reading(&self.state, &self.cx, query) {
+            None => query.ask(&self.state),
+            Some(rights) => rights.ask(query, &self.state)?,
+        };
+        if let Some(visit) = query.checks() {
+            self.conceal(&mut answer.value, visit);
+        }
+        Ok(answer)
+    }
+
+    /// Answers a query without the value, to see if there is something new.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any more, or if it is
+    /// about to begin a wait for an answer that it may not read at all.
+    pub fn head<Q: Query>(&self, query: &Q) -> Result<Answer<()>, Error> {
+        let reader = self.reader(query)?;
+        reader.own_head(query, reader.common_head(query))
+    }
+
+    /// Checks the sender's credential for a query, for answers that several senders share.
+    pub fn reader<Q: Query>(&self, query: &Q) -> Result<CheckedReader<'_>, Error> {
+        let rights = self.access.reading(&self.state, &self.cx, query);
+        if let Some(rights) = &rights {
+            rights.check(&self.state)?;
+        }
+        Ok(CheckedReader { view: self, rights })
+    }
+
+    /// Checks a right to read something that isn't part of the state, such as data of this server.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden).
+    pub fn require(&self, need: Need) -> Result<(), Error> {
+        Ok(self.access.require(&self.state, (&self.cx).into(), &[need])?)
+    }
+
+    /// Checks that the sender has any valid credential, if reads need one.
+    ///
+    /// # Errors
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden).
+    pub fn require_credential(&self) -> Result<(), Error> {
+        if self
+            .state
+            .governance()
+            .settings()
+            .content
+            .mode
+            .restricts(Secrecy::Governed)
+        {
+            self.access.require(&self.state, (&self.cx).into(), &[])?;
+        }
+        Ok(())
+    }
+
+    /// Decides whether the sender's credential would allow an access if everything needed a right.
+    pub fn explain(&self, need: &Need) -> Decision {
+        self.access.explain(&self.state, (&self.cx).into(), need)
+    }
+
+    /// True if the sender may read data that needs a right in the mode `writes`, too. No refusal is counted or logged.
+    pub fn allows_protected(&self, need: &Need) -> bool {
+        let settings = &self.state.governance().settings().content;
+        settings.mode == Mode::Open || settings.dry_run || self.explain(need).allowed
+    }
+
+    /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a query.
+    pub(crate) fn rights_topic<Q: Query>(&self, query: &Q) -> Option<Topic> {
+        let rights = self.access.reading(&self.state, &self.cx, query);
+        rights.map(|rights| rights.topic())
+    }
+
+    /// True if reading and encoding the answer may take so long that it would delay other requests noticeably.
+    pub fn is_large<Q: Query>(&self, query: &Q) -> bool {
+        query.is_large(&self.state)
+    }
+
+    /// Index of the last request that the state includes.
+    pub fn index(&self) -> Index {
+        self.state.index()
+    }
+
+    /// Version of the rules in force.
+    pub fn rules(&self) -> u32 {
+        self.state.rules()
+    }
+
+    /// Revision of the key/value store.
+    pub fn revision(&self) -> Revision {
+        self.state.revision()
+    }
+
+    /// Governance revision. The sender's rights stay the same as long as it does, until the credential expires.
+    pub fn governance_revision(&self) -> Index {
+        self.state.governance().revision()
+    }
+
+    /// Oldest index from which events can be read.
+    pub fn oldest_event(&self) -> Index {
+        self.state.changes().oldest()
+    }
+
+    /// Number of changes of check outputs that raised no index, as [`State::outputs_changed`] counts them.
+    pub fn outputs_changed(&self) -> u64 {
+        self.state.outputs_changed()
+    }
+
+    /// True if nothing in `interest` has changed after index `since`. May also be false if something else has changed:
+    /// see [`State::is_quiet`].
+    pub fn is_quiet(&self, interest: &[Topic], since: Index) -> bool {
+        self.state.is_quiet(interest, since)
+    }
+
+    /// Wall time of this server, at which credentials may have expired.
+    pub fn wall(&self) -> WallTime {
+        self.access.wall()
+    }
+
+    /// Context of the request.
+    pub fn context(&self) -> &Context {
+        &self.cx
+    }
+}
+
+/// Sender of a query whose credential is valid, or isn't needed.
+pub struct CheckedReader<'a> {
+    view: &'a View,
+    rights: Option<ReadRights<'a>>,
+}
+
+impl CheckedReader<'_> {
+    /// Identity of the rights on which the answer depends. `None` if all senders get the same.
+    pub fn rights<Q: Query>(&self, query: &Q) -> Option<RightsId> {
+        match &self.rights {
+            Some(rights) => Some(rights.id(&self.view.state)),
+            None => self.view.rights_to_secrets(query),
+        }
+    }
+
+    /// Index and interest of the answer as far as they are the same for all senders.
+    pub fn common_head<Q: Query>(&self, query: &Q) -> Answer<()> {
+        query.head(&self.view.state)
+    }
+
+    /// Adds the sender's rights to them.
+    pub fn own_head<Q: Query>(&self, query: &Q, common: Answer<()>) -> Result<Answer<()>, Error> {
+        let (Some(rights), view) = (&self.rights, self.view) else {
+            return Ok(common);
+        };
+        let head = rights.with_rights(&view.state, common);
+        // A request that would be refused mustn't wait first: it would take the place of another, and learn when the answer
+        // changes. Only the first view checks that, so a wake-up costs no answer.
+        let will_wait = view.waits_beyond.is_some_and(|floor| head.index <= floor);
+        if will_wait && !view.state.governance().settings().content.dry_run {
+            if view.is_large(query) {
+                rights.refuse_without_rows(query, &view.state)?;
+            } else {
+                rights.ask(query, &view.state)?;
+            }
+        }
+        Ok(head)
+    }
+}

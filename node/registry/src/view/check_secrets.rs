@@ -1,0 +1,89 @@
+//! Secrets of checks. The headers, the body and the URL's password of a check are shown only to those who may write it, and to
+//! the agent that runs it. That holds in the mode `writes` too, in which everybody may read the rest.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use spine_core::{
+    Check, CheckKind, GovernanceTables, Query, ServiceName, VisitChecks,
+    access::{Access, Mode, Need, Resource},
+    health::without_password,
+};
+
+use super::View;
+use crate::{access::RightsId, registry::Context};
+
+impl View {
+    /// Leaves out of a value the secrets of the checks that the sender may not write.
+    pub fn conceal<T>(&self, value: &mut T, visit: VisitChecks<T>) {
+        let settings = &self.state.governance().settings().content;
+        if settings.mode == Mode::Open || settings.dry_run || self.cx.dialect.is_cluster() {
+            return;
+        }
+        // Most checks of an answer have the same owner.
+        let mut decided = BTreeMap::new();
+        let mut may_write = |resource, name: &str| {
+            let decide = || self.explain(&Need::named(Access::Write, resource, name)).allowed;
+            *decided.entry((resource, name.to_owned())).or_insert_with(decide)
+        };
+        visit(value, &mut |check, service| {
+            if !check.may_have_secrets() {
+                return;
+            }
+            let is_nodes = check.definition.service.is_none() || check.details.on_host;
+            let is_shown = service
+                .is_some_and(|name: &ServiceName| may_write(Resource::Service, name.as_str()))
+                || is_nodes && may_write(Resource::Node, check.node.as_str());
+            if !is_shown {
+                remove_secrets(Arc::make_mut(check));
+            }
+        });
+    }
+
+    /// Identity of the rights that decide which secrets an answer has, for an answer that no right to read restricts. `None`
+    /// if all senders get the same.
+    pub(super) fn rights_to_secrets<Q: Query>(&self, query: &Q) -> Option<RightsId> {
+        if query.checks().is_none() || !self.state.health().may_have_secrets() {
+            return None;
+        }
+        // Reading these tables needs rights in every mode in which secrets do.
+        let id = |cx: &Context| {
+            let rights = self.access.reading(&self.state, cx, &GovernanceTables)?;
+            rights.check(&self.state).ok().map(|()| rights.id(&self.state))
+        };
+        // A credential that isn't valid may read in the mode `writes`, and is shown no secret.
+        id(&self.cx).or_else(|| id(&Context::new(self.cx.dialect)))
+    }
+}
+
+fn remove_secrets(check: &mut Check) {
+    if let CheckKind::Http(probe) = &mut check.definition.kind {
+        let url: Arc<str> = without_password(&probe.url).into();
+        if url != probe.url {
+            // Probes of release 0.4.0 quote a URL that they can't parse.
+            check.output = check.output.replace(&*probe.url, &url).into();
+        }
+        (probe.url, probe.header, probe.body) = (url, BTreeMap::new(), "".into());
+    }
+    check.details.monitor = monitor_without_secrets(&check.details.monitor).into();
+}
+
+/// Definition of an external monitor, which is a JSON object with Consul's names, without its secrets.
+#[cfg(feature = "dialects")]
+fn monitor_without_secrets(monitor: &str) -> String {
+    use serde_json::Value;
+
+    let Ok(Value::Object(mut fields)) = serde_json::from_str(monitor) else {
+        return String::new();
+    };
+    fields.retain(|name, _| name != "Header" && name != "Body");
+    if let Some(Value::String(url)) = fields.get_mut("HTTP") {
+        *url = without_password(url).into_owned();
+    }
+    Value::Object(fields).to_string()
+}
+
+/// Without the dialects there is no parser, so the whole definition is left out.
+#[cfg(not(feature = "dialects"))]
+fn monitor_without_secrets(_monitor: &str) -> String {
+    String::new()
+}

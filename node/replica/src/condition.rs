@@ -1,0 +1,282 @@
+//! Condition of the servers: speed of their logs, clocks and releases. Each server measures its own log, polls the
+//! other servers once a second, and answers their polls.
+//!
+//! ```text
+//!  the log's thread ──► Flushes ──► Pace ──┬──► polls of other servers: `peers::ConditionService`
+//!                                          └──► decide::TransferDecider ──► leadership transfer
+//!  other servers ─────► Condition::peers ──┘
+//! ```
+//!
+//! The condition has four uses:
+//! - `spine doctor` shows it, as each server sees it.
+//! - A leader whose disk is far slower than those of the other servers [hands leadership over](decide), as long as that
+//!   has no cost. All writes go through the leader's log. They wait for its disk as soon as another server is away, or
+//!   more writes arrive than the disk takes.
+//! - The rules of a newer release wait until all servers have run it for some time. Each server reports since when it
+//!   does ([`ReleaseRun`]).
+//! - Secrets are sealed with a new key only once all servers have it. Each server reports the ids of its sealing keys.
+
+pub mod decide;
+mod flushes;
+pub(crate) mod heartbeats;
+pub mod peers;
+pub mod root_key;
+pub(crate) mod steward;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock, OnceLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use spine_core::Time;
+use spine_registry::seal::{KeyId, MemberSealKeys, SealKeys};
+
+pub use self::flushes::{Flushes, Pace, WINDOW};
+use self::root_key::{RootKeyFile, RootKeyRequest};
+use crate::{
+    metrics_sink::NodeMetrics,
+    raft::{ApplyProgress, Timing},
+    world::clock::Clock,
+};
+use spine_storage::log::{Flush, LogObserver};
+
+/// Condition of this server and of the other members, as far as this server knows it.
+#[derive(Debug)]
+pub struct Condition {
+    clock: Arc<dyn Clock>,
+    timing: Timing,
+    flushes: Flushes,
+    /// Unset before Raft runs.
+    apply_progress: OnceLock<Arc<ApplyProgress>>,
+    peers: Mutex<BTreeMap<u64, KnownCondition>>,
+    /// Time at which this server last handed leadership over because of its disk.
+    stepped_aside: Mutex<Option<Duration>>,
+    release: Mutex<ReleaseRun>,
+    /// File in which an operator requests a new root key. Unset before the data directory is known.
+    root_key_file: OnceLock<RootKeyFile>,
+    root_key_request: Mutex<Option<RootKeyRequest>>,
+    /// Sealing keys of this server. Not set: it has none.
+    seal_keys: OnceLock<SealKeys>,
+}
+
+/// Release data of a server: since when it runs its release, and for how long it holds newer rules back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReleaseRun {
+    /// Cluster time at which the server first ran a release that knows the same rules, with no older release since.
+    /// `None`: it hasn't recorded that yet, or its release doesn't report it.
+    pub since: Option<Time>,
+    /// Time for which the server holds newer rules back while it leads. `None`: until an operator enables them, or its
+    /// release doesn't report it.
+    pub hold: Option<Duration>,
+}
+
+/// Condition of another member, as this server knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KnownCondition {
+    /// Name of the member.
+    pub name: String,
+    /// Address at which it is polled.
+    pub address: String,
+    /// Last response; `None` if there was none.
+    pub answer: Option<Answer>,
+    /// Reason why the last poll failed, if it did.
+    pub failure: Option<String>,
+    /// Ids of its sealing keys, the newest first. `None`: it has never answered, or its release doesn't report them.
+    pub seal_keys: Option<Vec<KeyId>>,
+}
+
+/// Response of a member to a poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// Time of its arrival, by this server's monotonic clock.
+    pub at: Duration,
+    /// Time from the request to the response.
+    pub round_trip: Duration,
+    /// Milliseconds by which the member's wall clock is ahead of this server's, give or take half of the round trip.
+    pub ahead_ms: i64,
+    /// Speed of its log.
+    pub pace: Pace,
+    /// Time at which it last handed leadership over because of its disk, by this server's monotonic clock.
+    pub stepped_aside: Option<Duration>,
+    /// Release data of the member.
+    pub release: ReleaseRun,
+    /// Interval at which it expects heartbeats.
+    pub heartbeat: Duration,
+    /// Key of the root authority that is requested there.
+    pub root_key: Option<RootKeyRequest>,
+}
+
+impl Condition {
+    /// Creates the condition of a server that judges other servers by `timing`. Nothing is known of them yet.
+    pub fn new(clock: Arc<dyn Clock>, timing: Timing) -> Self {
+        Self {
+            clock,
+            timing,
+            flushes: Flushes::default(),
+            apply_progress: OnceLock::new(),
+            peers: Mutex::default(),
+            stepped_aside: Mutex::default(),
+            release: Mutex::default(),
+            root_key_file: OnceLock::new(),
+            root_key_request: Mutex::default(),
+            seal_keys: OnceLock::new(),
+        }
+    }
+
+    /// Sets the sealing keys of this server. A second call has no effect.
+    pub fn set_seal_keys(&self, keys: SealKeys) {
+        let _ = self.seal_keys.set(keys);
+    }
+
+    /// Sealing keys of this server.
+    pub(crate) fn seal_keys(&self) -> &SealKeys {
+        static NONE: LazyLock<SealKeys> = LazyLock::new(SealKeys::none);
+        self.seal_keys.get().unwrap_or(&NONE)
+    }
+
+    /// Sealing keys of these members. Those of a member that doesn't answer at the moment aren't known.
+    pub(crate) fn seal_keys_of(&self, members: impl Iterator<Item = (u64, String)>) -> Vec<MemberSealKeys> {
+        let peers = self.peers.lock();
+        let members = members.map(|(id, name)| {
+            let answering = peers.get(&id).filter(|seen| seen.failure.is_none());
+            MemberSealKeys {
+                name: name.into(),
+                keys: answering.and_then(|seen| seen.seal_keys.clone()),
+            }
+        });
+        members.collect()
+    }
+
+    /// Speed of this server's log.
+    pub fn pace(&self) -> Pace {
+        self.flushes.pace(self.clock.monotonic())
+    }
+
+    /// Returns whether a write of this server's log has taken so long that it may never finish.
+    pub fn is_stuck(&self) -> bool {
+        self.flushes.waiting(self.clock.monotonic()) >= decide::STUCK
+    }
+
+    /// Sets the progress of this server's apply loop.
+    pub(crate) fn watch_apply(&self, progress: Arc<ApplyProgress>) {
+        self.apply_progress.get_or_init(|| progress);
+    }
+
+    /// Time for which the apply loop has been stuck. `None` if it isn't.
+    pub fn apply_stuck_for(&self) -> Option<Duration> {
+        self.apply_progress.get()?.stuck_for()
+    }
+
+    /// Reason why this server can't apply writes, whatever the other servers do.
+    pub fn obstacle(&self) -> Option<String> {
+        if self.is_stuck() {
+            return Some("a write to the disk does not finish".to_owned());
+        }
+        let seconds = self.apply_stuck_for()?.as_secs();
+        Some(format!(
+            "the apply loop has been stuck on one log entry for {seconds} s"
+        ))
+    }
+
+    /// The other members, each with its node id and the age of its last response.
+    pub fn peers(&self) -> Vec<(u64, KnownCondition, Option<Duration>)> {
+        let now = self.clock.monotonic();
+        let peers = self.peers.lock();
+        let aged = peers.iter().map(|(id, seen)| {
+            let ago = seen.answer.map(|answer| now.saturating_sub(answer.at));
+            (*id, seen.clone(), ago)
+        });
+        aged.collect()
+    }
+
+    /// Release data of all servers, including this one, whose node id is `own`. Servers that didn't answer the last
+    /// poll are left out.
+    pub fn releases(&self, own: u64) -> BTreeMap<u64, ReleaseRun> {
+        let peers = self.peers.lock();
+        let answered = peers.iter().filter(|(_, seen)| seen.failure.is_none());
+        let reported = answered.filter_map(|(id, seen)| Some((*id, seen.answer?.release)));
+        reported.chain([(own, *self.release.lock())]).collect()
+    }
+
+    /// Shortest heartbeat interval that one of these members expects; `None` without members.
+    pub(crate) fn heartbeat_wanted(&self, members: impl Iterator<Item = u64>) -> Option<Duration> {
+        let peers = self.peers.lock();
+        // A member that has not answered yet may run any release.
+        let answer = |id| peers.get(&id).and_then(|seen| seen.answer);
+        members
+            .map(|id| answer(id).map_or(Timing::default().heartbeat(), |answer| answer.heartbeat))
+            .min()
+    }
+
+    /// Records the release data of this server.
+    pub(crate) fn runs_release(&self, release: ReleaseRun) {
+        *self.release.lock() = release;
+    }
+
+    /// Release data of this server.
+    pub(crate) fn release(&self) -> ReleaseRun {
+        *self.release.lock()
+    }
+
+    /// Sets the file in which an operator requests a new root key.
+    pub(crate) fn watch_root_key(&self, file: RootKeyFile) {
+        self.root_key_file.get_or_init(|| file);
+    }
+
+    /// Requests for a new root key, by server. `own` is the node id of this one. Servers that didn't answer the last poll
+    /// are left out.
+    pub fn root_key_requests(&self, own: u64) -> BTreeMap<u64, RootKeyRequest> {
+        let peers = self.peers.lock();
+        let answered = peers.iter().filter(|(_, seen)| seen.failure.is_none());
+        let requested = answered.filter_map(|(id, seen)| Some((*id, seen.answer?.root_key?)));
+        let here = self.root_key_request.lock().map(|request| (own, request));
+        requested.chain(here).collect()
+    }
+
+    /// Time since this server last handed leadership over because of its disk.
+    fn stepped_aside_ago(&self) -> Option<Duration> {
+        let at = (*self.stepped_aside.lock())?;
+        Some(self.clock.monotonic().saturating_sub(at))
+    }
+}
+
+/// Measures the writes of the log, for the metrics and for [`Condition`].
+pub(crate) struct FlushTimer {
+    condition: Arc<Condition>,
+    metrics: Arc<dyn NodeMetrics>,
+    began: Mutex<Duration>,
+}
+
+impl FlushTimer {
+    pub(crate) fn new(condition: Arc<Condition>, metrics: Arc<dyn NodeMetrics>) -> Self {
+        Self {
+            condition,
+            metrics,
+            began: Mutex::default(),
+        }
+    }
+}
+
+impl LogObserver for FlushTimer {
+    fn write_begins(&self) {
+        let Condition { clock, flushes, .. } = &*self.condition;
+        flushes.begins(clock.monotonic());
+    }
+
+    fn flush_begins(&self) {
+        *self.began.lock() = self.condition.clock.monotonic();
+    }
+
+    fn flush_ends(&self, flush: Flush) {
+        let now = self.condition.clock.monotonic();
+        self.condition.flushes.ends(now);
+        let took = now.saturating_sub(*self.began.lock());
+        self.metrics.flushed(took, flush.entries, flush.bytes);
+    }
+
+    fn segment_unprepared(&self) {
+        self.metrics.segment_unprepared();
+    }
+}

@@ -1,0 +1,37 @@
+//! One replica of the registry: Raft, its start, the members of the cluster, the duties of a leader, the
+//! forwarding of writes, and health probes. [`Node::start`] puts them together, and [`Node::registry`] is the
+//! result.
+//!
+//! Clock, network, files, random numbers and storage engine come in through [`world`], so that a simulation
+//! can replace them and run the same code.
+//!
+//! The crate depends on `spine-registry`, `spine-storage`, `spine-core` and `spine-proto`. It knows no API
+//! for clients, and no other crate knows openraft.
+
+pub mod condition;
+pub mod digests;
+pub mod forward;
+pub mod leader;
+pub mod limits;
+pub mod log_directory;
+mod malformed;
+pub mod members;
+pub mod metrics_sink;
+pub mod node;
+pub mod owner_only;
+pub mod peer;
+pub mod preface;
+pub mod probe;
+pub mod raft;
+pub mod registry;
+pub mod startup;
+mod tasks;
+pub mod tls;
+pub mod trace;
+pub mod world;
+
+pub use self::{
+    malformed::Malformed,
+    node::{Node, NodeSettings},
+    world::World,
+};

@@ -1,0 +1,102 @@
+//! Health probes: checks that the servers run themselves, over HTTP, TCP and gRPC.
+//!
+//! `spine_core` assigns each check to one live server by rendezvous hashing over the members. So each check runs once
+//! in the cluster, and another server takes it over if its server fails. A server follows the catalog and keeps its own
+//! checks in a queue, sorted by the time of their next run ([`queue`]). A bounded number of workers runs them
+//! ([`scheduler`]). The core's counter of consecutive results decides whether a check changes its status. A change of
+//! the status is proposed at once, a change of the output alone only every few minutes. Before a check becomes
+//! critical, another server probes its target as well ([`opinion`], over [`peers`]).
+//!
+//! [`net`] runs the probes. [`guard`] keeps them from link-local addresses, cloud metadata services and Spine's own
+//! ports, so that nobody can misuse a check to attack the network around the server.
+
+mod assigned;
+mod follow;
+mod grpc;
+mod guard;
+mod http;
+mod net;
+mod opinion;
+mod options;
+pub mod peers;
+mod queue;
+mod redirect;
+mod scheduler;
+mod tcp;
+mod tls;
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use spine_core::{Check, CheckKind, Member, Status, limits::OUTPUT_BYTES_MAX};
+
+pub use self::{assigned::AssignedCheck, http::USER_AGENT, scheduler::OUTPUT_REPORT_INTERVAL};
+pub use self::{
+    guard::{Denied, Guard},
+    net::NetProber,
+    options::ProbeOptions,
+    scheduler::Probes,
+};
+
+/// Runs a probe. The scheduler's tests have their own implementation.
+#[async_trait]
+pub trait Prober: Send + Sync + 'static {
+    /// Probes the target once. Returns within the time limit of the check. It never fails: an error is part of the
+    /// finding.
+    async fn run(&self, kind: &CheckKind, options: &ProbeOptions) -> ProbeResult;
+}
+
+/// Runs probes on other servers. The scheduler's tests have their own implementation.
+#[async_trait]
+pub trait RemoteProber: Send + Sync + 'static {
+    /// Asks `server` to run a check once. Returns soon after the time limit of the check.
+    ///
+    /// # Errors
+    /// The reason why that server can't probe the target.
+    async fn run(&self, server: &Member, check: &Check) -> Result<ProbeResult, String>;
+}
+
+/// Earlier name of [`ProbeResult`].
+#[deprecated(since = "0.4.0", note = "renamed to `ProbeResult`")]
+pub type Finding = ProbeResult;
+
+/// Result of a probe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProbeResult {
+    /// Health of the target.
+    pub status: Status,
+    /// Description of the result, for people.
+    pub output: Arc<str>,
+    /// True if this server may not probe the target. The status says nothing about the target then.
+    pub denied: bool,
+}
+
+impl ProbeResult {
+    fn new(status: Status, output: impl AsRef<str>) -> Self {
+        let output = output.as_ref();
+        let end = output.floor_char_boundary(OUTPUT_BYTES_MAX);
+        Self {
+            status,
+            output: output[..end].into(),
+            denied: false,
+        }
+    }
+
+    fn critical(output: impl AsRef<str>) -> Self {
+        Self::new(Status::Critical, output)
+    }
+}
+
+/// Receives the metrics of a server's probes. Its methods must not block.
+pub trait ProbeMetrics: Send + Sync + 'static {
+    /// Sets the number of checks with this status that run on this server.
+    fn probes(&self, _status: Status, _count: usize) {}
+
+    /// Counts a finished probe. It started `delay` after it was due.
+    fn probe_run(&self, _kind: &'static str, _result: Status, _delay: Duration) {}
+
+    /// Counts a probe that failed on this server but not on another one, whose result was used.
+    fn probe_contradicted(&self) {}
+}
+
+impl ProbeMetrics for crate::metrics_sink::Uncounted {}

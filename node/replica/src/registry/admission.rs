@@ -1,0 +1,348 @@
+//! Admission of writes. Every write passes [`Admission::admit`] on the leader before it gets into an entry, whether a
+//! client of this server sent it or another server forwarded it.
+//!
+//! | judged | where |
+//! |---|---|
+//! | content, size, rules in force | on the leader; before that also on the server that received the request, so that an invalid one costs no call and needs no leader |
+//! | author and rights, and the owner of a request session | only on the leader |
+//! | that a client names no server's request session | on the server that received the request, which alone knows who chose the number |
+//! | pause near the quota | on the server that received the request. The leader answers all requests of a call together, so a pause there would also delay those that never wait |
+
+use std::{collections::VecDeque, fmt::Debug, sync::Arc, time::Duration};
+
+use spine_core::{
+    Command, Rejection, RenewalRequest, Request, RequestId, State,
+    access::Authorization,
+    codec,
+    work::{EntryWork, Work},
+};
+use spine_registry::{Error, access::Write};
+
+use super::{
+    ask::{Pending, put_back},
+    requester::Requester,
+};
+use crate::leader::Quota;
+
+/// Decides who the author of a write is, and whether the write is allowed.
+pub(super) trait Authorizer: Debug + Send + Sync {
+    /// Authorizes a write of `requester` in `state`. The task that makes all entries calls this, so it must not block.
+    ///
+    /// # Errors
+    /// Refusal for the client. Nothing is written then.
+    fn authorize(
+        &self,
+        requester: &Requester,
+        write: Write<'_>,
+        id: Option<RequestId>,
+        state: &State,
+    ) -> Result<Authorization, Rejection>;
+}
+
+/// Request into which the leader writes the author and the rights.
+pub(super) trait Authorized {
+    fn write(&self) -> Write<'_>;
+    fn id(&self) -> Option<RequestId>;
+    fn authorization(&self) -> &Authorization;
+    fn set_authorization(&mut self, authorization: Authorization);
+}
+
+impl Authorized for Box<Request> {
+    fn write(&self) -> Write<'_> {
+        Write::Command(&self.command)
+    }
+
+    fn id(&self) -> Option<RequestId> {
+        self.id
+    }
+
+    fn authorization(&self) -> &Authorization {
+        &self.authorization
+    }
+
+    fn set_authorization(&mut self, authorization: Authorization) {
+        self.authorization = authorization;
+    }
+}
+
+impl Authorized for RenewalRequest {
+    fn write(&self) -> Write<'_> {
+        Write::Renewal(&self.renewal)
+    }
+
+    fn id(&self) -> Option<RequestId> {
+        None
+    }
+
+    fn authorization(&self) -> &Authorization {
+        &self.authorization
+    }
+
+    fn set_authorization(&mut self, authorization: Authorization) {
+        self.authorization = authorization;
+    }
+}
+
+/// Judges the writes of all clients while this node leads.
+#[derive(Clone, Debug)]
+pub(super) struct Admission {
+    pub(super) authorizer: Arc<dyn Authorizer>,
+    /// Largest size of a request in bytes.
+    pub(super) request_bytes_max: u64,
+}
+
+impl Admission {
+    /// Judges requests that get into the next entry. Answers the clients of those that are refused, and returns the
+    /// others with their authors and rights. Those beyond the work of one entry return to `waiting`. A request that returns
+    /// to the queue is judged again.
+    pub(super) fn admit<Q: Authorized, A>(
+        &self,
+        batch: Vec<Pending<Q, A>>,
+        state: &State,
+        waiting: &mut VecDeque<Pending<Q, A>>,
+    ) -> Vec<Pending<Q, A>> {
+        let (mut admitted, mut entry_work) = (Vec::with_capacity(batch.len()), EntryWork::default());
+        let mut batch = batch.into_iter();
+        while let Some(mut pending) = batch.next() {
+            match self.judge(&pending, state) {
+                Ok((authorization, work)) if entry_work.admit(work) => {
+                    pending.content.set_authorization(authorization);
+                    admitted.push(pending);
+                }
+                Ok(_) => {
+                    let rest: Vec<_> = std::iter::once(pending).chain(batch).collect();
+                    for pending in &rest {
+                        pending.client.not_proposed();
+                    }
+                    put_back(waiting, rest);
+                    break;
+                }
+                Err(rejection) => pending.client.refuse(Error::Refused(rejection)),
+            }
+        }
+        admitted
+    }
+
+    fn judge<Q: Authorized, A>(
+        &self,
+        Pending { content, client }: &Pending<Q, A>,
+        state: &State,
+    ) -> Result<(Authorization, Work), Rejection> {
+        check_size(client.envelope.content_bytes, self.request_bytes_max)?;
+        let write = content.write();
+        match write {
+            Write::Command(command) => check(command, state)?,
+            Write::Renewal(_) => {}
+        }
+        let authorization =
+            self.authorizer
+                .authorize(&client.envelope.requester, write, content.id(), state)?;
+        let work = match write {
+            Write::Command(command) => state.check_work(command)?,
+            // The number of renewals in an entry bounds their work.
+            Write::Renewal(_) => Work(0),
+        };
+        Ok((authorization, work))
+    }
+}
+
+/// Takes back the last of the admitted requests if the entry would become too large with their authorizations. At least one
+/// request stays: the authorization of one is bounded.
+pub(super) fn take_excess<Q: Authorized, A>(
+    admitted: &mut Vec<Pending<Q, A>>,
+    entry_bytes_max: u64,
+) -> Vec<Pending<Q, A>> {
+    let mut bytes = 0;
+    let mut fits = |Pending { content, client }: &Pending<Q, A>| {
+        bytes += client.envelope.content_bytes + codec::encoded_len(content.authorization());
+        bytes <= entry_bytes_max
+    };
+    let fitting = admitted.iter().take_while(|pending| fits(pending)).count();
+    let excess = admitted.split_off(fitting.max(1).min(admitted.len()));
+    for pending in &excess {
+        pending.client.not_proposed();
+    }
+    excess
+}
+
+/// Checks the content of a command, and that no member has a release that can't read it.
+pub(super) fn check(command: &Command, state: &State) -> Result<(), Rejection> {
+    command.check_sent()?;
+    state.admits(command)
+}
+
+/// Checks that a request fits into an entry.
+pub(super) fn check_size(bytes: u64, limit: u64) -> Result<(), Rejection> {
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(Rejection::TooLarge {
+        what: "request".into(),
+        size: bytes,
+        limit,
+    })
+}
+
+/// Time that a command has to wait because it makes the state grow, and that is near its quota.
+pub(super) fn growth_pause(command: &Command, state: &State) -> Duration {
+    if command.grows(state.rules()) {
+        Quota(state.quota()).pause(state.bytes())
+    } else {
+        Duration::ZERO
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_core::{Applied, Index, LeaseId, Renewal, Renewed};
+    use spine_registry::registry::Credential;
+    use tokio::{
+        sync::Semaphore,
+        time::{Duration, Instant},
+    };
+
+    use super::*;
+    use crate::registry::{PendingAnswer, ask::Envelope};
+
+    const BYTES_MAX: u64 = 1_000;
+
+    /// Names the author after the credential, and refuses requests without one.
+    #[derive(Debug)]
+    struct Named;
+
+    impl Authorizer for Named {
+        fn authorize(
+            &self,
+            requester: &Requester,
+            _: Write<'_>,
+            _: Option<RequestId>,
+            _: &State,
+        ) -> Result<Authorization, Rejection> {
+            let Some(Credential(name)) = &requester.credential else {
+                return Err(Rejection::Invalid("no credential".into()));
+            };
+            let mut authorization = Authorization::from(requester.author());
+            authorization.author.principal = name.clone();
+            Ok(authorization)
+        }
+    }
+
+    fn admission() -> Admission {
+        Admission {
+            authorizer: Arc::new(Named),
+            request_bytes_max: BYTES_MAX,
+        }
+    }
+
+    fn pending<Q, A>(
+        content: Q,
+        credential: Option<&str>,
+        content_bytes: u64,
+        forwarded: bool,
+    ) -> (Pending<Q, A>, PendingAnswer<A>) {
+        let deadline = Instant::now() + Duration::from_secs(10);
+        let envelope = Envelope {
+            requester: Requester {
+                credential: credential.map(|name| Credential(name.into())),
+                ..Requester::default()
+            },
+            content_bytes,
+            deadline,
+            received_at: Index(0),
+            forwarded,
+        };
+        let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let (pending, waiting) = Pending::new(content, envelope, share);
+        (pending, PendingAnswer { waiting, deadline })
+    }
+
+    fn command(command: Command) -> Box<Request> {
+        Box::new(Request::internal(command))
+    }
+
+    #[tokio::test]
+    async fn requests_of_own_clients_and_forwarded_ones_are_judged_alike() {
+        let too_low = Command::HoldRelease;
+        let invalid = Command::QuotaSet(0);
+        for forwarded in [false, true] {
+            let cases = [
+                (Command::OpenSession, Some("ann"), BYTES_MAX, None),
+                (Command::OpenSession, None, BYTES_MAX, Some("no credential")),
+                (
+                    Command::OpenSession,
+                    Some("ann"),
+                    BYTES_MAX + 1,
+                    Some("request is 1001 bytes long"),
+                ),
+                (invalid.clone(), Some("ann"), 10, Some("a quota of 0 bytes")),
+                (too_low.clone(), Some("ann"), 10, Some("rules")),
+            ];
+            let (mut batch, mut answers) = (Vec::new(), Vec::new());
+            for (content, credential, bytes, refusal) in cases {
+                let (pending, answer) = pending::<_, Applied>(command(content), credential, bytes, forwarded);
+                batch.push(pending);
+                answers.push((answer, refusal));
+            }
+            let admitted = admission().admit(batch, &State::new(), &mut VecDeque::new());
+            assert_eq!(admitted.len(), 1);
+            assert_eq!(&*admitted[0].content.authorization.author.principal, "ann");
+            for (answer, refusal) in answers {
+                let Some(refusal) = refusal else { continue };
+                match answer.answer().await {
+                    Err(Error::Refused(rejection)) => {
+                        assert!(rejection.to_string().contains(refusal), "{rejection}");
+                    }
+                    other => panic!("{other:?} instead of {refusal}"),
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_entry_has_room_for_the_authorizations() {
+        let admitted = |count: usize| {
+            let requests = (0..count).map(|_| {
+                let (mut pending, _) = pending::<_, Applied>(command(Command::Pulse), None, 100, false);
+                let mut authorization = Authorization::default();
+                authorization.author.principal = "x".repeat(200).into();
+                pending.content.set_authorization(authorization);
+                pending
+            });
+            requests.collect::<Vec<_>>()
+        };
+        for (count, bytes_max, kept) in [(5, 2_000, 5), (5, 1_000, 3), (5, 10, 1), (0, 10, 0)] {
+            let mut batch = admitted(count);
+            let excess = take_excess(&mut batch, bytes_max);
+            assert_eq!((batch.len(), excess.len()), (kept, count - kept), "{bytes_max}");
+        }
+    }
+
+    #[tokio::test]
+    async fn requests_beyond_the_work_of_an_entry_wait_in_their_order() {
+        // Each of these counts as a quarter of an entry.
+        let request =
+            |rules| pending::<_, Applied>(command(Command::RulesRaise(rules)), Some("ann"), 10, false).0;
+        let mut waiting = VecDeque::from([request(7)]);
+        let admitted = admission().admit((1..=6).map(request).collect(), &State::new(), &mut waiting);
+        assert_eq!(admitted.len(), 4);
+        let left: Vec<_> = waiting
+            .into_iter()
+            .map(|pending| pending.content.command)
+            .collect();
+        assert_eq!(left, [5, 6, 7].map(Command::RulesRaise));
+    }
+
+    #[tokio::test]
+    async fn renewals_need_rights_as_well() {
+        let renewal = || RenewalRequest {
+            authorization: Authorization::default(),
+            renewal: Renewal::Lease(LeaseId(7)),
+        };
+        let (allowed, _answer) = pending::<_, (Index, Renewed)>(renewal(), Some("ann"), 10, false);
+        let (refused, answer) = pending::<_, (Index, Renewed)>(renewal(), None, 10, true);
+        let admitted = admission().admit(vec![refused, allowed], &State::new(), &mut VecDeque::new());
+        assert_eq!(admitted.len(), 1);
+        assert_eq!(&*admitted[0].content.authorization.author.principal, "ann");
+        assert!(matches!(answer.answer().await, Err(Error::Refused(_))));
+    }
+}

@@ -1,0 +1,526 @@
+//! The task that handles writes, while this node leads: it makes log entries.
+//!
+//! Only this task gives them their timestamps in cluster time, so these rise in the order of the log. It puts only
+//! requests into them that [`super::admission`] has admitted. Several entries are in flight at once.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use spine_core::{
+    Applied, Command, Entry, Index, Outcome, RenewalRequest, Renewed, Request, SessionId, codec, limits,
+};
+use spine_registry::{Error, hub::Hub};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::{
+    admission::{self, Admission},
+    ask::{Pending, PendingRequest, TURN_EVERY, WaitingClient, outcome_unknown, put_back},
+    batcher::Batcher,
+    clock::{ClusterClock, Lag},
+    numbers::{self, CommandFate, RequestNumbering},
+    submit::StopReason,
+};
+use crate::{
+    condition::{
+        Condition, ReleaseRun,
+        root_key::{RootKeyRequest, agreed},
+    },
+    forward::session::Session,
+    leader::{self, Duties, Duty, LastContacts, Policy, View},
+    limits::ENTRIES_IN_FLIGHT_MAX,
+    raft::{Consensus, Leader, Phase, ProposeError},
+    world::clock::Clock,
+};
+
+/// Bytes of an entry besides its requests.
+pub(super) const ENTRY_OVERHEAD: u64 = 64;
+/// Entries in flight from which on the next one waits a moment: one is flushed while another is applied.
+const BUSY_ENTRIES: usize = 2;
+/// Pause after openraft refused an entry although this node still seems to lead. Leadership is being handed over, or
+/// its lease has run out.
+const AGAIN_AFTER: Duration = Duration::from_millis(10);
+
+/// Content of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EntryKind {
+    /// This number of clients' commands.
+    Commands(usize),
+    Renewals,
+    Duty,
+    /// A timestamp alone, or the opening of a session.
+    Other,
+}
+
+/// An entry that is no longer in flight.
+#[derive(Clone, Copy, Debug)]
+struct LandedEntry {
+    kind: EntryKind,
+    /// Set if it was not proposed.
+    refused: bool,
+}
+
+/// An entry in flight. Reports its end when this is dropped, whatever happened to the entry.
+struct InFlightEntry {
+    landed: LandedEntry,
+    sender: mpsc::UnboundedSender<LandedEntry>,
+}
+
+impl Drop for InFlightEntry {
+    fn drop(&mut self) {
+        // The receiver is gone once this node no longer leads.
+        let _ = self.sender.send(self.landed);
+    }
+}
+
+/// Makes the entries of one leadership.
+pub(super) struct LeaderWriter {
+    consensus: Arc<Consensus>,
+    hub: Arc<Hub>,
+    clock: Arc<dyn Clock>,
+    condition: Arc<Condition>,
+    time: ClusterClock,
+    lag: Lag,
+    duties: Duties,
+    heard: LastContacts,
+    members: BTreeMap<u64, String>,
+    releases: BTreeMap<u64, ReleaseRun>,
+    root_key: Option<RootKeyRequest>,
+    /// Time of the next update of `heard`, `members`, `releases` and `root_key`.
+    refresh_at: Duration,
+    /// Id of this node, and the term in which it leads.
+    node: u64,
+    term: u64,
+    admission: Admission,
+    in_flight: usize,
+    /// Receives the session for this node's own requests while that is being opened.
+    opening: Option<oneshot::Receiver<SessionId>>,
+    landed_sender: mpsc::UnboundedSender<LandedEntry>,
+    /// Ends of entries. There are no more of them than entries in flight.
+    landed_entries: mpsc::UnboundedReceiver<LandedEntry>,
+}
+
+impl LeaderWriter {
+    /// Begins to lead in `term`, at the cluster time `time`.
+    pub(super) fn begin(
+        consensus: Arc<Consensus>,
+        hub: Arc<Hub>,
+        (clock, condition): (Arc<dyn Clock>, Arc<Condition>),
+        time: ClusterClock,
+        (node, term): (u64, u64),
+        policy: Policy,
+        admission: Admission,
+    ) -> Self {
+        let (landed_sender, landed_entries) = mpsc::unbounded_channel();
+        let now = clock.monotonic();
+        Self {
+            consensus,
+            hub,
+            clock,
+            condition,
+            time,
+            lag: Lag::default(),
+            duties: Duties::new(node, policy, now),
+            heard: LastContacts::new(),
+            members: BTreeMap::new(),
+            releases: BTreeMap::new(),
+            root_key: None,
+            refresh_at: now,
+            node,
+            term,
+            admission,
+            in_flight: 0,
+            opening: None,
+            landed_sender,
+            landed_entries,
+        }
+    }
+
+    /// Makes entries of the requests until another server leads, or no more requests can arrive.
+    ///
+    /// It also ends when this node leads in another term. Another leader's clock was used in between, and this one may
+    /// be ahead of it.
+    pub(super) async fn run(
+        mut self,
+        mut batcher: Batcher<'_>,
+        leader_watch: &mut watch::Receiver<Option<Leader>>,
+        numbering: &mut RequestNumbering,
+    ) -> StopReason {
+        if self.hub.newest().index() == Index(0) {
+            // A new cluster gets its rules before anything else.
+            self.do_duties(&batcher).await;
+        }
+        loop {
+            let leader_now = leader_watch
+                .borrow_and_update()
+                .as_ref()
+                .map(|leader| (leader.id, leader.term));
+            if leader_now != Some((self.node, self.term)) {
+                return StopReason::LeaderChanged;
+            }
+            batcher.queue.take_arrived();
+            self.send_commands(&mut batcher, numbering).await;
+            self.send_renewals(&mut batcher).await;
+            self.do_duties(&batcher).await;
+            if batcher.queue.is_done() && self.in_flight == 0 {
+                return StopReason::Drained;
+            }
+            let has_room = self.has_room(&batcher);
+            tokio::select! {
+                biased;
+                Some(landed) = self.landed_entries.recv() => self.entry_landed(landed, &mut batcher),
+                changed = leader_watch.changed() => if changed.is_err() { return StopReason::Ended },
+                () = batcher.wait(has_room) => {}
+            }
+        }
+    }
+
+    /// Returns whether another entry may be proposed now.
+    fn has_room(&self, batcher: &Batcher<'_>) -> bool {
+        self.in_flight < ENTRIES_IN_FLIGHT_MAX && !batcher.is_paused()
+    }
+
+    /// Proposes entries while there are commands, and room for more entries in flight.
+    async fn send_commands(&mut self, batcher: &mut Batcher<'_>, numbering: &mut RequestNumbering) {
+        let session = self.session(batcher, numbering).await;
+        while self.has_room(batcher) && !batcher.queue.commands.is_empty() {
+            if batcher.holds_commands(self.in_flight >= BUSY_ENTRIES) {
+                break;
+            }
+            if let Some(session) = &session {
+                // Commands for which no number is free are proposed without one.
+                batcher.number_commands(session);
+            }
+            let batch = batcher.take_commands(limits::ENTRY_REQUESTS_MAX);
+            if batch.is_empty() {
+                break;
+            }
+            let mut admitted = self
+                .admission
+                .admit(batch, &self.hub.newest(), &mut batcher.queue.commands);
+            if admitted.is_empty() {
+                continue;
+            }
+            let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
+            put_back(&mut batcher.queue.commands, excess);
+            let (requests, clients): (Vec<_>, Vec<_>) = admitted
+                .into_iter()
+                .map(|Pending { content, client }| (*content, client))
+                .unzip();
+            let back = batcher.queue.give_back.clone();
+            batcher.commands_sent(requests.len());
+            self.propose(
+                EntryKind::Commands(requests.len()),
+                requests,
+                move |result, requests| {
+                    answer_commands(result, clients, requests, &back);
+                },
+            )
+            .await;
+        }
+    }
+
+    /// Session that numbers the requests of this node's own clients, if another node might lead next. If this node
+    /// loses leadership, it sends them there. Nothing waits while a session is being opened.
+    async fn session(
+        &mut self,
+        batcher: &Batcher<'_>,
+        numbering: &mut RequestNumbering,
+    ) -> Option<Arc<Session>> {
+        if batcher.queue.commands.is_empty() || self.members.len() < 2 || !self.has_room(batcher) {
+            return None;
+        }
+        match self.opening.as_mut().map(oneshot::Receiver::try_recv) {
+            Some(Err(oneshot::error::TryRecvError::Empty)) => return None,
+            Some(Ok(id)) => numbering.opened(id),
+            None | Some(Err(oneshot::error::TryRecvError::Closed)) => {}
+        }
+        self.opening = None;
+        if let Some(session) = numbering.session() {
+            return Some(session);
+        }
+        let (sender, opening) = oneshot::channel();
+        self.opening = Some(opening);
+        let open = Request::internal(Command::OpenSession);
+        self.propose(EntryKind::Other, vec![open], |result, _| {
+            let applied = result.ok().and_then(|mut applied| applied.pop());
+            if let Some(Ok(id)) = applied.and_then(numbers::opened) {
+                // A session that is no longer awaited expires by itself.
+                let _ = sender.send(id);
+            }
+        })
+        .await;
+        None
+    }
+
+    async fn send_renewals(&mut self, batcher: &mut Batcher<'_>) {
+        let admitted = loop {
+            let batch = batcher.take_renewals();
+            if batch.is_empty() {
+                return;
+            }
+            let mut admitted = self
+                .admission
+                .admit(batch, &self.hub.newest(), &mut batcher.queue.renewals);
+            if !admitted.is_empty() {
+                let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
+                put_back(&mut batcher.queue.renewals, excess);
+                break admitted;
+            }
+            batcher.renewals_landed();
+        };
+        let (renewals, clients): (Vec<_>, Vec<_>) = admitted
+            .into_iter()
+            .map(|Pending { content, client }| (content, client))
+            .unzip();
+        let command = Request::internal(Command::Renew(renewals));
+        let back = batcher.queue.give_back.clone();
+        self.propose(EntryKind::Renewals, vec![command], move |result, requests| {
+            answer_renewals(result, clients, requests, &back);
+        })
+        .await;
+    }
+
+    /// Updates cluster time and sends it to the followers.
+    fn update_time(&mut self) -> Duration {
+        let now = self.clock.monotonic();
+        let applied = self
+            .consensus
+            .applied()
+            .borrow()
+            .position
+            .map_or(0, |position| position.index);
+        let lags = self.lag.update(self.consensus.committed(), applied, now);
+        self.time.advance(now, lags);
+        self.consensus.tell_time(self.term, self.time.stamp());
+        now
+    }
+
+    /// Updates the servers' last answers, the members and the releases, but not on each turn: that copies all of Raft's
+    /// metrics.
+    fn refresh_servers(&mut self, now: Duration) {
+        if now < self.refresh_at {
+            return;
+        }
+        self.refresh_at = now + TURN_EVERY;
+        let contacts = self.consensus.contacts().into_iter();
+        self.heard = contacts
+            .filter_map(|(id, ago)| Some((id, now.saturating_sub(ago?))))
+            .collect();
+        self.members = self.consensus.member_names();
+        self.releases = self.condition.releases(self.node);
+        self.root_key = self.requested_root_key();
+    }
+
+    /// Root key that most voters request. `None` while the voters change, because then there are two majorities.
+    fn requested_root_key(&self) -> Option<RootKeyRequest> {
+        let requests = self.condition.root_key_requests(self.node);
+        if requests.is_empty() {
+            return None;
+        }
+        let composition = self.consensus.composition()?;
+        let voters = composition.members.iter().filter(|(_, member)| member.votes);
+        let voters = voters.map(|(id, _)| *id).collect();
+        (composition.phase == Phase::Settled)
+            .then(|| agreed(&requests, &voters))
+            .flatten()
+    }
+
+    async fn do_duties(&mut self, batcher: &Batcher<'_>) {
+        let now = self.update_time();
+        self.refresh_servers(now);
+        if batcher.is_paused() {
+            return;
+        }
+        let state = self.hub.newest();
+        let view = View {
+            state: &state,
+            time: self.time.stamp(),
+            wall: self.clock.wall(),
+            now,
+            renewal_batches: batcher.renewal_batches(),
+            lags: self.lag.is_over(),
+            heard: &self.heard,
+            members: &self.members,
+            releases: &self.releases,
+            root_key: self.root_key,
+        };
+        let requests = match self.duties.due(view) {
+            None => return,
+            Some(Duty::Propose(command)) => vec![Request::internal(command)],
+            Some(Duty::Begin(commands)) => commands.into_iter().map(Request::internal).collect(),
+            Some(Duty::Pulses(count)) => vec![Request::internal(Command::Pulse); count],
+            Some(Duty::Stamp) => Vec::new(),
+        };
+        let kind = if requests.is_empty() {
+            EntryKind::Other
+        } else {
+            EntryKind::Duty
+        };
+        self.propose(kind, requests, |result, requests| match result {
+            Ok(applied) => {
+                for (request, Applied { index, result }) in requests.iter().zip(applied) {
+                    match result {
+                        Ok(_) => leader::log_change(&request.command),
+                        Err(error) => tracing::debug!(%index, %error, "a leader's duty was refused"),
+                    }
+                }
+            }
+            Err(error) => tracing::debug!(%error, "a leader's duty was not done"),
+        })
+        .await;
+    }
+
+    /// Gives an entry its timestamp, encodes and proposes it. `answer` gets the result, and the requests back.
+    async fn propose(
+        &mut self,
+        kind: EntryKind,
+        requests: Vec<Request>,
+        answer: impl FnOnce(Result<Vec<Applied>, ProposeError>, Vec<Request>) + Send + 'static,
+    ) {
+        let now = self.update_time();
+        let entry = Entry {
+            time: self.time.stamp(),
+            wall: self.clock.wall(),
+            requests,
+        };
+        let bytes = Bytes::from(codec::encode_entry(&entry, self.hub.newest().rules()));
+        let requests = entry.requests;
+        let mut in_flight = InFlightEntry {
+            // Stays true if Raft has ended, because no answer comes then. It causes a pause, without which the same
+            // would be proposed again at once.
+            landed: LandedEntry { kind, refused: true },
+            sender: self.landed_sender.clone(),
+        };
+        self.in_flight += 1;
+        self.duties.entry_made(now);
+        let answer = move |result: Result<Vec<Applied>, ProposeError>| {
+            if let Ok(applied) = &result {
+                assert_eq!(
+                    applied.len(),
+                    requests.len(),
+                    "each request of an entry has one outcome"
+                );
+            }
+            in_flight.landed.refused = matches!(result, Err(ProposeError::NotLeader));
+            answer(result, requests);
+            drop(in_flight);
+        };
+        // If Raft has ended, the answer is dropped, with everything in it.
+        if let Err(error) = self.consensus.propose(bytes, answer).await {
+            tracing::debug!(%error, "an entry was not proposed");
+        }
+    }
+
+    fn entry_landed(&mut self, landed: LandedEntry, batcher: &mut Batcher<'_>) {
+        self.in_flight -= 1;
+        if landed.refused {
+            batcher.pause(AGAIN_AFTER);
+        }
+        match landed.kind {
+            EntryKind::Other => {}
+            EntryKind::Commands(count) => batcher.commands_landed(count),
+            EntryKind::Renewals => {
+                batcher.renewals_landed();
+                self.duties.renewals_applied();
+            }
+            EntryKind::Duty => self.duties.done(),
+        }
+    }
+}
+
+fn answer_commands(
+    result: Result<Vec<Applied>, ProposeError>,
+    clients: Vec<WaitingClient<Applied>>,
+    requests: Vec<Request>,
+    back: &mpsc::UnboundedSender<PendingRequest>,
+) {
+    match result {
+        Ok(applied) => {
+            let batch = clients.into_iter().zip(requests);
+            for ((client, request), applied) in batch.zip(applied) {
+                let content = Box::new(request);
+                match numbers::command_fate(Pending { content, client }, applied) {
+                    CommandFate::Final(pending, applied) => pending.client.answer(Ok(applied)),
+                    CommandFate::Retry(pending) => drop(back.send(PendingRequest::from(pending))),
+                    CommandFate::AlreadyAnswered => {}
+                }
+            }
+        }
+        Err(error) => {
+            for (client, request) in clients.into_iter().zip(requests) {
+                // With an id it may be proposed again, even if the log has it already.
+                let may_be_repeated = request.id.is_some();
+                let content = Box::new(request);
+                retry_or_answer(Pending { content, client }, &error, may_be_repeated, back);
+            }
+        }
+    }
+}
+
+fn answer_renewals(
+    result: Result<Vec<Applied>, ProposeError>,
+    clients: Vec<WaitingClient<(Index, Renewed)>>,
+    requests: Vec<Request>,
+    back: &mpsc::UnboundedSender<PendingRequest>,
+) {
+    let applied = match result {
+        Ok(mut applied) => applied.pop().expect("an entry of renewals holds one request"),
+        Err(error) => {
+            for (client, content) in clients.into_iter().zip(renewals(requests)) {
+                // A renewal has the same effect if it is applied twice.
+                retry_or_answer(Pending { content, client }, &error, true, back);
+            }
+            return;
+        }
+    };
+    match applied.result {
+        Ok(Outcome::Renewed(outcomes)) => {
+            let batch = clients.into_iter().zip(renewals(requests));
+            for ((client, content), renewed) in batch.zip(outcomes) {
+                if matches!(renewed, Renewed::StaleAuthorization(_)) {
+                    client.not_proposed();
+                    drop(back.send(PendingRequest::from(Pending { content, client })));
+                } else {
+                    client.answer(Ok((applied.index, renewed)));
+                }
+            }
+        }
+        Ok(other) => unreachable!("renewals have no outcome {other:?}"),
+        Err(rejection) => {
+            for client in clients {
+                client.answer(Err(Error::Refused(rejection.clone())));
+            }
+        }
+    }
+}
+
+fn renewals(requests: Vec<Request>) -> Vec<RenewalRequest> {
+    let commands = requests.into_iter().map(|request| request.command);
+    commands
+        .flat_map(|command| match command {
+            Command::Renew(renewals) => renewals,
+            _ => Vec::new(),
+        })
+        .collect()
+}
+
+/// Handles a request whose entry was not applied. It returns to the queue for the next leader, if that can do no harm.
+fn retry_or_answer<Q, A>(
+    mut pending: Pending<Q, A>,
+    error: &ProposeError,
+    may_be_repeated: bool,
+    back: &mpsc::UnboundedSender<PendingRequest>,
+) where
+    PendingRequest: From<Pending<Q, A>>,
+{
+    match error {
+        ProposeError::NotLeader => pending.client.not_proposed(),
+        ProposeError::Unknown if may_be_repeated && !pending.client.envelope.forwarded => {
+            pending.client.mark_uncertain();
+        }
+        ProposeError::Unknown => return pending.client.answer(Err(outcome_unknown())),
+        ProposeError::Ended => return pending.client.refuse(Error::NoLeader),
+    }
+    // A closed queue means that the node ends. The client's error then depends on the progress of its request.
+    let _ = back.send(PendingRequest::from(pending));
+}

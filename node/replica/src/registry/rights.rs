@@ -1,0 +1,112 @@
+//! Rights that don't depend on the log: whether this server takes writes of clients at all, and who may administer it.
+
+use std::time::Duration;
+
+use spine_core::{Command, Index, access::Mode};
+use spine_registry::{
+    AdminCommand, Consistency, Context, Error, Registry,
+    access::{Sender, Write},
+};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{NodeRegistry, requester::Requester};
+
+/// Time for which a read that may need no credential waits for the keys of a JWT's issuer.
+const KEYS_AWAITED_FOR: Duration = Duration::from_secs(1);
+
+impl NodeRegistry {
+    /// Refuses a client's write while this server is configured more strictly than its cluster. Changes of the governance
+    /// tables are allowed, because one of them ends the difference.
+    pub(super) async fn check_agreement(&self, cx: &Context, is_governance: bool) -> Result<(), Error> {
+        let configured = self.settings.policy.governance;
+        if configured.mode == Mode::Open || is_governance || cx.dialect.is_cluster() {
+            return Ok(());
+        }
+        if self.hub.newest().index() == Index(0) {
+            // The first entry of a new cluster sets its mode.
+            let mut applied = self.consensus.applied();
+            let begun = applied.wait_for(|applied| applied.state.index() > Index(0));
+            match timeout_at(cx.deadline, begun).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(_)) => return Err(Error::ShuttingDown),
+                Err(_) => return Err(Error::NoLeader),
+            }
+        }
+        match configured.objection(&self.hub.newest()) {
+            None => Ok(()),
+            Some(objection) => Err(Error::Unsafe(objection)),
+        }
+    }
+
+    /// Client of a write, as the leader gets it. A forged credential never gets there.
+    pub(super) fn screened(&self, cx: &Context, write: Write<'_>) -> Result<Requester, Error> {
+        let mut requester = Requester::from(cx);
+        if !self.access.screen(&self.hub.newest(), Sender::from(cx), write)? {
+            requester.credential = None;
+        }
+        Ok(requester)
+    }
+
+    /// Fetches what this server needs to judge the credential of a request.
+    pub(super) async fn prepare(&self, cx: &Context) {
+        let state = self.hub.newest();
+        self.access.prepare(&state, cx.credential.as_ref()).await;
+    }
+
+    /// Does the same for a read.
+    pub(super) async fn prepare_read(&self, cx: &Context) {
+        if cx.credential.is_none() {
+            return;
+        }
+        let state = self.hub.newest();
+        match state.governance().settings().content.mode {
+            Mode::Open => {}
+            // Only some reads need a credential, such as those of secrets. An issuer that is down must not stop the others,
+            // so the wait is short, and the fetch continues in the background.
+            Mode::Writes => {
+                // The read itself needs time, too.
+                let left = cx.deadline.saturating_duration_since(Instant::now());
+                let _ = timeout(KEYS_AWAITED_FOR.min(left / 2), self.prepare(cx)).await;
+            }
+            Mode::All => self.prepare(cx).await,
+        }
+    }
+
+    /// Checks that the sender of an administrative command may administer the cluster.
+    pub(super) async fn check_administrator(
+        &self,
+        cx: &Context,
+        command: &AdminCommand,
+    ) -> Result<(), Error> {
+        let is_local = match command {
+            AdminCommand::UpgradeStatus | AdminCommand::ReportServers | AdminCommand::Checkpoint => true,
+            AdminCommand::RemoveMember { .. }
+            | AdminCommand::RemoveServer { .. }
+            | AdminCommand::Leave
+            | AdminCommand::Transfer { .. }
+            | AdminCommand::FinalizeUpgrade => false,
+        };
+        let need = command.need(cx.dialect, &self.settings.name);
+        let newest = self.hub.newest();
+        if !newest.governance().settings().content.mode.requires(&need) {
+            return Ok(());
+        }
+        let state = if is_local {
+            self.prepare(cx).await;
+            newest
+        } else {
+            // Nobody may use a credential whose revocation was acknowledged.
+            let cx = Context {
+                consistency: Consistency::Linearizable,
+                ..cx.clone()
+            };
+            self.view(&cx).await?
+        };
+        Ok(self.access.require(&state, Sender::from(cx), &[need])?)
+    }
+}
+
+/// True for a change of the governance tables.
+pub(super) fn is_governance(command: &Command) -> bool {
+    matches!(command, Command::Governance(_))
+}

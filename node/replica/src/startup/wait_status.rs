@@ -1,0 +1,53 @@
+//! Reason why a node waits at its start, for `/readyz`, systemd and the log.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Reason why a node waits at its start, for status requests. Clones share it.
+#[derive(Clone, Default)]
+pub struct WaitStatus(Arc<Mutex<CurrentWait>>);
+
+#[derive(Default)]
+struct CurrentWait {
+    reason: Option<Arc<str>>,
+    missing_since: Option<Instant>,
+}
+
+impl WaitStatus {
+    /// Reason why the node waits at this moment, if it does.
+    pub fn now(&self) -> Option<Arc<str>> {
+        self.0.lock().reason.clone()
+    }
+
+    /// Time for which too few of the other servers have answered; `None` if enough do.
+    pub fn missing_for(&self) -> Option<Duration> {
+        self.0.lock().missing_since.map(|since| since.elapsed())
+    }
+
+    /// Records that the node waits, although the other servers answer.
+    pub fn set(&self, reason: impl Into<Arc<str>>) {
+        *self.0.lock() = CurrentWait {
+            reason: Some(reason.into()),
+            missing_since: None,
+        };
+    }
+
+    /// Records that the node waits for other servers that don't answer.
+    pub fn set_missing(&self, reason: impl Into<Arc<str>>) {
+        let mut wait = self.0.lock();
+        wait.reason = Some(reason.into());
+        wait.missing_since.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn clear(&self) {
+        *self.0.lock() = CurrentWait::default();
+    }
+}
+
+impl fmt::Debug for WaitStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("WaitStatus").field(&self.now()).finish()
+    }
+}

@@ -1,0 +1,206 @@
+//! Snapshot files: save the state of a cluster in a file, and begin a new cluster with it.
+//!
+//! A snapshot file contains the state in the same chunks as a checkpoint, with checksums of its own ([`mod@file`]).
+//! [`read`] rebuilds the state and compares its digest. [`restore`] creates the data directory of a single server with
+//! it. That server forms a new cluster with a new id, so that nothing from the old cluster can be mistaken for a part
+//! of it.
+//!
+//! The old cluster accepted writes after the save. Its clients hold numbers from that time: fencing numbers of locks,
+//! guards of writes, sessions and positions of watches. None of these numbers may be given out again. Therefore the
+//! state is [resumed](State::resumed): its index and revision continue [further
+//! on](spine_replica::raft::recovery::NUMBERS_SKIPPED), a watch from before gets the error that the events in between are gone,
+//! and every lease and TTL starts with its full time.
+//!
+//! The leader can write such files on a [`schedule`].
+
+pub mod draft;
+mod names;
+pub(crate) mod schedule;
+mod store;
+
+use std::{
+    ffi::OsString,
+    io,
+    path::{Path, PathBuf},
+};
+
+use spine_core::{Index, Revision, State};
+pub use spine_registry::snapshot_file::{self as file, LoadedSnapshot, SnapshotReadError, read};
+
+use spine_replica::{
+    raft::checkpoint::{Checkpoints, Progress},
+    startup::{
+        data_directory::{self, RESTORING},
+        identity::Identity,
+    },
+    world::World,
+};
+use spine_storage::{checkpoint::CheckpointError, files::Open};
+
+/// Earlier name of [`LoadedSnapshot`].
+#[deprecated(since = "0.4.0", note = "renamed to `LoadedSnapshot`")]
+pub type Loaded = LoadedSnapshot;
+
+/// Earlier name of [`SnapshotReadError`].
+#[deprecated(since = "0.4.0", note = "renamed to `SnapshotReadError`")]
+pub type ReadError = SnapshotReadError;
+
+/// Error while creating the data directory of a restored cluster.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// The directory isn't empty.
+    #[error("{} is not empty: name a directory that is, or that doesn't exist", .0.display())]
+    NotEmpty(PathBuf),
+    /// Another process has locked the directory.
+    #[error("{} is in use by another process", .0.display())]
+    InUse(PathBuf),
+    /// The directory doesn't exist and can't be created.
+    #[error("can't make the data directory {}: {source}", .directory.display())]
+    Directory {
+        /// The directory.
+        directory: PathBuf,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+    /// A file operation failed.
+    #[error("{what}: {source}")]
+    Io {
+        /// Description of the operation.
+        what: &'static str,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+    /// The checkpoint can't be written.
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+}
+
+impl RestoreError {
+    fn io(what: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { what, source }
+    }
+}
+
+/// Names that may exist in an empty data directory: what file systems create themselves, and the lock file.
+const ALWAYS_ALLOWED: [&str; 2] = ["lost+found", "lock"];
+/// Subdirectory of the checkpoints.
+const CHECKPOINT: &str = "checkpoint";
+
+/// Result of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// Identity of the new cluster and its server.
+    pub identity: Identity,
+    /// Index at which the new cluster begins.
+    pub index: Index,
+    /// Revision at which the new cluster begins.
+    pub revision: Revision,
+}
+
+/// Creates the data directory of a new cluster with one server, which begins with the `saved` state. Its index and
+/// revision skip `skipped` numbers: [as many](spine_replica::raft::recovery::NUMBERS_SKIPPED) as after a recovery, or more if
+/// another cluster that began with the same state has given out numbers already. The new cluster uses the newest rules,
+/// like every cluster that this release creates.
+///
+/// The directory may be a mount point, so all work is done within it. A marker file exists from before the first byte
+/// until everything is durable. While it exists, no server starts there, and another restore begins from scratch.
+/// `progress` is called with the current step and its bytes.
+///
+/// # Errors
+/// [`RestoreError`]. Nothing is restored then, and the call can be repeated.
+pub fn restore(
+    world: &World,
+    saved: &State,
+    skipped: u64,
+    directory: &Path,
+    progress: Progress<'_>,
+) -> Result<Restored, RestoreError> {
+    // Checked before locking, so that no lock file is left in a directory with other content.
+    check_empty(world, directory)?;
+    world
+        .files
+        .create_dir(directory)
+        .map_err(|source| RestoreError::Directory {
+            directory: directory.to_owned(),
+            source,
+        })?;
+    let _lock = world.locks.lock(directory).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => RestoreError::InUse(directory.to_owned()),
+        _ => RestoreError::io("locking the data directory")(error),
+    })?;
+    check_empty(world, directory)?;
+    let state = saved.resumed(skipped).with_newest_rules();
+    let identity = write(world, &state, directory, progress).inspect_err(|_| {
+        // Files that can't be removed now, as after a crash, are removed by the next attempt. The marker file permits
+        // it.
+        let _ = clear_away(world, directory);
+    })?;
+    Ok(Restored {
+        identity,
+        index: state.index(),
+        revision: state.revision(),
+    })
+}
+
+fn check_empty(world: &World, directory: &Path) -> Result<(), RestoreError> {
+    let names = world
+        .files
+        .names(directory)
+        .map_err(RestoreError::io("listing the data directory"))?;
+    let is_marked = names.iter().any(|name| name == RESTORING);
+    let counts = |name: &OsString| {
+        let own = is_marked && (name == RESTORING || name == CHECKPOINT);
+        !own && !ALWAYS_ALLOWED.iter().any(|allowed| name == allowed)
+    };
+    if names.iter().any(counts) {
+        return Err(RestoreError::NotEmpty(directory.to_owned()));
+    }
+    Ok(())
+}
+
+fn write(
+    world: &World,
+    state: &State,
+    directory: &Path,
+    progress: Progress<'_>,
+) -> Result<Identity, RestoreError> {
+    mark(world, directory).map_err(RestoreError::io("marking the data directory"))?;
+    let path = directory.join(CHECKPOINT);
+    world
+        .files
+        .remove_all(&path)
+        .map_err(RestoreError::io("removing the files of an earlier attempt"))?;
+    let identity = Identity::random(&*world.rng);
+    let checkpoints = Checkpoints::new((world.engine)(&path)?);
+    data_directory::write_first_checkpoint(state, identity, &checkpoints, progress)?;
+    drop(checkpoints);
+    world
+        .files
+        .sync_dir(directory)
+        .and_then(|()| unmark(world, directory))
+        .map_err(RestoreError::io("finishing the restore"))?;
+    Ok(identity)
+}
+
+/// Creates the marker file: the directory's content belongs to a restore from now on.
+fn mark(world: &World, directory: &Path) -> io::Result<()> {
+    match world.files.open(&directory.join(RESTORING), Open::New) {
+        // The marker file of an earlier attempt. It may not be durable yet, so the directory is flushed below.
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        Ok(_) | Err(_) => {}
+    }
+    world.files.sync_dir(directory)
+}
+
+/// Removes the marker file: a server may use the directory from now on.
+fn unmark(world: &World, directory: &Path) -> io::Result<()> {
+    world.files.remove(&directory.join(RESTORING))?;
+    world.files.sync_dir(directory)
+}
+
+fn clear_away(world: &World, directory: &Path) -> io::Result<()> {
+    world.files.remove_all(&directory.join(CHECKPOINT))?;
+    world.files.sync_dir(directory)?;
+    unmark(world, directory)
+}

@@ -1,0 +1,657 @@
+//! Configuration of a server. Flags take precedence over environment variables, these over the file of `--config`, and
+//! that over the defaults. The result is one validated [`Config`], which needs no further checks.
+//!
+//! An option that this release doesn't support is an error here, before anything is opened. A server never runs with
+//! only a part of its configuration.
+
+mod backups;
+mod clients;
+mod dns;
+mod etcd;
+mod governance;
+mod options;
+mod shown;
+mod tls;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use spine_core::{Command, NodeName, Ttl, limits::STATE_BYTES_MAX};
+
+use crate::unquoted::{toml_error, without_values};
+use spine_replica::{
+    leader::{HISTORY_BYTES_MIN, HistoryKept, Quota, REVISIONS_MIN, RulesHold},
+    peer::PeerTlsSettings,
+    raft::{Peer, Timing},
+    startup::founders::Founders,
+};
+use spine_storage::log::LogEngine;
+
+pub use self::{
+    backups::{BackupTo, Backups},
+    clients::ClientLimits,
+    dns::{DnsConfig, Recursor, ServiceTtl},
+    etcd::EtcdConfig,
+    governance::{GovernanceConfig, Secret},
+    options::{Founder, HostPort, Listen, LogFormat, LogLevel, Options, OrAlways, OrOff, Span},
+    tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls},
+};
+pub use spine_replica::Malformed;
+
+/// Default values of options.
+pub mod defaults {
+    use std::time::Duration;
+
+    /// Consul's default, which clients send as `?dc=`.
+    pub const DATACENTER: &str = "dc1";
+    /// Loopback. An operator who wants access from other machines has to ask for it, knowing how writes are governed.
+    pub const BIND_HOST: &str = "127.0.0.1";
+    /// Consul's port for the HTTP API, which its clients assume.
+    pub const HTTP_PORT: u16 = 8500;
+    /// Consul's gRPC port, where the proxies of a service mesh will look for xDS.
+    pub const GRPC_PORT: u16 = 8502;
+    /// etcd's port for clients.
+    pub const ETCD_PORT: u16 = 2379;
+    /// Consul's port for DNS.
+    pub const DNS_PORT: u16 = 8600;
+    /// Consul's domain, which its users have in their configurations, and our own.
+    pub const DNS_DOMAINS: [&str; 2] = ["consul", "spine"];
+    /// Consul's port for servers.
+    pub const PEER_PORT: u16 = 8300;
+    /// Time to live, in `dev`, of a registration that its service repeats. It is three times the 10 s interval of the
+    /// tutorial's services, so that a stopped service disappears within 40 s.
+    pub const DEV_SERVICE_TTL: Duration = Duration::from_secs(30);
+    /// Shortest allowed age limit of the keys' history. A watcher that loses its connection comes back within this
+    /// time.
+    pub const HISTORY_AGE_MIN: Duration = Duration::from_mins(1);
+    /// Open connections on each port. A blocking query holds one, and each takes about 20 KiB.
+    pub const CONNECTIONS_MAX: usize = 16_384;
+    /// Time limit for the requests in flight when the server stops. systemd kills a service after 90 s.
+    pub const DRAIN: Duration = Duration::from_secs(10);
+}
+
+/// Command that started the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// `spine dev`: for development. No option is required, and the data is temporary unless a directory is given.
+    Dev,
+    /// `spine serve`: for production.
+    Serve,
+}
+
+/// A validated configuration.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Config {
+    /// Command that started the server.
+    pub mode: Mode,
+    /// Name of this server.
+    pub name: NodeName,
+    /// Name of the datacenter.
+    pub datacenter: String,
+    /// Directory of the log and the checkpoints. `None`: a temporary directory.
+    pub data_dir: Option<PathBuf>,
+    /// Storage engine of the log.
+    pub log_engine: LogEngine,
+    /// Address for Consul's HTTP API, the web UI and the metrics.
+    pub http: Option<Endpoint>,
+    /// Address for the same services over TLS.
+    pub https: Option<Https>,
+    /// Path of a Unix socket with the same services.
+    pub http_socket: Option<PathBuf>,
+    /// Address for the native gRPC API.
+    pub grpc: Option<Endpoint>,
+    /// TLS on that address. `None`: plain text only.
+    pub grpc_tls: Option<GrpcTls>,
+    /// etcd's API.
+    pub etcd: EtcdConfig,
+    /// DNS.
+    pub dns: DnsConfig,
+    /// Address for the other servers.
+    pub peer: Option<Endpoint>,
+    /// TLS between servers. `None`: plain text.
+    pub peer_tls: Option<PeerTlsSettings>,
+    /// Heartbeat interval and election timeout.
+    pub timing: Timing,
+    /// Servers that form the cluster on their first start, this one included. Empty if the option wasn't given: this
+    /// server is alone.
+    pub founders: Founders,
+    /// Peer addresses of an existing cluster. A server with an empty data directory joins it. A member uses them to
+    /// find the other servers.
+    pub join: Vec<HostPort>,
+    /// Member that this server replaces when it joins.
+    pub replace: Option<NodeName>,
+    /// Time to live of registrations without checks that their services repeat. `None`: they stay.
+    pub default_service_ttl: Option<Ttl>,
+    /// History of the keys that this server keeps while it leads.
+    pub history: HistoryKept,
+    /// Time that newer rules wait before this server enables them as leader.
+    pub rules_hold: RulesHold,
+    /// Size limit of the state that this server enforces while it leads.
+    pub quota: Quota,
+    /// Backups that this server writes while it leads. `None`: no backups.
+    pub backups: Option<Backups>,
+    /// Requests that need a credential, and the first credential.
+    pub governance: GovernanceConfig,
+    /// Files with the sealing keys, the newest first.
+    pub seal_keys: Vec<PathBuf>,
+    /// Networks that probes may reach. `None`: all except those that are always denied.
+    pub probe_allow: Option<Vec<ipnet::IpNet>>,
+    /// Limit of open connections on each port.
+    pub connections_max: usize,
+    /// Limits for each client.
+    pub client_limits: ClientLimits,
+    /// Time limit for the requests in flight when the server stops.
+    pub drain: Duration,
+    /// Lowest level that is logged.
+    pub log_level: LogLevel,
+    /// Format of the log.
+    pub log_format: LogFormat,
+    /// True if core dumps are allowed.
+    pub core_dumps: bool,
+    /// Directory with definitions of services and checks.
+    pub definitions_dir: Option<PathBuf>,
+    /// URL of the collector of traces.
+    pub otlp_endpoint: Option<url::Url>,
+}
+
+/// An address to listen on, and the one that others should use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// Address to listen on.
+    pub bind: HostPort,
+    /// Address for clients and other servers, if it differs.
+    pub advertise: Option<HostPort>,
+}
+
+impl Endpoint {
+    /// Returns true if only this machine can connect.
+    pub fn is_loopback(&self) -> bool {
+        self.bind.is_loopback()
+    }
+}
+
+/// Error in the configuration. The command ends with exit code 2.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// The configuration file can't be read.
+    #[error("can't read the configuration file {}: {source}", .path.display())]
+    Unreadable {
+        /// Path of the file.
+        path: PathBuf,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+    /// The configuration file is not valid TOML, or has a wrong option or value.
+    #[error("the configuration file {} is wrong: {problem}", .path.display())]
+    File {
+        /// Path of the file.
+        path: PathBuf,
+        /// The parser's error, with the line.
+        problem: Box<toml::de::Error>,
+    },
+    /// An option has an invalid value.
+    #[error("{option}: {problem}")]
+    Invalid {
+        /// Name of the option, as a flag.
+        option: &'static str,
+        /// Description of the error.
+        problem: String,
+    },
+    /// An option asks for a feature that this release doesn't have.
+    #[error("{option}: {what} is not built in this release")]
+    NotBuilt {
+        /// Name of the option, as a flag.
+        option: &'static str,
+        /// Name of the feature.
+        what: String,
+    },
+    /// No option says how writes are governed.
+    #[error(
+        "spine serve needs an option for the governance of writes; give one of\n  \
+         --governance writes  writes need a credential\n  \
+         --governance all     reads and writes need a credential\n  \
+         --governance open    everybody who reaches a port may do everything"
+    )]
+    Ungoverned,
+}
+
+impl Config {
+    /// Warning about the configuration for the log, if there is one.
+    pub fn warning(&self) -> Option<String> {
+        let data_dir = self.data_dir.as_deref().filter(|path| path.starts_with("~"))?;
+        let path = data_dir.display();
+        Some(format!(
+            "--data-dir: the data is in {path:?}, in a directory with the name `~`, which release 0.3.0 created; stop the server and move \
+             the data to your home directory, which `~` stands for now"
+        ))
+    }
+
+    /// Combines the flags with the environment, the file and the defaults, in this order of precedence.
+    ///
+    /// # Errors
+    /// The first invalid value. With a file, the error quotes no text that an option was given.
+    pub fn resolve(mode: Mode, flags: Options, file: Option<&Path>) -> Result<Self, ConfigError> {
+        let Some(path) = file else {
+            return Self::of(mode, flags);
+        };
+        // The file may hold a token under any option, and errors of a reload reach the log and a client.
+        Self::of(mode, flags.or(read_file(&at_home(path))?)).map_err(|error| match error {
+            ConfigError::Invalid { option, problem } => invalid(option, without_values(&problem)),
+            other => other,
+        })
+    }
+
+    fn of(mode: Mode, options: Options) -> Result<Self, ConfigError> {
+        let options = with_home(options);
+        check_governance(mode, &options)?;
+        let name = name(&options)?;
+        let founders = founders(&name, options.initial_cluster.as_deref())?;
+        let join = options.join.clone().unwrap_or_default();
+        let backups = Backups::resolve(&options)?;
+        let governance = GovernanceConfig::resolve(&options)?;
+        let replace = replace(&name, &join, options.replace.as_deref())?;
+        let datacenter = datacenter(&options)?;
+        let peer_tls = tls::peers(&options, &datacenter)?;
+        let client_ports = tls::client_ports(&options)?;
+        let client_limits = ClientLimits::of(&options)?;
+        let dns = DnsConfig::resolve(mode, &options)?;
+        let config = Self {
+            mode,
+            datacenter,
+            etcd: EtcdConfig::resolve(mode, &options, client_ports.etcd)?,
+            data_dir: data_dir(mode, &options)?,
+            log_engine: options.log_engine.unwrap_or_default(),
+            http: endpoint(
+                options.http_addr,
+                options.advertise_http_addr,
+                defaults::HTTP_PORT,
+                "--advertise-http-addr",
+            )?,
+            https: client_ports.https,
+            http_socket: http_socket(options.http_socket)?,
+            grpc_tls: client_ports.grpc,
+            grpc: endpoint(
+                options.grpc_addr,
+                options.advertise_grpc_addr,
+                defaults::GRPC_PORT,
+                "--advertise-grpc-addr",
+            )?,
+            dns,
+            peer: peer(
+                &name,
+                &founders,
+                &join,
+                options.peer_addr,
+                options.advertise_peer_addr.as_ref(),
+            )?,
+            peer_tls,
+            timing: timing(options.peer_round_trip)?,
+            founders,
+            join,
+            replace,
+            default_service_ttl: service_ttl(mode, options.default_service_ttl)?,
+            history: history(
+                options.history_revisions,
+                options.history_age,
+                options.history_bytes,
+            )?,
+            rules_hold: rules_hold(options.rules_hold),
+            quota: quota(options.state_quota_bytes)?,
+            backups,
+            governance,
+            client_limits,
+            seal_keys: seal_keys(options.seal_key, options.ca_seal_key, options.old_seal_key)?,
+            probe_allow: options.probe_allow,
+            connections_max: at_least_one(
+                "--connections-max",
+                options.connections_max,
+                defaults::CONNECTIONS_MAX,
+            )?,
+            drain: defaults::DRAIN,
+            log_level: options.log_level.unwrap_or_default(),
+            log_format: options.log_format.unwrap_or_default(),
+            core_dumps: options.core_dumps.unwrap_or_default(),
+            definitions_dir: options.config_dir,
+            otlp_endpoint: options.otlp_endpoint.as_deref().map(otlp_endpoint).transpose()?,
+            name,
+        };
+        config.check_protection()?;
+        Ok(config)
+    }
+}
+
+fn otlp_endpoint(text: &str) -> Result<url::Url, ConfigError> {
+    let url = url::Url::parse(text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or_else(|| invalid("--otlp-endpoint", "expected a URL such as http://localhost:4318"))
+}
+
+/// Replaces a leading `~` in paths by the user's home directory. A shell does this only at the beginning of a word.
+fn with_home(options: Options) -> Options {
+    let at_home = |path: Option<PathBuf>| path.as_deref().map(at_home);
+    Options {
+        data_dir: at_home(options.data_dir),
+        config_dir: at_home(options.config_dir),
+        tls_cert: at_home(options.tls_cert),
+        tls_key: at_home(options.tls_key),
+        tls_client_ca: at_home(options.tls_client_ca),
+        tls_crl: at_home(options.tls_crl),
+        peer_tls_crl: at_home(options.peer_tls_crl),
+        peer_tls_cert: at_home(options.peer_tls_cert),
+        peer_tls_key: at_home(options.peer_tls_key),
+        peer_tls_ca: at_home(options.peer_tls_ca),
+        http_socket: at_home(options.http_socket),
+        ca_seal_key: at_home(options.ca_seal_key),
+        seal_key: at_home(options.seal_key),
+        old_seal_key: at_home(options.old_seal_key),
+        initial_management_token_file: at_home(options.initial_management_token_file),
+        kubernetes_token_file: at_home(options.kubernetes_token_file),
+        dns_token_file: at_home(options.dns_token_file),
+        ..options
+    }
+}
+
+/// Files with the sealing keys, the newest first. `ca_key` comes from the earlier name of the option for the newest one.
+fn seal_keys(
+    newest: Option<PathBuf>,
+    ca_key: Option<PathBuf>,
+    old: Option<PathBuf>,
+) -> Result<Vec<PathBuf>, ConfigError> {
+    if newest.is_none() && ca_key.is_none() && old.is_some() {
+        return Err(invalid(
+            "--old-seal-key",
+            "needs --seal-key, the key that replaces it",
+        ));
+    }
+    Ok([newest, ca_key, old].into_iter().flatten().collect())
+}
+
+fn at_home(path: &Path) -> PathBuf {
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        // Release 0.3.0 created a directory with the name `~`. If it exists, it is used further.
+        (Ok(below), Some(home)) if !path.exists() => home.join(below),
+        _ => path.to_owned(),
+    }
+}
+
+fn read_file(path: &Path) -> Result<Options, ConfigError> {
+    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Unreadable {
+        path: path.to_owned(),
+        source,
+    })?;
+    toml::from_str(&text).map_err(|problem| ConfigError::File {
+        path: path.to_owned(),
+        problem: Box::new(toml_error(&text, &problem)),
+    })
+}
+
+fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {
+    match (mode, &options.governance) {
+        (Mode::Serve, None) => Err(ConfigError::Ungoverned),
+        (Mode::Dev, _) | (Mode::Serve, Some(_)) => Ok(()),
+    }
+}
+
+/// Path of an unreadable file as an error may show it. The value may be the token or the key itself, so it is `...` unless its
+/// first directory exists, or it has an extension such as `.pem`.
+pub(crate) fn shown_path(path: &Path) -> &Path {
+    let has_extension = path
+        .extension()
+        .is_some_and(|extension| extension.len() <= "token".len());
+    let is_path = has_extension
+        || path
+            .ancestors()
+            .any(|start| start.parent().is_some() && start.exists());
+    if is_path { path } else { Path::new("...") }
+}
+
+/// Error in an option. `problem` must have given texts in double quotes, by which [`Config::resolve`] finds and removes them.
+fn invalid(option: &'static str, problem: impl Into<String>) -> ConfigError {
+    ConfigError::Invalid {
+        option,
+        problem: problem.into(),
+    }
+}
+
+fn name(options: &Options) -> Result<NodeName, ConfigError> {
+    let machine = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let name = options.name.clone().unwrap_or_else(machine);
+    // The name is part of URLs, and later of DNS names and certificates.
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if !name.chars().all(plain) {
+        return Err(invalid(
+            "--name",
+            format!("{name:?} holds more than letters, digits, '-', '_' and '.'"),
+        ));
+    }
+    NodeName::parse(&name).map_err(|error| invalid("--name", error.to_string()))
+}
+
+fn datacenter(options: &Options) -> Result<String, ConfigError> {
+    let name = options.datacenter.as_deref().unwrap_or(defaults::DATACENTER);
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
+    if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
+        return Err(invalid(
+            "--datacenter",
+            format!("{name:?} is not 1 to 64 of a-z, 0-9, '-' and '_'"),
+        ));
+    }
+    Ok(name.to_owned())
+}
+
+fn data_dir(mode: Mode, options: &Options) -> Result<Option<PathBuf>, ConfigError> {
+    match (mode, &options.data_dir) {
+        (Mode::Serve, None) => Err(invalid(
+            "--data-dir",
+            "spine serve needs a directory for its data",
+        )),
+        (Mode::Dev | Mode::Serve, given) => Ok(given.clone()),
+    }
+}
+
+fn endpoint(
+    listen: Option<Listen>,
+    advertise: Option<HostPort>,
+    port: u16,
+    advertise_option: &'static str,
+) -> Result<Option<Endpoint>, ConfigError> {
+    let listen = listen.unwrap_or_else(|| OrOff::On(HostPort::new(defaults::BIND_HOST, port)));
+    match (listen, advertise) {
+        (OrOff::Off, Some(_)) => Err(invalid(
+            advertise_option,
+            "the listener is off, so there is no address to advertise",
+        )),
+        (OrOff::Off, None) => Ok(None),
+        (OrOff::On(bind), advertise) => Ok(Some(Endpoint { bind, advertise })),
+    }
+}
+
+fn http_socket(given: Option<PathBuf>) -> Result<Option<PathBuf>, ConfigError> {
+    match given {
+        Some(path) if path.as_os_str().is_empty() => Err(invalid("--http-socket", "the path is empty")),
+        given => Ok(given),
+    }
+}
+
+fn founders(name: &NodeName, given: Option<&[Founder]>) -> Result<Founders, ConfigError> {
+    let Some(given) = given else {
+        return Ok(Founders::default());
+    };
+    let peers = given.iter().map(|founder| Peer {
+        name: founder.name.clone(),
+        address: founder.peer.to_string(),
+    });
+    Founders::new(name.as_str(), peers).map_err(|error| invalid("--initial-cluster", error.to_string()))
+}
+
+/// Parses the member to replace. Only a server that joins can replace one.
+fn replace(name: &NodeName, join: &[HostPort], given: Option<&str>) -> Result<Option<NodeName>, ConfigError> {
+    let Some(given) = given else { return Ok(None) };
+    let wrong = |problem: String| Err(invalid("--replace", problem));
+    if join.is_empty() {
+        return wrong(
+            "only a server that joins a cluster can replace a member; use `spine join` or --join".to_owned(),
+        );
+    }
+    match NodeName::parse(given) {
+        Ok(old) if old == *name => wrong(format!(
+            "{old} is this server's own name; a server replaces a member of the same name without this option, so leave it out"
+        )),
+        Ok(old) => Ok(Some(old)),
+        Err(error) => wrong(error.to_string()),
+    }
+}
+
+/// Resolves the address for the other servers. If --initial-cluster has an address for this server, that is the
+/// default.
+fn peer(
+    name: &NodeName,
+    founders: &Founders,
+    join: &[HostPort],
+    listen: Option<Listen>,
+    advertise: Option<&HostPort>,
+) -> Result<Option<Endpoint>, ConfigError> {
+    let joins = !join.is_empty();
+    let listed = founders.address(name.as_str());
+    let listed: Option<HostPort> =
+        listed.map(|address| address.parse().expect("the address was made from a HostPort"));
+    if let (Some(listed), Some(advertise)) = (&listed, advertise)
+        && listed != advertise
+    {
+        let problem = format!(
+            "{advertise}, but --initial-cluster has {listed} for this server; give the same address in both"
+        );
+        return Err(invalid("--advertise-peer-addr", problem));
+    }
+    let bind = match (listen, &listed) {
+        (Some(OrOff::On(bind)), _) => Some(bind),
+        (Some(OrOff::Off), _) if founders.len() > 1 => {
+            let problem = "off, but --initial-cluster names other servers, which must reach this one";
+            return Err(invalid("--peer-addr", problem));
+        }
+        (Some(OrOff::Off), _) if joins => {
+            let problem = "off, but --join names other servers, which must reach this one";
+            return Err(invalid("--peer-addr", problem));
+        }
+        (None, Some(listed)) if founders.len() > 1 => Some(listed.clone()),
+        (None, None) if joins => Some(HostPort::new(defaults::BIND_HOST, defaults::PEER_PORT)),
+        (None | Some(OrOff::Off), _) => None,
+    };
+    match (bind, listed.or(advertise.cloned())) {
+        (Some(bind), advertise) => {
+            let peer = Endpoint { bind, advertise };
+            check_reachable(&peer, join)?;
+            Ok(Some(peer))
+        }
+        (None, _) if advertise.is_some() => Err(invalid(
+            "--advertise-peer-addr",
+            "the listener is off, so there is no address to advertise",
+        )),
+        (None, _) => Ok(None),
+    }
+}
+
+/// Rejects a loopback address for a server that joins a cluster on other machines. The cluster would accept it, but
+/// could never reach it.
+fn check_reachable(peer: &Endpoint, join: &[HostPort]) -> Result<(), ConfigError> {
+    let own = peer.advertise.as_ref().unwrap_or(&peer.bind);
+    match join.iter().find(|seed| !seed.is_loopback()) {
+        Some(seed) if own.is_loopback() => Err(invalid(
+            "--peer-addr",
+            format!(
+                "{own} is a loopback address, and the server at {seed} (--join) can't reach this server there; give an address \
+                 that the other servers can reach"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn service_ttl(mode: Mode, given: Option<OrOff<Span>>) -> Result<Option<Ttl>, ConfigError> {
+    let ttl = match (mode, given) {
+        (_, Some(given)) => given.on().map(|Span(ttl)| ttl),
+        (Mode::Dev, None) => Some(defaults::DEV_SERVICE_TTL),
+        (Mode::Serve, None) => None,
+    };
+    match ttl {
+        // Renewals are at least 2 s apart, so a shorter time to live would always expire.
+        Some(ttl) if ttl < Duration::from_secs(2) => Err(invalid(
+            "--default-service-ttl",
+            format!("{ttl:?} is too short; the least is 2s"),
+        )),
+        ttl => Ok(ttl.map(Ttl::from)),
+    }
+}
+
+fn history(
+    revisions: Option<u64>,
+    age: Option<OrOff<Span>>,
+    bytes: Option<u64>,
+) -> Result<HistoryKept, ConfigError> {
+    let default = HistoryKept::default();
+    let revisions = revisions.unwrap_or(default.revisions);
+    if revisions < REVISIONS_MIN {
+        let problem =
+            format!("{revisions} are too few: clients that resume a watch need the last {REVISIONS_MIN}");
+        return Err(invalid("--history-revisions", problem));
+    }
+    let age = age.map_or(default.age, |given| given.on().map(|Span(age)| age));
+    if let Some(age) = age.filter(|age| *age < defaults::HISTORY_AGE_MIN) {
+        let problem = format!("{age:?} is too short; the least is 1m");
+        return Err(invalid("--history-age", problem));
+    }
+    let bytes = bytes.unwrap_or(default.bytes);
+    if !(HISTORY_BYTES_MIN..=STATE_BYTES_MAX).contains(&bytes) {
+        let problem = format!(
+            "{bytes} is out of range: give at least {HISTORY_BYTES_MIN}, so that clients can resume their watches, and at \
+             most {STATE_BYTES_MAX}, the size limit of the state"
+        );
+        return Err(invalid("--history-bytes", problem));
+    }
+    Ok(HistoryKept {
+        revisions,
+        age,
+        bytes,
+    })
+}
+
+fn timing(round_trip: Option<Span>) -> Result<Timing, ConfigError> {
+    let Some(Span(round_trip)) = round_trip else {
+        return Ok(Timing::default());
+    };
+    let too_long = || {
+        let problem = format!("{round_trip:?} is too long; the most is 1s");
+        invalid("--peer-round-trip", problem)
+    };
+    Timing::for_round_trip(round_trip).ok_or_else(too_long)
+}
+
+fn rules_hold(given: Option<OrAlways<Span>>) -> RulesHold {
+    match given {
+        None => RulesHold::default(),
+        Some(OrAlways::Always) => RulesHold::Always,
+        Some(OrAlways::As(Span(hold))) => RulesHold::For(hold),
+    }
+}
+
+fn quota(given: Option<u64>) -> Result<Quota, ConfigError> {
+    let Some(bytes) = given else {
+        return Ok(Quota::default());
+    };
+    let set = Command::QuotaSet(bytes);
+    set.check()
+        .map_err(|error| invalid("--state-quota-bytes", error.to_string()))?;
+    Ok(Quota(bytes))
+}
+
+fn at_least_one(option: &'static str, given: Option<usize>, default: usize) -> Result<usize, ConfigError> {
+    match given {
+        Some(0) => Err(invalid(option, "must be at least 1")),
+        given => Ok(given.unwrap_or(default)),
+    }
+}

@@ -1,0 +1,189 @@
+//! Options of governance: which requests need a credential, and the first credential.
+
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+    str::FromStr,
+    sync::Arc,
+};
+
+use serde::Deserialize;
+use spine_core::access::Mode;
+use spine_grant::{KeyFileError, PublicKey};
+use spine_registry::access::hash_secret;
+
+use super::{Config, ConfigError, Malformed, Options, invalid, shown_path};
+use spine_replica::{
+    leader::{ConfiguredGovernance, ManagementToken},
+    owner_only,
+    world::rng::Rng,
+};
+
+/// Shortest secret of the first management token, in bytes. Consul's tokens have 36.
+const SECRET_BYTES_MIN: usize = 16;
+
+/// Secret in a configuration. Its `Debug` output doesn't contain it.
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+pub struct Secret(Arc<str>);
+
+impl Secret {
+    /// The secret itself.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+impl FromStr for Secret {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        Ok(Self(text.into()))
+    }
+}
+
+/// Governance as configured. It sets up a new cluster. From then on the cluster's own settings hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GovernanceConfig {
+    /// Requests that need rights.
+    pub mode: Mode,
+    /// True if refusals are only counted and logged.
+    pub dry_run: bool,
+    /// Secret of the first management token.
+    pub management_token: Option<Secret>,
+    /// Public key of the root authority.
+    pub root: Option<PublicKey>,
+    /// True if the modes `writes` and `all` are allowed although other machines reach a port without TLS.
+    pub without_tls: bool,
+    /// File with the token for the Kubernetes API, for logins of service accounts.
+    pub kubernetes_token_file: Option<PathBuf>,
+}
+
+impl GovernanceConfig {
+    pub(super) fn resolve(options: &Options) -> Result<Self, ConfigError> {
+        let mode = match options.governance.as_deref() {
+            None => Mode::Open,
+            Some(word) => Mode::parse(word)
+                .ok_or_else(|| invalid("--governance", format!("{word:?} is not open, writes or all")))?,
+        };
+        Ok(Self {
+            mode,
+            dry_run: options.governance_dry_run.unwrap_or_default(),
+            management_token: management_token(options)?,
+            root: options.governance_root.as_deref().map(read_root).transpose()?,
+            without_tls: options.governance_without_tls.unwrap_or_default(),
+            kubernetes_token_file: options.kubernetes_token_file.clone(),
+        })
+    }
+
+    /// Settings for a node. The random numbers are for the id of the first management token.
+    pub(crate) fn for_node(&self, rng: &dyn Rng) -> ConfiguredGovernance {
+        let management = self.management_token.as_ref().map(|secret| ManagementToken {
+            secret: hash_secret(secret.expose()),
+            accessor: rng.wide_bits(),
+        });
+        ConfiguredGovernance {
+            mode: self.mode,
+            dry_run: self.dry_run,
+            management,
+            root: self.root.map(PublicKey::to_bytes),
+        }
+    }
+}
+
+/// Secret of the first management token, from the environment or from its file.
+fn management_token(options: &Options) -> Result<Option<Secret>, ConfigError> {
+    let (option, secret) = match (
+        &options.initial_management_token,
+        &options.initial_management_token_file,
+    ) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => {
+            return Err(invalid(
+                "--initial-management-token-file",
+                "SPINE_INITIAL_MANAGEMENT_TOKEN gives a token as well; leave one of them out",
+            ));
+        }
+        (Some(secret), None) => ("SPINE_INITIAL_MANAGEMENT_TOKEN", secret.clone()),
+        (None, Some(path)) => ("--initial-management-token-file", read_secret(path)?),
+    };
+    if secret.expose().len() < SECRET_BYTES_MIN {
+        let problem = format!(
+            "the secret is shorter than {SECRET_BYTES_MIN} characters; use a random one, such as from `uuidgen`"
+        );
+        return Err(invalid(option, problem));
+    }
+    Ok(Some(secret))
+}
+
+/// Reads the public key of the root authority.
+fn read_root(path: &Path) -> Result<PublicKey, ConfigError> {
+    PublicKey::read(path).map_err(|mut error| {
+        if let KeyFileError::Unreadable { path, .. } = &mut error {
+            *path = shown_path(path).to_owned();
+        }
+        invalid("--governance-root", error.to_string())
+    })
+}
+
+/// Reads a secret from a file, which nobody else may read.
+fn read_secret(path: &Path) -> Result<Secret, ConfigError> {
+    let wrong = |problem: String| invalid("--initial-management-token-file", problem);
+    let unreadable = |error| wrong(format!("can't read {}: {error}", shown_path(path).display()));
+    let checked = owner_only::check(path).map_err(unreadable)?;
+    checked.map_err(|error| wrong(error.to_string()))?;
+    let text = fs::read_to_string(path).map_err(unreadable)?;
+    Ok(Secret(text.trim().into()))
+}
+
+impl Config {
+    /// Ports that other machines reach without TLS, if the configuration doesn't say that this is intended. Credentials
+    /// could be read there on the network.
+    pub fn unprotected_ports(&self) -> Vec<&'static str> {
+        if self.governance.without_tls {
+            Vec::new()
+        } else {
+            self.plain_ports()
+        }
+    }
+
+    /// Refuses a new server whose mode needs credentials that could be read on the network. A member that restarts only
+    /// warns.
+    pub(super) fn check_protection(&self) -> Result<(), ConfigError> {
+        let ports = self.unprotected_ports();
+        if self.governance.mode == Mode::Open || ports.is_empty() || !is_new(self.data_dir.as_deref()) {
+            return Ok(());
+        }
+        Err(invalid("--governance", self.protection_problem(&ports)))
+    }
+
+    /// Warning about credentials that could be read on the network.
+    pub fn protection_warning(&self) -> Option<String> {
+        let ports = self.unprotected_ports();
+        (self.governance.mode != Mode::Open && !ports.is_empty())
+            .then(|| format!("--governance: {}", self.protection_problem(&ports)))
+    }
+
+    fn protection_problem(&self, ports: &[&str]) -> String {
+        format!(
+            "the mode {} needs credentials, and other machines would send them without TLS ({}); set up TLS, listen on \
+             127.0.0.1 only, or give --governance-without-tls if the network itself is protected",
+            self.governance.mode.as_str(),
+            ports.join(", ")
+        )
+    }
+}
+
+/// True if a server with this data directory has never run.
+fn is_new(data_dir: Option<&Path>) -> bool {
+    let Some(data_dir) = data_dir else { return true };
+    match fs::read_dir(data_dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(_) => !data_dir.exists(),
+    }
+}

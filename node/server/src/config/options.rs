@@ -1,0 +1,682 @@
+//! Options of `spine dev` and `spine serve`. Each has the same name as a flag, as an environment variable and in a TOML
+//! file. They are only parsed here; [`super::Config`] validates them.
+
+use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
+
+use serde::{Deserialize, Deserializer, de};
+
+use super::{BackupTo, ClientAuth, Recursor, Secret, ServiceTtl};
+use spine_replica::Malformed;
+use spine_replica::tls::TlsMode;
+use spine_storage::log::LogEngine;
+
+/// Options from one source. `None`: this source doesn't set the option.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Options {
+    /// Name of this server, also its node's name in the catalog [default: the machine's host name]
+    #[arg(long, env = "SPINE_NAME", value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// Name of the datacenter [default: dc1]
+    #[arg(long, env = "SPINE_DATACENTER", value_name = "NAME")]
+    pub datacenter: Option<String>,
+
+    /// Directory of the log and the checkpoints [dev: a temporary one, removed at the end]
+    #[arg(long, env = "SPINE_DATA_DIR", value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+
+    /// Storage engine of the log: segment files or sled. A data directory keeps the engine that it was created with
+    /// [default: segment]
+    #[arg(long, env = "SPINE_LOG_ENGINE", value_name = "segment|sled")]
+    #[serde(default, deserialize_with = "parse_string")]
+    pub log_engine: Option<LogEngine>,
+
+    /// Address for Consul's HTTP API, the web UI, metrics and readiness [default: 127.0.0.1:8500]
+    #[arg(long, env = "SPINE_HTTP_ADDR", value_name = "HOST:PORT|off")]
+    pub http_addr: Option<Listen>,
+
+    /// Address for the same services over TLS; needs --tls-cert and --tls-key [default: off]
+    #[arg(long, env = "SPINE_HTTPS_ADDR", value_name = "HOST:PORT|off")]
+    pub https_addr: Option<Listen>,
+
+    /// Certificate of the HTTPS port, and of the gRPC port with --grpc-tls, in PEM form, followed by its chain towards
+    /// the root
+    #[arg(long, env = "SPINE_TLS_CERT", value_name = "FILE")]
+    pub tls_cert: Option<PathBuf>,
+
+    /// Private key of that certificate in PEM form
+    #[arg(long, env = "SPINE_TLS_KEY", value_name = "FILE")]
+    pub tls_key: Option<PathBuf>,
+
+    /// CAs in PEM form that sign the certificates of clients. A client may then show a certificate, and one that no CA here
+    /// has signed is refused [default: none is asked for]
+    #[arg(long, env = "SPINE_TLS_CLIENT_CA", value_name = "FILE")]
+    pub tls_client_ca: Option<PathBuf>,
+
+    /// With --tls-client-ca: lists of revoked certificates (CRLs), in PEM or DER form
+    #[arg(long, env = "SPINE_TLS_CRL", value_name = "FILE")]
+    pub tls_crl: Option<PathBuf>,
+
+    /// With --tls-client-ca: whether clients without a certificate are refused [default: optional]
+    #[arg(long, env = "SPINE_TLS_CLIENT_AUTH", value_name = "optional|require")]
+    pub tls_client_auth: Option<ClientAuth>,
+
+    /// Unix socket with the same services as the HTTP port, for local users in the server's group [default: none]
+    #[arg(long, env = "SPINE_HTTP_SOCKET", value_name = "PATH")]
+    pub http_socket: Option<PathBuf>,
+
+    /// Address that clients use for the HTTP API, if it differs from the one bound
+    #[arg(long, env = "SPINE_ADVERTISE_HTTP_ADDR", value_name = "HOST:PORT")]
+    pub advertise_http_addr: Option<HostPort>,
+
+    /// Address for the native gRPC API [default: 127.0.0.1:8502]
+    #[arg(long, env = "SPINE_GRPC_ADDR", value_name = "HOST:PORT|off")]
+    pub grpc_addr: Option<Listen>,
+
+    /// TLS on the port of the native API, with the certificate of --tls-cert. `prefer`: also accepts plain text. `require`:
+    /// accepts only TLS [default: off]
+    #[arg(long, env = "SPINE_GRPC_TLS", value_name = "off|prefer|require")]
+    pub grpc_tls: Option<OrOff<TlsMode>>,
+
+    /// Address that clients use for the native API, if it differs from the one bound
+    #[arg(long, env = "SPINE_ADVERTISE_GRPC_ADDR", value_name = "HOST:PORT")]
+    pub advertise_grpc_addr: Option<HostPort>,
+
+    /// Address for etcd's API. If another process uses the default one, the server starts without it [default: dev
+    /// 127.0.0.1:2379, serve off]
+    #[arg(long, env = "SPINE_ETCD_ADDR", value_name = "HOST:PORT|off")]
+    pub etcd_addr: Option<Listen>,
+
+    /// Address that clients use for etcd's API, if it differs from the one bound
+    #[arg(long, env = "SPINE_ADVERTISE_ETCD_ADDR", value_name = "HOST:PORT")]
+    pub advertise_etcd_addr: Option<HostPort>,
+
+    /// TLS on the port of etcd's API, like --grpc-tls [default: off]
+    #[arg(long, env = "SPINE_ETCD_TLS", value_name = "off|prefer|require")]
+    pub etcd_tls: Option<OrOff<TlsMode>>,
+
+    /// Version of etcd that is reported to its clients [default: 3.6.0]
+    #[arg(long, env = "SPINE_ETCD_VERSION", value_name = "VERSION")]
+    pub etcd_version: Option<String>,
+
+    /// Interval between the progress notices of an idle watcher of etcd's API [default: 10m]
+    #[arg(long, env = "SPINE_ETCD_PROGRESS_INTERVAL", value_name = "DURATION")]
+    pub etcd_progress_interval: Option<Span>,
+
+    /// Tokens of etcd's users: `simple` or `jwt,priv-key=FILE,sign-method=ES256` [default: simple,ttl=5m]
+    #[arg(long, env = "SPINE_ETCD_AUTH_TOKEN", value_name = "KIND")]
+    pub etcd_auth_token: Option<String>,
+
+    /// Address for DNS, over UDP and TCP. If another process uses the default one, the server starts without DNS
+    /// [default: dev 127.0.0.1:8600, serve off]
+    #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off")]
+    pub dns_addr: Option<Listen>,
+
+    /// Address that clients use for DNS, if it differs from the one bound
+    #[arg(long, env = "SPINE_ADVERTISE_DNS_ADDR", value_name = "HOST:PORT")]
+    pub advertise_dns_addr: Option<HostPort>,
+
+    /// Domains whose names DNS answers [default: consul,spine]
+    #[arg(
+        long,
+        env = "SPINE_DNS_DOMAIN",
+        value_name = "DOMAIN,…",
+        value_delimiter = ','
+    )]
+    pub dns_domain: Option<Vec<String>>,
+
+    /// DNS servers to which questions about all other names are passed, in this order [default: none, so these are refused]
+    #[arg(
+        long,
+        env = "SPINE_DNS_RECURSORS",
+        value_name = "IP[:PORT],…",
+        value_delimiter = ','
+    )]
+    pub dns_recursors: Option<Vec<Recursor>>,
+
+    /// Time for which DNS clients may keep the addresses of services, or of those with this name. `NAME*` stands for all
+    /// names that begin like it [default: 0s]
+    #[arg(
+        long,
+        env = "SPINE_DNS_SERVICE_TTL",
+        value_name = "[NAME=]DURATION,…",
+        value_delimiter = ','
+    )]
+    pub dns_service_ttl: Option<Vec<ServiceTtl>>,
+
+    /// Time for which DNS clients may keep the addresses of nodes [default: 0s]
+    #[arg(long, env = "SPINE_DNS_NODE_TTL", value_name = "DURATION")]
+    pub dns_node_ttl: Option<Span>,
+
+    /// Leave instances with warnings out of DNS answers, too. Critical ones always are [default: false]
+    #[arg(long, env = "SPINE_DNS_ONLY_PASSING", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub dns_only_passing: Option<bool>,
+
+    /// Tell DNS clients to use TCP if an answer over UDP has only some of a service's addresses [default: false]
+    #[arg(long, env = "SPINE_DNS_TRUNCATE", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub dns_truncate: Option<bool>,
+
+    /// File with the token whose rights decide which services and nodes DNS shows in the mode `all` [default: the anonymous
+    /// token]
+    #[arg(long, env = "SPINE_DNS_TOKEN_FILE", value_name = "FILE")]
+    pub dns_token_file: Option<PathBuf>,
+
+    /// Address for the other servers [default: off; this server's address in --initial-cluster, if that names several
+    /// servers; 127.0.0.1:8300 with --join]
+    #[arg(long, env = "SPINE_PEER_ADDR", value_name = "HOST:PORT|off")]
+    pub peer_addr: Option<Listen>,
+
+    /// Address that the other servers use for this one, if it differs from the one bound. It must be the one in
+    /// --initial-cluster, if that is given
+    #[arg(long, env = "SPINE_ADVERTISE_PEER_ADDR", value_name = "HOST:PORT")]
+    pub advertise_peer_addr: Option<HostPort>,
+
+    /// TLS between servers. `prefer`: also accepts plain text, for a cluster that goes over to TLS. `require`: accepts only
+    /// TLS, as soon as every member speaks it. Servers show each other their certificates [default: off]
+    #[arg(long, env = "SPINE_PEER_TLS", value_name = "off|prefer|require")]
+    pub peer_tls: Option<OrOff<TlsMode>>,
+
+    /// Certificate of this server for the other servers in PEM form, followed by its chain towards the root
+    #[arg(long, env = "SPINE_PEER_TLS_CERT", value_name = "FILE")]
+    pub peer_tls_cert: Option<PathBuf>,
+
+    /// Private key of that certificate in PEM form. Only the server's user may read the file
+    #[arg(long, env = "SPINE_PEER_TLS_KEY", value_name = "FILE")]
+    pub peer_tls_key: Option<PathBuf>,
+
+    /// CAs in PEM form that sign the certificates of the servers
+    #[arg(long, env = "SPINE_PEER_TLS_CA", value_name = "FILE")]
+    pub peer_tls_ca: Option<PathBuf>,
+
+    /// Lists of the servers' certificates that these CAs have revoked (CRLs), in PEM or DER form
+    #[arg(long, env = "SPINE_PEER_TLS_CRL", value_name = "FILE")]
+    pub peer_tls_crl: Option<PathBuf>,
+
+    /// DNS name that the certificates of all servers carry, and those of clients don't [default:
+    /// server.DATACENTER.spine]
+    #[arg(long, env = "SPINE_PEER_TLS_NAME", value_name = "NAME")]
+    pub peer_tls_name: Option<String>,
+
+    /// Longest round trip between two servers, at busy hours too. It sets the heartbeat interval and the election
+    /// timeout: with more than 90ms and the default, the cluster can't keep a leader [default: 50ms]
+    #[arg(long, env = "SPINE_PEER_ROUND_TRIP", value_name = "DURATION")]
+    pub peer_round_trip: Option<Span>,
+
+    /// Servers that form the cluster on their first start, this one included, each with its peer address. Give all of
+    /// them the same list [default: this server alone]
+    #[arg(
+        long,
+        env = "SPINE_INITIAL_CLUSTER",
+        value_name = "NAME=HOST:PORT,…",
+        value_delimiter = ','
+    )]
+    pub initial_cluster: Option<Vec<Founder>>,
+
+    /// Peer addresses of servers of an existing cluster. A server with an empty data directory joins it as a learner,
+    /// and votes once it has caught up. A member uses them as well, to find the other servers [default: none]
+    #[arg(long, env = "SPINE_JOIN", value_name = "HOST:PORT,…", value_delimiter = ',')]
+    pub join: Option<Vec<HostPort>>,
+
+    /// With --join: name of the member that this server replaces. That member is removed once this server votes,
+    /// whether it runs or not [default: none]
+    #[arg(long, env = "SPINE_REPLACE", value_name = "NAME")]
+    pub replace: Option<String>,
+
+    /// Requests that need a credential. `open`: none, so every client that reaches a port may do everything. `writes`:
+    /// all writes. `all`: reads as well. It is the mode of a new cluster; later `spine governance mode` changes it
+    #[arg(long, env = "SPINE_GOVERNANCE", value_name = "open|writes|all")]
+    pub governance: Option<String>,
+
+    /// With the modes `writes` and `all`: only count and log what would be refused. For a new cluster, as the mode
+    #[arg(long, env = "SPINE_GOVERNANCE_DRY_RUN", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub governance_dry_run: Option<bool>,
+
+    /// Allow the modes `writes` and `all` although other machines reach a port without TLS, because the network itself is
+    /// protected
+    #[arg(long, env = "SPINE_GOVERNANCE_WITHOUT_TLS", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub governance_without_tls: Option<bool>,
+
+    /// Secret of the first management token. Use the variable or the file: other users of the machine see flags
+    #[arg(
+        long,
+        env = "SPINE_INITIAL_MANAGEMENT_TOKEN",
+        value_name = "SECRET",
+        hide = true,
+        hide_env_values = true
+    )]
+    pub initial_management_token: Option<Secret>,
+
+    /// File with the secret of the first management token, which may do everything. The leader creates the token if the
+    /// cluster never had one. The variable `SPINE_INITIAL_MANAGEMENT_TOKEN` can hold the secret itself
+    #[arg(long, env = "SPINE_INITIAL_MANAGEMENT_TOKEN_FILE", value_name = "FILE")]
+    pub initial_management_token_file: Option<PathBuf>,
+
+    /// File with the public key of the root authority, which signs grants: root.pub of `spine governance init`. The leader
+    /// registers it if the cluster never had an authority. Later `spine authority` changes it
+    #[arg(long, env = "SPINE_GOVERNANCE_ROOT", value_name = "FILE")]
+    pub governance_root: Option<PathBuf>,
+
+    /// File with the token of a service account for the Kubernetes API, for auth methods of the type `kubernetes`. It is read
+    /// for each login
+    #[arg(long, env = "SPINE_KUBERNETES_TOKEN_FILE", value_name = "FILE")]
+    pub kubernetes_token_file: Option<PathBuf>,
+
+    /// Time to live of a registration without checks that its service repeats: it is removed this long after the last
+    /// repeat. One that is not repeated this often stays [default: dev 30s, serve off]
+    #[arg(long, env = "SPINE_DEFAULT_SERVICE_TTL", value_name = "DURATION|off")]
+    pub default_service_ttl: Option<OrOff<Span>>,
+
+    /// Revisions of the keys' history that this server keeps while it leads [default: 100000]
+    #[arg(long, env = "SPINE_HISTORY_REVISIONS", value_name = "NUMBER")]
+    pub history_revisions: Option<u64>,
+
+    /// Time after which an overwritten revision is removed from the history [default: off]
+    #[arg(long, env = "SPINE_HISTORY_AGE", value_name = "DURATION|off")]
+    pub history_age: Option<OrOff<Span>>,
+
+    /// Bytes of old key versions that this server keeps at most while it leads, even if that means fewer revisions; at
+    /// least 16777216 [default: 134217728]
+    #[arg(long, env = "SPINE_HISTORY_BYTES", value_name = "NUMBER")]
+    pub history_bytes: Option<u64>,
+
+    /// Time that all servers must have run a newer release before the upgrade becomes final. After that, no server can
+    /// go back to the older release. `always`: only `spine upgrade finalize` makes it final. The leader's value counts
+    /// [default: 7d]
+    #[arg(long, env = "SPINE_RULES_HOLD", value_name = "DURATION|always")]
+    pub rules_hold: Option<OrAlways<Span>>,
+
+    /// Size of the state in bytes, history included, above which this server rejects writes that make it grow, while it
+    /// leads; at least 16777216 [default and at most: 4294967296]
+    #[arg(long, env = "SPINE_STATE_QUOTA_BYTES", value_name = "NUMBER")]
+    pub state_quota_bytes: Option<u64>,
+
+    /// Destination of the backups that this server writes while it leads: a directory that all servers share, or an S3
+    /// bucket. The usual AWS environment variables give its credentials, region and endpoint [default: none]
+    #[arg(long, env = "SPINE_BACKUP_TO", value_name = "DIR|s3://BUCKET/PREFIX")]
+    pub backup_to: Option<BackupTo>,
+
+    /// Interval between two backups [default: 1h]
+    #[arg(long, env = "SPINE_BACKUP_EVERY", value_name = "DURATION")]
+    pub backup_every: Option<Span>,
+
+    /// Number of this cluster's backups to keep at the destination. Older ones are removed [default: 48]
+    #[arg(long, env = "SPINE_BACKUP_KEEP", value_name = "NUMBER")]
+    pub backup_keep: Option<usize>,
+
+    /// Earlier name of --seal-key. With both, it names an old key
+    #[arg(long, env = "SPINE_CA_SEAL_KEY", value_name = "FILE")]
+    pub ca_seal_key: Option<PathBuf>,
+
+    /// Networks that health probes may reach. Link-local addresses, cloud metadata services and Spine's own ports are
+    /// always denied [default: all others]
+    #[arg(long, env = "SPINE_PROBE_ALLOW", value_name = "CIDR,…", value_delimiter = ',', value_parser = network)]
+    pub probe_allow: Option<Vec<ipnet::IpNet>>,
+
+    /// Limit of open connections on each port [default: 16384]
+    #[arg(long, env = "SPINE_CONNECTIONS_MAX", value_name = "NUMBER")]
+    pub connections_max: Option<usize>,
+
+    /// Limit of the requests that each client may send in a second. Heartbeats, registrations and renewals are always
+    /// accepted. A client is the holder of a credential, or a network address if there is none [default: no limit]
+    #[arg(long, env = "SPINE_CLIENT_RATE", value_name = "NUMBER")]
+    pub client_rate: Option<u32>,
+
+    /// Limit of the requests that each client may have in progress, with blocking queries and watches [default: no limit]
+    #[arg(long, env = "SPINE_CLIENT_REQUESTS_MAX", value_name = "NUMBER")]
+    pub client_requests_max: Option<u32>,
+
+    /// Limit of open connections from each network address, on all ports for clients [default: no limit]
+    #[arg(long, env = "SPINE_CLIENT_CONNECTIONS_MAX", value_name = "NUMBER")]
+    pub client_connections_max: Option<u32>,
+
+    /// Lowest level that is logged: error, warn, info, debug or trace. Read again at SIGHUP. `RUST_LOG` takes
+    /// precedence [default: info]
+    #[arg(long, env = "SPINE_LOG_LEVEL", value_name = "LEVEL")]
+    pub log_level: Option<LogLevel>,
+
+    /// Format of the log on standard error [default: text]
+    #[arg(long, env = "SPINE_LOG_FORMAT", value_name = "FORMAT")]
+    pub log_format: Option<LogFormat>,
+
+    /// File with a key of 32 random bytes that protects secrets and the mesh CA's private key. All servers need the same
+    /// one. Without it, there are no secrets, and the private key is discarded when the CA is made
+    #[arg(long, env = "SPINE_SEAL_KEY", value_name = "FILE")]
+    pub seal_key: Option<PathBuf>,
+
+    /// File with the sealing key that --seal-key replaces, until `spine seal rotate` has run
+    #[arg(long, env = "SPINE_OLD_SEAL_KEY", value_name = "FILE")]
+    pub old_seal_key: Option<PathBuf>,
+
+    /// Allow core dumps. They contain secrets [default: false]
+    #[arg(long, env = "SPINE_CORE_DUMPS", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub core_dumps: Option<bool>,
+
+    /// Directory with definitions of services and checks, as Consul's agents read them: files in JSON and HCL. They are read
+    /// again at SIGHUP [default: none]
+    #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR")]
+    pub config_dir: Option<PathBuf>,
+
+    /// Send traces to this OpenTelemetry collector, by OTLP over HTTP, which usually has port 4318 [default: none]
+    #[arg(long, env = "SPINE_OTLP_ENDPOINT", value_name = "URL", hide_env_values = true)]
+    pub otlp_endpoint: Option<String>,
+}
+
+impl Options {
+    /// Returns these options. Those that aren't set are taken from `other`.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            name: self.name.or(other.name),
+            datacenter: self.datacenter.or(other.datacenter),
+            data_dir: self.data_dir.or(other.data_dir),
+            log_engine: self.log_engine.or(other.log_engine),
+            http_addr: self.http_addr.or(other.http_addr),
+            https_addr: self.https_addr.or(other.https_addr),
+            tls_cert: self.tls_cert.or(other.tls_cert),
+            tls_key: self.tls_key.or(other.tls_key),
+            tls_client_ca: self.tls_client_ca.or(other.tls_client_ca),
+            tls_client_auth: self.tls_client_auth.or(other.tls_client_auth),
+            http_socket: self.http_socket.or(other.http_socket),
+            advertise_http_addr: self.advertise_http_addr.or(other.advertise_http_addr),
+            grpc_addr: self.grpc_addr.or(other.grpc_addr),
+            grpc_tls: self.grpc_tls.or(other.grpc_tls),
+            advertise_grpc_addr: self.advertise_grpc_addr.or(other.advertise_grpc_addr),
+            etcd_addr: self.etcd_addr.or(other.etcd_addr),
+            advertise_etcd_addr: self.advertise_etcd_addr.or(other.advertise_etcd_addr),
+            etcd_tls: self.etcd_tls.or(other.etcd_tls),
+            etcd_version: self.etcd_version.or(other.etcd_version),
+            etcd_progress_interval: self.etcd_progress_interval.or(other.etcd_progress_interval),
+            etcd_auth_token: self.etcd_auth_token.or(other.etcd_auth_token),
+            tls_crl: self.tls_crl.or(other.tls_crl),
+            peer_tls_crl: self.peer_tls_crl.or(other.peer_tls_crl),
+            dns_addr: self.dns_addr.or(other.dns_addr),
+            advertise_dns_addr: self.advertise_dns_addr.or(other.advertise_dns_addr),
+            dns_domain: self.dns_domain.or(other.dns_domain),
+            dns_recursors: self.dns_recursors.or(other.dns_recursors),
+            dns_service_ttl: self.dns_service_ttl.or(other.dns_service_ttl),
+            dns_node_ttl: self.dns_node_ttl.or(other.dns_node_ttl),
+            dns_only_passing: self.dns_only_passing.or(other.dns_only_passing),
+            dns_truncate: self.dns_truncate.or(other.dns_truncate),
+            dns_token_file: self.dns_token_file.or(other.dns_token_file),
+            peer_addr: self.peer_addr.or(other.peer_addr),
+            advertise_peer_addr: self.advertise_peer_addr.or(other.advertise_peer_addr),
+            peer_tls: self.peer_tls.or(other.peer_tls),
+            peer_tls_cert: self.peer_tls_cert.or(other.peer_tls_cert),
+            peer_tls_key: self.peer_tls_key.or(other.peer_tls_key),
+            peer_tls_ca: self.peer_tls_ca.or(other.peer_tls_ca),
+            peer_tls_name: self.peer_tls_name.or(other.peer_tls_name),
+            peer_round_trip: self.peer_round_trip.or(other.peer_round_trip),
+            initial_cluster: self.initial_cluster.or(other.initial_cluster),
+            join: self.join.or(other.join),
+            replace: self.replace.or(other.replace),
+            governance: self.governance.or(other.governance),
+            governance_dry_run: self.governance_dry_run.or(other.governance_dry_run),
+            governance_without_tls: self.governance_without_tls.or(other.governance_without_tls),
+            initial_management_token: self.initial_management_token.or(other.initial_management_token),
+            initial_management_token_file: self
+                .initial_management_token_file
+                .or(other.initial_management_token_file),
+            governance_root: self.governance_root.or(other.governance_root),
+            kubernetes_token_file: self.kubernetes_token_file.or(other.kubernetes_token_file),
+            default_service_ttl: self.default_service_ttl.or(other.default_service_ttl),
+            history_revisions: self.history_revisions.or(other.history_revisions),
+            history_age: self.history_age.or(other.history_age),
+            history_bytes: self.history_bytes.or(other.history_bytes),
+            rules_hold: self.rules_hold.or(other.rules_hold),
+            state_quota_bytes: self.state_quota_bytes.or(other.state_quota_bytes),
+            backup_to: self.backup_to.or(other.backup_to),
+            backup_every: self.backup_every.or(other.backup_every),
+            backup_keep: self.backup_keep.or(other.backup_keep),
+            ca_seal_key: self.ca_seal_key.or(other.ca_seal_key),
+            probe_allow: self.probe_allow.or(other.probe_allow),
+            connections_max: self.connections_max.or(other.connections_max),
+            client_rate: self.client_rate.or(other.client_rate),
+            client_requests_max: self.client_requests_max.or(other.client_requests_max),
+            client_connections_max: self.client_connections_max.or(other.client_connections_max),
+            log_level: self.log_level.or(other.log_level),
+            log_format: self.log_format.or(other.log_format),
+            seal_key: self.seal_key.or(other.seal_key),
+            old_seal_key: self.old_seal_key.or(other.old_seal_key),
+            core_dumps: self.core_dumps.or(other.core_dumps),
+            config_dir: self.config_dir.or(other.config_dir),
+            otlp_endpoint: self.otlp_endpoint.or(other.otlp_endpoint),
+        }
+    }
+}
+
+/// A host name or IP address with a port.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct HostPort {
+    /// Host name or IP address. An IPv6 address has no brackets here.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+}
+
+impl HostPort {
+    /// Creates an address from its parts.
+    pub fn new(host: impl Into<String>, port: u16) -> Self {
+        Self {
+            host: host.into(),
+            port,
+        }
+    }
+
+    /// Returns true for a loopback address. A name counts only if it is `localhost`; other names aren't looked up.
+    pub fn is_loopback(&self) -> bool {
+        let address = self.host.parse::<IpAddr>();
+        address.map_or_else(|_| self.host == "localhost", |address| address.is_loopback())
+    }
+}
+
+impl fmt::Display for HostPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
+        }
+    }
+}
+
+impl FromStr for HostPort {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let malformed = || Malformed::new(text, "HOST:PORT");
+        let text = text.trim();
+        let (host, port) = text.rsplit_once(':').ok_or_else(malformed)?;
+        let port = port.parse().map_err(|_| malformed())?;
+        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let host = bracketed.unwrap_or(host);
+        let plain = bracketed.is_some() || !host.contains(':');
+        if host.is_empty() || !plain || host.contains(['/', '[', ']', ' ', '@', '=']) {
+            return Err(malformed());
+        }
+        Ok(Self::new(host, port))
+    }
+}
+
+/// A value, or `off`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String", bound = "T: FromStr<Err = Malformed>")]
+pub enum OrOff<T> {
+    /// Switched off.
+    Off,
+    /// Switched on.
+    On(T),
+}
+
+/// An address to listen on, or `off`.
+pub type Listen = OrOff<HostPort>;
+
+impl<T: FromStr> FromStr for OrOff<T> {
+    type Err = T::Err;
+
+    fn from_str(text: &str) -> Result<Self, T::Err> {
+        if text == "off" {
+            Ok(Self::Off)
+        } else {
+            text.parse().map(Self::On)
+        }
+    }
+}
+
+impl<T> OrOff<T> {
+    /// Returns the value, or `None` if it is `off`.
+    pub fn on(self) -> Option<T> {
+        match self {
+            Self::Off => None,
+            Self::On(thing) => Some(thing),
+        }
+    }
+}
+
+/// A value, or `always`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String", bound = "T: FromStr<Err = Malformed>")]
+pub enum OrAlways<T> {
+    /// Always.
+    Always,
+    /// A value.
+    As(T),
+}
+
+impl<T: FromStr> FromStr for OrAlways<T> {
+    type Err = T::Err;
+
+    fn from_str(text: &str) -> Result<Self, T::Err> {
+        if text == "always" {
+            Ok(Self::Always)
+        } else {
+            text.parse().map(Self::As)
+        }
+    }
+}
+
+/// A duration, written as `30s`, `1m30s` or `100ms`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Span(pub Duration);
+
+impl FromStr for Span {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let span = humantime::parse_duration(text);
+        span.map(Self)
+            .map_err(|_| Malformed::new(text, "a duration such as 30s or 1m30s"))
+    }
+}
+
+/// A server that forms the cluster on its first start.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Founder {
+    /// Its name.
+    pub name: String,
+    /// Its peer address.
+    pub peer: HostPort,
+}
+
+impl FromStr for Founder {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let malformed = || Malformed::new(text, "NAME=HOST:PORT");
+        let text = text.trim();
+        let (name, peer) = text.split_once('=').ok_or_else(malformed)?;
+        let peer = peer.parse().map_err(|_| malformed())?;
+        Ok(Self {
+            name: name.to_owned(),
+            peer,
+        })
+    }
+}
+
+fn network(text: &str) -> Result<ipnet::IpNet, ipnet::AddrParseError> {
+    text.trim().parse()
+}
+
+/// Lowest level that is logged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogLevel {
+    /// Failures
+    Error,
+    /// Also problems that need attention
+    Warn,
+    /// Also events that matter to an operator
+    #[default]
+    Info,
+    /// Also the causes of events
+    Debug,
+    /// Also every step
+    Trace,
+}
+
+impl LogLevel {
+    /// Name of the level in a log filter.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Error => "error",
+            Self::Warn => "warn",
+            Self::Info => "info",
+            Self::Debug => "debug",
+            Self::Trace => "trace",
+        }
+    }
+}
+
+/// Format of log lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogFormat {
+    /// Text for people
+    #[default]
+    Text,
+    /// One JSON object per line
+    Json,
+}
+
+macro_rules! from_string {
+    ($($type:ty),*) => {$(
+        impl TryFrom<String> for $type {
+            type Error = Malformed;
+
+            fn try_from(text: String) -> Result<Self, Malformed> {
+                text.parse()
+            }
+        }
+    )*};
+}
+
+from_string!(HostPort, Founder, Span, Recursor, ServiceTtl);
+
+impl<T: FromStr<Err = Malformed>> TryFrom<String> for OrOff<T> {
+    type Error = Malformed;
+
+    fn try_from(text: String) -> Result<Self, Malformed> {
+        text.parse()
+    }
+}
+
+impl<T: FromStr<Err = Malformed>> TryFrom<String> for OrAlways<T> {
+    type Error = Malformed;
+
+    fn try_from(text: String) -> Result<Self, Malformed> {
+        text.parse()
+    }
+}
+
+/// Parses a string of the configuration file as on the command line.
+fn parse_string<'de, D, T>(text: D) -> Result<Option<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: FromStr<Err: fmt::Display>,
+{
+    let text = String::deserialize(text)?;
+    text.parse().map(Some).map_err(de::Error::custom)
+}

@@ -1,0 +1,23 @@
+//! The server process around a replica: its settings ([`config`]), the ports on which it serves each API
+//! ([`server`]), its log, metrics and traces ([`telemetry`]), and its [`backup`]s.
+//!
+//! The crate depends on `spine-replica` and on every dialect. It knows neither the command line nor the host
+//! agent.
+
+pub mod backup;
+pub mod ca;
+pub mod config;
+pub mod control;
+pub mod core_dumps;
+pub mod definitions;
+mod exit;
+pub mod limits;
+pub mod machine;
+pub mod seal;
+pub mod server;
+pub mod telemetry;
+pub mod tls_authority;
+pub mod unquoted;
+pub mod x509;
+
+pub use self::exit::Exit;

@@ -1,0 +1,44 @@
+//! Limits on what clients can make the ports and the log of a server hold or wait for. Whatever exceeds a limit is
+//! refused, cut off, or has to wait. A test reaches each of them.
+
+use std::time::Duration;
+
+/// Time for the answer to that ping. Without one the connection is closed.
+pub const PING_ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
+/// Time for a client to send the head of a request: the first one and each further one on a connection. Consul's Go
+/// client keeps idle connections for 90 s and should be the one that closes them.
+pub const HEAD_TIME_MAX: Duration = Duration::from_mins(2);
+/// Longest pause between two pieces of a request's body.
+pub const BODY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Time for which a client may take nothing of the responses that wait for it. Then its connection is closed.
+pub const UNREAD_TIME_MAX: Duration = Duration::from_secs(30);
+/// Bytes of the responses that wait for all clients together, not counting the longest one. Beyond it, the client
+/// with the most such bytes loses its slowest connection.
+pub const UNSENT_BYTES_MAX: usize = 512 << 20;
+/// Bytes of responses that may wait on each connection besides. No connection is closed to make room for them, or because
+/// of them.
+pub const CONNECTION_UNSENT_BYTES: usize = 64 << 10;
+/// Header lines of a request.
+pub const HEADERS_MAX: usize = 100;
+/// The same on the port of etcd's API, whose clients use one connection for everything.
+pub const ETCD_STREAMS_MAX: u32 = 10_000;
+/// Lines of its text log that a server keeps for a report.
+pub const LOG_LINES_KEPT_MAX: usize = 1_000;
+/// Bytes of these lines.
+pub const LOG_BYTES_KEPT_MAX: usize = 256 << 10;
+/// Bytes of one such line. Longer lines are cut.
+pub const LOG_LINE_BYTES_MAX: usize = 2 << 10;
+/// Time for which a log line waits to be written. After that none waits until standard error is read again.
+pub const LOG_WAIT_MAX: Duration = Duration::from_millis(50);
+/// Bytes of the lines that are kept until then.
+pub const LOG_BACKLOG_BYTES_MAX: usize = 1 << 20;
+/// Clients that may follow the log at the same time. Each one costs time for every line.
+pub const LOG_FOLLOWERS_MAX: usize = 16;
+/// Lines that wait for such a client. Further ones are lost.
+pub const LOG_LINES_AHEAD_MAX: usize = 512;
+/// Clients whose requests are counted by themselves. Further ones are counted together.
+pub const CLIENTS_KNOWN_MAX: usize = 65_536;
+/// Bytes of such a response: the keys of an issuer, or a service account.
+pub const LOGIN_ANSWER_BYTES_MAX: usize = 1 << 20;
+/// Requests that a server traces in a second: this number without a `traceparent`, and as many with one.
+pub const TRACES_PER_SECOND_MAX: usize = 100;

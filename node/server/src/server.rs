@@ -1,0 +1,661 @@
+//! Spine server: a node together with the ports for its clients.
+//!
+//! [`Server::start`] takes these steps:
+//! 1. Bind every port. A port in use is reported at once, before any data is touched. Until the server is ready, each
+//!    port answers "not ready" and gives the reason.
+//! 2. Start the node and wait until it is ready.
+//! 3. Make sure that the cluster has a CA root.
+//! 4. Start the health probes and the backups.
+//! 5. Answer requests.
+//!
+//! [`Server::stop`] takes no new connections, answers the requests in flight, ends blocking queries and watches with an
+//! error, and writes a checkpoint.
+
+mod authority;
+mod clients;
+mod corked;
+mod definitions;
+mod dialects;
+mod dns;
+mod etcd;
+mod host;
+mod listen;
+mod login;
+mod ops;
+mod port;
+mod router;
+mod settings;
+mod socket;
+pub mod systemd;
+mod tls;
+pub mod unsent;
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{FutureExt, future::BoxFuture};
+use spine_core::{State, access::AccessSettings};
+use spine_registry::Registry;
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinHandle,
+};
+
+pub use self::socket::SocketError;
+pub use spine_replica::tls::TlsError;
+
+use self::{
+    clients::ClientConnections,
+    dns::{ConnectionLimits, ReadyDns},
+    listen::{ClientListener, Listeners},
+    login::LoginClient,
+    ops::Ops,
+    port::{BoundPort, Protocol},
+    router::PortRouters,
+    tls::Acceptor,
+    unsent::UnsentResponses,
+};
+use crate::limits::UNSENT_BYTES_MAX;
+use crate::{
+    Exit,
+    backup::schedule::Schedule,
+    ca::{self, CaError},
+    config::{Config, Endpoint, HostPort, PortTls, shown_path},
+    control::{ProcessControl, ReloadRequest},
+    definitions::{DefinitionError, registrar::DefinitionFiles},
+    seal::{self, SealKeyError},
+    telemetry::{
+        metrics::Metrics,
+        traces::{Collector, Tracer},
+    },
+    x509,
+};
+use spine_replica::{
+    Node, World,
+    leader::ConfiguredGovernance,
+    probe::{Guard, NetProber, Probes},
+    startup::{StartError, WaitStatus},
+};
+
+/// Interval between two checks of the reason why the node is not ready.
+const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Checks from one log line about that reason to the next: one line every 5 s.
+const CHECKS_PER_LOG_LINE: u32 = 25;
+
+/// Error that keeps a server from starting, or ends it.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServeError {
+    /// Another process listens on the port.
+    #[error("{option}: {address} is in use by another process; stop that one, or choose another address")]
+    InUse {
+        /// Option that names the address.
+        option: &'static str,
+        /// The address.
+        address: HostPort,
+    },
+    /// The address can't be bound.
+    #[error("{option}: can't listen on {address}: {source}")]
+    Listen {
+        /// Option that names the address.
+        option: &'static str,
+        /// The address.
+        address: HostPort,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+    /// The certificate or the key of the HTTPS port is unusable.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The Unix socket can't be bound.
+    #[error(transparent)]
+    Socket(#[from] SocketError),
+    /// The temporary data directory of a `dev` server can't be created or removed.
+    #[error("can't make a temporary directory: {0}")]
+    Temporary(io::Error),
+    /// The thread that writes backups can't be started.
+    #[error("can't start to write backups: {0}")]
+    Backups(io::Error),
+    /// A sealing key is unusable.
+    #[error(transparent)]
+    SealKey(#[from] SealKeyError),
+    /// The client of the collector of traces can't be created.
+    #[error("--otlp-endpoint: can't use the CAs of this machine: {0}")]
+    Traces(io::Error),
+    /// A definition file is wrong.
+    #[error("--config-dir: {0}")]
+    Definitions(#[from] DefinitionError),
+    /// The node can't start.
+    #[error(transparent)]
+    Node(#[from] StartError),
+    /// The CA root can't be made, stored or opened.
+    #[error(transparent)]
+    Ca(#[from] CaError),
+    /// The node has stopped because of an error.
+    #[error("the node has stopped because of an error: {0}")]
+    Fatal(Arc<str>),
+    /// The other servers of the cluster reject this node.
+    #[error("{0}")]
+    Refused(Arc<str>),
+}
+
+impl ServeError {
+    /// Exit status of the process.
+    pub fn exit(&self) -> Exit {
+        match self {
+            Self::Node(error) if error.is_refusal() => Exit::Refused,
+            Self::Refused(_) => Exit::Refused,
+            _ => Exit::Error,
+        }
+    }
+
+    /// Removes the path of an unreadable file if it may be a key.
+    fn hide_path(&mut self) {
+        match self {
+            Self::Tls(error) | Self::Node(StartError::Tls(error)) => hide_tls_path(error),
+            Self::SealKey(SealKeyError::Unreadable { path, .. }) => *path = shown_path(path).to_owned(),
+            _ => {}
+        }
+    }
+}
+
+fn hide_tls_path(error: &mut TlsError) {
+    if let TlsError::Unreadable { path, .. } = error {
+        *path = shown_path(path).to_owned();
+    }
+}
+
+/// A running server.
+pub struct Server {
+    node: Node,
+    process: Arc<ProcessControl>,
+    metrics: Arc<Metrics>,
+    probes: Probes,
+    ports: Vec<port::RunningPort>,
+    stopping: watch::Sender<bool>,
+    https_tls: Option<Acceptor>,
+    grpc_tls: Option<Acceptor>,
+    etcd_tls: Option<Acceptor>,
+    locations: ServerLocations,
+    drain: Duration,
+    definitions: DefinitionFiles,
+    _registering: AbortOnDrop,
+    _exporting: Option<AbortOnDrop>,
+    /// Data directory of a `dev` server. It is removed when the server has stopped.
+    temporary: Option<tempfile::TempDir>,
+    _replacing_root: AbortOnDrop,
+}
+
+/// Addresses and data directory of a running server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServerLocations {
+    /// Port for Consul's HTTP API, the web UI and the metrics.
+    pub http: Option<SocketAddr>,
+    /// The same services over TLS.
+    pub https: Option<SocketAddr>,
+    /// The same services on a Unix socket.
+    pub http_socket: Option<PathBuf>,
+    /// Port for the native gRPC API.
+    pub grpc: Option<SocketAddr>,
+    /// Port for etcd's API.
+    pub etcd: Option<SocketAddr>,
+    /// Port for DNS.
+    pub dns: Option<SocketAddr>,
+    /// Port for the other servers.
+    pub peer: Option<SocketAddr>,
+    /// Data directory.
+    pub data_dir: PathBuf,
+}
+
+/// Earlier name of [`ServerLocations`].
+#[deprecated(since = "0.4.0", note = "renamed to `ServerLocations`")]
+pub type Places = ServerLocations;
+
+impl Server {
+    /// Starts a server. It answers requests once this returns.
+    ///
+    /// # Errors
+    /// [`ServeError`].
+    // Boxed, like `stop`, so that this crate contains the machine code. An async function is compiled where it is
+    // awaited, which would be once for each program and test.
+    pub fn start(config: Config, world: World) -> BoxFuture<'static, Result<Self, ServeError>> {
+        async {
+            let mut started = Self::begin(config, world).await;
+            match &mut started {
+                Ok(server) => server.report_certificates(),
+                Err(error) => error.hide_path(),
+            }
+            started
+        }
+        .boxed()
+    }
+
+    async fn begin(config: Config, world: World) -> Result<Self, ServeError> {
+        let seal_keys = seal::keys_of(&config, world.rng.clone())?;
+        let definitions = DefinitionFiles::open(config.definitions_dir.clone())?;
+        let listeners = Listeners::open(&world, &config).await?;
+        let (data_dir, temporary) = data_dir(&config)?;
+        let locations = listeners.locations(data_dir);
+        let (metrics, exporting) = start_telemetry(&config, &world)?;
+        let wait_status = WaitStatus::default();
+        let _systemd_status = AbortOnDrop(tokio::spawn(systemd::waiting(wait_status.clone())));
+        let routers = PortRouters::default();
+        let governance = config.governance.for_node(&*world.rng);
+        let settings = settings::of_node(&config, &locations, listeners.peer.clone(), governance);
+        let (stopping, stop) = watch::channel(false);
+        let https_tls = listeners.https.as_ref().and_then(ClientListener::acceptor);
+        let grpc_tls = listeners.grpc.as_ref().and_then(ClientListener::acceptor);
+        let etcd_tls = listeners.etcd.as_ref().and_then(ClientListener::acceptor);
+        let dns = ReadyDns::default();
+        let ports = Ports {
+            listeners,
+            routers: &routers,
+            dns: &dns,
+        };
+        let ports = ports.serve(&world, &wait_status, &config, &metrics, &stop);
+
+        let node = Node::start_waiting(settings, world.clone(), metrics.clone(), &wait_status).await?;
+        node.condition().set_seal_keys(seal_keys);
+        let registry = node.registry();
+        let hint = peer_address_hint(&config);
+        wait_until_ready(&node, &*registry, &wait_status, hint.as_deref()).await?;
+        report_mode(governance, &registry.hub().newest());
+        ca::ensure_root(&*registry, &world).await?;
+        let replacing_root = AbortOnDrop(tokio::spawn(ca::replace_root(registry.clone(), world.clone())));
+
+        let login_client = LoginClient::new(world.clone(), config.governance.kubernetes_token_file.clone());
+        login::accept(&*registry, &config.datacenter, login_client);
+
+        let probes = start_probes(&node, &config, &locations, &world, metrics.clone());
+
+        let clock = world.clock.clone();
+        let process = ProcessControl::new(locations.data_dir.clone(), clock.clone());
+        let ops = Ops {
+            process: Arc::new(process),
+            registry: registry.clone(),
+            condition: node.condition(),
+            metrics,
+            clock,
+            rng: world.rng.clone(),
+            data_dir: locations.data_dir.clone(),
+        };
+        if let Some(backups) = config.backups.clone() {
+            let schedule = Schedule {
+                backups,
+                registry: registry.clone(),
+                metrics: ops.metrics.clone(),
+                clock: world.clock.clone(),
+            };
+            schedule.start(stop).map_err(ServeError::Backups)?;
+        }
+        let (ready, http) = dialects::routers(&node, &config, &ops);
+        routers.set_ready(ready);
+        let interface = dns::interface(&config.dns, &config.datacenter, registry);
+        let is_first = dns.set(interface).is_ok();
+        debug_assert!(is_first, "a server becomes ready once");
+        Ok(Self {
+            ports,
+            node,
+            process: ops.process,
+            metrics: ops.metrics,
+            probes,
+            stopping,
+            https_tls,
+            grpc_tls,
+            etcd_tls,
+            locations,
+            _exporting: exporting,
+            _registering: definitions::keep_registered(definitions.clone(), http),
+            definitions,
+            drain: config.drain,
+            temporary,
+            _replacing_root: replacing_root,
+        })
+    }
+
+    /// Addresses and data directory.
+    pub fn locations(&self) -> &ServerLocations {
+        &self.locations
+    }
+
+    /// Earlier name of [`locations`](Self::locations).
+    #[deprecated(since = "0.4.0", note = "renamed to `locations`")]
+    pub fn places(&self) -> &ServerLocations {
+        &self.locations
+    }
+
+    /// Reads the certificates of all ports again. Open connections keep those of their handshake.
+    ///
+    /// # Errors
+    /// A new certificate is unusable. The server keeps the old one of that port.
+    pub fn reload_certificate(&self, config: &Config) -> Result<(), TlsError> {
+        let peers = match (self.node.peer_tls(), &config.peer_tls) {
+            (Some(tls), Some(settings)) => tls.reload(settings),
+            (None, _) | (_, None) => Ok(()),
+        };
+        let reload = |acceptor: &Option<Acceptor>, tls: Option<&PortTls>| {
+            let both = acceptor.as_ref().zip(tls);
+            both.map_or(Ok(()), |(acceptor, tls)| acceptor.reload(tls))
+        };
+        let https = reload(&self.https_tls, config.https.as_ref().map(|https| &https.tls));
+        let grpc = reload(&self.grpc_tls, config.grpc_tls.as_ref().map(|grpc| &grpc.tls));
+        let etcd = reload(&self.etcd_tls, config.etcd.tls.as_ref().map(|etcd| &etcd.tls));
+        self.report_certificates();
+        https.and(grpc).and(etcd).and(peers).map_err(|mut error| {
+            hide_tls_path(&mut error);
+            error
+        })
+    }
+
+    /// Reads the definition files again, and begins to register what has changed.
+    ///
+    /// # Errors
+    /// The first error in a file. Everything then stays as it is.
+    pub fn reload_definitions(&self) -> Result<(), DefinitionError> {
+        self.definitions.reload()
+    }
+
+    /// Shows in the metrics when the certificates in use expire.
+    fn report_certificates(&self) {
+        let https = self.https_tls.as_ref().and_then(Acceptor::expiry);
+        let grpc = self.grpc_tls.as_ref().and_then(Acceptor::expiry);
+        let etcd = self.etcd_tls.as_ref().and_then(Acceptor::expiry);
+        let peer = self.node.peer_tls().and_then(|tls| x509::expiry(&tls.chain()));
+        for (port, expiry) in [("https", https), ("grpc", grpc), ("etcd", etcd), ("peer", peer)] {
+            if let Some(expiry) = expiry {
+                self.metrics.certificate_expires(port, expiry.unix_timestamp());
+            }
+        }
+    }
+
+    /// Earlier name of [`reload_certificate`](Self::reload_certificate).
+    ///
+    /// # Errors
+    /// As there.
+    #[deprecated(since = "0.4.0", note = "renamed to `reload_certificate`")]
+    pub fn renew_certificate(&self, config: &Config) -> Result<(), TlsError> {
+        self.reload_certificate(config)
+    }
+
+    /// Requests that need a credential in the cluster.
+    pub fn governance(&self) -> AccessSettings {
+        let state = self.node.registry().hub().newest();
+        state.governance().settings().content.clone()
+    }
+
+    /// Registry of this server.
+    pub fn registry(&self) -> Arc<dyn Registry> {
+        self.node.registry()
+    }
+
+    /// Waits until an error stops the node, and returns it.
+    pub async fn fatal(&self) -> ServeError {
+        let reason = self.node.fatal().await;
+        if self.node.is_refused() {
+            ServeError::Refused(reason)
+        } else {
+            ServeError::Fatal(reason)
+        }
+    }
+
+    /// Requests of clients to read the settings again. Without this call, they are refused.
+    pub fn reload_requests(&self) -> mpsc::Receiver<ReloadRequest> {
+        self.process.reload_requests()
+    }
+
+    /// Waits until this server has left its cluster on an operator's request. The caller must stop it then.
+    pub async fn left(&self) {
+        self.node.left().await;
+    }
+
+    /// Stops the server in order: it takes no new connections, answers the requests in flight, ends blocking queries
+    /// and watches, and writes a checkpoint.
+    ///
+    /// # Errors
+    /// The log could not be closed in order. Acknowledged writes are durable all the same.
+    pub fn stop(self) -> BoxFuture<'static, Result<(), ServeError>> {
+        self.end().boxed()
+    }
+
+    async fn end(self) -> Result<(), ServeError> {
+        self.stopping.send_replace(true);
+        // Otherwise blocking queries would keep their connections open until they time out.
+        self.node.registry().hub().close();
+        let drained = async {
+            for port in self.ports {
+                port.drained().await;
+            }
+        };
+        if tokio::time::timeout(self.drain, drained).await.is_err() {
+            tracing::warn!(within = ?self.drain, "not all connections were closed in time");
+        }
+        self.probes.ended().await;
+        self.node.stop().await?;
+        if let Some(temporary) = self.temporary {
+            temporary.close().map_err(ServeError::Temporary)?;
+        }
+        Ok(())
+    }
+}
+
+/// Ports for clients, and what answers on them.
+struct Ports<'a> {
+    listeners: Listeners,
+    routers: &'a PortRouters,
+    dns: &'a ReadyDns,
+}
+
+impl Ports<'_> {
+    /// Starts to accept connections on all ports.
+    fn serve(
+        self,
+        world: &World,
+        wait_status: &WaitStatus,
+        config: &Config,
+        metrics: &Arc<Metrics>,
+        stop: &watch::Receiver<bool>,
+    ) -> Vec<port::RunningPort> {
+        let Self {
+            listeners,
+            routers,
+            dns,
+        } = self;
+        let (http, grpc) = (routers.http(wait_status), routers.grpc(wait_status));
+        let clients = ClientConnections::new(config.client_limits.connections);
+        let unsent = Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX));
+        let ports = [
+            ("http", listeners.http, Protocol::Http1, &http),
+            ("https", listeners.https, Protocol::Http1, &http),
+            ("unix", listeners.socket, Protocol::Http1, &http),
+            ("grpc", listeners.grpc, Protocol::Http2, &grpc),
+            ("etcd", listeners.etcd, Protocol::Etcd, &routers.etcd()),
+        ];
+        let ports = ports
+            .into_iter()
+            .filter_map(|(name, listener, protocol, router)| {
+                let port = BoundPort {
+                    name,
+                    listener: listener?,
+                    protocol,
+                    router: router.clone(),
+                    connections_max: config.connections_max,
+                    clients: clients.clone(),
+                    unsent: unsent.clone(),
+                    metrics: metrics.clone(),
+                };
+                Some(port.serve(stop.clone()))
+            });
+        let dns = listeners.dns.map(|listener| {
+            let limits = ConnectionLimits {
+                connections_max: config.connections_max,
+                clients: clients.clone(),
+            };
+            let parts = dns::Parts::new(dns.clone(), &config.dns.recursors, world, metrics);
+            dns::serve(listener, parts, limits, stop)
+        });
+        ports.chain(dns).collect()
+    }
+}
+
+/// Creates the metrics, and starts the task that sends traces if there is a collector.
+fn start_telemetry(
+    config: &Config,
+    world: &World,
+) -> Result<(Arc<Metrics>, Option<AbortOnDrop>), ServeError> {
+    let mut metrics = Metrics::new(world.clock.clone());
+    let Some(url) = config.otlp_endpoint.clone() else {
+        return Ok((Arc::new(metrics), None));
+    };
+    let collector = Collector::new(url, config.name.to_string(), world.clock.clone())
+        .map_err(|error| ServeError::Traces(io::Error::other(error)))?;
+    let tracer = metrics.tracer.insert(Arc::new(Tracer::new(world.rng.clone())));
+    let exporting = AbortOnDrop(tokio::spawn(tracer.clone().export(collector)));
+    Ok((Arc::new(metrics), Some(exporting)))
+}
+
+/// Starts the health checks that this server runs.
+fn start_probes(
+    node: &Node,
+    config: &Config,
+    locations: &ServerLocations,
+    world: &World,
+    metrics: Arc<Metrics>,
+) -> Probes {
+    let own_ports = [
+        locations.http,
+        locations.https,
+        locations.grpc,
+        locations.etcd,
+        locations.dns,
+    ]
+    .into_iter()
+    .flatten()
+    .map(|address| address.port());
+    let guard = Guard::new(config.probe_allow.clone(), own_ports);
+    let prober = Arc::new(NetProber::new(world.net.clone(), guard));
+    let peer_probes = node.peer_probes();
+    peer_probes.answer(node.registry(), prober.clone());
+    Probes::start(
+        node.registry(),
+        prober,
+        Arc::new(peer_probes),
+        world.rng.clone(),
+        metrics,
+    )
+}
+
+fn data_dir(config: &Config) -> Result<(PathBuf, Option<tempfile::TempDir>), ServeError> {
+    if let Some(data_dir) = &config.data_dir {
+        return Ok((data_dir.clone(), None));
+    }
+    let temporary = tempfile::Builder::new()
+        .prefix("spine-dev-")
+        .tempdir()
+        .map_err(ServeError::Temporary)?;
+    Ok((temporary.path().to_owned(), Some(temporary)))
+}
+
+/// Waits until the node is ready. Logs the reason for the wait every few seconds.
+async fn wait_until_ready(
+    node: &Node,
+    registry: &dyn Registry,
+    wait_status: &WaitStatus,
+    hint: Option<&str>,
+) -> Result<(), ServeError> {
+    let mut ready = std::pin::pin!(node.ready());
+    let mut checks = 0;
+    loop {
+        tokio::select! {
+            ended = &mut ready => return ended.map_err(ServeError::Fatal),
+            () = tokio::time::sleep(READY_CHECK_INTERVAL) => checks += 1,
+        }
+        let status = registry.status();
+        let mut missing = ops::missing(&status);
+        if let Some(hint) = hint {
+            missing = format!("{missing}; {hint}");
+        }
+        if checks % CHECKS_PER_LOG_LINE == 0 {
+            tracing::info!(
+                role = ?status.role, term = status.term, applied = status.applied, committed = status.committed,
+                "not ready yet: {missing}"
+            );
+        }
+        if status.leader.is_none() {
+            wait_status.set_missing(missing);
+        } else {
+            wait_status.set(missing);
+        }
+    }
+}
+
+/// Logs a difference between the mode that this server is configured with and that of its cluster.
+fn report_mode(configured: ConfiguredGovernance, state: &State) {
+    if state.index().0 == 0 {
+        // The first entry of a new cluster sets its mode, and isn't applied yet.
+        return;
+    }
+    let in_force = &state.governance().settings().content;
+    if let Some(objection) = configured.objection(state) {
+        tracing::error!("writes of clients are refused: {objection}");
+    } else if configured.is_laxer_than(in_force) {
+        tracing::warn!(
+            "the cluster is in the mode {}, which holds here too, although --governance says {}",
+            in_force.mode.as_str(),
+            configured.mode.as_str()
+        );
+    }
+}
+
+/// Hint for a server that no other server can reach: it advertises another address than the one it listens on.
+fn peer_address_hint(config: &Config) -> Option<String> {
+    let Endpoint { bind, advertise } = config.peer.as_ref()?;
+    let advertised = advertise.as_ref().filter(|advertised| *advertised != bind)?;
+    let any = bind.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+    (!any || advertised.port != bind.port).then(|| {
+        format!(
+            "this server advertises {advertised} to the other servers (--initial-cluster, --advertise-peer-addr), but listens on \
+             {bind} (--peer-addr): check that the first address leads to the second"
+        )
+    })
+}
+
+/// Task that is aborted when this value is dropped.
+struct AbortOnDrop(JoinHandle<()>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Mode, Options};
+
+    #[test]
+    fn a_server_that_others_look_for_elsewhere_says_so_while_it_waits() {
+        let hint = |listen: &str| {
+            let founders = ["a=10.0.0.1:8300", "b=10.0.0.2:8300"].map(|founder| founder.parse().unwrap());
+            let options = Options {
+                name: Some("a".into()),
+                peer_addr: Some(listen.parse().unwrap()),
+                initial_cluster: Some(founders.into()),
+                ..Options::default()
+            };
+            peer_address_hint(&Config::resolve(Mode::Dev, options, None).unwrap())
+        };
+        assert_eq!(hint("10.0.0.1:8300"), None);
+        assert_eq!(hint("0.0.0.0:8300"), None);
+        let moved = hint("10.0.0.9:8300").unwrap();
+        assert!(
+            moved.contains("advertises 10.0.0.1:8300") && moved.contains("listens on 10.0.0.9:8300"),
+            "{moved}"
+        );
+    }
+}

@@ -1,0 +1,158 @@
+//! Limits for the requests of each client: the layer around the dialects.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{ConnectInfo, Request, State},
+    middleware::{self, Next},
+    response::Response,
+};
+use parking_lot::Mutex;
+use spine_core::Dialect;
+use spine_registry::{Registry, access::Sender, excess::Excess};
+
+use super::{
+    GuardedBody, counted_address,
+    usage::{Client, ClientUsage},
+};
+use crate::{config::ClientLimits, server::ops::Ops};
+
+/// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as heartbeats, renewals
+/// of leases and sessions, and what monitoring asks.
+const EXEMPT: [&str; 16] = [
+    "/v1/agent/service/register",
+    "/v1/agent/check/pass/",
+    "/v1/agent/check/warn/",
+    "/v1/agent/check/fail/",
+    "/v1/agent/check/update/",
+    "/v1/session/renew/",
+    "/spine.v1.Catalog/Register",
+    "/spine.v1.Health/UpdateCheck",
+    "/spine.v1.Lease/Renew",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/v3/lease/keepalive",
+    "/health",
+    "/grpc.health.v1.Health/",
+    "/livez",
+    "/readyz",
+    "/metrics",
+];
+
+/// Limits for the requests of each client, in all dialects together.
+#[derive(Clone)]
+pub(in crate::server) struct ClientRequests {
+    limits: ClientLimits,
+    usage: Arc<Mutex<ClientUsage>>,
+    ops: Ops,
+}
+
+/// Limits in front of one dialect.
+#[derive(Clone)]
+struct LimitedDialect {
+    dialect: Dialect,
+    requests: ClientRequests,
+}
+
+/// Request in progress. It counts until this is dropped.
+struct OpenRequest {
+    usage: Arc<Mutex<ClientUsage>>,
+    client: Client,
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        self.usage.lock().end(&self.client);
+    }
+}
+
+impl ClientRequests {
+    pub(in crate::server) fn new(limits: ClientLimits, ops: &Ops) -> Self {
+        Self {
+            limits,
+            usage: Arc::new(Mutex::new(ClientUsage::new(limits))),
+            ops: ops.clone(),
+        }
+    }
+
+    pub(in crate::server) fn has_limits(&self) -> bool {
+        self.limits.rate.or(self.limits.requests).is_some()
+    }
+
+    /// Puts the limits in front of a dialect. Without limits, the router stays as it is.
+    pub(in crate::server) fn limit(&self, router: Router, dialect: Dialect) -> Router {
+        if !self.has_limits() {
+            return router;
+        }
+        let limited = LimitedDialect {
+            dialect,
+            requests: self.clone(),
+        };
+        router.layer(middleware::from_fn_with_state(limited, answer))
+    }
+}
+
+impl LimitedDialect {
+    /// Counts a request. `None` if it is exempt.
+    fn begin(&self, request: &Request) -> Result<Option<OpenRequest>, Excess> {
+        let path = request.uri().path();
+        if EXEMPT.iter().any(|exempt| path.starts_with(exempt)) {
+            return Ok(None);
+        }
+        let ClientRequests { usage, ops, .. } = &self.requests;
+        let client = client(&*ops.registry, self.dialect, request);
+        let client = usage.lock().begin(client, ops.clock.monotonic())?;
+        Ok(Some(OpenRequest {
+            usage: usage.clone(),
+            client,
+        }))
+    }
+
+    fn refuse(&self, request: &Request, excess: &Excess) -> Response {
+        self.requests.ops.metrics.client_refused(excess.name);
+        match self.dialect {
+            Dialect::Native => spine_native::client_limit(excess).into_http(),
+            Dialect::Etcd => spine_etcd::too_many_requests(request),
+            Dialect::Internal | Dialect::Consul | Dialect::Probe => excess.http_response(),
+        }
+    }
+}
+
+async fn answer(State(limited): State<LimitedDialect>, request: Request, next: Next) -> Response {
+    let open = match limited.begin(&request) {
+        Ok(open) => open,
+        Err(excess) => return limited.refuse(&request, &excess),
+    };
+    let response = next.run(request).await;
+    // A watch lasts as long as its body.
+    response.map(|body| Body::new(GuardedBody { body, _guard: open }))
+}
+
+/// Client under which a request counts.
+fn client(registry: &dyn Registry, dialect: Dialect, request: &Request) -> Client {
+    let credential = match dialect {
+        Dialect::Native => spine_native::credential_of(request.headers()),
+        Dialect::Etcd => spine_etcd::token_of(request.headers()),
+        Dialect::Internal | Dialect::Consul | Dialect::Probe => {
+            spine_consul::credential_of(request.uri(), request.headers())
+        }
+    };
+    let address = request.extensions().get::<ConnectInfo<SocketAddr>>();
+    let address = address.map(|ConnectInfo(address)| *address);
+    if credential.is_some() {
+        let peer = address.map(|address| Arc::from(address.to_string()));
+        let sender = Sender {
+            credential: credential.as_ref(),
+            dialect,
+            peer: peer.as_ref(),
+        };
+        let state = registry.hub().newest();
+        if let Some(id) = registry.access().credential_id(&state, sender) {
+            return Client::Credential(id);
+        }
+    }
+    address.map_or(Client::Local, |address| {
+        Client::Address(counted_address(address.ip()))
+    })
+}

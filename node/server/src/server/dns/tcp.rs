@@ -1,0 +1,106 @@
+//! Connections. Each message follows its length.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use spine_dns::limits::DNS_IDLE_MAX;
+use spine_dns::{Reply, Transport};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::watch,
+    task::JoinSet,
+    time::timeout,
+};
+
+use super::{ConnectionLimits, Parts};
+use crate::server::{listen::ClientAddress, port::stopped};
+use spine_replica::world::net::{Listener, Stream};
+
+/// Pause after a failed accept. The usual cause is a lack of file descriptors.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Accepts connections until the stop signal. Then each one ends after the answer that it is waiting for.
+pub(super) async fn serve(
+    port: Arc<Parts>,
+    listener: Arc<dyn Listener>,
+    limits: ConnectionLimits,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stopped(&mut stop) => break,
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, client) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(port = "dns", %error, "can't accept a connection");
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        };
+        if connections.len() >= limits.connections_max {
+            port.metrics.connection_refused("dns");
+            continue;
+        }
+        let Some(counted) = limits.clients.open(ClientAddress::Address(client)) else {
+            port.metrics.client_refused("connections");
+            continue;
+        };
+        let (port, stop) = (port.clone(), stop.clone());
+        connections.spawn(async move {
+            let _open = (port.metrics.connection("dns"), counted);
+            answer_all(&port, stream, client, stop).await;
+        });
+    }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
+}
+
+/// Answers the messages of a connection, one after the other.
+async fn answer_all(
+    port: &Parts,
+    mut stream: Box<dyn Stream>,
+    client: SocketAddr,
+    mut stop: watch::Receiver<bool>,
+) {
+    loop {
+        let received = tokio::select! {
+            biased;
+            () = stopped(&mut stop) => return,
+            received = timeout(DNS_IDLE_MAX, receive(&mut *stream)) => received,
+        };
+        let Ok(Ok(message)) = received else { return };
+        let began = port.metrics.now();
+        let reply = port.reply(&message, Transport::Tcp);
+        let Reply::Answer(answer) = port.complete(reply, &message, Transport::Tcp).await else {
+            return;
+        };
+        port.answered(&answer, began);
+        match timeout(DNS_IDLE_MAX, send(&mut *stream, &answer)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => return tracing::debug!(%client, %error, "can't send a DNS answer"),
+            Err(_) => return,
+        }
+    }
+}
+
+/// Receives a message.
+pub(super) async fn receive(stream: &mut dyn Stream) -> io::Result<Vec<u8>> {
+    let length = stream.read_u16().await?;
+    let mut message = vec![0; length.into()];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+/// Sends a message.
+pub(super) async fn send(stream: &mut dyn Stream, message: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    // In one piece, because some clients expect the length and the message in one packet.
+    stream
+        .write_all(&[&length.to_be_bytes(), message].concat())
+        .await?;
+    stream.flush().await
+}

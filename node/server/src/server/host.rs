@@ -1,0 +1,261 @@
+//! Diagnosis of this server, for `spine doctor` and `spine debug`.
+
+use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
+
+use spine_consul::NOTATION;
+use spine_core::{Index, OldHostAgents, Query, RULES_KNOWN};
+use spine_proto::v1;
+use spine_registry::{Registry, Role, login};
+use tokio::{sync::Semaphore, time::timeout};
+
+use crate::{
+    config::Config,
+    machine::{self, Disk},
+    telemetry::{self, metrics::Metrics},
+};
+use spine_replica::{
+    Node,
+    condition::{Condition, KnownCondition, Pace},
+    digests::Marks,
+    startup::MemberTls,
+    world::clock::Clock,
+};
+
+/// Timeout for each measurement of the disk. One that takes longer is left out.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Members that are listed because TLS doesn't work with them. No cluster has more members.
+const PLAIN_PEERS_MAX: usize = 64;
+/// Number of hosts with an old agent that are named.
+const OLD_AGENTS_NAMED: usize = 64;
+
+/// Answers the native API's questions about the server itself.
+pub(super) struct Host {
+    registry: Arc<dyn Registry>,
+    metrics: Arc<Metrics>,
+    clock: Arc<dyn Clock>,
+    condition: Arc<Condition>,
+    marks: Arc<Marks>,
+    peer_tls: Option<MemberTls>,
+    data_dir: PathBuf,
+    config: BTreeMap<String, String>,
+    unprotected_ports: Vec<String>,
+    /// Allows one timed write at once. A disk that hangs then blocks one thread, and not one for each call.
+    probing: Arc<Semaphore>,
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host").finish_non_exhaustive()
+    }
+}
+
+impl Host {
+    /// Diagnosis of `node`, which runs with `config` and keeps its data in `data_dir`.
+    pub(super) fn new(
+        node: &Node,
+        config: &Config,
+        data_dir: PathBuf,
+        metrics: Arc<Metrics>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            registry: node.registry(),
+            condition: node.condition(),
+            marks: node.marks(),
+            peer_tls: node.peer_tls().cloned(),
+            metrics,
+            clock,
+            data_dir,
+            config: config.shown(),
+            unprotected_ports: config
+                .unprotected_ports()
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
+            probing: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// Duration of a small write with its flush. `None` if the disk doesn't finish in time.
+    async fn probe(&self) -> Option<Duration> {
+        let permit = self.probing.clone().try_acquire_owned().ok()?;
+        let (directory, clock) = (self.data_dir.clone(), self.clock.clone());
+        let probe = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            machine::time_flushes(&directory, &*clock, 1)
+        });
+        let took = timeout(DISK_TIMEOUT, probe).await.ok()?.ok()?.ok()?;
+        took.first().copied()
+    }
+
+    /// File system of the data directory. `None` if the disk doesn't answer in time.
+    async fn disk(&self) -> Option<Disk> {
+        let directory = self.data_dir.clone();
+        let disk = tokio::task::spawn_blocking(move || Disk::of(&directory));
+        timeout(DISK_TIMEOUT, disk).await.ok()?.ok()?.ok()
+    }
+}
+
+#[tonic::async_trait]
+impl spine_native::Host for Host {
+    fn unprotected_ports(&self) -> Vec<String> {
+        self.unprotected_ports.clone()
+    }
+
+    async fn diagnose(&self) -> v1::DiagnoseResponse {
+        let arrived = self.clock.monotonic();
+        let (status, state) = (self.registry.status(), self.registry.hub().newest());
+        let pace = self.condition.pace();
+        let (disk, probe) = tokio::join!(self.disk(), async {
+            // No test write while the log has recent writes, or one that the disk hasn't finished: their times are
+            // enough.
+            if pace.writes == 0 && pace.waiting.is_zero() {
+                self.probe().await
+            } else {
+                None
+            }
+        });
+        let marks = self.marks.after(Index(0)).into_iter();
+        let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
+        let old_agents = OldHostAgents.ask(&state).value;
+        v1::DiagnoseResponse {
+            name: status.name.to_string(),
+            id: status.node_id,
+            cluster_id: status.cluster_id.to_string(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            rules: state.rules(),
+            rules_known: RULES_KNOWN,
+            uptime_ms: millis(self.metrics.uptime()),
+            role: role(status.role).into(),
+            leader: status
+                .leader
+                .as_ref()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            term: status.term,
+            last_log: status.last_log,
+            committed: status.committed,
+            applied: status.applied,
+            index: status.index.0,
+            ready: status.ready,
+            apply_stuck_ms: self.condition.apply_stuck_for().map_or(0, millis),
+            state_bytes: status.state_bytes,
+            state_bytes_max: status.state_quota,
+            log: Some(log_pace(pace)),
+            probe_us: probe.map(micros),
+            disk: disk.map(|disk| v1::Disk {
+                kind: disk.kind,
+                total_bytes: disk.total_bytes,
+                available_bytes: disk.available_bytes,
+            }),
+            open_files: machine::open_files().map(|(open, limit)| v1::OpenFiles { open, limit }),
+            peers: self.condition.peers().into_iter().map(peer).collect(),
+            marks: marks
+                .map(|mark| v1::StateMark {
+                    index: mark.index.0,
+                    digest: mark.digest.to_be_bytes().to_vec().into(),
+                })
+                .collect(),
+            digest_mismatches: self.metrics.digest_mismatches(),
+            peer_tls: peer_tls.into(),
+            plain_peers,
+            old_agents: old_agents
+                .iter()
+                .take(OLD_AGENTS_NAMED)
+                .map(ToString::to_string)
+                .collect(),
+            old_agents_count: old_agents.len() as u64,
+            methods_for_any_audience: login::methods_for_any_audience(state.governance(), NOTATION),
+            suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
+            // Measured last, so that the client can tell the time spent here from that on the network.
+            took_us: micros(self.clock.monotonic().saturating_sub(arrived)),
+            wall_ms: self.clock.wall().0,
+        }
+    }
+
+    async fn debug(&self) -> v1::DebugResponse {
+        let (status, state) = (self.registry.status(), self.registry.hub().newest());
+        let rows = state.counts().into_iter();
+        v1::DebugResponse {
+            name: status.name.to_string(),
+            metrics: self.metrics.text(&status, self.registry.hub().waiting()),
+            config: self.config.clone(),
+            log: telemetry::recent_lines(),
+            rows: rows
+                .map(|(table, rows)| (table.to_owned(), u64::try_from(rows).unwrap_or(u64::MAX)))
+                .collect(),
+            threads: machine::threads(),
+            build: build(),
+        }
+    }
+}
+
+/// Release, profile and target of this build.
+fn build() -> BTreeMap<String, String> {
+    let profile = if cfg!(debug_assertions) {
+        "debug"
+    } else {
+        "release"
+    };
+    [
+        ("version", env!("CARGO_PKG_VERSION")),
+        ("profile", profile),
+        ("architecture", std::env::consts::ARCH),
+        ("system", std::env::consts::OS),
+    ]
+    .map(|(what, value)| (what.to_owned(), value.to_owned()))
+    .into()
+}
+
+fn role(role: Role) -> v1::Role {
+    match role {
+        Role::Leader => v1::Role::Leader,
+        Role::Follower => v1::Role::Follower,
+        Role::Candidate => v1::Role::Candidate,
+        Role::Learner => v1::Role::Learner,
+    }
+}
+
+/// Protection of the traffic with other servers, and the members with which TLS doesn't work yet.
+fn peer_tls(members: Option<&MemberTls>) -> (v1::PeerTls, Vec<String>) {
+    let Some(members) = members else {
+        return (v1::PeerTls::Off, Vec::new());
+    };
+    let mut plain = members.plain_peers();
+    plain.truncate(PLAIN_PEERS_MAX);
+    if members.is_required() {
+        (v1::PeerTls::Required, plain)
+    } else {
+        (v1::PeerTls::Optional, plain)
+    }
+}
+
+fn log_pace(pace: Pace) -> v1::LogPace {
+    v1::LogPace {
+        writes: pace.writes,
+        median_us: micros(pace.median),
+        p99_us: micros(pace.p99),
+        longest_us: micros(pace.longest),
+        waiting_us: micros(pace.waiting),
+    }
+}
+
+fn peer((id, seen, ago): (u64, KnownCondition, Option<Duration>)) -> v1::PeerCondition {
+    v1::PeerCondition {
+        name: seen.name,
+        id,
+        peer_address: seen.address,
+        answered_ms: ago.map(millis),
+        round_trip_us: seen.answer.map_or(0, |answer| micros(answer.round_trip)),
+        clock_ahead_ms: seen.answer.map_or(0, |answer| answer.ahead_ms),
+        failure: seen.failure.unwrap_or_default(),
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,360 @@
+//! Listeners for clients, and the steps that a connection takes before its first request.
+
+use std::{
+    fmt, io,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use tokio_rustls::TlsAcceptor;
+
+use super::{ServeError, ServerLocations, TlsError, dns::DnsListener, socket::SocketFile, tls::Acceptor};
+use crate::{
+    config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort},
+    x509,
+};
+use spine_replica::{
+    World,
+    limits::HANDSHAKE_TIME_MAX,
+    preface::Prefaced,
+    tls::TlsMode,
+    world::net::{Listener, Stream},
+};
+
+/// All listeners of a server: bound, but not answering yet.
+pub(super) struct Listeners {
+    /// Consul's HTTP API, the web UI and the metrics.
+    pub(super) http: Option<ClientListener>,
+    /// The same services over TLS.
+    pub(super) https: Option<ClientListener>,
+    /// The same services on a Unix socket.
+    pub(super) socket: Option<ClientListener>,
+    /// The native gRPC API.
+    pub(super) grpc: Option<ClientListener>,
+    /// etcd's API.
+    pub(super) etcd: Option<ClientListener>,
+    /// DNS.
+    pub(super) dns: Option<DnsListener>,
+    /// Port for the other servers.
+    pub(super) peer: Option<Arc<dyn Listener>>,
+}
+
+impl Listeners {
+    /// Binds every address of the configuration. If one fails, the others are released.
+    pub(super) async fn open(world: &World, config: &Config) -> Result<Self, ServeError> {
+        // First, because a wrong certificate can be found without any port.
+        let https_tls = config
+            .https
+            .as_ref()
+            .map(|https| Acceptor::new(&https.tls, &["http/1.1"]));
+        let https_tls = https_tls.transpose()?;
+        let grpc_tls = PortSecurity::of(config.grpc_tls.as_ref(), &["h2"])?;
+        let etcd_tls = PortSecurity::of(config.etcd.tls.as_ref(), &["h2", "http/1.1"])?;
+        let http = bind(world, "--http-addr", config.http.as_ref()).await?;
+        let https = config.https.as_ref().map(|https| &https.endpoint);
+        let https = bind(world, "--https-addr", https).await?;
+        let grpc = bind(world, "--grpc-addr", config.grpc.as_ref()).await?;
+        let peer = bind(world, "--peer-addr", config.peer.as_ref()).await?;
+        let etcd = match bind(world, "--etcd-addr", config.etcd.endpoint.as_ref()).await {
+            Err(ServeError::InUse { address, .. }) if config.etcd.is_optional => {
+                tracing::warn!(
+                    "another process uses {address}, so etcd's API is off; choose another address with --etcd-addr"
+                );
+                None
+            }
+            bound => bound?,
+        };
+        let dns = bind_dns(world, &config.dns).await?;
+        let socket = match &config.http_socket {
+            Some(path) => Some(SocketFile::bind(path).await?),
+            None => None,
+        };
+        Ok(Self {
+            http: http.map(ClientListener::Tcp),
+            https: https.zip(https_tls).map(|(listener, acceptor)| {
+                let security = PortSecurity {
+                    acceptor,
+                    plain: None,
+                };
+                ClientListener::Tls(listener, security)
+            }),
+            socket: socket.map(ClientListener::Unix),
+            grpc: grpc.map(|listener| ClientListener::new(listener, grpc_tls)),
+            etcd: etcd.map(|listener| ClientListener::new(listener, etcd_tls)),
+            dns,
+            peer,
+        })
+    }
+
+    /// Addresses of the listeners, with the data directory of their server.
+    pub(super) fn locations(&self, data_dir: PathBuf) -> ServerLocations {
+        let address = |listener: &Option<ClientListener>| listener.as_ref().and_then(ClientListener::address);
+        ServerLocations {
+            http: address(&self.http),
+            https: address(&self.https),
+            http_socket: self
+                .socket
+                .as_ref()
+                .and_then(ClientListener::path)
+                .map(Into::into),
+            grpc: address(&self.grpc),
+            etcd: address(&self.etcd),
+            dns: self.dns.as_ref().and_then(DnsListener::address),
+            peer: self.peer.as_ref().and_then(|peer| peer.address().ok()),
+            data_dir,
+        }
+    }
+}
+
+/// A listener for clients.
+pub(super) enum ClientListener {
+    /// A TCP port without encryption.
+    Tcp(Arc<dyn Listener>),
+    /// A TCP port with TLS.
+    Tls(Arc<dyn Listener>, PortSecurity),
+    /// A Unix socket.
+    Unix(SocketFile),
+}
+
+/// TLS of a port.
+#[derive(Clone)]
+pub(super) struct PortSecurity {
+    acceptor: Acceptor,
+    /// Treatment of clients that speak plain text: they are served, or told to use TLS. `None`: their connection ends.
+    plain: Option<TlsMode>,
+}
+
+impl PortSecurity {
+    fn of(tls: Option<&GrpcTls>, protocols: &'static [&'static str]) -> Result<Option<Self>, TlsError> {
+        let Some(GrpcTls { mode, tls }) = tls else {
+            return Ok(None);
+        };
+        let (acceptor, plain) = (Acceptor::new(tls, protocols)?, Some(*mode));
+        Ok(Some(Self { acceptor, plain }))
+    }
+}
+
+impl ClientListener {
+    fn new(listener: Arc<dyn Listener>, security: Option<PortSecurity>) -> Self {
+        match security {
+            Some(security) => Self::Tls(listener, security),
+            None => Self::Tcp(listener),
+        }
+    }
+
+    /// Address of a TCP port. `None` for a Unix socket.
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(listener) | Self::Tls(listener, _) => listener.address().ok(),
+            Self::Unix(_) => None,
+        }
+    }
+
+    /// TLS acceptor, if the listener uses TLS.
+    pub(super) fn acceptor(&self) -> Option<Acceptor> {
+        match self {
+            Self::Tls(_, security) => Some(security.acceptor.clone()),
+            Self::Tcp(_) | Self::Unix(_) => None,
+        }
+    }
+
+    /// Path of a Unix socket. `None` for a TCP port.
+    pub(super) fn path(&self) -> Option<&Path> {
+        match self {
+            Self::Tcp(_) | Self::Tls(..) => None,
+            Self::Unix(socket) => Some(socket.path()),
+        }
+    }
+
+    /// Accepts the next connection. Nothing has been read from it yet.
+    pub(super) async fn accept(&self) -> io::Result<AcceptedConnection> {
+        let (stream, peer, tls) = match self {
+            Self::Tcp(listener) => {
+                let (stream, peer) = listener.accept().await?;
+                (stream, ClientAddress::Address(peer), None)
+            }
+            Self::Tls(listener, PortSecurity { acceptor, plain }) => {
+                let (stream, peer) = listener.accept().await?;
+                (
+                    stream,
+                    ClientAddress::Address(peer),
+                    Some((acceptor.current(), *plain)),
+                )
+            }
+            Self::Unix(socket) => (socket.accept().await?, ClientAddress::Unix, None),
+        };
+        Ok(AcceptedConnection { stream, peer, tls })
+    }
+}
+
+/// An accepted connection, before its TLS handshake.
+pub(super) struct AcceptedConnection {
+    stream: Box<dyn Stream>,
+    /// Address of the client.
+    pub(super) peer: ClientAddress,
+    tls: Option<(TlsAcceptor, Option<TlsMode>)>,
+}
+
+/// Stream of a client's requests.
+pub(super) enum ClientStream {
+    /// The requests are answered. The text is the common name in the client's certificate.
+    Accepted(Box<dyn Stream>, Option<String>),
+    /// The client speaks plain text, and the port accepts only TLS.
+    TlsRequired(Box<dyn Stream>),
+}
+
+impl AcceptedConnection {
+    /// Stream of the connection's requests, after the TLS handshake if there is one. The handshake waits for the
+    /// client, so call this in the connection's own task, where it counts against the limit of connections.
+    pub(super) async fn stream(self) -> io::Result<ClientStream> {
+        let Some((acceptor, plain)) = self.tls else {
+            return Ok(ClientStream::Accepted(self.stream, None));
+        };
+        tokio::time::timeout(HANDSHAKE_TIME_MAX, secure(self.stream, &acceptor, plain))
+            .await
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long"))?
+    }
+}
+
+/// Performs the TLS handshake, unless the client speaks plain text and the port understands that.
+async fn secure(
+    stream: Box<dyn Stream>,
+    acceptor: &TlsAcceptor,
+    plain: Option<TlsMode>,
+) -> io::Result<ClientStream> {
+    let stream: Box<dyn Stream> = match plain {
+        None => stream,
+        Some(mode) => {
+            let begun = Prefaced::begun(stream).await?;
+            let begins_tls = begun.begins_tls();
+            let stream = Box::new(begun);
+            match mode {
+                _ if begins_tls => stream,
+                TlsMode::Prefer => return Ok(ClientStream::Accepted(stream, None)),
+                TlsMode::Require => return Ok(ClientStream::TlsRequired(stream)),
+            }
+        }
+    };
+    let stream = acceptor.accept(stream).await?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let common_name = chain.first().and_then(x509::common_name);
+    Ok(ClientStream::Accepted(Box::new(stream), common_name))
+}
+
+/// Address of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClientAddress {
+    /// A client that connected over TCP.
+    Address(SocketAddr),
+    /// A process on this machine that connected to the Unix socket.
+    Unix,
+}
+
+impl ClientAddress {
+    /// Name of a client on the Unix socket, which has no address.
+    pub(super) const UNIX: &str = "unix";
+
+    /// IP address of a client that connected over TCP.
+    pub(super) fn ip(self) -> Option<IpAddr> {
+        match self {
+            Self::Address(address) => Some(address.ip()),
+            Self::Unix => None,
+        }
+    }
+}
+
+impl fmt::Display for ClientAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(f),
+            Self::Unix => f.write_str(Self::UNIX),
+        }
+    }
+}
+
+async fn bind(
+    world: &World,
+    option: &'static str,
+    endpoint: Option<&Endpoint>,
+) -> Result<Option<Arc<dyn Listener>>, ServeError> {
+    let Some(Endpoint { bind, .. }) = endpoint else {
+        return Ok(None);
+    };
+    let bound = async { world.net.listen(resolve(bind).await?).await };
+    bound
+        .await
+        .map(Some)
+        .map_err(|source| bind_error(option, bind, source))
+}
+
+async fn bind_dns(world: &World, config: &DnsConfig) -> Result<Option<DnsListener>, ServeError> {
+    let Some(Endpoint { bind, .. }) = &config.endpoint else {
+        return Ok(None);
+    };
+    let bound = async { DnsListener::bind(world, resolve(bind).await?).await };
+    match bound.await {
+        Ok(listener) => Ok(Some(listener)),
+        Err(error) if config.is_optional && error.kind() == io::ErrorKind::AddrInUse => {
+            tracing::warn!(
+                "another process uses {bind}, so there is no DNS; choose another address with --dns-addr"
+            );
+            Ok(None)
+        }
+        Err(error) => Err(bind_error("--dns-addr", bind, error)),
+    }
+}
+
+/// Resolves an address to listen on.
+async fn resolve(bind: &HostPort) -> io::Result<SocketAddr> {
+    let found = tokio::net::lookup_host((bind.host.as_str(), bind.port)).await?;
+    // "localhost" may resolve to two addresses. IPv4 is preferred, because every client tries it.
+    let found: Vec<_> = found.collect();
+    let address = found.iter().find(|address| address.is_ipv4()).or(found.first());
+    address.copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+}
+
+fn bind_error(option: &'static str, address: &HostPort, source: io::Error) -> ServeError {
+    let address = address.clone();
+    match source.kind() {
+        io::ErrorKind::AddrInUse => ServeError::InUse { option, address },
+        _ => ServeError::Listen {
+            option,
+            address,
+            source,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Mode, Options, OrOff};
+
+    #[tokio::test]
+    async fn a_server_goes_without_dns_if_only_the_default_address_is_in_use() {
+        let world = World::real();
+        let taken = world.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let port = taken.address().unwrap().port();
+        let options = Options {
+            dns_addr: Some(OrOff::On(HostPort::new("127.0.0.1", port))),
+            ..Options::default()
+        };
+        let mut config = Config::resolve(Mode::Dev, options, None).unwrap().dns;
+        let error = bind_dns(&world, &config).await.err().unwrap();
+        assert!(
+            matches!(
+                error,
+                ServeError::InUse {
+                    option: "--dns-addr",
+                    ..
+                }
+            ),
+            "{error}"
+        );
+        config.is_optional = true;
+        assert!(bind_dns(&world, &config).await.unwrap().is_none());
+        drop(taken);
+        assert!(bind_dns(&world, &config).await.unwrap().is_some());
+    }
+}

@@ -1,0 +1,133 @@
+//! HTTP endpoints for operators: liveness, readiness and metrics.
+
+use std::{fs, path::PathBuf, sync::Arc};
+
+use axum::{
+    Router,
+    extract::State,
+    http::{StatusCode, header},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use spine_core::WallTime;
+use spine_registry::{NodeStatus, Registry};
+
+use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
+use spine_replica::{
+    condition::Condition,
+    world::{clock::Clock, rng::Rng},
+};
+
+/// Sources of the responses.
+#[derive(Clone)]
+pub(super) struct Ops {
+    pub(super) registry: Arc<dyn Registry>,
+    pub(super) condition: Arc<Condition>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) rng: Arc<dyn Rng>,
+    pub(super) data_dir: PathBuf,
+    pub(super) process: Arc<ProcessControl>,
+}
+
+/// File in the data directory with the number that allows another first management token. Its name is that of Consul.
+const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
+
+impl Ops {
+    /// Traces the requests of a router, if this server sends traces.
+    pub(super) fn traced(&self, router: Router) -> Router {
+        match self.metrics.tracer.clone() {
+            Some(tracer) => tracer.around(router),
+            None => router,
+        }
+    }
+
+    /// Router for `/livez`, `/readyz` and `/metrics`.
+    pub(super) fn router(&self) -> Router {
+        Router::new()
+            .route("/livez", get(|| async { "alive\n" }))
+            .route("/readyz", get(readyz))
+            .route("/metrics", get(metrics))
+            .with_state(self.clone())
+    }
+
+    fn metrics_text(&self) -> String {
+        let hub = self.registry.hub();
+        self.metrics.hold(hub.newest().hold());
+        self.metrics.text(&self.registry.status(), hub.waiting())
+    }
+}
+
+impl spine_ui::Host for Ops {
+    fn disk_space(&self) -> Option<(u64, u64)> {
+        let disk = Disk::of(&self.data_dir).ok()?;
+        Some((disk.available_bytes, disk.total_bytes))
+    }
+}
+
+/// The Consul dialect's access to the metrics, the wall clock and random numbers.
+impl spine_consul::Host for Ops {
+    fn metrics(&self) -> String {
+        self.metrics_text()
+    }
+
+    fn metric_values(&self) -> Vec<spine_consul::Metric> {
+        let hub = self.registry.hub();
+        self.metrics.hold(hub.newest().hold());
+        self.metrics.values(&self.registry.status(), hub.waiting())
+    }
+
+    fn wall(&self) -> WallTime {
+        self.clock.wall()
+    }
+
+    fn random_bits(&self) -> u128 {
+        self.rng.wide_bits()
+    }
+
+    fn bootstrap_reset(&self) -> Option<u64> {
+        let text = fs::read_to_string(self.data_dir.join(BOOTSTRAP_RESET)).ok()?;
+        let index = text.trim().parse().ok();
+        if index.is_none() {
+            tracing::warn!("{BOOTSTRAP_RESET} in the data directory doesn't contain a number");
+        }
+        index
+    }
+
+    fn process(&self) -> Option<Arc<dyn spine_consul::Process>> {
+        Some(self.process.clone())
+    }
+
+    fn bootstrap_was_reset(&self) {
+        if let Err(error) = fs::remove_file(self.data_dir.join(BOOTSTRAP_RESET)) {
+            tracing::warn!("can't remove {BOOTSTRAP_RESET} from the data directory: {error}");
+        }
+    }
+}
+
+async fn readyz(State(ops): State<Ops>) -> Response {
+    let status = ops.registry.status();
+    if status.ready {
+        return "ready\n".into_response();
+    }
+    let reason = ops.condition.obstacle().unwrap_or_else(|| missing(&status));
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response()
+}
+
+/// Reason why a node is not ready.
+pub(super) fn missing(status: &NodeStatus) -> String {
+    match &status.leader {
+        None => "no leader is known".to_owned(),
+        Some(leader) => {
+            format!(
+                "the leader is {leader}; {} of {} committed entries are applied",
+                status.applied, status.committed
+            )
+        }
+    }
+}
+
+async fn metrics(State(ops): State<Ops>) -> Response {
+    let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    ([(header::CONTENT_TYPE, media_type)], ops.metrics_text()).into_response()
+}

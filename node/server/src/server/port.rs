@@ -1,0 +1,279 @@
+//! Accepts the connections of a port and passes their requests to a router, within limits.
+
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
+
+use axum::{body::Body, extract::ConnectInfo, response::Response};
+use futures::TryFutureExt;
+use http::{Request, Version};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::{conn::auto, graceful::GracefulShutdown},
+};
+use tokio::{
+    sync::watch,
+    task::{JoinHandle, JoinSet},
+};
+use tonic::transport::server::TcpConnectInfo;
+use tower::Service;
+use tower_http::timeout::TimeoutBody;
+
+use super::{
+    clients::ClientConnections,
+    corked::Corked,
+    listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
+    router::{PortRouter, PortService, tls_required},
+    unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
+};
+use crate::limits::{BODY_PAUSE_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX, PING_ANSWER_TIME_MAX};
+use crate::telemetry::metrics::Metrics;
+use spine_replica::{
+    limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
+    preface::Prefaced,
+    world::net::Stream,
+};
+
+/// Pause after a failed accept. The usual cause is a lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Protocol of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2, as gRPC uses it.
+    Http2,
+    /// Both, as etcd's API uses them.
+    Etcd,
+}
+
+/// A bound port that doesn't accept connections yet.
+pub(super) struct BoundPort {
+    pub(super) name: &'static str,
+    pub(super) listener: ClientListener,
+    pub(super) protocol: Protocol,
+    pub(super) router: PortRouter,
+    pub(super) connections_max: usize,
+    pub(super) clients: ClientConnections,
+    pub(super) unsent: Arc<UnsentResponses>,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+/// A port that accepts connections.
+pub(super) struct RunningPort(pub(super) JoinHandle<()>);
+
+impl RunningPort {
+    /// Waits until all connections are closed. They close after the stop signal.
+    pub(super) async fn drained(mut self) {
+        let _ = (&mut self.0).await;
+    }
+}
+
+impl Drop for RunningPort {
+    fn drop(&mut self) {
+        // This ends the connections as well, because their tasks belong to this one.
+        self.0.abort();
+    }
+}
+
+impl BoundPort {
+    /// Accepts connections until the stop signal.
+    pub(super) fn serve(self, stop: watch::Receiver<bool>) -> RunningPort {
+        RunningPort(tokio::spawn(self.run(stop)))
+    }
+
+    async fn run(self, mut stop: watch::Receiver<bool>) {
+        let (server, protocol) = (Arc::new(self.server()), self.protocol);
+        let graceful = GracefulShutdown::new();
+        let mut connections = JoinSet::new();
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = stopped(&mut stop) => break,
+                Some(_) = connections.join_next() => continue,
+                accepted = self.accept() => accepted,
+            };
+            if connections.len() >= self.connections_max {
+                // Closed at once, so that the client notices. A connection that ends makes room for another one.
+                self.metrics.connection_refused(self.name);
+                continue;
+            }
+            let Some(counted) = self.clients.open(accepted.peer) else {
+                self.metrics.client_refused("connections");
+                continue;
+            };
+            let open = (self.metrics.connection(self.name), counted);
+            let (peer, metrics, watcher) = (accepted.peer, self.metrics.clone(), graceful.watcher());
+            let (server, router, stop) = (server.clone(), self.router.clone(), stop.clone());
+            let serve = move |backlog| connection(server, protocol, router, accepted, stop, watcher, backlog);
+            let unsent = self.unsent.clone();
+            connections.spawn(async move {
+                let _open = open;
+                if let Err(reason) = Backlog::watch(unsent, peer.ip(), serve).await {
+                    metrics.client_refused(reason.limit());
+                    tracing::info!(%peer, "closed a connection: {reason}");
+                }
+            });
+        }
+        // No connection is accepted any more. Each open one closes once its requests are answered.
+        drop(self.listener);
+        graceful.shutdown().await;
+    }
+
+    async fn accept(&self) -> AcceptedConnection {
+        loop {
+            match self.listener.accept().await {
+                Ok(accepted) => return accepted,
+                Err(error) => tracing::warn!(port = self.name, %error, "can't accept a connection"),
+            }
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+        }
+    }
+
+    fn server(&self) -> auto::Builder<TokioExecutor> {
+        let mut server = auto::Builder::new(TokioExecutor::new());
+        server
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIME_MAX)
+            .max_buf_size(HEAD_BYTES_MAX as usize)
+            .max_headers(HEADERS_MAX);
+        server
+            .http2()
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(match self.protocol {
+                Protocol::Http1 | Protocol::Http2 => STREAMS_MAX,
+                Protocol::Etcd => ETCD_STREAMS_MAX,
+            })
+            .auto_date_header(self.protocol != Protocol::Etcd)
+            .max_header_list_size(HEAD_BYTES_MAX)
+            .keep_alive_interval(PING_EVERY)
+            .keep_alive_timeout(PING_ANSWER_TIME_MAX);
+        match self.protocol {
+            Protocol::Http1 => server.http1_only(),
+            Protocol::Http2 => server.http2_only(),
+            Protocol::Etcd => server,
+        }
+    }
+}
+
+/// Waits for the stop signal. A dropped sender counts as the signal.
+pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+async fn connection(
+    server: Arc<auto::Builder<TokioExecutor>>,
+    protocol: Protocol,
+    router: PortRouter,
+    accepted: AcceptedConnection,
+    mut stop: watch::Receiver<bool>,
+    watcher: hyper_util::server::graceful::Watcher,
+    backlog: Arc<Backlog>,
+) {
+    let peer = accepted.peer;
+    let stream = tokio::select! {
+        biased;
+        stream = stream_of(accepted, protocol, &router) => stream,
+        // During the handshake there is no request to answer.
+        () = stopped(&mut stop) => return,
+    };
+    let (stream, common_name, refusal) = match stream {
+        Ok(ClientStream::Accepted(stream, common_name)) => (stream, common_name, None),
+        Ok(ClientStream::TlsRequired(stream)) => (stream, None, Some(tls_required(protocol))),
+        Err(error) => {
+            tracing::debug!(%peer, %error, "a handshake failed");
+            return;
+        }
+    };
+    let stream = Box::new(WatchedSocket::new(stream, backlog.clone()));
+    let stream: Box<dyn Stream> = match protocol {
+        // For HTTP/1.1, the timeout for the request's head starts with the connection.
+        Protocol::Http1 => stream,
+        Protocol::Http2 | Protocol::Etcd => Box::new(Prefaced::new(stream, PREFACE_TIME_MAX)),
+    };
+    let (stream, corked): (Box<dyn Stream>, _) = match protocol {
+        Protocol::Http1 | Protocol::Http2 => (stream, None),
+        Protocol::Etcd => {
+            let corked = Corked::new(stream);
+            (Box::new(corked.clone()), Some(corked))
+        }
+    };
+    let etcd = (protocol == Protocol::Etcd).then(|| spine_etcd::ClientConnection {
+        address: Some(peer.to_string().into()),
+        common_name: common_name.map(Into::into),
+    });
+    let service = service_fn(move |request: Request<Incoming>| {
+        let router = refusal
+            .clone()
+            .map_or_else(|| router.current(request.uri().path()), PortService::Left);
+        let backlog = backlog.clone();
+        answer(router, request, peer, etcd.clone()).map_ok(|response| CountedBody::around(response, backlog))
+    });
+    let connection = watcher.watch(server.serve_connection(TokioIo::new(stream), service));
+    let served = match corked {
+        Some(corked) => corked.drive(connection).await,
+        None => connection.await,
+    };
+    if let Err(error) = served {
+        // Clients often disconnect during a request. That is no problem of the server.
+        tracing::debug!(%peer, error = &*error, "a connection ended");
+    }
+}
+
+/// Stream of a connection's requests.
+///
+/// etcd's clients send calls to every server that has greeted them, and repeat no write. So a server that is starting
+/// greets none of them, and answers only the probes of monitoring.
+async fn stream_of(
+    accepted: AcceptedConnection,
+    protocol: Protocol,
+    router: &PortRouter,
+) -> io::Result<ClientStream> {
+    match accepted.stream().await? {
+        ClientStream::Accepted(stream, common_name) if protocol == Protocol::Etcd => {
+            let greeted = async {
+                let begun = Prefaced::begun(stream).await?;
+                if !begun.begins_get() {
+                    router.ready().await;
+                }
+                Ok(ClientStream::Accepted(Box::new(begun), common_name))
+            };
+            tokio::time::timeout(PREFACE_TIME_MAX, greeted).await?
+        }
+        other => Ok(other),
+    }
+}
+
+fn answer(
+    mut router: PortService,
+    mut request: Request<Incoming>,
+    peer: ClientAddress,
+    etcd: Option<spine_etcd::ClientConnection>,
+) -> impl Future<Output = Result<Response, Infallible>> {
+    // The dialects read the client's address from different extensions.
+    let extensions = request.extensions_mut();
+    match peer {
+        ClientAddress::Address(address) => {
+            extensions.insert(ConnectInfo(address));
+            match etcd {
+                Some(connection) => drop(extensions.insert(connection)),
+                None => drop(extensions.insert(TcpConnectInfo {
+                    local_addr: None,
+                    remote_addr: Some(address),
+                })),
+            }
+        }
+        ClientAddress::Unix => {
+            extensions.insert(ConnectInfo(ClientAddress::UNIX));
+        }
+    }
+    let request = match request.version() {
+        // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for a
+        // message.
+        Version::HTTP_2 => request.map(Body::new),
+        _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
+    };
+    // A router is always ready, so `poll_ready` isn't needed.
+    router.call(request)
+}

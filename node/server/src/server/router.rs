@@ -1,0 +1,148 @@
+//! Routers of the client ports: they answer "not ready" while the server starts, and all requests afterwards.
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use spine_consul::ConsulService;
+use spine_etcd::EtcdService;
+use tokio::sync::SetOnce;
+use tower::util::Either;
+
+use super::port::Protocol;
+use crate::telemetry::count::Counted;
+use spine_replica::startup::WaitStatus;
+
+/// Service behind a port.
+pub(super) type PortService = Either<Router, DirectService>;
+
+/// API that finds its handlers itself. It needs no router unless there are limits or traces, which saves up to a tenth of a
+/// request.
+pub(super) type DirectService = Counted<Either<ConsulService, EtcdService>>;
+
+/// Routers of a server that is ready.
+pub(super) struct ReadyRouters {
+    pub(super) http: Router,
+    /// The part of `http` below `/v1/`.
+    pub(super) consul: PortService,
+    pub(super) grpc: Router,
+    pub(super) etcd: PortService,
+}
+
+/// Routers of the client ports. All ports become ready at the same moment: a client that sees one port ready may use the
+/// others.
+#[derive(Clone, Default)]
+pub(super) struct PortRouters(Arc<SetOnce<ReadyRouters>>);
+
+impl PortRouters {
+    /// Router of the HTTP ports.
+    pub(super) fn http(&self, wait_status: &WaitStatus) -> PortRouter {
+        self.port(NotReady(wait_status.clone()).http(), |ready, path| {
+            if path.starts_with("/v1/") {
+                ready.consul.clone()
+            } else {
+                Either::Left(ready.http.clone())
+            }
+        })
+    }
+
+    /// Router of the gRPC port.
+    pub(super) fn grpc(&self, wait_status: &WaitStatus) -> PortRouter {
+        self.port(NotReady(wait_status.clone()).grpc(), |ready, _| {
+            Either::Left(ready.grpc.clone())
+        })
+    }
+
+    /// Router of the port for etcd's API.
+    pub(super) fn etcd(&self) -> PortRouter {
+        let starting = Router::new().fallback(async |request: Request| spine_etcd::not_ready(&request));
+        self.port(starting, |ready, _| ready.etcd.clone())
+    }
+
+    fn port(&self, starting: Router, choose: fn(&ReadyRouters, path: &str) -> PortService) -> PortRouter {
+        PortRouter {
+            starting,
+            ready: self.0.clone(),
+            choose,
+        }
+    }
+
+    /// Switches all ports to these routers for requests from now on. To be called once.
+    pub(super) fn set_ready(&self, routers: ReadyRouters) {
+        let replaced = self.0.set(routers);
+        debug_assert!(replaced.is_ok(), "a server becomes ready once");
+    }
+}
+
+/// Router of a port.
+#[derive(Clone)]
+pub(super) struct PortRouter {
+    starting: Router,
+    ready: Arc<SetOnce<ReadyRouters>>,
+    choose: fn(&ReadyRouters, path: &str) -> PortService,
+}
+
+impl PortRouter {
+    /// Waits until the server is ready.
+    pub(super) async fn ready(&self) {
+        self.ready.wait().await;
+    }
+
+    /// Router for a request that arrives now.
+    pub(super) fn current(&self, path: &str) -> PortService {
+        match self.ready.get() {
+            Some(ready) => (self.choose)(ready, path),
+            None => Either::Left(self.starting.clone()),
+        }
+    }
+}
+
+/// Router for a client that connects without TLS, although the port requires it.
+pub(super) fn tls_required(protocol: Protocol) -> Router {
+    if protocol == Protocol::Etcd {
+        return Router::new().fallback(async |request: Request| spine_etcd::tls_required(&request));
+    }
+    Router::new().fallback(async || -> Response { spine_native::tls_required().into_http() })
+}
+
+/// Response of a server that isn't ready yet, with the reason.
+#[derive(Clone, Debug)]
+struct NotReady(WaitStatus);
+
+impl NotReady {
+    fn text(&self) -> String {
+        match self.0.now() {
+            Some(what) => format!("not ready: {what}"),
+            None => "not ready: this server is starting".to_owned(),
+        }
+    }
+
+    /// Router for the HTTP port: alive, but not ready. Consul's API responds as if there were no leader, so that its
+    /// clients retry.
+    fn http(self) -> Router {
+        Router::new()
+            .route("/livez", get(|| async { "alive\n" }))
+            .fallback(async |State(this): State<Self>, request: Request| -> Response {
+                if request.uri().path().starts_with("/v1/") {
+                    return (StatusCode::INTERNAL_SERVER_ERROR, "No cluster leader").into_response();
+                }
+                let text = format!("{}\n", this.text());
+                (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
+            })
+            .with_state(self)
+    }
+
+    /// Router for the gRPC port: every call fails with `UNAVAILABLE`.
+    fn grpc(self) -> Router {
+        Router::new()
+            .fallback(async |State(this): State<Self>| -> Response {
+                spine_native::not_ready(&this.text()).into_http()
+            })
+            .with_state(self)
+    }
+}

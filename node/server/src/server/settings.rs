@@ -1,0 +1,118 @@
+//! Settings of a server's node, with the addresses that it advertises.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    sync::Arc,
+};
+
+use super::ServerLocations;
+use crate::config::{Config, Endpoint, HostPort, defaults};
+use spine_replica::{
+    NodeSettings,
+    leader::ConfiguredGovernance,
+    node::{PeerPort, PeerSettings},
+    world::net::Listener,
+};
+use spine_storage::log::LogOptions;
+
+/// Settings of the node, once the server's ports are bound.
+pub(super) fn of_node(
+    config: &Config,
+    locations: &ServerLocations,
+    peer_port: Option<Arc<dyn Listener>>,
+    governance: ConfiguredGovernance,
+) -> NodeSettings {
+    let advertised = |endpoint: Option<&Endpoint>, bound: Option<SocketAddr>| match (endpoint, bound) {
+        (Some(endpoint), Some(bound)) => Some(
+            endpoint
+                .advertise
+                .clone()
+                .unwrap_or_else(|| HostPort::new(advertised_host(bound), bound.port())),
+        ),
+        (_, _) => None,
+    };
+    let http = advertised(config.http.as_ref(), locations.http);
+    let grpc = advertised(config.grpc.as_ref(), locations.grpc);
+    let text = |address: Option<&HostPort>| address.map(ToString::to_string).unwrap_or_default().into();
+    let https = config.https.as_ref().map(|https| &https.endpoint);
+    let https = advertised(https, locations.https);
+    let dns = advertised(config.dns.endpoint.as_ref(), locations.dns);
+    let scheme = if config.etcd.tls.is_some() {
+        "https"
+    } else {
+        "http"
+    };
+    let etcd = advertised(config.etcd.endpoint.as_ref(), locations.etcd);
+    let etcd = etcd.map(|address| {
+        (
+            spine_etcd::ADDRESS_NAME.into(),
+            format!("{scheme}://{address}").into(),
+        )
+    });
+    let peer = advertised(config.peer.as_ref(), locations.peer);
+    let host = [&http, &https, &grpc]
+        .into_iter()
+        .flatten()
+        .next()
+        .map_or("127.0.0.1", |address| &address.host);
+    NodeSettings {
+        datacenter: config.datacenter.as_str().into(),
+        host: host.into(),
+        http_address: text(http.as_ref()),
+        grpc_address: text(grpc.as_ref()),
+        addresses: [("https", &https), ("dns", &dns)]
+            .into_iter()
+            .filter_map(|(name, address)| Some((name.into(), address.as_ref()?.to_string().into())))
+            .chain(etcd)
+            .collect(),
+        // A single server has no port for peers. Clients still tell servers apart by the address that it would have.
+        peer_address: match (config.founders.address(config.name.as_str()), peer) {
+            (Some(listed), _) => listed.into(),
+            (None, Some(advertised)) => advertised.to_string().into(),
+            (None, None) => HostPort::new(host, defaults::PEER_PORT).to_string().into(),
+        },
+        peers: peer_port.map(|listener| PeerSettings {
+            port: PeerPort::Bound(listener),
+            founders: config.founders.peers().collect(),
+            join: config.join.iter().map(ToString::to_string).collect(),
+            replace: config.replace.as_ref().map(ToString::to_string),
+        }),
+        peer_tls: config.peer_tls.clone(),
+        history: config.history,
+        rules_hold: config.rules_hold,
+        quota: config.quota,
+        governance,
+        timing: config.timing,
+        log: LogOptions {
+            engine: config.log_engine,
+            ..LogOptions::default()
+        },
+        ..NodeSettings::new(config.name.clone(), locations.data_dir.clone())
+    }
+}
+
+/// Host that other machines can use to reach the address `bound`. For an unspecified address, such as 0.0.0.0, this is
+/// the address that the machine sends from.
+fn advertised_host(bound: SocketAddr) -> String {
+    let ip = bound.ip();
+    if !ip.is_unspecified() {
+        return ip.to_string();
+    }
+    source_address(ip)
+        .unwrap_or(Ipv4Addr::LOCALHOST.into())
+        .to_string()
+}
+
+/// Source address of packets that this machine sends. No packet is sent: connecting a UDP socket is enough to select
+/// the address.
+#[expect(clippy::disallowed_methods, reason = "asks the machine about its addresses")]
+fn source_address(any: IpAddr) -> Option<IpAddr> {
+    let somewhere: IpAddr = match any {
+        // Addresses reserved for documentation. They are routed like any other.
+        IpAddr::V4(_) => Ipv4Addr::new(192, 0, 2, 1).into(),
+        IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((somewhere, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}

@@ -1,0 +1,294 @@
+//! Limits for each client: one that is too greedy is refused, and another one is served.
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use std::{net::SocketAddr, time::Duration};
+
+use spine_proto::v1::{
+    self, catalog_client::CatalogClient, health_client::HealthClient, kv_client::KvClient,
+    lease_client::LeaseClient, watch_client::WatchClient,
+};
+use spine_replica::World;
+use spine_server::{
+    config::{Config, HostPort, Mode, Options, OrOff},
+    server::Server,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpSocket, TcpStream},
+    time::{interval, timeout},
+};
+use tonic::{
+    Code, Request, Status,
+    transport::{Channel, Endpoint},
+};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Addresses of two clients on this machine.
+const GREEDY: &str = "127.0.0.1:0";
+const MODEST: &str = "127.0.0.2:0";
+
+async fn start(options: Options) -> Server {
+    let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
+    let options = Options {
+        name: Some("n1".into()),
+        http_addr: free(),
+        grpc_addr: free(),
+        ..options
+    };
+    let config = Config::resolve(Mode::Dev, options, None).unwrap();
+    Server::start(config, World::real()).await.unwrap()
+}
+
+async fn connect(from: &str, server: &Server) -> TcpStream {
+    let from: SocketAddr = from.parse().unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(from).unwrap();
+    socket.connect(server.locations().http.unwrap()).await.unwrap()
+}
+
+/// Sends a request from an address. Returns the whole response; it is empty if the connection was refused.
+async fn ask(from: &str, server: &Server, request: &str) -> String {
+    let mut stream = connect(from, server).await;
+    let request = format!("{request} HTTP/1.1\r\nhost: spine\r\nconnection: close\r\n\r\n");
+    let _ = stream.write_all(request.as_bytes()).await;
+    let mut answer = Vec::new();
+    let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap();
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+/// Repeats a request until its response begins with a status line.
+async fn until_status(from: &str, server: &Server, request: &str, status: &str) -> String {
+    let asking = async {
+        let mut attempts = interval(Duration::from_millis(5));
+        loop {
+            let answer = ask(from, server, request).await;
+            if answer.starts_with(&format!("HTTP/1.1 {status}")) {
+                return answer;
+            }
+            attempts.tick().await;
+        }
+    };
+    timeout(PATIENCE, asking).await.expect(status)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_greedy_client_of_the_http_api_gets_429_and_another_one_is_served() {
+    let server = start(Options {
+        client_rate: Some(2),
+        ..Options::default()
+    })
+    .await;
+    let list = "GET /v1/catalog/services";
+    let mut refused = String::new();
+    while !refused.starts_with("HTTP/1.1 429") {
+        refused = ask(GREEDY, &server, list).await;
+    }
+    assert!(refused.contains("retry-after: 1\r\n"), "{refused}");
+    assert!(
+        refused.ends_with("limit of 2 requests a second: try again in 1 s"),
+        "{refused}"
+    );
+    assert!(ask(MODEST, &server, list).await.starts_with("HTTP/1.1 200"));
+
+    // Without heartbeats a healthy service would be removed.
+    for heartbeat in ["/v1/agent/check/pass/web", "/v1/session/renew/7"] {
+        for _ in 0..5 {
+            let answer = ask(GREEDY, &server, &format!("PUT {heartbeat}")).await;
+            assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+        }
+    }
+    let metrics = ask(GREEDY, &server, "GET /metrics").await;
+    assert!(
+        metrics.contains("spine_client_refusals_total{limit=\"rate\"}"),
+        "{metrics}"
+    );
+    until_status(GREEDY, &server, list, "200").await;
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocking_query_counts_until_it_ends() {
+    let server = start(Options {
+        client_requests_max: Some(1),
+        ..Options::default()
+    })
+    .await;
+    let read = "GET /v1/kv/missing";
+    let answer = ask(GREEDY, &server, read).await;
+    let index = answer
+        .split("x-consul-index: ")
+        .nth(1)
+        .unwrap()
+        .lines()
+        .next()
+        .unwrap();
+    let blocking = format!("{read}?index={index}&wait=5m HTTP/1.1\r\nhost: spine\r\n\r\n");
+    let mut waiting = [connect(GREEDY, &server).await, connect(GREEDY, &server).await];
+    for connection in &mut waiting {
+        connection.write_all(blocking.as_bytes()).await.unwrap();
+    }
+    // Once either is refused, the other one has the only place.
+    let [first, second] = &mut waiting;
+    tokio::select! {
+        _ = first.read_u8() => {}
+        _ = second.read_u8() => {}
+    }
+    until_status(GREEDY, &server, read, "429").await;
+    assert!(ask(MODEST, &server, read).await.starts_with("HTTP/1.1 404"));
+    drop(waiting);
+    until_status(GREEDY, &server, read, "404").await;
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_has_a_limited_number_of_connections() {
+    let server = start(Options {
+        client_connections_max: Some(1),
+        ..Options::default()
+    })
+    .await;
+    let held = connect(GREEDY, &server).await;
+    assert_eq!(
+        ask(GREEDY, &server, "GET /livez").await,
+        "",
+        "closed without an answer"
+    );
+    assert!(
+        ask(MODEST, &server, "GET /livez")
+            .await
+            .starts_with("HTTP/1.1 200")
+    );
+    drop(held);
+    until_status(GREEDY, &server, "GET /livez", "200").await;
+    server.stop().await.unwrap();
+}
+
+async fn get(client: &mut KvClient<Channel>, token: Option<&str>) -> Result<(), Status> {
+    let mut request = Request::new(v1::GetRequest {
+        key: "a".into(),
+        ..v1::GetRequest::default()
+    });
+    if let Some(token) = token {
+        let bearer = format!("Bearer {token}").parse().unwrap();
+        request.metadata_mut().insert("authorization", bearer);
+    }
+    client.get(request).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_greedy_client_of_the_native_api_is_refused_and_the_holder_of_a_token_is_served() {
+    const TOKEN: &str = "7d4b0f5c-0a35-4a0b-9c52-0c1f5a5e9a11";
+    let server = start(Options {
+        client_rate: Some(2),
+        governance: Some("writes".into()),
+        initial_management_token: Some(TOKEN.parse().unwrap()),
+        ..Options::default()
+    })
+    .await;
+    let registry = server.registry();
+    let mut looks = interval(Duration::from_millis(5));
+    while registry.hub().newest().governance().bootstrapped().is_none() {
+        looks.tick().await;
+    }
+    let address = format!("http://{}", server.locations().grpc.unwrap());
+    let mut client = KvClient::connect(address).await.unwrap();
+    let refused = loop {
+        // Nothing tells a forged token from none, so it brings no further requests.
+        let forged = get(&mut client, Some("forged")).await;
+        if let Err(status) = forged.and(get(&mut client, None).await) {
+            break status;
+        }
+    };
+    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    let metadata = refused.metadata();
+    assert_eq!(metadata.get("spine-code").unwrap(), "client_limit");
+    let retry_after: u64 = metadata
+        .get("spine-retry-after-ms")
+        .unwrap()
+        .to_str()
+        .unwrap()
+        .parse()
+        .unwrap();
+    assert!((1..=1_000).contains(&retry_after), "{retry_after}");
+    get(&mut client, Some(TOKEN)).await.unwrap();
+    server.stop().await.unwrap();
+}
+
+/// Requests of the native API that keep something alive, one after the other. Returns their errors.
+async fn keep_alive(channel: &Channel) -> Vec<Status> {
+    let renewal = v1::LeaseRenewRequest {
+        id: vec![7; 16].into(),
+    };
+    let renewed = LeaseClient::new(channel.clone()).renew(renewal).await;
+    let report = v1::UpdateCheckRequest {
+        node: "n1".into(),
+        check: "none".into(),
+        status: v1::Status::Passing.into(),
+        ..v1::UpdateCheckRequest::default()
+    };
+    let reported = HealthClient::new(channel.clone()).update_check(report).await;
+    let service = v1::Service {
+        name: "web".into(),
+        ..v1::Service::default()
+    };
+    let registration = v1::RegisterRequest {
+        service: Some(service),
+        ..v1::RegisterRequest::default()
+    };
+    let registered = CatalogClient::new(channel.clone()).register(registration).await;
+    let results = [renewed.map(drop), reported.map(drop), registered.map(drop)];
+    results.into_iter().filter_map(Result::err).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_greedy_client_of_the_native_api_keeps_its_leases_and_services() {
+    let server = start(Options {
+        client_rate: Some(1),
+        ..Options::default()
+    })
+    .await;
+    let address = format!("http://{}", server.locations().grpc.unwrap());
+    let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+    let mut client = KvClient::new(channel.clone());
+    while get(&mut client, None).await.is_ok() {}
+    for _ in 0..10 {
+        for error in keep_alive(&channel).await {
+            assert_ne!(error.code(), Code::ResourceExhausted, "{error}");
+        }
+    }
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_counts_until_it_ends() {
+    let server = start(Options {
+        client_requests_max: Some(1),
+        ..Options::default()
+    })
+    .await;
+    let address = format!("http://{}", server.locations().grpc.unwrap());
+    let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+    let all = v1::Topic {
+        topic: Some(v1::topic::Topic::Services(v1::Services {})),
+    };
+    let request = v1::WatchRequest {
+        topics: vec![all],
+        ..v1::WatchRequest::default()
+    };
+    let stream = WatchClient::new(channel.clone()).watch(request).await.unwrap();
+    let mut client = KvClient::new(channel);
+    for _ in 0..3 {
+        let refused = get(&mut client, None).await.unwrap_err();
+        assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    }
+    drop(stream);
+    let mut attempts = interval(Duration::from_millis(5));
+    let served = async {
+        while get(&mut client, None).await.is_err() {
+            attempts.tick().await;
+        }
+    };
+    timeout(PATIENCE, served).await.expect("the watch has ended");
+    server.stop().await.unwrap();
+}

@@ -1,0 +1,11 @@
+//! Tests of a server in this process: its settings, its ports and its backups.
+
+mod backup;
+mod backup_schedule;
+mod client_tls;
+mod config;
+mod fair_use;
+mod grpc_port;
+mod listeners;
+mod server;
+mod stalls;

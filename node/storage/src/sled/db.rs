@@ -1,0 +1,87 @@
+//! Opens, flushes and closes sled databases, for checkpoints and for the log.
+//!
+//! sled's own `flush` writes the data and asks the kernel to begin writing it back. It makes neither the file's length
+//! nor its blocks durable. sled also panics at some kinds of damage.
+
+#![expect(clippy::disallowed_methods, reason = "sled works on the real disk alone")]
+
+use std::fs;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::time::Duration;
+
+/// Length of sled's segments in bytes. sled puts records above a quarter of it into separate files, which it never
+/// flushes. Our records are far shorter.
+pub(crate) const SEGMENT_BYTES: usize = 8 * 1024 * 1024;
+
+/// Size of sled's page cache in bytes.
+const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+
+/// Number of attempts, and the pause between them, until sled must have released a closed database.
+const CLOSE_ATTEMPTS: u32 = 500;
+const CLOSE_PAUSE: Duration = Duration::from_millis(10);
+
+/// Opens the database in `dir`, or creates it.
+pub(crate) fn open(dir: &Path) -> Result<sled::Db, String> {
+    let config = sled::Config::new()
+        .path(dir)
+        .segment_size(SEGMENT_BYTES)
+        .cache_capacity(CACHE_BYTES)
+        .flush_every_ms(None);
+    guarded(|| config.open())
+}
+
+/// Makes a call of sled that may read a damaged file. Turns a panic into an error.
+pub(crate) fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, String> {
+    match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(outcome) => outcome.map_err(|error| error.to_string()),
+        Err(_) => Err("sled panicked".to_owned()),
+    }
+}
+
+/// Opens sled's data file, so that it can be flushed.
+pub(crate) fn data_file(dir: &Path) -> io::Result<fs::File> {
+    fs::File::options().read(true).write(true).open(dir.join("db"))
+}
+
+/// Waits until sled's threads have released a database that was dropped. Before that, they may still write after our
+/// flush.
+pub(crate) fn wait_until_closed(file: &fs::File, pause: &dyn Fn(Duration)) -> io::Result<()> {
+    for _ in 0..CLOSE_ATTEMPTS {
+        match file.try_lock() {
+            Ok(()) => return file.unlock(),
+            Err(fs::TryLockError::WouldBlock) => pause(CLOSE_PAUSE),
+            Err(fs::TryLockError::Error(error)) => return Err(error),
+        }
+    }
+    Err(io::Error::other("sled has not released its file"))
+}
+
+/// Returns the number of values that sled has put into separate files, which it never flushes. None of our values is
+/// long enough for that.
+pub(crate) fn blobs(dir: &Path) -> io::Result<usize> {
+    match fs::read_dir(dir.join("blobs")) {
+        Ok(entries) => Ok(entries.count()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
+/// Flushes a file or the entries of a directory.
+pub(crate) fn sync(path: &Path) -> io::Result<()> {
+    fs::File::open(path)?.sync_all()
+}
+
+/// Flushes all files and directories under `dir`, and `dir`.
+pub(crate) fn sync_tree(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            sync_tree(&entry.path())?;
+        } else {
+            sync(&entry.path())?;
+        }
+    }
+    sync(dir)
+}
