@@ -46,14 +46,8 @@ const CODEC: &str = "let codec = tonic_prost::ProstCodec::default();";
 
 /// tonic's code for a unary call of a client and of a server, and what replaces it. `src/unary.rs` gives the reason.
 const UNARY_CALLS: [(&str, &str); 2] = [
-    (
-        "self.inner.unary(req, path, codec)",
-        "crate::unary::call(&mut self.inner, req, path, codec)",
-    ),
-    (
-        "grpc.unary(method, req)",
-        "crate::unary::answer(&mut grpc, method, req)",
-    ),
+    ("self.inner.unary(req, path, codec)", "crate::unary::call(&mut self.inner, req, path, codec)"),
+    ("grpc.unary(method, req)", "crate::unary::answer(&mut grpc, method, req)"),
 ];
 
 type BuildResult = Result<(), Box<dyn std::error::Error>>;
@@ -69,16 +63,9 @@ fn main() -> BuildResult {
 }
 
 fn generate(definitions: prost_types::FileDescriptorSet, file: &str) -> BuildResult {
-    tonic_prost_build::configure()
-        .bytes(".")
-        .btree_map(".")
-        .skip_debug(SECRET)
-        .compile_fds(definitions)?;
+    tonic_prost_build::configure().bytes(".").btree_map(".").skip_debug(SECRET).compile_fds(definitions)?;
     let path = PathBuf::from(env::var("OUT_DIR")?).join(file);
-    Ok(fs::write(
-        &path,
-        with_shared_unary_calls(&fs::read_to_string(&path)?),
-    )?)
+    Ok(fs::write(&path, with_shared_unary_calls(&fs::read_to_string(&path)?))?)
 }
 
 /// Replaces the codec and the call of each unary method. Methods with streams stay as they are.

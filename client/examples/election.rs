@@ -17,10 +17,7 @@ const TTL: Duration = Duration::from_secs(10);
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let mut next = |what: &str| {
-        args.next()
-            .ok_or(format!("{what} is missing: SERVERS NAME ADDRESS"))
-    };
+    let mut next = |what: &str| args.next().ok_or(format!("{what} is missing: SERVERS NAME ADDRESS"));
     let client = Client::connect(&next("SERVERS")?)?;
     let (name, address) = (next("NAME")?, next("ADDRESS")?);
 

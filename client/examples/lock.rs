@@ -18,10 +18,7 @@ const WAIT: Duration = Duration::from_mins(1);
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
-    let mut next = |what: &str| {
-        args.next()
-            .ok_or(format!("{what} is missing: SERVERS ACCOUNT AMOUNT"))
-    };
+    let mut next = |what: &str| args.next().ok_or(format!("{what} is missing: SERVERS ACCOUNT AMOUNT"));
     // An addition without a response is repeated, and takes effect once.
     let client = Client::builder(&next("SERVERS")?).exactly_once(true).build()?;
     let name = next("ACCOUNT")?;
@@ -61,9 +58,7 @@ impl Account {
             None => (0, 0, Guard::Absent),
         };
         if fence < last {
-            return Err(
-                format!("number {fence} is older than {last}: another program holds the lock").into(),
-            );
+            return Err(format!("number {fence} is older than {last}: another program holds the lock").into());
         }
         let balance = balance + amount;
         let value = format!("{fence} {balance}");

@@ -16,10 +16,7 @@ const TTL: Duration = Duration::from_secs(15);
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let mut next = |what: &str| {
-        args.next()
-            .ok_or(format!("{what} is missing: SERVERS SERVICE ADDRESS PORT"))
-    };
+    let mut next = |what: &str| args.next().ok_or(format!("{what} is missing: SERVERS SERVICE ADDRESS PORT"));
     let client = Client::connect(&next("SERVERS")?)?;
     let (service, address) = (next("SERVICE")?, next("ADDRESS")?);
     let port = next("PORT")?.parse()?;

@@ -15,10 +15,7 @@ use tokio::net::TcpStream;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let mut next = |what: &str| {
-        args.next()
-            .ok_or(format!("{what} is missing: SERVERS SERVICE REQUESTS"))
-    };
+    let mut next = |what: &str| args.next().ok_or(format!("{what} is missing: SERVERS SERVICE REQUESTS"));
     let client = Client::connect(&next("SERVERS")?)?;
     let service = next("SERVICE")?;
     let requests: u32 = next("REQUESTS")?.parse()?;

@@ -19,12 +19,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let now = client.catalog.resolve(&service).await?;
     println!("{} of {} instances pass", now.targets.len(), now.registered);
     let from = now.header.unwrap_or_default().applied_index;
-    let mut changes = client
-        .watch
-        .topics([Topic::service(&service)])
-        .after(from)
-        .start()
-        .await?;
+    let mut changes = client.watch.topics([Topic::service(&service)]).after(from).start().await?;
     loop {
         for event in changes.next().await?.events {
             match event.change {

@@ -51,14 +51,9 @@ impl Admin {
     /// Starts the download of a snapshot, the whole state at one moment, from the first server that provides
     /// it.
     pub async fn save_snapshot(&self) -> Result<SnapshotStream> {
-        let request = v1::SaveSnapshotRequest {
-            consistency: self.0.consistency(),
-        };
+        let request = v1::SaveSnapshotRequest { consistency: self.0.consistency() };
         let parts = self.0.pool.call(Kind::Read, request).await?;
-        let mut stream = SnapshotStream {
-            parts,
-            start: v1::SnapshotStart::default(),
-        };
+        let mut stream = SnapshotStream { parts, start: v1::SnapshotStart::default() };
         match stream.next().await? {
             Part::Start(start) => Ok(SnapshotStream { start, ..stream }),
             Part::Chunk(_) | Part::End(_) => Err(broken("the first message is not the start")),
@@ -67,20 +62,14 @@ impl Admin {
 
     /// Reads the record of the mirror; `None` if no other registry is mirrored.
     pub async fn mirror(&self) -> Result<Option<v1::MirrorStatus>> {
-        let request = v1::GetMirrorRequest {
-            consistency: self.0.consistency(),
-            check_catalog: false,
-        };
+        let request = v1::GetMirrorRequest { consistency: self.0.consistency(), check_catalog: false };
         Ok(self.0.pool.call(Kind::Read, request).await?.status)
     }
 
     /// Fails unless this client may read all services and all nodes, as the mirror must. Returns false if the server is too
     /// old to check that.
     pub async fn check_mirror_rights(&self) -> Result<bool> {
-        let request = v1::GetMirrorRequest {
-            consistency: self.0.consistency(),
-            check_catalog: true,
-        };
+        let request = v1::GetMirrorRequest { consistency: self.0.consistency(), check_catalog: true };
         Ok(self.0.pool.call(Kind::Read, request).await?.catalog_checked)
     }
 
@@ -110,9 +99,7 @@ impl SnapshotStream {
     /// start a new download.
     pub async fn next(&mut self) -> Result<Part> {
         let silent = || broken(&format!("the server sent nothing for {SILENCE_MAX:?}"));
-        let message = timeout(SILENCE_MAX, self.parts.message())
-            .await
-            .map_err(|_| silent())?;
+        let message = timeout(SILENCE_MAX, self.parts.message()).await.map_err(|_| silent())?;
         let message = message.map_err(|status| broken_off(BROKEN_OFF, &status))?;
         message
             .and_then(|message| message.part)

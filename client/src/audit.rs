@@ -44,10 +44,7 @@ impl Audit {
         AuditStream {
             rotation: ServerRotation::new(self.0.pool.clone()),
             caller: self.0.clone(),
-            request: v1::WatchAuditRecordsRequest {
-                filter: Some(filter),
-                from_index,
-            },
+            request: v1::WatchAuditRecordsRequest { filter: Some(filter), from_index },
             open: None,
         }
     }

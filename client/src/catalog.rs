@@ -27,10 +27,7 @@ impl Catalog {
     pub async fn deregister(&self, node: Option<&str>, instance: &str) -> Result<bool> {
         let node = node.unwrap_or_default().to_owned();
         let target = Some(Target::Instance(instance.to_owned()));
-        Ok(self
-            .deregister_with(v1::DeregisterRequest { node, target })
-            .await?
-            .found)
+        Ok(self.deregister_with(v1::DeregisterRequest { node, target }).await?.found)
     }
 
     /// Removes a node, an instance or a check.
@@ -43,11 +40,7 @@ impl Catalog {
         let mut all: Vec<v1::Node> = Vec::new();
         loop {
             let after = all.last().map(|node| node.name.clone()).unwrap_or_default();
-            let request = v1::ListNodesRequest {
-                limit: 0,
-                after,
-                consistency: self.0.consistency(),
-            };
+            let request = v1::ListNodesRequest { limit: 0, after, consistency: self.0.consistency() };
             let page: v1::ListNodesResponse = self.0.pool.call(Kind::Read, request).await?;
             all.extend(page.nodes);
             if !page.more {
@@ -61,11 +54,7 @@ impl Catalog {
         let mut all: Vec<v1::ServiceSummary> = Vec::new();
         loop {
             let after = all.last().map(|service| service.name.clone()).unwrap_or_default();
-            let request = v1::ListServicesRequest {
-                limit: 0,
-                after,
-                consistency: self.0.consistency(),
-            };
+            let request = v1::ListServicesRequest { limit: 0, after, consistency: self.0.consistency() };
             let page: v1::ListServicesResponse = self.0.pool.call(Kind::Read, request).await?;
             all.extend(page.services);
             if !page.more {
@@ -104,11 +93,8 @@ impl Catalog {
 
     /// Reads the instances that may receive requests for a service: the passing ones, with their weights.
     pub async fn resolve(&self, service: &str) -> Result<v1::ResolveResponse> {
-        self.resolve_with(v1::ResolveRequest {
-            service: service.to_owned(),
-            ..v1::ResolveRequest::default()
-        })
-        .await
+        self.resolve_with(v1::ResolveRequest { service: service.to_owned(), ..v1::ResolveRequest::default() })
+            .await
     }
 
     /// Resolves a service like [`resolve`](Self::resolve), filtered by version, tags and health. Uses the
@@ -123,8 +109,5 @@ impl Catalog {
 
 pub(crate) fn key(endpoint: &v1::Endpoint) -> Option<v1::InstanceKey> {
     let instance = endpoint.instance.as_ref()?;
-    Some(v1::InstanceKey {
-        node: instance.node.clone(),
-        id: instance.service.as_ref()?.id.clone(),
-    })
+    Some(v1::InstanceKey { node: instance.node.clone(), id: instance.service.as_ref()?.id.clone() })
 }

@@ -45,10 +45,7 @@ impl Authorization {
                     Error::Config(format!("can't read the token file {}: {error}", path.display()))
                 })?;
                 let newest = (bearer(token.trim())?, Instant::now());
-                Ok(Self::File(TokenFile {
-                    path: path.clone(),
-                    newest: Mutex::new(newest),
-                }))
+                Ok(Self::File(TokenFile { path: path.clone(), newest: Mutex::new(newest) }))
             }
         }
     }
@@ -101,9 +98,6 @@ mod tests {
         tokio::time::advance(READ_EVERY).await;
         assert_eq!(authorization.value(), "Bearer second", "it is being written");
         fs::remove_file(&file).unwrap();
-        assert!(matches!(
-            Authorization::new(&TokenSource::File(file)),
-            Err(Error::Config(_))
-        ));
+        assert!(matches!(Authorization::new(&TokenSource::File(file)), Err(Error::Config(_))));
     }
 }

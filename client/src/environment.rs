@@ -110,10 +110,7 @@ fn read_key(path: &Path) -> Result<Vec<u8>> {
 }
 
 fn incomplete(given: &str, path: &Path, missing: &str) -> Error {
-    Error::Config(format!(
-        "the client's {given} {} needs its {missing}",
-        path.display()
-    ))
+    Error::Config(format!("the client's {given} {} needs its {missing}", path.display()))
 }
 
 #[cfg(test)]
@@ -141,10 +138,7 @@ mod tests {
     fn the_environment_sets_up_a_client() {
         // Only its owner can read a temporary file.
         let key = tempfile::NamedTempFile::new().unwrap();
-        let (key, file) = (
-            key.path().to_str().unwrap(),
-            concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"),
-        );
+        let (key, file) = (key.path().to_str().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
         assert_eq!(
             built(&[("SPINE_ADDR", ""), ("SPINE_CA_FILE", "")]).unwrap(),
             "127.0.0.1:8502 token=false ca=false certificate=false name=None"
@@ -162,10 +156,7 @@ mod tests {
             "a:1 b:2 token=true ca=true certificate=true name=Some(\"server.dc1.spine\")"
         );
         let error = built(&all[..4]).unwrap_err();
-        assert!(
-            error.contains("certificate") && error.contains("needs its private key"),
-            "{error}"
-        );
+        assert!(error.contains("certificate") && error.contains("needs its private key"), "{error}");
         let error = built(&[("SPINE_CA_FILE", "/absent/ca.pem")]).unwrap_err();
         assert!(error.contains("can't read /absent/ca.pem"), "{error}");
     }

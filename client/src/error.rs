@@ -92,10 +92,7 @@ pub struct Reason {
 
 impl Reason {
     fn of(status: &Status, words: impl Into<Arc<str>>) -> Self {
-        Self {
-            words: words.into(),
-            status: Some(Arc::new(status.clone())),
-        }
+        Self { words: words.into(), status: Some(Arc::new(status.clone())) }
     }
 
     /// Takes the server's message as the text.
@@ -116,10 +113,7 @@ impl Reason {
 
 impl<T: Into<Arc<str>>> From<T> for Reason {
     fn from(words: T) -> Self {
-        Self {
-            words: words.into(),
-            status: None,
-        }
+        Self { words: words.into(), status: None }
     }
 }
 
@@ -238,17 +232,11 @@ impl Failure {
     }
 
     fn doubt(reason: Reason) -> Self {
-        Self {
-            error: Error::Unknown(reason),
-            retry: Retry::IfNumbered,
-        }
+        Self { error: Error::Unknown(reason), retry: Retry::IfNumbered }
     }
 
     fn session_gone(reason: Reason) -> Self {
-        Self {
-            error: Error::Unknown(reason),
-            retry: Retry::InNewSession,
-        }
+        Self { error: Error::Unknown(reason), retry: Retry::InNewSession }
     }
 
     /// Compares the failures of two servers: returns true if this one tells the caller more. An unknown

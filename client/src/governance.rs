@@ -25,10 +25,7 @@ impl Governance {
 
     /// Sets the mode of the cluster. In a dry run, refusals are only counted and logged.
     pub async fn set_mode(&self, mode: v1::GovernanceMode, dry_run: bool) -> Result<()> {
-        let request = v1::SetGovernanceModeRequest {
-            mode: mode.into(),
-            dry_run,
-        };
+        let request = v1::SetGovernanceModeRequest { mode: mode.into(), dry_run };
         let set: v1::SetGovernanceModeResponse = self.0.pool.call(Kind::Write, request).await?;
         let v1::SetGovernanceModeResponse {} = set;
         Ok(())
@@ -58,10 +55,7 @@ impl Governance {
     /// the time at which the grant expires, in milliseconds since 1970. Without it, the revocation is kept for ever. Returns
     /// the index of the revocation: no write with a greater index was made with one of these grants.
     pub async fn revoke_grant(&self, id: Bytes, expires_ms: Option<u64>) -> Result<u64> {
-        let request = v1::RevokeGrantsRequest {
-            ids: vec![id],
-            expires_ms,
-        };
+        let request = v1::RevokeGrantsRequest { ids: vec![id], expires_ms };
         let revoked: v1::RevokeGrantsResponse = self.0.pool.call(Kind::Write, request).await?;
         Ok(revoked.index)
     }
@@ -73,11 +67,8 @@ impl Governance {
         resource: impl Into<String>,
         name: impl Into<Bytes>,
     ) -> Result<v1::ExplainResponse> {
-        let request = v1::ExplainRequest {
-            access: access.into(),
-            resource: resource.into(),
-            name: name.into(),
-        };
+        let request =
+            v1::ExplainRequest { access: access.into(), resource: resource.into(), name: name.into() };
         self.0.pool.call(Kind::Read, request).await
     }
 

@@ -53,9 +53,7 @@ impl Health {
 
     /// Reads the state of the mass-failure hold: whether it is active, and the longest time that it lasts.
     pub async fn hold(&self) -> Result<v1::GetHoldResponse> {
-        let request = v1::GetHoldRequest {
-            consistency: self.0.consistency(),
-        };
+        let request = v1::GetHoldRequest { consistency: self.0.consistency() };
         self.0.pool.call(Kind::Read, request).await
     }
 
@@ -67,9 +65,8 @@ impl Health {
 
     /// Sets the longest time that a mass failure is held in the cluster. Zero disables the hold.
     pub async fn set_hold_limit(&self, limit: Duration) -> Result<()> {
-        let request = v1::SetHoldLimitRequest {
-            limit_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
-        };
+        let request =
+            v1::SetHoldLimitRequest { limit_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX) };
         self.0.pool.call_numbered(request).await.map(drop)
     }
 
@@ -98,8 +95,5 @@ impl Health {
 }
 
 fn key(check: &v1::Check) -> Option<v1::CheckKey> {
-    Some(v1::CheckKey {
-        node: check.node.clone(),
-        id: check.definition.as_ref()?.id.clone(),
-    })
+    Some(v1::CheckKey { node: check.node.clone(), id: check.definition.as_ref()?.id.clone() })
 }

@@ -68,11 +68,7 @@ impl Kv {
     /// Reads a key at a past revision, or its current value with `None`. The response includes the index and
     /// the revision of the read.
     pub async fn get_at(&self, key: impl Into<Bytes>, revision: Option<u64>) -> Result<v1::GetResponse> {
-        let request = v1::GetRequest {
-            key: key.into(),
-            revision,
-            consistency: self.0.consistency(),
-        };
+        let request = v1::GetRequest { key: key.into(), revision, consistency: self.0.consistency() };
         self.0.pool.call(Kind::Read, request).await
     }
 
@@ -89,11 +85,8 @@ impl Kv {
 
     async fn all(&self, range: KeyRange, keys_only: bool) -> Result<Vec<v1::KeyValue>> {
         let end = range.end();
-        let mut request = v1::ListRequest {
-            range: Some(range.into()),
-            keys_only,
-            ..v1::ListRequest::default()
-        };
+        let mut request =
+            v1::ListRequest { range: Some(range.into()), keys_only, ..v1::ListRequest::default() };
         let mut all = Vec::new();
         loop {
             let page = self.page(request.clone()).await?;
@@ -127,10 +120,7 @@ impl Kv {
 
     /// Counts the keys of a range.
     pub async fn count(&self, range: KeyRange) -> Result<u64> {
-        let request = v1::CountRequest {
-            range: Some(range.into()),
-            consistency: self.0.consistency(),
-        };
+        let request = v1::CountRequest { range: Some(range.into()), consistency: self.0.consistency() };
         let answer: v1::CountResponse = self.0.pool.call(Kind::Read, request).await?;
         Ok(answer.count)
     }
@@ -138,12 +128,7 @@ impl Kv {
     /// Stores a value.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<v1::PutResponse> {
         let (key, value) = (key.into(), value.into());
-        self.put_with(v1::PutRequest {
-            key,
-            value,
-            ..v1::PutRequest::default()
-        })
-        .await
+        self.put_with(v1::PutRequest { key, value, ..v1::PutRequest::default() }).await
     }
 
     /// Stores a value if a condition holds. The response's `outcome` says whether it held.
@@ -154,13 +139,7 @@ impl Kv {
         guard: Guard,
     ) -> Result<v1::PutResponse> {
         let (key, value, guard) = (key.into(), value.into(), Some(guard.into()));
-        self.put_with(v1::PutRequest {
-            key,
-            value,
-            guard,
-            ..v1::PutRequest::default()
-        })
-        .await
+        self.put_with(v1::PutRequest { key, value, guard, ..v1::PutRequest::default() }).await
     }
 
     /// Stores a value, with all options of the request message.
@@ -170,21 +149,13 @@ impl Kv {
 
     /// Deletes the keys of a range.
     pub async fn delete(&self, range: KeyRange) -> Result<v1::DeleteResponse> {
-        self.delete_with(v1::DeleteRequest {
-            range: Some(range.into()),
-            guard: None,
-        })
-        .await
+        self.delete_with(v1::DeleteRequest { range: Some(range.into()), guard: None }).await
     }
 
     /// Deletes a key if a condition holds. The response's `guard_failed` says whether it failed.
     pub async fn delete_if(&self, key: impl Into<Bytes>, guard: Guard) -> Result<v1::DeleteResponse> {
         let range = Some(KeyRange::Key(key.into()).into());
-        self.delete_with(v1::DeleteRequest {
-            range,
-            guard: Some(guard.into()),
-        })
-        .await
+        self.delete_with(v1::DeleteRequest { range, guard: Some(guard.into()) }).await
     }
 
     /// Discards the history of all keys before a revision. Returns the index of the request. Old history is
@@ -237,8 +208,6 @@ impl From<Guard> for v1::Guard {
             Guard::ModifyIndex(index) => v1::guard::Condition::ModifyIndex(index),
             Guard::ModRevision(revision) => v1::guard::Condition::ModRevision(revision),
         };
-        Self {
-            condition: Some(condition),
-        }
+        Self { condition: Some(condition) }
     }
 }

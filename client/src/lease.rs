@@ -128,10 +128,7 @@ impl Leases {
 
     /// Reads a lease. The response's `lease` is absent if the lease doesn't exist.
     pub async fn get(&self, id: LeaseId) -> Result<v1::LeaseGetResponse> {
-        let request = v1::LeaseGetRequest {
-            id: id.into(),
-            consistency: self.0.consistency(),
-        };
+        let request = v1::LeaseGetRequest { id: id.into(), consistency: self.0.consistency() };
         self.0.pool.call(Kind::Read, request).await
     }
 
@@ -226,9 +223,7 @@ impl SharedLeaseState {
         let mut shared = self.0.subscribe();
         let lost = shared.wait_for(|state| state.lost().is_some()).await;
         // The sender is part of `self` and outlives the wait.
-        lost.ok()
-            .and_then(|state| state.lost())
-            .unwrap_or(LeaseLost::Ended)
+        lost.ok().and_then(|state| state.lost()).unwrap_or(LeaseLost::Ended)
     }
 }
 
@@ -250,13 +245,7 @@ struct LeaseInner {
 impl Lease {
     fn keep(leases: Leases, id: LeaseId, ttl: Duration, sent: Instant) -> Self {
         let shared = SharedLeaseState::new(sent + held_for(ttl));
-        let task = RenewalTask {
-            leases: leases.clone(),
-            id,
-            ttl,
-            confirmed: sent,
-            shared: shared.clone(),
-        };
+        let task = RenewalTask { leases: leases.clone(), id, ttl, confirmed: sent, shared: shared.clone() };
         Self(Arc::new(LeaseInner {
             leases,
             id,
@@ -304,10 +293,7 @@ impl Lease {
     pub(crate) fn start_release(&self, queue: Bytes) -> PendingRelease {
         let begin = |returns: &mut BTreeMap<Bytes, usize>| *returns.entry(queue.clone()).or_default() += 1;
         self.0.returns.send_modify(begin);
-        PendingRelease {
-            lease: self.clone(),
-            queue,
-        }
+        PendingRelease { lease: self.clone(), queue }
     }
 
     /// Waits until no place in this queue is being released.

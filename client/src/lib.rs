@@ -141,10 +141,7 @@ impl Client {
     /// year; servers respect deadlines of up to 60 s.
     pub fn within(&self, deadline: Duration) -> Self {
         let caller = self.kv.caller();
-        Self::over(Caller {
-            pool: caller.pool.within(deadline),
-            ..caller.clone()
-        })
+        Self::over(Caller { pool: caller.pool.within(deadline), ..caller.clone() })
     }
 
     /// Creates a lock with this name. Waiting clients are served in order, and each holder gets a fencing
@@ -169,10 +166,7 @@ impl Client {
     /// Returns the same client with stale reads: the server answers from its own state, which may lag behind.
     /// Needs no leader.
     pub fn stale(&self) -> Self {
-        Self::over(Caller {
-            consistency: proto::Consistency::Stale,
-            ..self.kv.caller().clone()
-        })
+        Self::over(Caller { consistency: proto::Consistency::Stale, ..self.kv.caller().clone() })
     }
 
     fn over(caller: Caller) -> Self {
@@ -308,17 +302,12 @@ impl Builder {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn build(self) -> Result<Client> {
-        Ok(Client::over(Caller {
-            pool: Pool::new(&self.0)?,
-            consistency: proto::Consistency::Linearizable,
-        }))
+        Ok(Client::over(Caller { pool: Pool::new(&self.0)?, consistency: proto::Consistency::Linearizable }))
     }
 }
 
 impl std::fmt::Debug for Builder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Builder")
-            .field("addresses", &self.0.addresses)
-            .finish_non_exhaustive()
+        f.debug_struct("Builder").field("addresses", &self.0.addresses).finish_non_exhaustive()
     }
 }

@@ -34,13 +34,7 @@ pub struct Lock {
 
 impl Lock {
     pub(crate) fn new(caller: Caller, name: Bytes) -> Self {
-        Self {
-            caller,
-            name,
-            ttl: TTL_DEFAULT,
-            lease: None,
-            wait: None,
-        }
+        Self { caller, name, ttl: TTL_DEFAULT, lease: None, wait: None }
     }
 
     /// Sets the time after which the lock is released if this process is gone. Default: 10 s.
@@ -84,10 +78,8 @@ impl Lock {
 
     /// Reads the current holder.
     pub async fn holder(&self) -> Result<v1::LockHolderResponse> {
-        let request = v1::LockHolderRequest {
-            name: self.name.clone(),
-            consistency: self.caller.consistency(),
-        };
+        let request =
+            v1::LockHolderRequest { name: self.name.clone(), consistency: self.caller.consistency() };
         self.caller.pool.call(Kind::Read, request).await
     }
 
@@ -144,9 +136,7 @@ pub struct Election {
 
 impl Election {
     pub(crate) fn new(caller: Caller, name: Bytes) -> Self {
-        Self {
-            lock: Lock::new(caller, name),
-        }
+        Self { lock: Lock::new(caller, name) }
     }
 
     /// Sets the time after which another candidate leads if this process is gone. Default: 10 s.
@@ -173,13 +163,7 @@ impl Election {
     /// # Errors
     /// [`Error::Deadline`] after [`wait`](Self::wait), [`Error::LeaseLost`], and those of every write.
     pub async fn campaign(self, value: impl Into<Bytes>) -> Result<Leadership> {
-        let Lock {
-            caller,
-            name,
-            ttl,
-            lease,
-            wait,
-        } = self.lock;
+        let Lock { caller, name, ttl, lease, wait } = self.lock;
         let shown = String::from_utf8_lossy(&name).into_owned();
         let mut place = QueuePlace::new(caller, QueueKind::Election, name, lease, ttl).await?;
         match place.wait(&value.into(), wait).await? {
@@ -190,10 +174,8 @@ impl Election {
 
     /// Reads the current leader. The response's `leader` is absent if there is none.
     pub async fn leader(&self) -> Result<v1::LeaderResponse> {
-        let request = v1::LeaderRequest {
-            name: self.lock.name.clone(),
-            consistency: self.lock.caller.consistency(),
-        };
+        let request =
+            v1::LeaderRequest { name: self.lock.name.clone(), consistency: self.lock.caller.consistency() };
         self.lock.caller.pool.call(Kind::Read, request).await
     }
 
@@ -248,11 +230,7 @@ impl Leadership {
         };
         let pool = self.place.pool();
         let answer: v1::ProclaimResponse = pool.call(Kind::Write, request).await?;
-        if answer.leads {
-            Ok(())
-        } else {
-            Err(Error::LeaseLost)
-        }
+        if answer.leads { Ok(()) } else { Err(Error::LeaseLost) }
     }
 
     /// Resigns. If the future is dropped or fails, this continues in the background.
@@ -336,9 +314,7 @@ impl Observer {
     /// Opens a stream. A server sends the current leader immediately, so a silent one counts as failed.
     async fn begin(&mut self) -> Result<v1::LeaderResponse, Failure> {
         let (connection, server, end) = self.rotation.take();
-        let mut request = Request::new(v1::ObserveRequest {
-            name: self.name.clone(),
-        });
+        let mut request = Request::new(v1::ObserveRequest { name: self.name.clone() });
         self.caller.pool.authorize(&mut request);
         let mut client = elections(Channel::clone(&connection));
         let opening = async {

@@ -23,18 +23,13 @@ impl Members {
 
     /// Reads the servers, ordered by name, and the rules version in force.
     pub async fn overview(&self) -> Result<v1::ListMembersResponse> {
-        let request = v1::ListMembersRequest {
-            consistency: self.0.consistency(),
-        };
+        let request = v1::ListMembersRequest { consistency: self.0.consistency() };
         self.0.pool.call(Kind::Read, request).await
     }
 
     /// Removes a server permanently and returns its id. An unsafe removal is rejected unless `force` is set.
     pub async fn remove(&self, name: &str, force: bool) -> Result<u64> {
-        let request = v1::RemoveMemberRequest {
-            name: name.to_owned(),
-            force,
-        };
+        let request = v1::RemoveMemberRequest { name: name.to_owned(), force };
         let answer: v1::RemoveMemberResponse = self.0.pool.call(Kind::Write, request).await?;
         Ok(answer.id)
     }
@@ -42,9 +37,7 @@ impl Members {
     /// Makes the leader transfer leadership to the named voter, or to the one with the most complete log.
     /// Returns the name of the new leader.
     pub async fn transfer_leadership(&self, name: Option<&str>) -> Result<String> {
-        let request = v1::TransferLeadershipRequest {
-            name: name.unwrap_or_default().to_owned(),
-        };
+        let request = v1::TransferLeadershipRequest { name: name.unwrap_or_default().to_owned() };
         let answer: v1::TransferLeadershipResponse = self.0.pool.call(Kind::Write, request).await?;
         Ok(answer.name)
     }

@@ -28,20 +28,14 @@ impl Mesh {
 
     /// Stores a config entry, and returns the index of the request.
     pub async fn put_config(&self, json: impl Into<String>) -> Result<u64> {
-        let request = v1::PutConfigEntryRequest {
-            json: json.into(),
-            expected_index: None,
-        };
+        let request = v1::PutConfigEntryRequest { json: json.into(), expected_index: None };
         Ok(self.0.pool.call_numbered(request).await?.index)
     }
 
     /// Stores a config entry if it was last changed at `expected`; 0 stands for a new one. Returns the index of the request, or
     /// `None` if nothing was stored.
     pub async fn put_config_if(&self, json: impl Into<String>, expected: u64) -> Result<Option<u64>> {
-        let request = v1::PutConfigEntryRequest {
-            json: json.into(),
-            expected_index: Some(expected),
-        };
+        let request = v1::PutConfigEntryRequest { json: json.into(), expected_index: Some(expected) };
         let done = self.0.pool.call_numbered(request).await?;
         Ok(done.stored.then_some(done.index))
     }
@@ -76,11 +70,8 @@ impl Mesh {
 
     /// Removes a config entry. Returns the index of the request, or `None` if there is no such entry.
     pub async fn delete_config(&self, kind: &str, name: &str) -> Result<Option<u64>> {
-        let request = v1::DeleteConfigEntryRequest {
-            kind: kind.into(),
-            name: name.into(),
-            expected_index: None,
-        };
+        let request =
+            v1::DeleteConfigEntryRequest { kind: kind.into(), name: name.into(), expected_index: None };
         let done = self.0.pool.call_numbered(request).await?;
         Ok(done.deleted.then_some(done.index))
     }
@@ -88,10 +79,7 @@ impl Mesh {
     /// Reads the roots and settings of the certificate authority.
     pub async fn ca(&self) -> Result<v1::GetCaResponse> {
         let consistency = self.0.consistency();
-        self.0
-            .pool
-            .call(Kind::Read, v1::GetCaRequest { consistency })
-            .await
+        self.0.pool.call(Kind::Read, v1::GetCaRequest { consistency }).await
     }
 
     /// Gets the certificate of a service with its private key.
@@ -107,19 +95,13 @@ impl Mesh {
 
     /// Stops trusting all roots but the active one now, and returns the index of the request.
     pub async fn retire_ca_roots(&self) -> Result<u64> {
-        Ok(self
-            .0
-            .pool
-            .call(Kind::Write, v1::RetireCaRootsRequest {})
-            .await?
-            .index)
+        Ok(self.0.pool.call(Kind::Write, v1::RetireCaRootsRequest {}).await?.index)
     }
 
     /// Sets the lifetime of leaf certificates, and returns the index of the request.
     pub async fn set_leaf_ttl(&self, ttl: Duration) -> Result<u64> {
-        let request = v1::ConfigureCaRequest {
-            leaf_ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-        };
+        let request =
+            v1::ConfigureCaRequest { leaf_ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX) };
         Ok(self.0.pool.call(Kind::Write, request).await?.index)
     }
 }

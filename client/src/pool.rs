@@ -82,10 +82,7 @@ impl Caller {
 
 /// Settings of a pool.
 #[derive(Clone)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "independent options of the client builder"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options of the client builder")]
 pub(crate) struct Settings {
     pub(crate) addresses: Vec<String>,
     pub(crate) tls: Tls,
@@ -128,18 +125,12 @@ impl Pool {
         if settings.follow_members {
             tokio::spawn(follow::follow(Arc::downgrade(&shared)));
         }
-        Ok(Self {
-            shared,
-            deadline: settings.deadline.min(DURATION_MAX),
-        })
+        Ok(Self { shared, deadline: settings.deadline.min(DURATION_MAX) })
     }
 
     /// Returns the same pool with another deadline for calls.
     pub(crate) fn within(&self, deadline: Duration) -> Self {
-        Self {
-            shared: self.shared.clone(),
-            deadline: deadline.min(DURATION_MAX),
-        }
+        Self { shared: self.shared.clone(), deadline: deadline.min(DURATION_MAX) }
     }
 
     /// Makes a call, retrying it at other servers where that is safe, until the deadline.
@@ -209,8 +200,7 @@ impl Pool {
     fn open_session(&self, until: Instant) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
             let mut call = Call::new(v1::OpenSessionRequest {});
-            self.attempt(Attempt::new(Kind::Read, None, until), &mut call)
-                .await?;
+            self.attempt(Attempt::new(Kind::Read, None, until), &mut call).await?;
             Ok(call.into_response().session)
         })
     }
@@ -276,11 +266,7 @@ impl Pool {
     /// Addresses of the servers, in the order in which they are tried.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let servers = self.shared.servers.list();
-        servers
-            .all()
-            .iter()
-            .map(|server| server.address.to_string())
-            .collect()
+        servers.all().iter().map(|server| server.address.to_string()).collect()
     }
 }
 
@@ -296,12 +282,7 @@ struct Attempt {
 
 impl Attempt {
     fn new(kind: Kind, number: Option<Number>, until: Instant) -> Self {
-        Self {
-            kind,
-            number,
-            doubt: None,
-            until,
-        }
+        Self { kind, number, doubt: None, until }
     }
 
     /// Time at which an attempt that starts now times out. `others` is the number of servers still to be
@@ -386,17 +367,13 @@ impl Shared {
 
     /// Index of the server at which a call starts.
     fn first(&self, servers: &List, kind: Kind) -> usize {
-        let leader = servers
-            .leader()
-            .filter(|_| self.prefer_leader && kind != Kind::Read);
+        let leader = servers.leader().filter(|_| self.prefer_leader && kind != Kind::Read);
         leader.unwrap_or_else(|| servers.preferred())
     }
 
     fn authorize<T>(&self, request: &mut Request<T>) {
         if let Some(authorization) = &self.authorization {
-            request
-                .metadata_mut()
-                .insert("authorization", authorization.value());
+            request.metadata_mut().insert("authorization", authorization.value());
         }
     }
 }

@@ -21,11 +21,7 @@ impl Proxies {
     pub async fn list(&self) -> Result<Vec<v1::ProxyStatus>> {
         let (mut proxies, mut next) = (Vec::new(), Some(0));
         while let Some(from) = next {
-            let page = self
-                .0
-                .pool
-                .call(Kind::Read, v1::ListProxiesRequest { from })
-                .await?;
+            let page = self.0.pool.call(Kind::Read, v1::ListProxiesRequest { from }).await?;
             proxies.extend(page.proxies);
             next = page.next.filter(|next| *next > from);
         }

@@ -208,23 +208,13 @@ impl PlaceHandle {
         let (name, lease) = (self.name.clone(), self.lease.id().into());
         let asked = match of {
             QueueKind::Lock => {
-                let request = v1::LockAcquireRequest {
-                    name,
-                    lease,
-                    wait_ms,
-                    keep_place: true,
-                };
+                let request = v1::LockAcquireRequest { name, lease, wait_ms, keep_place: true };
                 let asked = pool.call(Kind::Read, request).await;
                 asked.map(|answer: v1::LockAcquireResponse| (answer.acquired, answer.place))
             }
             QueueKind::Election => {
-                let request = v1::CampaignRequest {
-                    name,
-                    lease,
-                    value: value.clone(),
-                    wait_ms,
-                    keep_place: true,
-                };
+                let request =
+                    v1::CampaignRequest { name, lease, value: value.clone(), wait_ms, keep_place: true };
                 let asked = pool.call(Kind::Read, request).await;
                 asked.map(|answer: v1::CampaignResponse| (answer.elected, answer.place))
             }
@@ -239,11 +229,8 @@ impl PlaceHandle {
     /// Releases the place with this fencing number. The same request works for elections, whose queues are
     /// those of locks.
     async fn release(&self, fence: u64) -> Result<()> {
-        let request = v1::LockReleaseRequest {
-            name: self.name.clone(),
-            lease: self.lease.id().into(),
-            fence,
-        };
+        let request =
+            v1::LockReleaseRequest { name: self.name.clone(), lease: self.lease.id().into(), fence };
         let answer: Result<v1::LockReleaseResponse> = self.caller.pool.call(Kind::Read, request).await;
         answer.map(drop)
     }

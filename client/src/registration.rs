@@ -18,11 +18,7 @@ impl Registration {
     /// Creates a registration of `service` at `address`, a host name or an IP address, and `port`. The
     /// instance's id consists of all three, so another address is another instance.
     pub fn new(service: &str, address: &str, port: u16) -> Self {
-        let host = if address.contains(':') {
-            format!("[{address}]")
-        } else {
-            address.to_owned()
-        };
+        let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
         let service = v1::Service {
             id: format!("{service}@{host}:{port}"),
             name: service.to_owned(),
@@ -30,11 +26,7 @@ impl Registration {
             port: port.into(),
             ..v1::Service::default()
         };
-        Self {
-            node: String::new(),
-            service,
-            checks: Vec::new(),
-        }
+        Self { node: String::new(), service, checks: Vec::new() }
     }
 
     /// Sets the id of the instance, which must be unique on its node.
@@ -57,10 +49,7 @@ impl Registration {
 
     /// Sets the share of the traffic while the instance is passing. 0 means no traffic. Default: 1.
     pub fn weight(mut self, weight: u16) -> Self {
-        self.service.weights = Some(v1::Weights {
-            passing: weight.into(),
-            warning: weight.min(1).into(),
-        });
+        self.service.weights = Some(v1::Weights { passing: weight.into(), warning: weight.min(1).into() });
         self
     }
 
@@ -80,23 +69,14 @@ impl Registration {
     /// the id of the check, `service:ID`. The check turns critical if no report arrives for this long.
     pub fn ttl_check(self, ttl: Duration) -> Self {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        self.check(v1::CheckDefinition {
-            kind: Some(Kind::TtlMs(ttl_ms)),
-            ..v1::CheckDefinition::default()
-        })
+        self.check(v1::CheckDefinition { kind: Some(Kind::TtlMs(ttl_ms)), ..v1::CheckDefinition::default() })
     }
 
     /// Adds a check that sends an HTTP request every `interval`.
     pub fn http_check(self, url: &str, interval: Duration) -> Self {
-        let probe = v1::HttpProbe {
-            url: url.to_owned(),
-            pace: Some(every(interval)),
-            ..v1::HttpProbe::default()
-        };
-        self.check(v1::CheckDefinition {
-            kind: Some(Kind::Http(probe)),
-            ..v1::CheckDefinition::default()
-        })
+        let probe =
+            v1::HttpProbe { url: url.to_owned(), pace: Some(every(interval)), ..v1::HttpProbe::default() };
+        self.check(v1::CheckDefinition { kind: Some(Kind::Http(probe)), ..v1::CheckDefinition::default() })
     }
 
     /// Adds a check that opens a TCP connection to `HOST:PORT` every `interval`.
@@ -107,10 +87,7 @@ impl Registration {
             pace: Some(every(interval)),
             ..v1::TcpProbe::default()
         };
-        self.check(v1::CheckDefinition {
-            kind: Some(Kind::Tcp(probe)),
-            ..v1::CheckDefinition::default()
-        })
+        self.check(v1::CheckDefinition { kind: Some(Kind::Tcp(probe)), ..v1::CheckDefinition::default() })
     }
 
     /// Adds a check that calls gRPC's standard health service at `HOST:PORT` every `interval`.
@@ -120,10 +97,7 @@ impl Registration {
             pace: Some(every(interval)),
             ..v1::GrpcProbe::default()
         };
-        self.check(v1::CheckDefinition {
-            kind: Some(Kind::Grpc(probe)),
-            ..v1::CheckDefinition::default()
-        })
+        self.check(v1::CheckDefinition { kind: Some(Kind::Grpc(probe)), ..v1::CheckDefinition::default() })
     }
 
     /// Adds a check with all options of its definition.
@@ -134,24 +108,12 @@ impl Registration {
 }
 
 fn every(interval: Duration) -> v1::Pace {
-    v1::Pace {
-        interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX),
-        timeout_ms: 0,
-    }
+    v1::Pace { interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX), timeout_ms: 0 }
 }
 
 impl From<Registration> for v1::RegisterRequest {
     fn from(registration: Registration) -> Self {
-        let Registration {
-            node,
-            service,
-            checks,
-        } = registration;
-        Self {
-            node,
-            service: Some(service),
-            checks,
-            ..Self::default()
-        }
+        let Registration { node, service, checks } = registration;
+        Self { node, service: Some(service), checks, ..Self::default() }
     }
 }

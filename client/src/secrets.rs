@@ -26,9 +26,7 @@ pub struct SecretValue {
 
 impl std::fmt::Debug for SecretValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SecretValue")
-            .field("version", &self.version)
-            .finish_non_exhaustive()
+        f.debug_struct("SecretValue").field("version", &self.version).finish_non_exhaustive()
     }
 }
 
@@ -39,16 +37,9 @@ impl Secrets {
 
     /// Reads the newest version of a secret, or the one with this number. `None` if there is none.
     pub async fn get(&self, name: impl Into<String>, version: Option<u64>) -> Result<Option<SecretValue>> {
-        let request = v1::GetSecretRequest {
-            name: name.into(),
-            version,
-            consistency: self.0.consistency(),
-        };
+        let request = v1::GetSecretRequest { name: name.into(), version, consistency: self.0.consistency() };
         let found: v1::GetSecretResponse = self.0.pool.call(Kind::Read, request).await?;
-        Ok(found.version.map(|version| SecretValue {
-            value: found.value,
-            version: version.number,
-        }))
+        Ok(found.version.map(|version| SecretValue { value: found.value, version: version.number }))
     }
 
     /// Stores the next version of a secret, and returns its number.
@@ -79,17 +70,9 @@ impl Secrets {
         value: Bytes,
         expected_version: Option<u64>,
     ) -> Result<std::result::Result<u64, u64>> {
-        let request = v1::PutSecretRequest {
-            name,
-            value,
-            expected_version,
-        };
+        let request = v1::PutSecretRequest { name, value, expected_version };
         let put: v1::PutSecretResponse = self.0.pool.call_numbered(request).await?;
-        Ok(if put.stored {
-            Ok(put.version)
-        } else {
-            Err(put.version)
-        })
+        Ok(if put.stored { Ok(put.version) } else { Err(put.version) })
     }
 
     /// Stores a random value as the next version of a secret, and returns its number. `None` if there is no such secret.
@@ -125,10 +108,7 @@ impl Secrets {
 
     /// Deletes a secret with all its versions. Returns false if there is none.
     pub async fn delete(&self, name: impl Into<String>) -> Result<bool> {
-        let request = v1::DeleteSecretRequest {
-            name: name.into(),
-            expected_version: None,
-        };
+        let request = v1::DeleteSecretRequest { name: name.into(), expected_version: None };
         let done: v1::DeleteSecretResponse = self.0.pool.call_numbered(request).await?;
         Ok(done.deleted)
     }

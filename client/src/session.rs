@@ -62,10 +62,7 @@ impl Sessions {
         let Some(mut current) = self.current(until).await else {
             return;
         };
-        if current
-            .as_ref()
-            .is_some_and(|open| Arc::ptr_eq(open, &number.session))
-        {
+        if current.as_ref().is_some_and(|open| Arc::ptr_eq(open, &number.session)) {
             *current = None;
         }
     }
@@ -91,14 +88,8 @@ struct Numbers {
 
 impl Session {
     fn new(id: u64) -> Arc<Self> {
-        let numbers = Numbers {
-            next: 1,
-            out: BTreeSet::new(),
-        };
-        Arc::new(Self {
-            id,
-            numbers: Mutex::new(numbers),
-        })
+        let numbers = Numbers { next: 1, out: BTreeSet::new() };
+        Arc::new(Self { id, numbers: Mutex::new(numbers) })
     }
 
     fn number(self: &Arc<Self>) -> Option<Number> {
@@ -109,10 +100,7 @@ impl Session {
         }
         numbers.next += 1;
         numbers.out.insert(sequence);
-        Some(Number {
-            session: self.clone(),
-            sequence,
-        })
+        Some(Number { session: self.clone(), sequence })
     }
 
     /// Locks the numbers. A poisoned lock is safe to use, because no code panics while it holds it.
@@ -196,17 +184,11 @@ mod tests {
     #[tokio::test]
     async fn a_lost_session_is_replaced_once() {
         let sessions = Sessions::default();
-        let (one, two) = (
-            number(&sessions, 7).await.unwrap(),
-            number(&sessions, 7).await.unwrap(),
-        );
+        let (one, two) = (number(&sessions, 7).await.unwrap(), number(&sessions, 7).await.unwrap());
         sessions.gone(one, later()).await;
         assert_eq!(text(&number(&sessions, 9).await.unwrap()), "9:1:0");
         sessions.gone(two, later()).await;
         let next = number(&sessions, 10).await.unwrap();
-        assert!(
-            text(&next).starts_with("9:"),
-            "the session of another number is still open"
-        );
+        assert!(text(&next).starts_with("9:"), "the session of another number is still open");
     }
 }

@@ -105,10 +105,7 @@ mod tests {
 
     #[test]
     fn a_scheme_or_a_ca_decides_whether_tls_is_used() {
-        let with_ca = Tls {
-            authorities: Some(b"-----BEGIN CERTIFICATE-----".to_vec()),
-            ..Tls::default()
-        };
+        let with_ca = Tls { authorities: Some(b"-----BEGIN CERTIFICATE-----".to_vec()), ..Tls::default() };
         let used = |tls: &Tls, addresses: &str| {
             let addresses: Vec<_> = addresses.split(',').map(str::to_owned).collect();
             tls.config_for(&addresses).map(|config| config.is_some()).ok()
@@ -122,10 +119,7 @@ mod tests {
             assert_eq!(used(&Tls::default(), addresses), without, "{addresses}");
             assert_eq!(used(&with_ca, addresses), with, "{addresses} with a CA");
         }
-        let no_certificate = Tls {
-            authorities: Some(b"key".to_vec()),
-            ..Tls::default()
-        };
+        let no_certificate = Tls { authorities: Some(b"key".to_vec()), ..Tls::default() };
         assert_eq!(used(&no_certificate, "a:1"), None);
     }
 }

@@ -32,10 +32,7 @@ impl Kv {
     /// # }
     /// ```
     pub fn txn(&self) -> Txn {
-        Txn {
-            kv: self.clone(),
-            request: v1::TxnRequest::default(),
-        }
+        Txn { kv: self.clone(), request: v1::TxnRequest::default() }
     }
 }
 
@@ -127,11 +124,7 @@ impl Compare {
 
     /// Creates a condition on a range of keys, with any relation and operand.
     pub fn range(range: KeyRange, relation: v1::Relation, operand: Operand) -> Self {
-        Self(v1::Compare {
-            range: Some(range.into()),
-            relation: relation.into(),
-            operand: Some(operand),
-        })
+        Self(v1::Compare { range: Some(range.into()), relation: relation.into(), operand: Some(operand) })
     }
 }
 
@@ -143,19 +136,12 @@ pub struct Op(v1::TxnOp);
 impl Op {
     /// Reads all keys of a range.
     pub fn get(range: KeyRange) -> Self {
-        Self::of(WireOp::Read(v1::TxnRead {
-            range: Some(range.into()),
-            ..v1::TxnRead::default()
-        }))
+        Self::of(WireOp::Read(v1::TxnRead { range: Some(range.into()), ..v1::TxnRead::default() }))
     }
 
     /// Stores a value.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self::put_with(v1::PutRequest {
-            key: key.into(),
-            value: value.into(),
-            ..v1::PutRequest::default()
-        })
+        Self::put_with(v1::PutRequest { key: key.into(), value: value.into(), ..v1::PutRequest::default() })
     }
 
     /// Stores a value that is deleted when the lease ends.
@@ -185,10 +171,7 @@ impl Op {
 
     /// Deletes keys.
     pub fn delete(range: KeyRange) -> Self {
-        Self::of(WireOp::Delete(v1::DeleteRequest {
-            range: Some(range.into()),
-            guard: None,
-        }))
+        Self::of(WireOp::Delete(v1::DeleteRequest { range: Some(range.into()), guard: None }))
     }
 
     /// Deletes a key if a condition holds. If it fails, the whole transaction is rolled back.
@@ -203,11 +186,7 @@ impl Op {
     /// rolled back. It is the same lock that Consul clients take with `?acquire`. [`crate::Client::lock`] is
     /// a lock with a queue of waiting clients.
     pub fn lock(key: impl Into<Bytes>, lease: LeaseId) -> Self {
-        Self::of(WireOp::Lock(v1::LockKey {
-            key: key.into(),
-            lease: lease.into(),
-            ..v1::LockKey::default()
-        }))
+        Self::of(WireOp::Lock(v1::LockKey { key: key.into(), lease: lease.into(), ..v1::LockKey::default() }))
     }
 
     /// Unlocks a key. If the lease doesn't hold the lock, the whole transaction is rolled back.

@@ -72,11 +72,7 @@ impl Watch {
         let progress_interval_ms = 10_000;
         WatchRequest {
             caller: self.0.clone(),
-            request: v1::WatchRequest {
-                topics,
-                progress_interval_ms,
-                ..v1::WatchRequest::default()
-            },
+            request: v1::WatchRequest { topics, progress_interval_ms, ..v1::WatchRequest::default() },
         }
     }
 }
@@ -239,10 +235,8 @@ impl WatchStream {
         server: &Arc<str>,
         until: Instant,
     ) -> Result<(), Failure> {
-        let mut request = Request::new(v1::WatchRequest {
-            from_index: self.position,
-            ..self.request.clone()
-        });
+        let mut request =
+            Request::new(v1::WatchRequest { from_index: self.position, ..self.request.clone() });
         self.caller.pool.authorize(&mut request);
         let mut client =
             WatchClient::new(Channel::clone(&connection)).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -270,9 +264,7 @@ impl WatchStream {
 
     /// Removes events that were delivered before, and updates the position.
     fn take(&mut self, message: v1::WatchResponse) -> Option<Batch> {
-        let v1::WatchResponse {
-            mut events, index, ..
-        } = message;
+        let v1::WatchResponse { mut events, index, .. } = message;
         let repeated = self.skip.min(events.len());
         self.skip -= repeated;
         if repeated > 0 {

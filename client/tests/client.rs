@@ -15,10 +15,7 @@ use spine_client::{Batch, Client, Error, Guard, KeyRange, LeaseLost, Topic};
 /// Client with a short deadline.
 fn client(servers: &[&Server]) -> Client {
     let addresses: Vec<_> = servers.iter().map(|server| server.address.as_str()).collect();
-    Client::builder(&addresses.join(","))
-        .deadline(Duration::from_secs(2))
-        .build()
-        .unwrap()
+    Client::builder(&addresses.join(",")).deadline(Duration::from_secs(2)).build().unwrap()
 }
 
 #[tokio::test]
@@ -52,11 +49,7 @@ async fn a_read_without_a_response_is_retried_at_another_server() {
         let bad = Server::start([act; 9]).await;
         let fine = Server::start([Act::Answer; 9]).await;
         let client = client(&[&bad, &fine]);
-        assert_eq!(
-            client.kv.count(KeyRange::Prefix("".into())).await.unwrap(),
-            7,
-            "{act:?}"
-        );
+        assert_eq!(client.kv.count(KeyRange::Prefix("".into())).await.unwrap(), 7, "{act:?}");
     }
 }
 
@@ -64,13 +57,8 @@ async fn a_read_without_a_response_is_retried_at_another_server() {
 async fn a_rejection_is_final_and_contains_a_remedy() {
     let server = Server::start([Act::Refuse("too_large")]).await;
     let error = client(&[&server]).kv.put("k", "v").await.unwrap_err();
-    let Error::Refused(refusal) = &error else {
-        panic!("{error:?}")
-    };
-    assert_eq!(
-        (refusal.code.as_str(), refusal.remedy.as_str()),
-        ("too_large", "the remedy")
-    );
+    let Error::Refused(refusal) = &error else { panic!("{error:?}") };
+    assert_eq!((refusal.code.as_str(), refusal.remedy.as_str()), ("too_large", "the remedy"));
     assert!(!refusal.not_found && error.is_not_applied());
     assert_eq!(server.calls(), 1);
 }
@@ -79,10 +67,7 @@ async fn a_rejection_is_final_and_contains_a_remedy() {
 async fn without_a_leader_a_call_fails_at_its_deadline_with_that_reason() {
     let server = Server::start([Act::Refuse("no_leader"); 99]).await;
     let deadline = Duration::from_millis(300);
-    let client = Client::builder(&server.address)
-        .deadline(deadline)
-        .build()
-        .unwrap();
+    let client = Client::builder(&server.address).deadline(deadline).build().unwrap();
     assert_eq!(client.kv.put("k", "v").await.unwrap_err(), Error::NoLeader);
     assert!(server.calls() > 1);
 }
@@ -119,25 +104,16 @@ async fn with_prefer_leader_writes_are_sent_to_the_leader_until_it_fails() {
     for _ in 0..5 {
         client.kv.put("k", "v").await.unwrap();
     }
-    assert_eq!(
-        (follower.calls(), leader.calls()),
-        (to_follower + 5, to_leader + 6)
-    );
+    assert_eq!((follower.calls(), leader.calls()), (to_follower + 5, to_leader + 6));
 }
 
 #[tokio::test]
 async fn without_wait_for_server_an_unreachable_server_fails_the_call_immediately() {
     let server = Server::start([]).await;
-    let client = Client::builder(&server.address)
-        .wait_for_server(false)
-        .build()
-        .unwrap();
+    let client = Client::builder(&server.address).wait_for_server(false).build().unwrap();
     server.stop().await;
     let error = client.kv.put("k", "v").await.unwrap_err();
-    assert!(
-        matches!(&error, Error::Unreachable(why) if why.as_str().contains("refused")),
-        "{error:?}"
-    );
+    assert!(matches!(&error, Error::Unreachable(why) if why.as_str().contains("refused")), "{error:?}");
     assert!(Client::connect("no/where").is_err());
 }
 
@@ -169,10 +145,7 @@ async fn a_numbered_write_waits_for_its_session_within_its_deadline() {
     };
     for put in ended {
         let error = put.unwrap_err();
-        assert!(
-            matches!(error, Error::Unreachable(_)) && error.is_not_applied(),
-            "{error:?}"
-        );
+        assert!(matches!(error, Error::Unreachable(_)) && error.is_not_applied(), "{error:?}");
     }
 }
 
@@ -194,10 +167,7 @@ async fn a_rejection_by_another_server_does_not_resolve_an_unknown_outcome() {
         // A rejection that the cluster remembers under the number is the outcome of both attempts.
         first.go_on_with([Act::Drop, Act::Refuse("unknown_lease")]);
         let error = client.kv.put("k", "v").await.unwrap_err();
-        assert!(
-            matches!(&error, Error::Refused(refusal) if refusal.code == "unknown_lease"),
-            "{error:?}"
-        );
+        assert!(matches!(&error, Error::Refused(refusal) if refusal.code == "unknown_lease"), "{error:?}");
     }
 }
 
@@ -224,10 +194,7 @@ async fn a_watch_starts_at_another_server_if_one_hangs() {
         assert_eq!(watch.start().await.unwrap().next().await.unwrap().index, 3);
     }
     let watched = first.watched();
-    assert_eq!(
-        watched[0].0, watched[1].0,
-        "the next one does not begin at the hung one"
-    );
+    assert_eq!(watched[0].0, watched[1].0, "the next one does not begin at the hung one");
 }
 
 #[tokio::test]
@@ -297,20 +264,11 @@ async fn an_error_names_its_cause() {
 #[tokio::test]
 async fn a_watch_continues_at_another_server_without_gap_or_repetition() {
     // Request 4 has three events. The first stream breaks after two of them, and the second one repeats all three.
-    let acts = [
-        Act::Tell(&[(3, &[3]), (3, &[4, 4])]),
-        Act::Tell(&[(3, &[4]), (5, &[4, 4, 5])]),
-    ];
+    let acts = [Act::Tell(&[(3, &[3]), (3, &[4, 4])]), Act::Tell(&[(3, &[4]), (5, &[4, 4, 5])])];
     let first = Server::start(acts).await;
     let second = first.twin().await;
     let client = client(&[&first, &second]);
-    let mut watch = client
-        .watch
-        .topics([Topic::Everything])
-        .after(2)
-        .start()
-        .await
-        .unwrap();
+    let mut watch = client.watch.topics([Topic::Everything]).after(2).start().await.unwrap();
     let mut told = Vec::new();
     while watch.index() < 5 {
         let Batch { events, .. } = watch.next().await.unwrap();
@@ -318,10 +276,7 @@ async fn a_watch_continues_at_another_server_without_gap_or_repetition() {
     }
     assert_eq!(told, [3, 4, 4, 4, 5]);
     let asked = first.watched();
-    assert_eq!(
-        asked.iter().map(|(_, from)| *from).collect::<Vec<_>>(),
-        [Some(2), Some(3)]
-    );
+    assert_eq!(asked.iter().map(|(_, from)| *from).collect::<Vec<_>>(), [Some(2), Some(3)]);
     assert_ne!(asked[0].0, asked[1].0, "the second stream is at the other server");
     // The first request has no cluster id yet. The second one names the cluster that the index belongs to.
     assert_eq!(first.clusters(), ["", scripted::CLUSTER]);
@@ -330,23 +285,12 @@ async fn a_watch_continues_at_another_server_without_gap_or_repetition() {
 #[tokio::test]
 async fn a_watch_ends_if_its_changes_were_discarded() {
     let server = Server::start([Act::Refuse("compacted")]).await;
-    let begun = client(&[&server])
-        .watch
-        .topics([Topic::prefix("a/")])
-        .after(7)
-        .start()
-        .await;
+    let begun = client(&[&server]).watch.topics([Topic::prefix("a/")]).after(7).start().await;
     assert_eq!(begun.unwrap_err(), Error::Compacted { oldest: 42 });
 
     // The same applies to a stream that continues: the changes that it needs were discarded.
     let server = Server::start([Act::Tell(&[(3, &[3])]), Act::Refuse("compacted")]).await;
-    let mut watch = client(&[&server])
-        .watch
-        .topics([Topic::prefix("a/")])
-        .after(2)
-        .start()
-        .await
-        .unwrap();
+    let mut watch = client(&[&server]).watch.topics([Topic::prefix("a/")]).after(2).start().await.unwrap();
     assert_eq!(watch.next().await.unwrap().index, 3);
     assert_eq!(watch.next().await.unwrap_err(), Error::Compacted { oldest: 42 });
 }
@@ -390,9 +334,7 @@ async fn with_follow_members_a_client_uses_learned_servers() {
     let third = Server::start([Act::Answer; 9]).await;
     first.name_members(&[&first, &second]);
     second.name_members(&[&third]);
-    let builder = Client::builder(&first.address)
-        .deadline(Duration::from_secs(20))
-        .follow_members(true);
+    let builder = Client::builder(&first.address).deadline(Duration::from_secs(20)).follow_members(true);
     let client = builder.build().unwrap();
     client.kv.put("k", "v").await.unwrap();
     until_servers(&client, &[&first.address, &second.address]).await;

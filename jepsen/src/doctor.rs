@@ -4,22 +4,24 @@
 //! A fault can't be injected if its mechanism doesn't work. A run with such a fault ends with an error or without
 //! evidence of the fault, and so can't pass.
 
-use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::net::{SocketAddr, UdpSocket};
-use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    fmt,
+    fs::{self, File},
+    io::{self, Write as _},
+    net::{SocketAddr, UdpSocket},
+    path::Path,
+    process::Command,
+    time::{Duration, Instant, SystemTime},
+};
 
 use rustix::process::{Pid, Signal, kill_process};
-use spine_testbed::ext4::Ext4;
-use spine_testbed::namespace;
-use spine_testbed::wait::until_true;
+use spine_testbed::{ext4::Ext4, namespace, wait::until_true};
 
-use crate::db::{self, fake_clock::FakeClock};
-use crate::net::{Host, Link, Network, Node, Partition};
-use crate::schedule::FaultKind;
+use crate::{
+    db::{self, fake_clock::FakeClock},
+    net::{Host, Link, Network, Node, Partition},
+    schedule::FaultKind,
+};
 
 /// Test result of one mechanism.
 #[derive(Debug)]
@@ -52,12 +54,7 @@ impl MechanismTests {
 impl fmt::Display for MechanismTests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:10} {:46} {:6} seen", "fault", "mechanism", "works")?;
-        for MechanismTest {
-            makes,
-            mechanism,
-            outcome,
-        } in &self.0
-        {
+        for MechanismTest { makes, mechanism, outcome } in &self.0 {
             let (works, seen) = match outcome {
                 Ok(seen) => ("yes", seen.clone()),
                 Err(error) => ("NO", error.to_string()),
@@ -80,35 +77,19 @@ pub fn examine(scratch: &Path) -> MechanismTests {
     MechanismTests(vec![
         tried(FaultKind::Kill, "SIGKILL to a child process", &kill),
         tried(FaultKind::Pause, "SIGSTOP, SIGCONT", &pause),
-        tried(
-            FaultKind::Partition,
-            "packets through TUN devices of namespaces",
-            &switch,
-        ),
+        tried(FaultKind::Partition, "packets through TUN devices of namespaces", &switch),
         tried(FaultKind::Route, "packets to and from the clients", &switch),
-        tried(
-            FaultKind::PowerCut,
-            "EXT4_IOC_SHUTDOWN on a loop-mounted file",
-            &|| power_cut(scratch),
-        ),
-        tried(FaultKind::Clock, "libfaketime through LD_PRELOAD", &|| {
-            clock(scratch)
-        }),
+        tried(FaultKind::PowerCut, "EXT4_IOC_SHUTDOWN on a loop-mounted file", &|| power_cut(scratch)),
+        tried(FaultKind::Clock, "libfaketime through LD_PRELOAD", &|| clock(scratch)),
         tried(FaultKind::Restart, "SIGTERM to a child process", &restart),
-        tried(
-            FaultKind::Membership,
-            "commands of the binary under test, wiped directories",
-            &|| membership(scratch),
-        ),
+        tried(FaultKind::Membership, "commands of the binary under test, wiped directories", &|| {
+            membership(scratch)
+        }),
     ])
 }
 
 fn require(holds: bool, otherwise: &str) -> io::Result<()> {
-    if holds {
-        Ok(())
-    } else {
-        Err(io::Error::other(otherwise))
-    }
+    if holds { Ok(()) } else { Err(io::Error::other(otherwise)) }
 }
 
 fn restart() -> io::Result<String> {
@@ -130,10 +111,7 @@ fn membership(scratch: &Path) -> io::Result<String> {
     fs::remove_dir_all(&directory)?;
     let help = Command::new(db::binary()?).args(["serve", "--help"]).output()?;
     let knows = String::from_utf8_lossy(&help.stdout).contains("--join");
-    require(
-        knows,
-        "the binary under test has no option --join: build the current one",
-    )?;
+    require(knows, "the binary under test has no option --join: build the current one")?;
     Ok("a directory was removed, and the binary has the option --join".to_owned())
 }
 
@@ -157,10 +135,7 @@ fn pause() -> io::Result<String> {
     let went_on = state('S');
     child.kill()?;
     child.wait()?;
-    require(
-        stood_still && went_on,
-        "the process did not stop on SIGSTOP, or did not continue on SIGCONT",
-    )?;
+    require(stood_still && went_on, "the process did not stop on SIGSTOP, or did not continue on SIGCONT")?;
     Ok("stopped, then continued".to_owned())
 }
 
@@ -188,10 +163,7 @@ fn switch() -> io::Result<String> {
             Err(error) => Err(error),
         }
     };
-    require(
-        passes(&one, &two)? && passes(&two, &one)?,
-        "nodes don't reach each other",
-    )?;
+    require(passes(&one, &two)? && passes(&two, &one)?, "nodes don't reach each other")?;
     require(passes(&clients, &one)?, "clients don't reach a node")?;
 
     let mute = Partition::Mute(nodes[0]).directions(&nodes);
@@ -204,13 +176,8 @@ fn switch() -> io::Result<String> {
 
     network.matrix().heal();
     require(passes(&one, &two)?, "a healed direction stays cut")?;
-    let slow = Link {
-        delay: DELAY,
-        ..Link::default()
-    };
-    network
-        .matrix()
-        .set_links([(Host::Node(nodes[0]), Host::Node(nodes[1]))], slow);
+    let slow = Link { delay: DELAY, ..Link::default() };
+    network.matrix().set_links([(Host::Node(nodes[0]), Host::Node(nodes[1]))], slow);
     let start = Instant::now();
     require(passes(&one, &two)?, "a slow direction loses packets")?;
     let took = start.elapsed();
@@ -265,10 +232,7 @@ fn clock(scratch: &Path) -> io::Result<String> {
     let output = child.wait_with_output()?;
     let said = String::from_utf8_lossy(&output.stdout);
     let times: Vec<u64> = said.lines().filter_map(|line| line.parse().ok()).collect();
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_err(io::Error::other)?
-        .as_secs();
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_err(io::Error::other)?.as_secs();
     let &[_, set, ..] = times.as_slice() else {
         return Err(io::Error::other("date fails under libfaketime"));
     };

@@ -28,10 +28,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 pub(crate) fn create_files(directory: &Path, binary: &Path) -> io::Result<()> {
     let keys = directory.join("governance");
     let mut command = Command::new(binary);
-    let output = command
-        .args(["governance", "init", "--out"])
-        .arg(&keys)
-        .output()?;
+    let output = command.args(["governance", "init", "--out"]).arg(&keys).output()?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("spine governance init: {said}")));
@@ -70,7 +67,5 @@ pub(crate) fn allow_anonymous(server: SocketAddr) -> io::Result<()> {
         return Ok(());
     }
     let (status, text) = (response.status, response.text());
-    Err(io::Error::other(format!(
-        "the anonymous token can't be changed: {status} {text}"
-    )))
+    Err(io::Error::other(format!("the anonymous token can't be changed: {status} {text}")))
 }

@@ -1,9 +1,11 @@
 //! HTTP client for the requests of the harness itself. Each request blocks its thread and uses a new connection,
 //! without any cache. So a response is never older than the call.
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::{
+    io::{self, Read, Write},
+    net::{SocketAddr, TcpStream},
+    time::Duration,
+};
 
 /// HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,15 +43,12 @@ impl Response {
         let headers = lines.filter_map(|line| line.split_once(": "));
         let response = Self {
             status,
-            headers: headers
-                .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
-                .collect(),
+            headers: headers.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned())).collect(),
             body: bytes[end + 4..].to_vec(),
         };
         // If a server dies during its response, there is no response.
-        let is_whole = response
-            .header("content-length")
-            .is_none_or(|length| length.parse() == Ok(response.body.len()));
+        let is_whole =
+            response.header("content-length").is_none_or(|length| length.parse() == Ok(response.body.len()));
         is_whole.then_some(response)
     }
 }

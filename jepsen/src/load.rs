@@ -46,10 +46,7 @@ impl LoadSampler {
             let mut before = CpuTicks::read();
             while ended.recv_timeout(SAMPLE_EVERY) == Err(RecvTimeoutError::Timeout) {
                 let (now, runnable) = (CpuTicks::read(), runnable());
-                let sample = Sample {
-                    runnable,
-                    steal: now.steal_since(&before),
-                };
+                let sample = Sample { runnable, steal: now.steal_since(&before) };
                 before = now;
                 writeln!(file, "{}", serde_json::to_string(&sample)?)?;
                 samples.push(sample);
@@ -92,24 +89,14 @@ impl CpuTicks {
     fn read() -> Self {
         let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
         let first = stat.lines().next().unwrap_or_default();
-        let ticks: Vec<f64> = first
-            .split_whitespace()
-            .skip(1)
-            .filter_map(|ticks| ticks.parse().ok())
-            .collect();
-        Self {
-            steal: ticks.get(7).copied().unwrap_or_default(),
-            all: ticks.iter().take(8).sum(),
-        }
+        let ticks: Vec<f64> =
+            first.split_whitespace().skip(1).filter_map(|ticks| ticks.parse().ok()).collect();
+        Self { steal: ticks.get(7).copied().unwrap_or_default(), all: ticks.iter().take(8).sum() }
     }
 
     fn steal_since(&self, before: &Self) -> f64 {
         let all = self.all - before.all;
-        if all > 0.0 {
-            (self.steal - before.steal) / all
-        } else {
-            0.0
-        }
+        if all > 0.0 { (self.steal - before.steal) / all } else { 0.0 }
     }
 }
 

@@ -1,10 +1,6 @@
 //! Command line of the harness, `spine-jepsen`.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a program for people at a terminal"
-)]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for people at a terminal")]
 
 use std::{
     error::Error,
@@ -139,11 +135,7 @@ fn conclude(rows: Result<Vec<report::ReportRow>, Box<dyn Error>>) -> ExitCode {
     match rows {
         Ok(rows) => {
             print!("{}", report::table(&rows));
-            if report::all_ok(&rows) {
-                ExitCode::SUCCESS
-            } else {
-                ExitCode::FAILURE
-            }
+            if report::all_ok(&rows) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!("spine-jepsen: {error}");
@@ -158,7 +150,7 @@ impl Run {
         if self.options.dialect.contains(&Dialect::Etcd) && self.attach.iter().any(|node| node.etcd.is_none())
         {
             return Err(
-                "--attach lacks an address of etcd's API: add it, or use --dialect native,consul".into(),
+                "--attach lacks an address of etcd's API: add it, or use --dialect native,consul".into()
             );
         }
         let attached = attached(self.attach);
@@ -169,25 +161,12 @@ impl Run {
             namespace::enter()?;
         }
         // With the faults in their names, different runs may begin in the same second.
-        let name = format!(
-            "{}-{}-seed-{}",
-            unix_seconds(),
-            self.fault.join("-"),
-            self.options.seed
-        );
-        let directory = self
-            .directory
-            .unwrap_or_else(|| Path::new("jepsen-results").join(name));
+        let name = format!("{}-{}-seed-{}", unix_seconds(), self.fault.join("-"), self.options.seed);
+        let directory = self.directory.unwrap_or_else(|| Path::new("jepsen-results").join(name));
         if directory.exists() {
-            return Err(format!(
-                "{} exists already: choose another --directory",
-                directory.display()
-            )
-            .into());
+            return Err(format!("{} exists already: choose another --directory", directory.display()).into());
         }
-        let nodes = attached
-            .as_ref()
-            .and_then(|cluster| u8::try_from(cluster.nodes.len()).ok());
+        let nodes = attached.as_ref().and_then(|cluster| u8::try_from(cluster.nodes.len()).ok());
         let plan = RunPlan {
             workloads: self.workload.into_iter().collect(),
             dialects: self.options.dialect,
@@ -205,10 +184,7 @@ impl Run {
             attached,
             without_flushes: self.without_flushes,
         };
-        print!(
-            "{}",
-            Schedule::draw(plan.seed, &plan.faults, plan.nodes, plan.time)
-        );
+        print!("{}", Schedule::draw(plan.seed, &plan.faults, plan.nodes, plan.time));
         println!("writing to {}", plan.directory.display());
         Ok(run::run(&plan)?)
     }
@@ -218,19 +194,13 @@ impl Matrix {
     fn run(self) -> Result<Vec<report::ReportRow>, Box<dyn Error>> {
         let faults: Vec<String> = kinds(&self.fault)?.iter().map(ToString::to_string).collect();
         let workloads: Vec<String> = self.workload.iter().map(ToString::to_string).collect();
-        let workloads = if self.together {
-            vec![workloads.join(",")]
-        } else {
-            workloads
-        };
+        let workloads = if self.together { vec![workloads.join(",")] } else { workloads };
         let dialects = Dialect::list(&self.options.dialect);
         let mut rows = Vec::new();
         for fault in &faults {
             for workload in &workloads {
                 let matrix_run = MatrixRun {
-                    directory: self
-                        .resume
-                        .join(format!("{fault}-{workload}-{dialects}").replace(',', "+")),
+                    directory: self.resume.join(format!("{fault}-{workload}-{dialects}").replace(',', "+")),
                     arguments: vec![
                         format!("--workload={workload}"),
                         format!("--fault={fault}"),
@@ -282,11 +252,7 @@ fn unix_seconds() -> u64 {
 fn self_test(seed: u64) -> ExitCode {
     let trials = self_test::run(seed);
     print!("{}", self_test::table(&trials));
-    if trials.iter().all(self_test::Trial::passed) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if trials.iter().all(self_test::Trial::passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Prints which faults work on this machine. Returns failure unless all do.
@@ -297,9 +263,5 @@ fn examine() -> ExitCode {
     }
     let findings = doctor::examine(&std::env::temp_dir());
     print!("{findings}");
-    if findings.against(&FaultKind::ALL).is_empty() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if findings.against(&FaultKind::ALL).is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -36,16 +36,11 @@ impl MatrixRun {
             fs::rename(&self.directory, self.free_name())?;
         }
         let mut run = Command::new(env::current_exe()?);
-        run.arg("run")
-            .args(&self.arguments)
-            .arg("--directory")
-            .arg(&self.directory);
+        run.arg("run").args(&self.arguments).arg("--directory").arg(&self.directory);
         let status = run.status()?;
         self.stored_results(binary)?.ok_or_else(|| {
             let directory = self.directory.display();
-            Error::Io(io::Error::other(format!(
-                "the run of {directory} ended with {status}"
-            )))
+            Error::Io(io::Error::other(format!("the run of {directory} ended with {status}")))
         })
     }
 
@@ -67,9 +62,6 @@ impl MatrixRun {
             name.push(format!(".{number}"));
             PathBuf::from(name)
         };
-        (1..u32::MAX)
-            .map(name)
-            .find(|name| !name.exists())
-            .unwrap_or_else(|| name(0))
+        (1..u32::MAX).map(name).find(|name| !name.exists()).unwrap_or_else(|| name(0))
     }
 }

@@ -136,11 +136,7 @@ fn row(
     };
     ReportRow {
         workload,
-        fault: if conditions.faults.is_empty() {
-            "none".to_owned()
-        } else {
-            conditions.faults.join("+")
-        },
+        fault: if conditions.faults.is_empty() { "none".to_owned() } else { conditions.faults.join("+") },
         seed: conditions.seed,
         operations: operations.len(),
         ok,
@@ -169,10 +165,7 @@ fn verdict(
         let rules: BTreeSet<_> = findings.violations.iter().map(|one| one.rule).collect();
         let rules: Vec<_> = rules.into_iter().collect();
         let first: String = first.to_string().chars().take(160).collect();
-        return (
-            Verdict::Fail,
-            format!("{} ({}): {first}", rules.join(", "), findings.count),
-        );
+        return (Verdict::Fail, format!("{} ({}): {first}", rules.join(", "), findings.count));
     }
     if let Some(first) = findings.undecided.first() {
         return (Verdict::Undecided, first.clone());
@@ -203,9 +196,7 @@ fn p99(operations: &[Operation]) -> Duration {
     });
     let mut took: Vec<_> = answered.map(|one| one.end.since(one.start)).collect();
     took.sort_unstable();
-    took.get(took.len().saturating_sub(1) * 99 / 100)
-        .copied()
-        .unwrap_or_default()
+    took.get(took.len().saturating_sub(1) * 99 / 100).copied().unwrap_or_default()
 }
 
 fn gap(changes: &[Micros]) -> Duration {
@@ -290,10 +281,7 @@ pub fn page(
                 seconds(fault.until),
                 fault.fault,
                 fault.detail,
-                fault
-                    .evidence
-                    .as_deref()
-                    .unwrap_or("**none: no effect was seen**")
+                fault.evidence.as_deref().unwrap_or("**none: no effect was seen**")
             );
         }
     }
@@ -301,11 +289,7 @@ pub fn page(
         if findings.is_clean() {
             continue;
         }
-        let _ = writeln!(
-            page,
-            "\n## {workload}: {} violations, the first of each rule\n",
-            findings.count
-        );
+        let _ = writeln!(page, "\n## {workload}: {} violations, the first of each rule\n", findings.count);
         for Violation { rule, detail } in &findings.violations {
             let _ = writeln!(page, "- **{rule}**: {detail}");
         }
@@ -339,11 +323,7 @@ mod tests {
 
     #[test]
     fn only_what_proves_something_is_ok() {
-        let conditions = RunConditions {
-            faults: vec!["kill".to_owned()],
-            seed: 1,
-            noise: None,
-        };
+        let conditions = RunConditions { faults: vec!["kill".to_owned()], seed: 1, noise: None };
         let judge =
             |proves, faults: &[Fault], findings: &Findings| verdict(&conditions, proves, faults, findings).0;
         let (bit, missed) = (fault("kill", Some("signal 9")), fault("kill", None));
@@ -355,10 +335,7 @@ mod tests {
         assert_eq!(judge(false, std::slice::from_ref(&bit), &clean), Verdict::Void);
         let mut found = Findings::default();
         found.undecided("too long");
-        assert_eq!(
-            judge(true, std::slice::from_ref(&bit), &found),
-            Verdict::Undecided
-        );
+        assert_eq!(judge(true, std::slice::from_ref(&bit), &found), Verdict::Undecided);
         found.violation("lost", "7");
         assert_eq!(judge(false, &[], &found), Verdict::Fail);
     }

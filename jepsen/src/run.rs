@@ -226,21 +226,13 @@ fn run_workloads(
     let sidecars = sidecars.transpose()?;
     let clock = Clock::start();
     let recorder = Recorder::create(&plan.directory.join("history.jsonl"), clock)?;
-    let (context, stop) = Context::new(
-        recorder.clone(),
-        endpoints,
-        &plan.dialects,
-        plan.rate,
-        plan.seed,
-        &plan.directory,
-    );
+    let (context, stop) =
+        Context::new(recorder.clone(), endpoints, &plan.dialects, plan.rate, plan.seed, &plan.directory);
     let context = context.with_sidecars(sidecars);
     let workloads = plan.workloads.iter().copied().chain([Workload::Cluster]);
     let running: Vec<RunningWorkload> = {
         let _inside = runtime.enter();
-        workloads
-            .map(|workload| workload::start(workload, &context))
-            .collect()
+        workloads.map(|workload| workload::start(workload, &context)).collect()
     };
     let mut faults = FaultsFile::create(&plan.directory)?;
     let mut incidents = Vec::new();
@@ -282,11 +274,7 @@ fn check_records(directory: &Path, mut record: RunRecord) -> Result<Vec<ReportRo
     let faults = read_faults(&directory.join("faults.jsonl"))?;
     let context = CheckContext {
         faults: &faults,
-        time_factor: if record.asked.noise.is_some() {
-            OVERLOAD_FACTOR
-        } else {
-            1
-        },
+        time_factor: if record.asked.noise.is_some() { OVERLOAD_FACTOR } else { 1 },
     };
     let mut findings = checker::check(&histories, context);
     let cluster = findings.entry(Workload::Cluster).or_default();
@@ -315,10 +303,8 @@ fn notes(record: &RunRecord) -> Vec<String> {
 
 fn write_record(directory: &Path, record: &RunRecord) -> Result<(), Error> {
     let path = directory.join("run.json");
-    let json = serde_json::to_vec_pretty(record).map_err(|error| Error::Json {
-        path: path.clone(),
-        error,
-    })?;
+    let json =
+        serde_json::to_vec_pretty(record).map_err(|error| Error::Json { path: path.clone(), error })?;
     Ok(fs::write(path, json)?)
 }
 
@@ -350,10 +336,7 @@ fn read_faults(path: &Path) -> Result<Vec<Fault>, Error> {
     let mut faults = Vec::new();
     for line in BufReader::new(File::open(path)?).lines() {
         let fault = serde_json::from_str(&line?);
-        faults.push(fault.map_err(|error| Error::Json {
-            path: path.to_owned(),
-            error,
-        })?);
+        faults.push(fault.map_err(|error| Error::Json { path: path.to_owned(), error })?);
     }
     Ok(faults)
 }

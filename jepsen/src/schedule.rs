@@ -3,14 +3,13 @@
 //! A [`Schedule`] can't name the leader, which is known only when the time comes. So a step says "the leader", and
 //! [`crate::nemesis`] finds out which server that is.
 
-use std::collections::BTreeSet;
-use std::fmt;
-use std::str::FromStr;
-use std::time::Duration;
+use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
-use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{RngExt, SeedableRng};
+use rand::{
+    RngExt, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
 
 use crate::net::Node;
 
@@ -278,10 +277,8 @@ impl Schedule {
     /// Draws a schedule with faults of these kinds for a run of this length. The seed alone decides it. The first fault
     /// comes after the clients have started, and the last one ends before the run does.
     pub fn draw(seed: u64, kinds: &[FaultKind], nodes: u8, time: Duration) -> Self {
-        let mut draw = ScheduleGenerator {
-            rng: StdRng::seed_from_u64(seed),
-            nodes: Node::first(nodes).collect(),
-        };
+        let mut draw =
+            ScheduleGenerator { rng: StdRng::seed_from_u64(seed), nodes: Node::first(nodes).collect() };
         let mut steps = Vec::new();
         let mut at = WARM_UP;
         // Each kind comes once before any of them comes again.
@@ -428,8 +425,7 @@ impl ScheduleGenerator {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-    use std::time::Duration;
+    use std::{collections::BTreeSet, time::Duration};
 
     use super::{COOL_DOWN, FaultKind, Schedule, Target, WARM_UP};
     use crate::net::Node;

@@ -3,20 +3,18 @@
 //!
 //! The test needs root and its own namespaces. So it has its own `main`, and `cargo x faults` starts it.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test that is its own runner"
-)]
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test that is its own runner")]
 
 use std::time::Duration;
 
-use spine_jepsen::clock::Clock;
-use spine_jepsen::db::{self, Cluster, ClusterSpec};
-use spine_jepsen::fault::Fault;
-use spine_jepsen::nemesis::{Nemesis, Stop};
-use spine_jepsen::net::Node;
-use spine_jepsen::schedule::{Action, MembershipChange, PartitionShape, Schedule, ScheduledFault, Target};
+use spine_jepsen::{
+    clock::Clock,
+    db::{self, Cluster, ClusterSpec},
+    fault::Fault,
+    nemesis::{Nemesis, Stop},
+    net::Node,
+    schedule::{Action, MembershipChange, PartitionShape, Schedule, ScheduledFault, Target},
+};
 use spine_testbed::namespace;
 
 /// The only server.
@@ -104,18 +102,12 @@ fn played(nodes: u8, actions: &[Action], without_flushes: bool) -> (Vec<Fault>, 
         lasts: Duration::from_secs(1),
         action: action.clone(),
     });
-    let schedule = Schedule {
-        steps: steps.collect(),
-        until: Duration::from_mins(10),
-    };
+    let schedule = Schedule { steps: steps.collect(), until: Duration::from_mins(10) };
     let mut faults = Vec::new();
     let mut nemesis = Nemesis::new(&mut cluster, Clock::start());
     nemesis
         .play(&schedule, &Stop::default(), |fault| {
-            println!(
-                "{} {}: {}: {:?}",
-                fault.from, fault.until, fault.detail, fault.evidence
-            );
+            println!("{} {}: {}: {:?}", fault.from, fault.until, fault.detail, fault.evidence);
             faults.push(fault.clone());
         })
         .unwrap();

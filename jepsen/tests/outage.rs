@@ -3,11 +3,7 @@
 //!
 //! The test needs root and its own namespaces. So it has its own `main`, and `cargo x faults` starts it.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test that is its own runner"
-)]
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test that is its own runner")]
 
 use std::{
     net::SocketAddr,
@@ -65,9 +61,7 @@ fn nobody_leaves_by_mistake() {
     let runtime = Runtime::new().unwrap();
     let mut fleet = register(&runtime, &endpoints);
     let all = SERVICES * SIZE;
-    let [first, second, _] = &endpoints.nodes[..] else {
-        panic!("three servers")
-    };
+    let [first, second, _] = &endpoints.nodes[..] else { panic!("three servers") };
     await_passing(first, "all are passing", |passing| passing == all);
 
     let cut = Partition::Unreachable(Node(2)).directions(&cluster.nodes());
@@ -81,9 +75,7 @@ fn nobody_leaves_by_mistake() {
     for instances in &mut fleet[..ALONE] {
         instances.truncate(SIZE - 1);
     }
-    let took = await_passing(second, "three that died are gone", |passing| {
-        passing == all - ALONE
-    });
+    let took = await_passing(second, "three that died are gone", |passing| passing == all - ALONE);
     println!("{ALONE} instances died: gone after {took:.1?}");
 
     for instances in &mut fleet {
@@ -91,11 +83,7 @@ fn nobody_leaves_by_mistake() {
     }
     let began = Instant::now();
     await_held(first);
-    println!(
-        "{} instances died at once: held after {:.1?}",
-        SERVICES * TOGETHER,
-        began.elapsed()
-    );
+    println!("{} instances died at once: held after {:.1?}", SERVICES * TOGETHER, began.elapsed());
     // Instances that failed alone may count as a part of the outage.
     stays(second, 2 * INTERVAL, |passing| passing >= all - ALONE);
 
@@ -103,10 +91,7 @@ fn nobody_leaves_by_mistake() {
         .args(["health", "release", "--addr", &first.grpc.to_string()])
         .output()
         .unwrap();
-    println!(
-        "spine health release: {}",
-        String::from_utf8_lossy(&release.stdout).trim()
-    );
+    println!("spine health release: {}", String::from_utf8_lossy(&release.stdout).trim());
     assert!(release.status.success(), "{release:?}");
     let left = SERVICES * (SIZE - TOGETHER) - ALONE;
     await_passing(second, "the dead are gone", |passing| passing == left);
@@ -125,9 +110,7 @@ impl Drop for Instance {
 /// Registers all instances, each at one of the servers. Returns them by service.
 fn register(runtime: &Runtime, endpoints: &Endpoints) -> Vec<Vec<Instance>> {
     let one = |service: usize, number: usize| {
-        let listener = runtime
-            .block_on(TcpListener::bind((endpoints.harness, 0)))
-            .unwrap();
+        let listener = runtime.block_on(TcpListener::bind((endpoints.harness, 0))).unwrap();
         let address = listener.local_addr().unwrap();
         let server = &endpoints.nodes[number % endpoints.nodes.len()];
         let check = json!({"TCP": address, "Interval": format!("{INTERVAL:?}"), "Timeout": "1s"});
@@ -171,10 +154,7 @@ fn await_passing(server: &Endpoint, what: &str, holds: impl Fn(usize) -> bool) -
         if holds(listed) {
             return began.elapsed();
         }
-        assert!(
-            began.elapsed() < TIMEOUT,
-            "not within {TIMEOUT:?}: {what}; {listed} are passing"
-        );
+        assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}; {listed} are passing");
         thread::sleep(POLL_INTERVAL);
     }
 }
@@ -184,11 +164,7 @@ fn stays(server: &Endpoint, time: Duration, holds: impl Fn(usize) -> bool) {
     let began = Instant::now();
     while began.elapsed() < time {
         let listed = passing(server);
-        assert!(
-            holds(listed),
-            "{listed} are passing after {:.1?}",
-            began.elapsed()
-        );
+        assert!(holds(listed), "{listed} are passing after {:.1?}", began.elapsed());
         thread::sleep(POLL_INTERVAL);
     }
 }

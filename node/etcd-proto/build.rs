@@ -24,9 +24,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = PathBuf::from(env::var("OUT_DIR")?).join("etcd.bin");
     std::fs::write(descriptors, definitions.encode_to_vec())?;
     // `spine-etcd` dispatches calls by itself.
-    tonic_prost_build::configure()
-        .bytes(".")
-        .build_server(false)
-        .compile_fds(definitions)?;
+    tonic_prost_build::configure().bytes(".").build_server(false).compile_fds(definitions)?;
     Ok(())
 }

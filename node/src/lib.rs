@@ -21,6 +21,8 @@
 #[cfg(not(feature = "server"))]
 mod unused_limits;
 
+pub use spine_api;
+pub use spine_core;
 #[doc(inline)]
 pub use spine_replica::{
     Node, NodeSettings, World,
@@ -39,7 +41,6 @@ pub use {
     spine_agent as agent, spine_cli as cli,
     spine_server::{backup, ca, config, control, core_dumps, machine, seal, server, telemetry},
 };
-pub use {spine_api, spine_core};
 
 #[doc(hidden)]
 pub mod limits {

@@ -1,10 +1,6 @@
 //! Binary `spine`: reads the command line, starts the runtime, and returns an exit code.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "the program's output for people"
-)]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "the program's output for people")]
 
 use std::{io, path::PathBuf, process::ExitCode};
 
@@ -118,13 +114,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         value.is_some_and(|value| value.to_string_lossy().trim().is_empty())
     };
     command
-        .mut_args(|argument| {
-            if is_empty(&argument) {
-                argument.env(Resettable::Reset)
-            } else {
-                argument
-            }
-        })
+        .mut_args(|argument| if is_empty(&argument) { argument.env(Resettable::Reset) } else { argument })
         .mut_subcommands(without_empty_variables)
 }
 
@@ -197,16 +187,8 @@ fn run_agent(options: spine_agent::Options) -> Exit {
 }
 
 fn print_agent(agent: &Agent) {
-    let state = if agent.is_registered {
-        "ready"
-    } else {
-        "waits for a server"
-    };
-    println!(
-        "spine {} · agent of {} · {state}",
-        env!("CARGO_PKG_VERSION"),
-        agent.name
-    );
+    let state = if agent.is_registered { "ready" } else { "waits for a server" };
+    println!("spine {} · agent of {} · {state}", env!("CARGO_PKG_VERSION"), agent.name);
     if let Some(http) = agent.http {
         println!("  Consul HTTP API  http://{http}/v1/");
     }
@@ -224,10 +206,7 @@ fn known_servers() -> Option<PathBuf> {
 }
 
 fn serve(mode: Mode, serving: ServerArgs) -> Exit {
-    let ServerArgs {
-        config: file,
-        options,
-    } = serving;
+    let ServerArgs { config: file, options } = serving;
     let resolve = || Config::resolve(mode, options.clone(), file.as_deref());
     let config = match resolve() {
         Ok(config) => config,
@@ -236,10 +215,7 @@ fn serve(mode: Mode, serving: ServerArgs) -> Exit {
     if let Err(error) = telemetry::init_logging(config.log_level, config.log_format) {
         return fail(Exit::Usage, &error);
     }
-    for warning in [config.warning(), config.protection_warning()]
-        .into_iter()
-        .flatten()
-    {
+    for warning in [config.warning(), config.protection_warning()].into_iter().flatten() {
         tracing::warn!("{warning}");
     }
     if !config.core_dumps
@@ -249,10 +225,7 @@ fn serve(mode: Mode, serving: ServerArgs) -> Exit {
     }
     raise_open_files();
     // Listeners, dialects and probes share this runtime. Raft has its own, so that it never waits for them.
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .thread_name("spine")
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("spine").enable_all().build();
     match runtime {
         Ok(runtime) => runtime.block_on(run(config, resolve)),
         Err(error) => fail(Exit::Error, &error),
@@ -314,11 +287,7 @@ async fn run(config: Config, resolve: impl Fn() -> Result<Config, ConfigError>) 
 
 /// Receives SIGTERM, SIGINT and SIGHUP.
 fn signals() -> io::Result<[Signal; 3]> {
-    Ok([
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::hangup())?,
-    ])
+    Ok([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?])
 }
 
 /// Applies the settings that can change while a server runs: its certificates, its definition files and the log level. Logs the
@@ -327,10 +296,7 @@ fn reload(server: &Server, config: Result<Config, ConfigError>) -> Result<(), St
     let reloaded = config.map_err(|error| error.to_string()).and_then(|config| {
         telemetry::set_level(config.log_level);
         let definitions = server.reload_definitions().map_err(|error| error.to_string());
-        server
-            .reload_certificate(&config)
-            .map_err(|error| error.to_string())
-            .and(definitions)
+        server.reload_certificate(&config).map_err(|error| error.to_string()).and(definitions)
     });
     match &reloaded {
         Ok(()) => tracing::info!(
@@ -368,11 +334,7 @@ fn print_summary(config: &Config, server: &Server) {
     if let Some(peer) = locations.peer {
         println!("  other servers    {peer}");
     }
-    let kept = if config.data_dir.is_some() {
-        "kept"
-    } else {
-        "temporary, removed at the end"
-    };
+    let kept = if config.data_dir.is_some() { "kept" } else { "temporary, removed at the end" };
     println!("  data             {} ({kept})", locations.data_dir.display());
     match config.default_service_ttl {
         Some(ttl) => println!(

@@ -9,13 +9,7 @@ pub mod version;
 
 /// The native API for clients, `spine.v1`.
 pub mod v1 {
-    #![allow(
-        clippy::all,
-        clippy::pedantic,
-        missing_docs,
-        unused_qualifications,
-        unreachable_pub
-    )]
+    #![allow(clippy::all, clippy::pedantic, missing_docs, unused_qualifications, unreachable_pub)]
     tonic::include_proto!("spine.v1");
 
     /// Encoded definitions, for gRPC reflection.
@@ -28,13 +22,7 @@ pub mod internal {
 
     /// Version 1 of these protocols.
     pub mod v1 {
-        #![allow(
-            clippy::all,
-            clippy::pedantic,
-            missing_docs,
-            unused_qualifications,
-            unreachable_pub
-        )]
+        #![allow(clippy::all, clippy::pedantic, missing_docs, unused_qualifications, unreachable_pub)]
         tonic::include_proto!("spine.internal.v1");
     }
 

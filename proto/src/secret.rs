@@ -15,16 +15,12 @@ impl fmt::Debug for PutSecretRequest {
 
 impl fmt::Debug for GetSecretResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GetSecretResponse")
-            .field("version", &self.version)
-            .finish_non_exhaustive()
+        f.debug_struct("GetSecretResponse").field("version", &self.version).finish_non_exhaustive()
     }
 }
 
 impl fmt::Debug for GetLeafResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GetLeafResponse")
-            .field("uri", &self.uri)
-            .finish_non_exhaustive()
+        f.debug_struct("GetLeafResponse").field("uri", &self.uri).finish_non_exhaustive()
     }
 }

@@ -79,11 +79,7 @@ impl Cluster {
             member.server.set_data_dir(&data);
             member.others = PeersOption::Founders(founders.clone());
         }
-        Self {
-            members,
-            flags: Vec::new(),
-            place: logs.to_owned(),
-        }
+        Self { members, flags: Vec::new(), place: logs.to_owned() }
     }
 
     /// Starts a cluster of one server below `place`, and waits until it serves. Other servers can join it.
@@ -95,11 +91,7 @@ impl Cluster {
 
     /// Creates a cluster of one server below `place`, and doesn't start it.
     pub fn single(place: &Path) -> Self {
-        Self {
-            members: vec![Member::new(0, place)],
-            flags: Vec::new(),
-            place: place.to_owned(),
-        }
+        Self { members: vec![Member::new(0, place)], flags: Vec::new(), place: place.to_owned() }
     }
 
     /// Makes all servers, and those that join, serve etcd's API from their next start on, with these further options.
@@ -263,8 +255,7 @@ impl Cluster {
         wait::until("a server leads", SETTLED_WITHIN, || {
             let mut leaders = self.running().filter_map(|at| self.members[at].leader());
             leaders.find_map(|leader| {
-                self.running()
-                    .find(|at| self.members[*at].server.peer.to_string() == leader)
+                self.running().find(|at| self.members[*at].server.peer.to_string() == leader)
             })
         })
     }
@@ -408,10 +399,7 @@ impl Member {
     /// Peer address of the leader, as this server reports it.
     fn leader(&self) -> Option<String> {
         let answer = http::get_json(&format!("http://{}/v1/status/leader", self.server.http))?;
-        answer
-            .as_str()
-            .filter(|leader| !leader.is_empty())
-            .map(ToOwned::to_owned)
+        answer.as_str().filter(|leader| !leader.is_empty()).map(ToOwned::to_owned)
     }
 }
 

@@ -3,28 +3,24 @@
 //! Each installation is in `$SPINE_CACHE` (or `~/.cache/spine`). Its name has a digest of its lock files and of the tool's
 //! version. So it is made once, and a changed lock file makes a new one. An interrupted installation is not used.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Command, Output},
+};
 
 use sha2::{Digest, Sha256};
 
 /// Folder with the lock files of a client, and with the program that tests it.
 pub fn client_folder(client: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("compat/clients")
-        .join(client)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/clients").join(client)
 }
 
 /// Python environment with exactly the packages that `requirements` locks.
 pub fn python_environment(name: &str, requirements: &Path) -> PathBuf {
     installed(name, &[requirements], &version_of("python3"), |directory| {
         must(Command::new("python3").args(["-m", "venv"]).arg(directory));
-        must(
-            pip(directory)
-                .args(["install", "--no-deps", "--requirement"])
-                .arg(requirements),
-        );
+        must(pip(directory).args(["install", "--no-deps", "--requirement"]).arg(requirements));
     })
 }
 
@@ -32,13 +28,7 @@ pub fn python_environment(name: &str, requirements: &Path) -> PathBuf {
 pub fn python_package(environment: &Path, source: &Path, target: &Path) {
     must(
         pip(environment)
-            .args([
-                "install",
-                "--no-index",
-                "--no-deps",
-                "--no-build-isolation",
-                "--target",
-            ])
+            .args(["install", "--no-index", "--no-deps", "--no-build-isolation", "--target"])
             .args([target, source]),
     );
 }
@@ -51,11 +41,7 @@ pub fn node_modules(name: &str, client: &Path) -> PathBuf {
             let name = file.file_name().expect("named above");
             fs::copy(file, directory.join(name)).expect("a description can be copied");
         }
-        must(
-            Command::new("npm")
-                .args(["ci", "--ignore-scripts"])
-                .current_dir(directory),
-        );
+        must(Command::new("npm").args(["ci", "--ignore-scripts"]).current_dir(directory));
     });
     directory.join("node_modules")
 }
@@ -117,11 +103,7 @@ pub fn conda_program(name: &str, version: &str) -> PathBuf {
     let directory = installed(name, &[], version, |directory| {
         let mut create = Command::new("micromamba");
         create.args(["create", "--yes", "--channel", "conda-forge", "--prefix"]);
-        must(
-            create
-                .arg(directory.join("environment"))
-                .arg(format!("{name}={version}")),
-        );
+        must(create.arg(directory.join("environment")).arg(format!("{name}={version}")));
     });
     directory.join("environment/bin").join(name)
 }
@@ -129,9 +111,7 @@ pub fn conda_program(name: &str, version: &str) -> PathBuf {
 /// Command that builds `source` (a package or a file) into `program`, with the installed Go toolchain.
 pub fn go_build(program: &Path, source: &Path) -> Command {
     let mut go = Command::new("go");
-    go.args(["build", "-o"])
-        .args([program, source])
-        .env("GOTOOLCHAIN", "local");
+    go.args(["build", "-o"]).args([program, source]).env("GOTOOLCHAIN", "local");
     go
 }
 
@@ -142,19 +122,11 @@ pub fn must(program: &mut Command) {
 
 /// The same, and returns its standard output.
 pub fn output(program: &mut Command) -> String {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = program
+    let Output { status, stdout, stderr } = program
         .output()
         .unwrap_or_else(|error| panic!("{} does not start: {error}", program.get_program().display()));
     let said = String::from_utf8_lossy(&stdout);
-    assert!(
-        status.success(),
-        "{program:?}: {status}\n{said}{}",
-        String::from_utf8_lossy(&stderr)
-    );
+    assert!(status.success(), "{program:?}: {status}\n{said}{}", String::from_utf8_lossy(&stderr));
     said.into_owned()
 }
 

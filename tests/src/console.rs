@@ -186,17 +186,11 @@ mod tests {
     fn a_page_has_commands_and_their_output() {
         let page = "# A\n```console\nn1# DATA=/x\n```\ntext\n```console\nn1# spine members\nNAME…\n…\n$ curl -d '{\n  }' x\n```\n";
         let steps = steps(page);
-        let commands: Vec<_> = steps
-            .iter()
-            .map(|step| (step.prompt.as_str(), step.command.as_str(), step.block))
-            .collect();
+        let commands: Vec<_> =
+            steps.iter().map(|step| (step.prompt.as_str(), step.command.as_str(), step.block)).collect();
         assert_eq!(
             commands,
-            [
-                ("n1", "DATA=/x", 1),
-                ("n1", "spine members", 2),
-                ("$", "curl -d '{\n  }' x", 2)
-            ]
+            [("n1", "DATA=/x", 1), ("n1", "spine members", 2), ("$", "curl -d '{\n  }' x", 2)]
         );
         assert_eq!(steps[1].shown, ["NAME…", "…"]);
     }
@@ -214,11 +208,7 @@ mod tests {
             (&[], &["something"], false),
             (&["x: the disk is full: no"], &["…the disk is full: …"], true),
         ] {
-            assert_eq!(
-                is_as_shown(&lines(printed), &lines(shown)),
-                fits,
-                "{printed:?} {shown:?}"
-            );
+            assert_eq!(is_as_shown(&lines(printed), &lines(shown)), fits, "{printed:?} {shown:?}");
         }
     }
 }

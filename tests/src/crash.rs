@@ -51,10 +51,7 @@ impl fmt::Display for WrongNumber {
             Self::Lost { writer, found, known } => ("lost", writer, found, known),
             Self::Invented { writer, found, known } => ("invented", writer, found, known),
         };
-        let WriterProgress {
-            acknowledged,
-            attempted,
-        } = known;
+        let WriterProgress { acknowledged, attempted } = known;
         write!(
             f,
             "writer {writer}: {what}: found {found}, acknowledged {acknowledged}, attempted {attempted}"
@@ -66,10 +63,7 @@ impl WriterProgress {
     /// Checks the number found in the key. The writer continues from that number.
     pub fn check(&mut self, writer: usize, found: u64) -> Result<(), WrongNumber> {
         let known = *self;
-        *self = Self {
-            acknowledged: found,
-            attempted: found,
-        };
+        *self = Self { acknowledged: found, attempted: found };
         if found < known.acknowledged {
             Err(WrongNumber::Lost { writer, found, known })
         } else if found > known.attempted {
@@ -114,11 +108,7 @@ impl DurableState {
     pub fn settings() -> NodeSettings {
         let name = spine_core::NodeName::parse("n1").expect("a name");
         let mut settings = NodeSettings::new(name, "/data".into());
-        settings.log = LogOptions {
-            segment_bytes: 256 << 10,
-            spares: 1,
-            ..LogOptions::default()
-        };
+        settings.log = LogOptions { segment_bytes: 256 << 10, spares: 1, ..LogOptions::default() };
         settings
     }
 
@@ -126,10 +116,7 @@ impl DurableState {
     #[must_use]
     pub fn after_crash(&self, rng: &mut Rng) -> Self {
         self.engine.crash();
-        Self {
-            disk: self.disk.after_crash(rng),
-            engine: self.engine.clone(),
-        }
+        Self { disk: self.disk.after_crash(rng), engine: self.engine.clone() }
     }
 }
 
@@ -139,20 +126,11 @@ mod tests {
 
     #[test]
     fn the_oracle_tells_lost_from_unsure_from_invented() {
-        let known = WriterProgress {
-            acknowledged: 5,
-            attempted: 6,
-        };
+        let known = WriterProgress { acknowledged: 5, attempted: 6 };
         for (found, fine) in [(4, false), (5, true), (6, true), (7, false)] {
             let mut judged = known;
             assert_eq!(judged.check(0, found).is_ok(), fine, "{found}");
-            assert_eq!(
-                judged,
-                WriterProgress {
-                    acknowledged: found,
-                    attempted: found
-                }
-            );
+            assert_eq!(judged, WriterProgress { acknowledged: found, attempted: found });
         }
     }
 }

@@ -1,8 +1,6 @@
 //! Plain HTTP requests of the tests, for use where no third-party client is under test.
 
-use std::net::SocketAddr;
-use std::sync::OnceLock;
-use std::time::Duration;
+use std::{net::SocketAddr, sync::OnceLock, time::Duration};
 
 use reqwest::blocking::{Client, Response};
 use serde_json::Value;
@@ -17,10 +15,7 @@ pub fn get(url: &str) -> Option<Response> {
 
 /// JSON body of a successful `GET url`.
 pub fn get_json(url: &str) -> Option<Value> {
-    let body = get(url)
-        .filter(|answer| answer.status().is_success())?
-        .text()
-        .ok()?;
+    let body = get(url).filter(|answer| answer.status().is_success())?.text().ok()?;
     serde_json::from_str(&body).ok()
 }
 
@@ -47,9 +42,7 @@ pub fn post(url: &str, body: &str) -> Option<Response> {
 /// Value of a server's metric that has no labels.
 pub fn metric(server: SocketAddr, name: &str) -> Option<f64> {
     let page = get(&format!("http://{server}/metrics"))?.text().ok()?;
-    let line = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line?.parse().ok()
 }
 

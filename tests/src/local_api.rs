@@ -1,15 +1,13 @@
 //! Native API in this process, on a registry in memory. A test can start and stop it at any time.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use crate::spine_process::free_address;
 use spine_api::{Context, Registry, local::Local, native};
 use spine_core::{Command, Dialect, Member, NodeName};
-use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
+use tokio::{net::TcpListener, runtime::Runtime};
 use tonic::transport::{Server, server::TcpIncoming};
+
+use crate::spine_process::free_address;
 
 /// Largest number of calls and streams at the same time on one connection, as on a real server.
 const STREAMS_MAX: u32 = 1_000;
@@ -34,9 +32,7 @@ impl LocalApi {
     pub fn serve_at(registry: Arc<dyn Registry>, address: SocketAddr) -> Self {
         let listener = std::net::TcpListener::bind(address).expect("the address is free");
         let address = listener.local_addr().expect("a bound socket has an address");
-        listener
-            .set_nonblocking(true)
-            .expect("a socket can be told not to block");
+        listener.set_nonblocking(true).expect("a socket can be told not to block");
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -52,10 +48,7 @@ impl LocalApi {
                 .await
                 .expect("it serves until it is dropped");
         });
-        Self {
-            address,
-            runtime: Some(runtime),
-        }
+        Self { address, runtime: Some(runtime) }
     }
 
     /// Address that it serves on.
@@ -91,9 +84,6 @@ pub async fn local(grpc: &str) -> Arc<Local> {
         rules: 1,
     });
     let applied = local.propose(&Context::new(Dialect::Internal), up).await;
-    applied
-        .expect("it has a leader")
-        .result
-        .expect("the first member is let in");
+    applied.expect("it has a leader").result.expect("the first member is let in");
     local
 }

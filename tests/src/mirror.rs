@@ -42,10 +42,7 @@ pub struct Operator {
 impl Operator {
     /// Runs `spine` with these words, in which `OLD` stands for the old registry. Returns the exit code and the output.
     pub fn run(&self, words: &str) -> (i32, String) {
-        let output = self
-            .command(words)
-            .output()
-            .expect("the binary under test starts");
+        let output = self.command(words).output().expect("the binary under test starts");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         (output.status.code().expect("it ends by itself"), text)
     }
@@ -61,12 +58,7 @@ impl Operator {
     #[track_caller]
     pub fn awaits(&self, words: &str, text: &str) {
         let is_seen = spine_testbed::wait::until_true(PATIENCE, || self.run(words).1.contains(text));
-        assert!(
-            is_seen,
-            "{words}: {:?}\n{}",
-            self.run(words),
-            self.run("mirror status").1
-        );
+        assert!(is_seen, "{words}: {:?}\n{}", self.run(words), self.run("mirror status").1);
     }
 
     /// Waits until the mirror holds deletions with this text in their description, and returns the id of their plan.
@@ -75,20 +67,14 @@ impl Operator {
         self.awaits("mirror status", text);
         let status: serde_json::Value =
             serde_json::from_str(&self.run("mirror status --output json").1).expect("the status is JSON");
-        status["held"][0]["plan"]
-            .as_str()
-            .expect("a plan is held")
-            .to_owned()
+        status["held"][0]["plan"].as_str().expect("a plan is held").to_owned()
     }
 
     /// Starts a mirror with further options, and doesn't wait for it. Its exports go beside its log.
     pub fn start_mirror(&self, log: &Path, options: &str) -> Process {
         let mut mirror = Process::new("mirror", log.to_owned());
         mirror
-            .start(
-                self.command(&format!("mirror OLD {options}"))
-                    .current_dir(log.with_file_name(".")),
-            )
+            .start(self.command(&format!("mirror OLD {options}")).current_dir(log.with_file_name(".")))
             .expect("the binary under test starts");
         mirror
     }
@@ -129,10 +115,7 @@ pub fn move_clients(place: &Path) -> MoveFigures {
     let sides = [old.http_addr(), cluster.http(survivor)];
     let service = |client| format!("app{}", client % SERVICES);
     (1..=CLIENTS).for_each(|client| register(sides[0], &service(client), client));
-    let mut operator = Operator {
-        spine: cluster.grpc(leader),
-        old: format!("consul {}", sides[0]),
-    };
+    let mut operator = Operator { spine: cluster.grpc(leader), old: format!("consul {}", sides[0]) };
     let _mirror = operator.start_mirror(&place.join("mirror.log"), "");
     operator.awaits("mirror status", "up to date");
 
@@ -152,32 +135,19 @@ pub fn move_clients(place: &Path) -> MoveFigures {
             }
             scope.spawn(move || {
                 register(sides[1], &service(client), client);
-                put(
-                    sides[0],
-                    &format!("/v1/agent/service/deregister/{}-{client}", service(client)),
-                    "",
-                );
+                put(sides[0], &format!("/v1/agent/service/deregister/{}-{client}", service(client)), "");
             });
         }
-        let lags = changes
-            .into_iter()
-            .map(|change| change.join().expect("it is copied"))
-            .collect();
+        let lags = changes.into_iter().map(|change| change.join().expect("it is copied")).collect();
         drop(ending);
         let (lookups, failed_lookups) = reader.join().expect("lookups don't panic");
-        MoveFigures {
-            lookups,
-            failed_lookups,
-            lags,
-        }
+        MoveFigures { lookups, failed_lookups, lags }
     });
 
     operator.spine = cluster.grpc(survivor);
     operator.awaits("mirror compare OLD", "differences: 0");
     for side in sides {
-        let ports: Vec<_> = (0..SERVICES)
-            .flat_map(|number| healthy_ports(side, &service(number)))
-            .collect();
+        let ports: Vec<_> = (0..SERVICES).flat_map(|number| healthy_ports(side, &service(number))).collect();
         assert_eq!(ports.len() as u64, CLIENTS, "instances at {side}");
         assert_eq!(BTreeSet::from_iter(ports), (1..=CLIENTS).collect());
     }
@@ -200,11 +170,7 @@ fn look_up(sides: [SocketAddr; 2], is_over: &AtomicBool) -> (u32, u32) {
 
 /// Makes a change: a key, or an instance on either side. Returns the time until the other side shows it.
 fn lag_of_change([old, spine]: [SocketAddr; 2], number: u64) -> Duration {
-    let (from, to) = if number % 3 == 2 {
-        (spine, old)
-    } else {
-        (old, spine)
-    };
+    let (from, to) = if number % 3 == 2 { (spine, old) } else { (old, spine) };
     if number.is_multiple_of(3) {
         put(from, &format!("/v1/kv/{number}"), "v");
         return wait::until_true("a key is copied", PATIENCE, || {
@@ -213,9 +179,7 @@ fn lag_of_change([old, spine]: [SocketAddr; 2], number: u64) -> Duration {
     }
     let service = format!("other{}", number % 20);
     register(from, &service, number);
-    wait::until_true("an instance is copied", PATIENCE, || {
-        healthy_ports(to, &service).contains(&number)
-    })
+    wait::until_true("an instance is copied", PATIENCE, || healthy_ports(to, &service).contains(&number))
 }
 
 /// Registers the healthy instance `SERVICE-PORT`.
@@ -232,16 +196,13 @@ pub fn healthy_ports(server: SocketAddr, service: &str) -> Vec<u64> {
     let found =
         http::get_json(&format!("http://{server}/v1/health/service/{service}?passing")).unwrap_or_default();
     let instances = found.as_array().into_iter().flatten();
-    instances
-        .filter_map(|instance| instance["Service"]["Port"].as_u64())
-        .collect()
+    instances.filter_map(|instance| instance["Service"]["Port"].as_u64()).collect()
 }
 
 /// Sends a `PUT` until it is accepted. Returns the response, if that is JSON.
 pub fn put(server: SocketAddr, path: &str, body: &str) -> serde_json::Value {
     let url = format!("http://{server}{path}");
-    let answer = wait::until(&url, PATIENCE, || {
-        http::put(&url, body).filter(|answer| answer.status().is_success())
-    });
+    let answer =
+        wait::until(&url, PATIENCE, || http::put(&url, body).filter(|answer| answer.status().is_success()));
     answer.json().unwrap_or_default()
 }

@@ -3,9 +3,7 @@
 
 #![expect(clippy::print_stdout, reason = "the output of the inner run is this run's")]
 
-use std::fs;
-use std::path::Path;
-use std::process::Command;
+use std::{fs, path::Path, process::Command};
 
 use spine_testbed::{namespace, process};
 
@@ -28,21 +26,14 @@ pub fn sealed(test: &str, scenario: impl FnOnce()) {
         // Built outside, where cargo has access to everything that it needs.
         .env("SPINE_BIN", spine_process::binary());
     let inner = namespace::run(&mut inner).unwrap_or_else(|error| panic!("{error}"));
-    for line in [inner.stdout, inner.stderr]
-        .concat()
-        .split_inclusive(|byte| *byte == b'\n')
-    {
+    for line in [inner.stdout, inner.stderr].concat().split_inclusive(|byte| *byte == b'\n') {
         let line = String::from_utf8_lossy(line);
         // The totals of the inner test run are hidden. Otherwise a count of all tests would include this one twice.
         if !line.starts_with("test result: ") {
             print!("{line}");
         }
     }
-    assert!(
-        inner.status.success(),
-        "{test} failed inside its namespaces: {}",
-        inner.status
-    );
+    assert!(inner.status.success(), "{test} failed inside its namespaces: {}", inner.status);
 }
 
 /// Resolves `names` to this machine, for every program inside. `place` must be a directory that outlives these programs.

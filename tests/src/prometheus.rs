@@ -38,11 +38,7 @@ impl Prometheus {
         {
             panic!("{error}");
         }
-        Self {
-            _process: process,
-            address,
-            _directory: directory,
-        }
+        Self { _process: process, address, _directory: directory }
     }
 
     /// Present series of an expression, each with its labels in `metric`. Panics if the expression is invalid.

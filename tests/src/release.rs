@@ -3,13 +3,17 @@
 //! `tests/upgrade/releases.toml` names the commits. A release is built once, into `releases/COMMIT` in the target directory.
 //! Third-party crates that it has in common with this checkout are built once for both.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
 
 use serde::Deserialize;
-use spine_x::cargo::{cargo_into, target};
-use spine_x::version;
+use spine_x::{
+    cargo::{cargo_into, target},
+    version,
+};
 
 /// An earlier release.
 #[derive(Clone, Debug, Deserialize)]
@@ -68,12 +72,7 @@ impl Release {
             // Incremental compilation doesn't help a single build.
             .env("CARGO_INCREMENTAL", "0");
         let built = cargo.status().expect("cargo starts");
-        assert!(
-            built.success(),
-            "release {} ({}) does not build: {built}",
-            self.version,
-            self.commit
-        );
+        assert!(built.success(), "release {} ({}) does not build: {built}", self.version, self.commit);
         binary
     }
 
@@ -111,14 +110,10 @@ impl Release {
 fn git<const N: usize>(arguments: [&str; N]) -> Command {
     let mut git = Command::new("git");
     // The checkout may belong to another user than the one who runs the tests.
-    git.args(["-c", "safe.directory=*"])
-        .args(arguments)
-        .current_dir(root());
+    git.args(["-c", "safe.directory=*"]).args(arguments).current_dir(root());
     git
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the crate lies in the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
 }

@@ -182,9 +182,7 @@ pub fn three(place: &Path, names: [&str; 3]) -> ([Server; 3], String) {
 /// List of these servers for `--initial-cluster`.
 pub fn founders<'a>(servers: impl IntoIterator<Item = &'a Server>) -> String {
     let founders = servers.into_iter();
-    let founders: Vec<_> = founders
-        .map(|server| format!("{}={}", server.name, server.peer))
-        .collect();
+    let founders: Vec<_> = founders.map(|server| format!("{}={}", server.name, server.peer)).collect();
     founders.join(",")
 }
 

@@ -1,12 +1,14 @@
 //! The binary `spine` as a process under test. It uses free ports, and is stopped by its process id.
 
-use std::ffi::OsStr;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::{Mutex, OnceLock};
-use std::time::Duration;
+use std::{
+    ffi::OsStr,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    ops::Range,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::{Mutex, OnceLock},
+    time::Duration,
+};
 
 use spine_testbed::process::Process;
 use tempfile::TempDir;
@@ -58,10 +60,7 @@ impl SpineProcess {
         let place = tempfile::tempdir().expect("a temporary directory for a process under test");
         let mut process = Process::new("spine", place.path().join("spine.log"));
         let mut command = Command::new(binary());
-        command
-            .args(arguments)
-            .envs(environment)
-            .current_dir(place.path());
+        command.args(arguments).envs(environment).current_dir(place.path());
         process.start(&mut command).expect("the binary under test starts");
         let leader = format!("http://{http}/v1/status/leader");
         let has_leader = || {
@@ -70,11 +69,7 @@ impl SpineProcess {
         if let Err(error) = process.await_ready(READY_WITHIN, has_leader) {
             panic!("{error}");
         }
-        Self {
-            _process: process,
-            http,
-            _place: place,
-        }
+        Self { _process: process, http, _place: place }
     }
 
     /// Address of Consul's HTTP API.
@@ -91,10 +86,7 @@ impl SpineProcess {
     /// Creates the first management token, and returns its secret.
     pub fn bootstrap(&self) -> &'static str {
         const SECRET: &str = "11111111-2222-4333-8444-555555555555";
-        self.put(
-            "/v1/acl/bootstrap",
-            &format!(r#"{{"BootstrapSecret":"{SECRET}"}}"#),
-        );
+        self.put("/v1/acl/bootstrap", &format!(r#"{{"BootstrapSecret":"{SECRET}"}}"#));
         SECRET
     }
 
@@ -117,9 +109,7 @@ pub fn binary() -> &'static Path {
 /// Path of an example of this workspace. Cargo builds all of them once, in the profile of the test.
 pub fn example(name: &str) -> PathBuf {
     static EXAMPLES: OnceLock<PathBuf> = OnceLock::new();
-    EXAMPLES
-        .get_or_init(|| build(&["--examples"]).join("examples"))
-        .join(name)
+    EXAMPLES.get_or_init(|| build(&["--examples"]).join("examples")).join(name)
 }
 
 /// Builds these targets in the profile of the test, and returns the directory of that profile.
@@ -159,10 +149,7 @@ struct ClaimedPorts {
 }
 
 impl ClaimedPorts {
-    const NONE: Self = Self {
-        claims: Vec::new(),
-        unused: 0..0,
-    };
+    const NONE: Self = Self { claims: Vec::new(), unused: 0..0 };
 
     fn take(&mut self) -> SocketAddr {
         let listen = |port| Some((port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?));

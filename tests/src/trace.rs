@@ -1,10 +1,12 @@
 //! Ordered record of one simulation, kept as a running hash.
 
-use std::fmt::{self, Display};
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::{
+    fmt::{self, Display},
+    fs::File,
+    io::{self, BufWriter, Write},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
 
 use sha2::{Digest, Sha256};
 
@@ -31,11 +33,7 @@ impl Trace {
     /// Starts an empty trace, which is also written to `file` if one is named.
     pub fn new(file: Option<&str>) -> io::Result<Self> {
         let file = file.map(File::create).transpose()?.map(BufWriter::new);
-        Ok(Self(Arc::new(Mutex::new(Inner {
-            hash: Sha256::new(),
-            events: 0,
-            file,
-        }))))
+        Ok(Self(Arc::new(Mutex::new(Inner { hash: Sha256::new(), events: 0, file }))))
     }
 
     /// Adds one line: simulated time, source and event. The order of the calls is part of the digest.
@@ -59,15 +57,10 @@ impl Trace {
     pub fn summary(&self) -> Summary {
         let inner = self.inner();
         let digest = inner.hash.clone().finalize();
-        Summary {
-            digest: hex::encode(digest),
-            events: inner.events,
-        }
+        Summary { digest: hex::encode(digest), events: inner.events }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0
-            .lock()
-            .expect("the simulation has one thread, so no holder can have panicked and gone on")
+        self.0.lock().expect("the simulation has one thread, so no holder can have panicked and gone on")
     }
 }

@@ -3,9 +3,11 @@
 //! `tests/compat/tutorials/` has the only copy of each text, byte for byte. No code block is repeated elsewhere. A
 //! [`ReaderSession`] runs them.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Command, ExitStatus, Stdio},
+};
 
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
@@ -26,10 +28,8 @@ pub const BACKBONE: Tutorial = Tutorial {
 };
 
 /// Tutorial with the SDK `hms_spine`: register, lookup, open circuit, and an upgrade without an outage.
-pub const SPINE: Tutorial = Tutorial {
-    file: "spine.md",
-    sha256: "0934d3980e2e7dd30ea85b72b77b9953683f979bdb5ca5f5e0a6e133a27f3b8f",
-};
+pub const SPINE: Tutorial =
+    Tutorial { file: "spine.md", sha256: "0934d3980e2e7dd30ea85b72b77b9953683f979bdb5ca5f5e0a6e133a27f3b8f" };
 
 impl Tutorial {
     /// Code blocks in the order of the text. Panics if the text isn't the original.
@@ -62,11 +62,7 @@ impl Block {
     pub fn file_name(&self) -> Option<&str> {
         let first = self.text.lines().next()?;
         let comment = first.strip_prefix("# ").or_else(|| first.strip_prefix("// "))?;
-        let name = comment
-            .strip_prefix("file: ")
-            .unwrap_or(comment)
-            .split(' ')
-            .next()?;
+        let name = comment.strip_prefix("file: ").unwrap_or(comment).split(' ').next()?;
         Path::new(name).extension().map(|_| name)
     }
 }
@@ -88,16 +84,12 @@ impl Blocks {
 
     /// Shell block that contains `command`.
     pub fn shell(&self, command: &str) -> &str {
-        self.one(command, |block| {
-            block.language == "bash" && block.text.contains(command)
-        })
+        self.one(command, |block| block.language == "bash" && block.text.contains(command))
     }
 
     /// Block without a language (expected output or a drawing) that contains `text`.
     pub fn output(&self, text: &str) -> &str {
-        self.one(text, |block| {
-            block.language.is_empty() && block.text.contains(text)
-        })
+        self.one(text, |block| block.language.is_empty() && block.text.contains(text))
     }
 
     fn one(&self, what: &str, wanted: impl Fn(&Block) -> bool) -> &str {
@@ -120,9 +112,7 @@ impl InstalledPrograms {
     /// Installs them from the registries, or takes them from the cache. Inside the namespaces there is no network.
     pub fn installed() -> Self {
         let requirements = directory().join("requirements.txt");
-        Self {
-            environment: compat::python_environment("tutorials", &requirements),
-        }
+        Self { environment: compat::python_environment("tutorials", &requirements) }
     }
 }
 
@@ -213,27 +203,17 @@ impl ReaderSession {
         let calls = "calls = {'register': lambda: Spine().register('literal', 'http://localhost:8009'),\n         \
                      'lookup': lambda: print(Spine().lookup('literal'))}\ncalls[sys.argv[1]]()\n";
         self.write_text("literal.py", &format!("{path}{calls}"));
-        self.write_text(
-            "lookup.py",
-            "from hms_spine import Spine\nprint(Spine().lookup('literal'))\n",
-        );
+        self.write_text("lookup.py", "from hms_spine import Spine\nprint(Spine().lookup('literal'))\n");
     }
 
     /// Runs a shell script to its end.
     pub fn run(&self, text: &str) -> CommandOutput {
         let status = self.shell("ran", text).status().expect("bash starts");
-        CommandOutput {
-            status,
-            stdout: self.output("ran"),
-            stderr: self.read("ran.err"),
-        }
+        CommandOutput { status, stdout: self.output("ran"), stderr: self.read("ran.err") }
     }
 
     /// Starts a shell script, and lets it run on.
-    #[expect(
-        clippy::zombie_processes,
-        reason = "it ends with the namespace, if not before"
-    )]
+    #[expect(clippy::zombie_processes, reason = "it ends with the namespace, if not before")]
     pub fn spawn(&self, name: &str, text: &str) {
         self.shell(name, text).spawn().expect("bash starts");
     }
@@ -270,10 +250,7 @@ fn fenced(text: &str) -> Vec<Block> {
     for line in text.split_inclusive('\n') {
         match (line.trim_end().strip_prefix("```"), open.as_mut()) {
             (Some(language), None) => {
-                open = Some(Block {
-                    language: language.to_owned(),
-                    text: String::new(),
-                });
+                open = Some(Block { language: language.to_owned(), text: String::new() });
             }
             (Some(_), Some(_)) => blocks.extend(open.take()),
             (None, Some(block)) => block.text.push_str(line),
@@ -303,15 +280,9 @@ mod tests {
     #[test]
     fn blocks_are_what_stands_between_fences() {
         let blocks = fenced("a\n```python\n# file: x.py  (mock)\n\n1\n```\nb\n```\nout\n```\n");
-        let python = Block {
-            language: "python".to_owned(),
-            text: "# file: x.py  (mock)\n\n1\n".to_owned(),
-        };
+        let python = Block { language: "python".to_owned(), text: "# file: x.py  (mock)\n\n1\n".to_owned() };
         assert_eq!(python.file_name(), Some("x.py"));
-        let output = Block {
-            language: String::new(),
-            text: "out\n".to_owned(),
-        };
+        let output = Block { language: String::new(), text: "out\n".to_owned() };
         assert_eq!(output.file_name(), None);
         assert_eq!(blocks, [python, output]);
     }

@@ -52,11 +52,7 @@ impl Load {
     pub fn following(seeds: &str, before: &WriteResults) -> Self {
         let ways = |writer: usize| {
             let client = following(seeds, writer % 2 == 1);
-            WriterClients::Following(Following {
-                known: client.servers(),
-                numbered: writer % 2 == 1,
-                client,
-            })
+            WriterClients::Following(Following { known: client.servers(), numbered: writer % 2 == 1, client })
         };
         Self::begin(ways, before, Duration::ZERO)
     }
@@ -67,15 +63,10 @@ impl Load {
             let home = cluster.grpc(servers[writer % servers.len()]).to_string();
             WriterClients::Home {
                 home: Box::new(
-                    Client::builder(&home)
-                        .wait_for_server(false)
-                        .build()
-                        .expect("a client of an address"),
+                    Client::builder(&home).wait_for_server(false).build().expect("a client of an address"),
                 ),
                 any: Box::new(
-                    Client::builder(&cluster.grpc_of_all(writer))
-                        .build()
-                        .expect("a client of addresses"),
+                    Client::builder(&cluster.grpc_of_all(writer)).build().expect("a client of addresses"),
                 ),
             }
         };
@@ -93,21 +84,10 @@ impl Load {
         let writers = (0..WRITERS).map(|writer| {
             let _inside = runtime.enter();
             let keys = (writer, from);
-            runtime.spawn(write(
-                ways(writer),
-                keys,
-                rest,
-                acknowledged.clone(),
-                over.clone(),
-            ))
+            runtime.spawn(write(ways(writer), keys, rest, acknowledged.clone(), over.clone()))
         });
         let writers = writers.collect();
-        Self {
-            runtime,
-            writers,
-            acknowledged,
-            over,
-        }
+        Self { runtime, writers, acknowledged, over }
     }
 
     /// Waits until `more` further writes are acknowledged, and returns the number of writes a second.
@@ -150,9 +130,7 @@ struct Following {
 }
 
 fn following(servers: &str, numbered: bool) -> Box<Client> {
-    let builder = Client::builder(servers)
-        .follow_members(true)
-        .exactly_once(numbered);
+    let builder = Client::builder(servers).follow_members(true).exactly_once(numbered);
     Box::new(builder.build().expect("a client of addresses"))
 }
 
@@ -274,10 +252,8 @@ impl WriteResults {
                 let there = runtime
                     .block_on(client.kv.keys(KeyRange::Prefix("load/".into())))
                     .expect("a server that is ready answers");
-                let there: BTreeSet<_> = there
-                    .into_iter()
-                    .map(|row| String::from_utf8_lossy(&row.key).into_owned())
-                    .collect();
+                let there: BTreeSet<_> =
+                    there.into_iter().map(|row| String::from_utf8_lossy(&row.key).into_owned()).collect();
                 let lost: Vec<_> = self.acknowledged.difference(&there).take(5).collect();
                 let risen: Vec<_> = self.failed.intersection(&there).take(5).collect();
                 let whence: Vec<_> = there
@@ -320,10 +296,6 @@ impl fmt::Display for Spread {
         figures.sort_by(f64::total_cmp);
         let median = figures[figures.len() / 2];
         let (least, greatest) = (figures[0], figures[figures.len() - 1]);
-        write!(
-            f,
-            "{least:.3} / {median:.3} / {greatest:.3} (min/median/max of {})",
-            figures.len()
-        )
+        write!(f, "{least:.3} / {median:.3} / {greatest:.3} (min/median/max of {})", figures.len())
     }
 }

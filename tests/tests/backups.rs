@@ -1,13 +1,17 @@
 //! Backups to an S3 bucket of a moto server. Run by `cargo x compat`.
 
-use std::net::SocketAddr;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::{
+    net::SocketAddr,
+    path::Path,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
 
-use spine_tests::compat;
-use spine_tests::spine_process::{SpineProcess, free_address};
-use spine_tests::{http, wait};
+use spine_tests::{
+    compat, http,
+    spine_process::{SpineProcess, free_address},
+    wait,
+};
 
 const PATIENCE: Duration = Duration::from_mins(1);
 
@@ -57,9 +61,7 @@ fn a_server_writes_its_backups_to_a_bucket() {
     let address = free_address();
     let (own_http, own_grpc) = (address.to_string(), free_address().to_string());
     let arguments = ["dev", "--http-addr", &own_http, "--grpc-addr", &own_grpc];
-    let arguments = arguments
-        .into_iter()
-        .chain(["--backup-to", "s3://backups/of/spine/"]);
+    let arguments = arguments.into_iter().chain(["--backup-to", "s3://backups/of/spine/"]);
     let environment = [
         ("AWS_ENDPOINT_URL", moto.url("")),
         ("AWS_ALLOW_HTTP", "true".to_owned()),

@@ -25,9 +25,6 @@ fn an_operator_uses_every_page() {
             .env("SPINE_BIN", binary())
             .env("SPINE_URL", server.url(""))
             .env("SPINE_GRPC", grpc.to_string())
-            .env(
-                "SCREENSHOTS",
-                Path::new(env!("CARGO_TARGET_TMPDIR")).join("screenshots"),
-            ),
+            .env("SCREENSHOTS", Path::new(env!("CARGO_TARGET_TMPDIR")).join("screenshots")),
     );
 }

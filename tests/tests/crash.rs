@@ -67,15 +67,8 @@ fn kills_lose_nothing_of_a_log_in_sled() {
 
 fn kills_lose_nothing(engine: Engine) {
     let place = tempfile::tempdir().unwrap();
-    let fault = Kill {
-        data: place.path().join("disk/data"),
-        engine,
-    };
-    let tally = campaign(
-        &fault,
-        rounds() * KILLS,
-        &mut [WriterProgress::default(); WRITERS],
-    );
+    let fault = Kill { data: place.path().join("disk/data"), engine };
+    let tally = campaign(&fault, rounds() * KILLS, &mut [WriterProgress::default(); WRITERS]);
     println!("kill -9, log in {engine}: {tally}");
     assert_eq!(tally.wrong, Vec::<String>::new());
 }
@@ -114,10 +107,7 @@ fn without_flushes_the_same_test_reports_loss() {
         fault.flushes = Flushes::Skipped;
         let tally = campaign(&fault, 5, &mut known);
         println!("power cuts, fdatasync disabled: {tally}");
-        assert!(
-            !tally.wrong.is_empty(),
-            "nothing was flushed, and nothing was missed"
-        );
+        assert!(!tally.wrong.is_empty(), "nothing was flushed, and nothing was missed");
     });
 }
 
@@ -145,17 +135,14 @@ fn a_server_whose_disk_fails_ends_itself() {
 /// Restores a snapshot into the root of a new file system, whose power fails meanwhile.
 #[test]
 fn what_is_restored_into_a_mount_point_is_whole_or_is_run_again() {
-    sealed(
-        "what_is_restored_into_a_mount_point_is_whole_or_is_run_again",
-        || {
-            let place = tempfile::tempdir().unwrap();
-            let file = place.path().join("snapshot");
-            write_snapshot(&file);
-            let disk = Ext4::create(&place.path().join("disk"), 1 << 30).unwrap();
-            assert!(disk.path().join("lost+found").is_dir());
-            restores_are_whole(&disk, &file);
-        },
-    );
+    sealed("what_is_restored_into_a_mount_point_is_whole_or_is_run_again", || {
+        let place = tempfile::tempdir().unwrap();
+        let file = place.path().join("snapshot");
+        write_snapshot(&file);
+        let disk = Ext4::create(&place.path().join("disk"), 1 << 30).unwrap();
+        assert!(disk.path().join("lost+found").is_dir());
+        restores_are_whole(&disk, &file);
+    });
 }
 
 fn restores_are_whole(disk: &Ext4, file: &Path) {
@@ -177,10 +164,7 @@ fn restores_are_whole(disk: &Ext4, file: &Path) {
     for cut in 0..RESTORE_CUTS {
         let mut restoring = restore();
         thread::sleep(took * cut / (RESTORE_CUTS - 1));
-        let done = restoring
-            .try_wait()
-            .unwrap()
-            .is_some_and(|status| status.success());
+        let done = restoring.try_wait().unwrap().is_some_and(|status| status.success());
         disk.cut_power().unwrap();
         // The command may have ended.
         let _ = restoring.kill();
@@ -233,10 +217,7 @@ fn write_snapshot(file: &Path) {
             requests: vec![spine_core::Request::internal(spine_core::Command::Put(put))],
         });
     }
-    let head = Head {
-        state: snapshot::Header::of(&state).encode().into(),
-        ..Head::default()
-    };
+    let head = Head { state: snapshot::Header::of(&state).encode().into(), ..Head::default() };
     let mut writer = Writer::new(File::create(file).unwrap(), &head).unwrap();
     for chunk in snapshot::chunks(&state) {
         writer.chunk(&chunk).unwrap();
@@ -255,9 +236,7 @@ fn must_have_what_was_restored(data: &Path) {
 
 /// Deletes everything that was not there when the file system was made.
 fn empty(directory: &Path) {
-    let paths = fs::read_dir(directory)
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     for path in paths.filter(|path| !path.ends_with("lost+found")) {
         if path.is_dir() {
             fs::remove_dir_all(path).unwrap();
@@ -322,11 +301,7 @@ struct PowerCut {
 
 impl PowerCut {
     fn new(place: &Path, flushes: Flushes, engine: Engine) -> Self {
-        Self {
-            disk: Ext4::create(place, 2 << 30).unwrap(),
-            flushes,
-            engine,
-        }
+        Self { disk: Ext4::create(place, 2 << 30).unwrap(), flushes, engine }
     }
 }
 
@@ -363,14 +338,7 @@ struct Tally {
 
 impl std::fmt::Display for Tally {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self {
-            strikes,
-            void,
-            during_start,
-            acknowledged,
-            ready,
-            wrong,
-        } = self;
+        let Self { strikes, void, during_start, acknowledged, ready, wrong } = self;
         let worst = ready.iter().max().copied().unwrap_or_default();
         write!(
             f,
@@ -400,9 +368,7 @@ fn campaign(fault: &dyn Fault, strikes: u32, known: &mut [WriterProgress; WRITER
             break;
         }
         tally.ready.push(began.elapsed());
-        tally
-            .wrong
-            .extend(read_back(&server, known).iter().map(ToString::to_string));
+        tally.wrong.extend(read_back(&server, known).iter().map(ToString::to_string));
         if tally.wrong.is_empty() {
             let more = fault.written_min() + rng.below(4 << 20);
             let written = write_until_struck(fault, &mut server, known, more);
@@ -420,9 +386,7 @@ fn campaign(fault: &dyn Fault, strikes: u32, known: &mut [WriterProgress; WRITER
         fault.prepare();
         let mut server = fault.start();
         match server.await_ready() {
-            Ok(()) => tally
-                .wrong
-                .extend(read_back(&server, known).iter().map(ToString::to_string)),
+            Ok(()) => tally.wrong.extend(read_back(&server, known).iter().map(ToString::to_string)),
             Err(reason) => tally.wrong.push(reason.to_string()),
         }
     }
@@ -466,21 +430,14 @@ fn write_until_struck(
         }
         let until = Instant::now() + PATIENCE;
         while acknowledged.load(Ordering::Acquire) * (VALUE_BYTES as u64) < bytes {
-            assert!(
-                Instant::now() < until,
-                "the writers get on:\n{}",
-                server.server.output()
-            );
+            assert!(Instant::now() < until, "the writers get on:\n{}", server.server.output());
             thread::sleep(Duration::from_millis(1));
         }
         at_strike = in_flight.load(Ordering::Acquire);
         fault.strike(server);
         struck.store(true, Ordering::Release);
     });
-    WritesBeforeFault {
-        acknowledged: acknowledged.load(Ordering::Acquire),
-        in_flight: at_strike,
-    }
+    WritesBeforeFault { acknowledged: acknowledged.load(Ordering::Acquire), in_flight: at_strike }
 }
 
 /// Writes a number. Returns whether it was acknowledged.
@@ -520,12 +477,7 @@ impl ServerRun {
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Each run has a client of its own, because the client's connections end with the server.
         let client = Client::builder().timeout(PATIENCE).no_proxy().build().unwrap();
-        Self {
-            server,
-            client,
-            flushes,
-            strace: None,
-        }
+        Self { server, client, flushes, strace: None }
     }
 
     /// Waits until the server serves. The error has the end of its output.
@@ -563,9 +515,7 @@ impl ServerRun {
         };
         let tasks = PathBuf::from(format!("/proc/{pid}/task"));
         wait::until_true("strace has every thread of the server", PATIENCE, || {
-            fs::read_dir(&tasks)
-                .unwrap()
-                .all(|task| traced(&task.unwrap().path()))
+            fs::read_dir(&tasks).unwrap().all(|task| traced(&task.unwrap().path()))
         });
     }
 

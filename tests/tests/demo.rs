@@ -9,23 +9,25 @@
 //!
 //! All install Python packages by name. Run by `cargo x compat`.
 
-#![expect(
-    clippy::print_stderr,
-    reason = "what the demo prints belongs to what a failed test shows"
-)]
+#![expect(clippy::print_stderr, reason = "what the demo prints belongs to what a failed test shows")]
 
-use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::mpsc::{self, Receiver};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    path::{Path, PathBuf},
+    process::{Child, ChildStdin, Command, Stdio},
+    sync::mpsc::{self, Receiver},
+    thread,
+    time::{Duration, Instant},
+};
 
 use serde_json::Value;
 use spine_testbed::process::Process;
-use spine_tests::spine_process::{self, free_address};
-use spine_tests::{compat, http, namespace, wait};
+use spine_tests::{
+    compat, http, namespace,
+    spine_process::{self, free_address},
+    wait,
+};
 
 /// Time limit for an installation over a slow connection, and for the start of four programs.
 const STARTED_WITHIN: Duration = Duration::from_mins(10);
@@ -107,23 +109,15 @@ fn the_commands_of_the_compose_file_bring_it_up() {
                 Command::new(environment.join("bin/python"))
             };
             command.args(&service.command).current_dir(&demo);
-            command
-                .env("PYTHONPATH", packages.path())
-                .env("PYTHONDONTWRITEBYTECODE", "1");
+            command.env("PYTHONPATH", packages.path()).env("PYTHONDONTWRITEBYTECODE", "1");
             command.envs(service.registry.map(|url| ("REG_URL", url)));
             start(&mut command);
             // The kiosks and the gateway wait until the registry is healthy.
             if let Some(check) = &service.healthcheck {
-                assert!(
-                    is_registry && check[0] == "CMD" && check[1] == "spine",
-                    "{check:?}"
-                );
+                assert!(is_registry && check[0] == "CMD" && check[1] == "spine", "{check:?}");
                 wait::until_true("the registry is healthy", SOON, || {
                     let mut healthy = Command::new(spine_process::binary());
-                    healthy
-                        .args(&check[2..])
-                        .stdout(Stdio::null())
-                        .stderr(Stdio::null());
+                    healthy.args(&check[2..]).stdout(Stdio::null()).stderr(Stdio::null());
                     healthy.status().is_ok_and(|status| status.success())
                 });
             }
@@ -156,18 +150,10 @@ fn a_release_through_the_mesh_fails_no_request_and_is_measured() {
     let dashboard = fs::read(directory().join("../grafana/mesh.json")).expect("the dashboard is there");
     let dashboard: Value = serde_json::from_slice(&dashboard).expect("it is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels");
-    let errors = panels
-        .iter()
-        .find(|panel| text(panel, "title").starts_with("Error rate"));
+    let errors = panels.iter().find(|panel| text(panel, "title").starts_with("Error rate"));
     let errors = errors.expect("one of them shows errors");
     for panel in panels {
-        prometheus.await_value(panel, |value| {
-            if panel == errors {
-                value == 0.0
-            } else {
-                value > 0.0
-            }
-        });
+        prometheus.await_value(panel, |value| if panel == errors { value == 0.0 } else { value > 0.0 });
     }
     demo.say("kill kiosk-v2", "kiosk-v2 stopped");
     prometheus.await_value(errors, |value| value > 0.0);
@@ -183,10 +169,7 @@ struct Prometheus {
 
 impl Prometheus {
     fn start(registry: &str) -> Self {
-        let (place, address) = (
-            tempfile::tempdir().expect("a temporary directory"),
-            free_address(),
-        );
+        let (place, address) = (tempfile::tempdir().expect("a temporary directory"), free_address());
         let job = fs::read_to_string(directory().join("../prometheus/mesh.yml")).expect("the job is there");
         let job = job.replace("127.0.0.1:8500", registry.trim_start_matches("http://"));
         fs::write(place.path().join("job.yml"), job.replace("15s", "1s")).expect("it can be written");
@@ -198,11 +181,7 @@ impl Prometheus {
             .current_dir(&place);
         let mut process = Process::new("prometheus", place.path().join("log"));
         process.start(&mut command).expect("it starts");
-        Self {
-            queries: format!("http://{address}/api/v1/query"),
-            _process: process,
-            _place: place,
-        }
+        Self { queries: format!("http://{address}/api/v1/query"), _process: process, _place: place }
     }
 
     /// Waits until a panel shows a certain value for version 2 of the kiosk.
@@ -215,26 +194,16 @@ impl Prometheus {
             let answer = http::get_json(url.as_str())?;
             let mut series = answer["data"]["result"].as_array()?.iter();
             let series = series.find(|series| series["metric"]["version"] == "v2")?;
-            series["value"][1]
-                .as_str()?
-                .parse()
-                .ok()
-                .filter(|value| is_wanted(*value))
+            series["value"][1].as_str()?.parse().ok().filter(|value| is_wanted(*value))
         });
         eprintln!("{}: {value}", panel["title"]);
     }
 }
 
 /// Starts a program, and lets it run on.
-#[expect(
-    clippy::zombie_processes,
-    reason = "it ends with the namespace, if not before"
-)]
+#[expect(clippy::zombie_processes, reason = "it ends with the namespace, if not before")]
 fn start(command: &mut Command) {
-    command
-        .stdin(Stdio::null())
-        .spawn()
-        .expect("a program of the demo starts");
+    command.stdin(Stdio::null()).spawn().expect("a program of the demo starts");
 }
 
 /// One container in the compose file.
@@ -254,12 +223,9 @@ fn composed(text: &str) -> Vec<Composed<'_>> {
         let (field, value) = line.trim().split_once(':').unwrap_or_default();
         let value = value.trim();
         match (indent, field, services.last_mut()) {
-            (2, name, _) if value.is_empty() => services.push(Composed {
-                name,
-                command: Vec::new(),
-                registry: None,
-                healthcheck: None,
-            }),
+            (2, name, _) if value.is_empty() => {
+                services.push(Composed { name, command: Vec::new(), registry: None, healthcheck: None })
+            }
             (4, "command", Some(service)) => service.command = list(value),
             (4, "environment", Some(service)) => service.registry = value.split('"').nth(1),
             (6, "test", Some(service)) => service.healthcheck = Some(list(value)),
@@ -302,11 +268,7 @@ impl Demo {
             .arg("-B")
             .arg(directory().join(script))
             .args(["--ports", &named, "--home"])
-            .arg(
-                PathBuf::from(env!("CARGO_TARGET_TMPDIR"))
-                    .join("demo")
-                    .join(script),
-            )
+            .arg(PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("demo").join(script))
             .env("SPINE_BIN", spine_process::binary())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -410,10 +372,7 @@ impl Demo {
         assert!(status.success(), "{status}");
         assert_eq!(self.pids.len(), started, "{:?}", self.pids);
         for pid in &self.pids {
-            assert!(
-                !is_of_the_demo(pid),
-                "process {pid} was started by the demo and is left"
-            );
+            assert!(!is_of_the_demo(pid), "process {pid} was started by the demo and is left");
         }
     }
 }

@@ -70,16 +70,10 @@ fn dig_finds_services() {
         // The list of places is too long for a datagram, so dig asks again over TCP.
         let places = short("_web._tcp.service.consul", &["SRV"]);
         assert_eq!(places.len(), 40);
-        assert!(
-            places.contains(&"1 1 9000 7f000107.addr.dc1.consul.".to_owned()),
-            "{places:?}"
-        );
+        assert!(places.contains(&"1 1 9000 7f000107.addr.dc1.consul.".to_owned()), "{places:?}");
         assert_eq!(short("7f000107.addr.dc1.consul", &[]), ["127.0.1.7"]);
         let whole = dig(&["none.service.consul"]).join("\n");
-        assert!(
-            whole.contains("status: NXDOMAIN") && whole.contains("hostmaster.consul."),
-            "{whole}"
-        );
+        assert!(whole.contains("status: NXDOMAIN") && whole.contains("hostmaster.consul."), "{whole}");
         assert!(
             !whole.contains("WARNING") || whole.contains("recursion requested but not available"),
             "{whole}"
@@ -95,10 +89,7 @@ fn dig_finds_nodes_queries_and_the_zone() {
         register(&server, 7);
         let node = r#"{"Node":"db","Address":"10.0.0.5","NodeMeta":{"rack":"r1"}}"#;
         server.put("/v1/catalog/register", node);
-        let query = http::post(
-            &server.url("/v1/query"),
-            r#"{"Name":"front","Service":{"Service":"web"}}"#,
-        );
+        let query = http::post(&server.url("/v1/query"), r#"{"Name":"front","Service":{"Service":"web"}}"#);
         assert!(query.is_some_and(|answer| answer.status().is_success()));
         for (name, kind, expected) in [
             ("db.node.consul", "A", "10.0.0.5"),
@@ -107,11 +98,7 @@ fn dig_finds_nodes_queries_and_the_zone() {
             ("5.0.0.10.in-addr.arpa", "PTR", "db.node.dc1.consul."),
             ("7.1.0.127.in-addr.arpa", "PTR", "web.service.consul."),
             ("front.query.consul", "A", "127.0.1.7"),
-            (
-                "_front._tcp.query.consul",
-                "SRV",
-                "1 1 9000 7f000107.addr.dc1.consul.",
-            ),
+            ("_front._tcp.query.consul", "SRV", "1 1 9000 7f000107.addr.dc1.consul."),
             ("consul", "NS", "n1.node.dc1.consul."),
         ] {
             assert_eq!(dig(&["+short", name, kind]), [expected], "{name} {kind}");
@@ -124,9 +111,7 @@ fn dig_finds_nodes_queries_and_the_zone() {
         ] {
             let whole = dig(&[name, kind]).join("\n");
             assert!(
-                [status, counts, "hostmaster.consul."]
-                    .iter()
-                    .all(|part| whole.contains(part)),
+                [status, counts, "hostmaster.consul."].iter().all(|part| whole.contains(part)),
                 "{whole}"
             );
         }
@@ -171,14 +156,9 @@ fn no_lookup_names_a_critical_instance() {
                 let before = *changes.critical.lock().expect("no panic");
                 let places = dig(&["+short", "web.service.consul", "SRV"]);
                 let after = *changes.critical.lock().expect("no panic");
-                let named: BTreeSet<&str> = places
-                    .iter()
-                    .filter_map(|place| place.split(' ').nth(3))
-                    .collect();
-                assert!(
-                    named.len() >= usize::from(INSTANCES) - 2,
-                    "an answer was cut: {places:?}"
-                );
+                let named: BTreeSet<&str> =
+                    places.iter().filter_map(|place| place.split(' ').nth(3)).collect();
+                assert!(named.len() >= usize::from(INSTANCES) - 2, "an answer was cut: {places:?}");
                 if let (Some((number, _)), true) = (before, before == after) {
                     let critical = format!("7f0001{number:02x}.addr.dc1.consul.");
                     assert!(!named.contains(&*critical), "{critical} is critical: {places:?}");
@@ -228,10 +208,7 @@ struct Proxy {
 
 impl Proxy {
     fn start(command: &mut Command, address: SocketAddr) -> Self {
-        let process = command
-            .stdin(Stdio::null())
-            .spawn()
-            .expect("the proxy is installed");
+        let process = command.stdin(Stdio::null()).spawn().expect("the proxy is installed");
         Self { process, address }
     }
 
@@ -281,14 +258,8 @@ fn keeps_up(server: &SpineProcess, proxy: &Proxy) {
             let instance = instances.iter().find(|instance| instance.number == critical);
             let answered = &instance.expect("it was started").answered;
             let (before, enough) = (answered.load(Ordering::SeqCst), sent.load(Ordering::SeqCst) + 100);
-            wait::until_true("requests are sent", PATIENCE, || {
-                sent.load(Ordering::SeqCst) > enough
-            });
-            assert_eq!(
-                answered.load(Ordering::SeqCst),
-                before,
-                "a critical instance got requests"
-            );
+            wait::until_true("requests are sent", PATIENCE, || sent.load(Ordering::SeqCst) > enough);
+            assert_eq!(answered.load(Ordering::SeqCst), before, "a critical instance got requests");
             set_health(server, critical, true);
         }
         register(server, 7);
@@ -323,14 +294,7 @@ fn nginx_follows_addresses() {
         let (http, address) = (free_address(), free_address());
         let (own_http, own_grpc) = (http.to_string(), free_address().to_string());
         // nginx takes 512 bytes in a datagram. It is told to ask for the rest over TCP.
-        let arguments = [
-            "dev",
-            "--http-addr",
-            &own_http,
-            "--grpc-addr",
-            &own_grpc,
-            "--dns-truncate",
-        ];
+        let arguments = ["dev", "--http-addr", &own_http, "--grpc-addr", &own_grpc, "--dns-truncate"];
         let server = SpineProcess::start(arguments, http);
         let place = tempfile::tempdir().expect("a temporary directory");
         let configuration = format!(

@@ -6,23 +6,13 @@ use std::process::Command;
 use spine_tests::embedded;
 
 /// Crates that only the server's features need. (clap isn't one of them, because openraft needs it.)
-const NEVER: [&str; 6] = [
-    "clap_complete",
-    "toml",
-    "askama",
-    "rcgen",
-    "tracing-subscriber",
-    "spine-client",
-];
+const NEVER: [&str; 6] = ["clap_complete", "toml", "askama", "rcgen", "tracing-subscriber", "spine-client"];
 
 #[test]
 fn a_program_runs_three_nodes_and_loses_one() {
     let crates = embedded::crates().unwrap();
     for never in NEVER {
-        assert!(
-            !crates.iter().any(|name| name == never),
-            "{never} is of the server's features"
-        );
+        assert!(!crates.iter().any(|name| name == never), "{never} is of the server's features");
     }
     let program = embedded::build().unwrap();
     println!(
@@ -34,11 +24,7 @@ fn a_program_runs_three_nodes_and_loses_one() {
     let directory = tempfile::tempdir().unwrap();
     let ran = Command::new(program).arg(directory.path()).output().unwrap();
     let said = String::from_utf8_lossy(&ran.stdout);
-    assert!(
-        ran.status.success(),
-        "{said}\n{}",
-        String::from_utf8_lossy(&ran.stderr)
-    );
+    assert!(ran.status.success(), "{said}\n{}", String::from_utf8_lossy(&ran.stderr));
     let lines: Vec<&str> = said.lines().collect();
     let wanted = [
         "3 nodes have founded a cluster",

@@ -54,10 +54,7 @@ fn kills_of_the_leader_lose_nothing() {
         }
         let written = load.end();
         let gaps = gaps.into_iter().map(|(from, to)| written.gap(from, to)).collect();
-        println!(
-            "{written}; acknowledged each second between kills: {}",
-            Spread(rates)
-        );
+        println!("{written}; acknowledged each second between kills: {}", Spread(rates));
         println!("write gap of a killed leader, s: {}", Spread(gaps));
         written.must_be_there(&cluster);
     });
@@ -185,9 +182,7 @@ fn outlives(cluster: &mut Cluster, taker: usize) {
     let others: Vec<_> = (0..SERVERS).filter(|at| *at != taker).collect();
     let passing = |cluster: &Cluster, at: usize| is_passing(cluster, at, &id);
     for at in &others {
-        wait::until_true("the service passes everywhere", PATIENCE, || {
-            passing(cluster, *at)
-        });
+        wait::until_true("the service passes everywhere", PATIENCE, || passing(cluster, *at));
     }
     let probes = service.probes();
     let killed = Instant::now();
@@ -197,11 +192,9 @@ fn outlives(cluster: &mut Cluster, taker: usize) {
         for at in &others {
             match is_passing_stale(cluster, *at, &id) {
                 Some(true) => seen += 1,
-                Some(false) => panic!(
-                    "{id} left the passing view of n{} after {:?}",
-                    at + 1,
-                    killed.elapsed()
-                ),
+                Some(false) => {
+                    panic!("{id} left the passing view of n{} after {:?}", at + 1, killed.elapsed())
+                }
                 None => {}
             }
         }
@@ -211,20 +204,14 @@ fn outlives(cluster: &mut Cluster, taker: usize) {
     }
     println!("{id}: seen passing {seen} times without a break; probed twice {probed:?} after the kill");
     assert!(seen > 50, "the others answer: {seen}");
-    assert!(
-        probed.is_some_and(|after| after < Duration::from_secs(4)),
-        "{probed:?}"
-    );
+    assert!(probed.is_some_and(|after| after < Duration::from_secs(4)), "{probed:?}");
     let stopped = Instant::now();
     drop(service);
     let at = others[0];
     wait::until_true("the stopped service is critical", PATIENCE, || {
         is_passing_stale(cluster, at, &id) == Some(false)
     });
-    println!(
-        "{id}: out of the passing view {:?} after it stopped",
-        stopped.elapsed()
-    );
+    println!("{id}: out of the passing view {:?} after it stopped", stopped.elapsed());
     assert!(stopped.elapsed() < Duration::from_secs(8));
 }
 
@@ -255,12 +242,7 @@ impl Probed {
                     stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok");
             }
         });
-        Self {
-            address,
-            asked,
-            over,
-            thread: Some(thread),
-        }
+        Self { address, asked, over, thread: Some(thread) }
     }
 
     fn probes(&self) -> u64 {
@@ -297,10 +279,7 @@ fn is_passing_stale(cluster: &Cluster, at: usize, id: &str) -> Option<bool> {
 }
 
 fn passing(cluster: &Cluster, at: usize, id: &str, mode: &str) -> Option<bool> {
-    let url = format!(
-        "http://{}/v1/health/service/kiosk?passing{mode}",
-        cluster.http(at)
-    );
+    let url = format!("http://{}/v1/health/service/kiosk?passing{mode}", cluster.http(at));
     let answer = http::get_json(&url)?;
     let entries = answer.as_array()?;
     Some(entries.iter().any(|entry| entry["Service"]["ID"] == id))

@@ -27,15 +27,7 @@ const SERVERS: &[&str] = &[
     "dnsmasq ",
 ];
 /// Words of commands that change data. These run once; others are repeated until their output is right.
-const CHANGES: &[&str] = &[
-    "PUT",
-    " put ",
-    " remove ",
-    " transfer ",
-    " lock ",
-    " rotate ",
-    " cutover ",
-];
+const CHANGES: &[&str] = &["PUT", " put ", " remove ", " transfer ", " lock ", " rotate ", " cutover "];
 
 fn is_any(command: &str, beginnings: &[&str]) -> bool {
     beginnings.iter().any(|beginning| command.starts_with(beginning))
@@ -97,10 +89,7 @@ fn run_page_with(page: &str, mut environment: Vec<(&str, String)>) {
         wait::until_true(&format!("{page}: {command} prints {shown:#?}"), WITHIN, || {
             let (printed, code) = shell.run(&command, WITHIN);
             let is_right = code == 0 && (shown.is_empty() || is_as_shown(&printed, shown));
-            assert!(
-                is_right || is_repeatable,
-                "{page}: {command}\nends with {code}: {printed:#?}"
-            );
+            assert!(is_right || is_repeatable, "{page}: {command}\nends with {code}: {printed:#?}");
             is_right
         });
     }
@@ -112,11 +101,7 @@ fn helps() -> BTreeMap<Vec<String>, String> {
     let (mut helps, mut left) = (BTreeMap::new(), vec![Vec::<String>::new()]);
     while let Some(words) = left.pop() {
         let mut help = Command::new(spine_process::binary());
-        let help = help
-            .args(&words)
-            .arg("--help")
-            .output()
-            .expect("the binary under test starts");
+        let help = help.args(&words).arg("--help").output().expect("the binary under test starts");
         let help = String::from_utf8(help.stdout).expect("help is text");
         let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
         for command in commands.map_while(|line| line.split_whitespace().next()) {
@@ -160,9 +145,7 @@ fn commands_and_options_in_the_pages_exist() {
             // `--` precedes the command of another program.
             let code = code.split(" -- ").next().unwrap_or_default();
             let words: Vec<String> = code.split_whitespace().skip(1).map(str::to_owned).collect();
-            let command = (1..=words.len())
-                .rev()
-                .find_map(|length| helps.get(&words[..length]));
+            let command = (1..=words.len()).rev().find_map(|length| helps.get(&words[..length]));
             for option in code.split_whitespace().filter(|word| word.starts_with("--")) {
                 let option = option.split(['=', ',', '.', ')']).next().unwrap_or_default();
                 // An option alone, or behind a command's name in `consul` or `etcdctl`, may belong to any command.

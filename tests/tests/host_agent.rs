@@ -97,16 +97,13 @@ fn fifty_agents_on_one_machine_outlive_their_servers() {
     let mut cluster = Cluster::start(place.path());
     let servers: Vec<_> = (0..3).map(|at| cluster.http(at).to_string()).collect();
     let servers = servers.join(",");
-    let mut agents: Vec<_> = (0..AGENTS)
-        .map(|at| AgentProcess::start(place.path(), &format!("web{at}"), &servers))
-        .collect();
+    let mut agents: Vec<_> =
+        (0..AGENTS).map(|at| AgentProcess::start(place.path(), &format!("web{at}"), &servers)).collect();
     for agent in &agents {
         agent.register(r#"{"Name":"web","Port":80}"#);
     }
     for agent in &agents {
-        wait::until_true("each agent shows all instances", SOON, || {
-            passing(&agent.url("")) == Some(AGENTS)
-        });
+        wait::until_true("each agent shows all instances", SOON, || passing(&agent.url("")) == Some(AGENTS));
     }
     let memory: Vec<_> = agents.iter().map(AgentProcess::private_kib).collect();
     let most = memory.iter().max().expect("there are agents");

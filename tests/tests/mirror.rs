@@ -28,17 +28,12 @@ fn server(place: &Path, name: &str) -> Server {
 /// Starts a stand-in for Consul, and Spine.
 fn two_registries(place: &Path) -> (Server, Server, Operator) {
     let (old, new) = (server(place, "old"), server(place, "new"));
-    let operator = Operator {
-        spine: new.grpc,
-        old: format!("consul {}", old.http),
-    };
+    let operator = Operator { spine: new.grpc, old: format!("consul {}", old.http) };
     (old, new, operator)
 }
 
 fn await_key(server: &Server, key: &str, value: Option<&str>) {
-    wait::until_true(&format!("{key} is copied"), PATIENCE, || {
-        server.get(key).as_deref() == value
-    });
+    wait::until_true(&format!("{key} is copied"), PATIENCE, || server.get(key).as_deref() == value);
 }
 
 fn await_ports(server: &Server, service: &str, ports: &[u64]) {
@@ -69,11 +64,7 @@ fn a_prefix_moves_to_spine_and_back() {
     assert_eq!(new.get("app/lock"), None);
     operator.sees("kv put app/a 2", REFUSED, "spine mirror cutover");
 
-    operator.sees(
-        "mirror cutover app/",
-        0,
-        "can't make the old registry refuse writes",
-    );
+    operator.sees("mirror cutover app/", 0, "can't make the old registry refuse writes");
     let largest = "v".repeat(512 << 10);
     assert!(new.put("app/a", "2") && new.put("app/large", &largest) && !new.put("other", "2"));
     operator.sees("kv delete app/gone", 0, "");
@@ -83,10 +74,7 @@ fn a_prefix_moves_to_spine_and_back() {
     assert_eq!(old.get("app/lock").unwrap(), "1");
 
     assert!(old.put("app/a", "late"));
-    operator.awaits(
-        "doctor",
-        "late writes in the old registry: 1, the last one to \"app/a\"",
-    );
+    operator.awaits("doctor", "late writes in the old registry: 1, the last one to \"app/a\"");
     await_key(&old, "app/a", Some("2"));
 
     // After the way back, this key would be deleted, because Consul lacks it.
@@ -134,13 +122,7 @@ fn services_flow_both_ways_and_outlive_the_mirror() {
 
     operator.sees("mirror end", REFUSED, "still runs");
     assert!(mirror.stop(PATIENCE).unwrap().unwrap().success());
-    operator.awaits(
-        "doctor",
-        &format!(
-            "no mirror runs; copies from consul http://{}: up to date",
-            old.http
-        ),
-    );
+    operator.awaits("doctor", &format!("no mirror runs; copies from consul http://{}: up to date", old.http));
     assert_eq!(healthy_ports(new.http, "web"), [1]);
     register(new.http, "web", 1);
     assert_eq!(healthy_ports(new.http, "web"), [1]);
@@ -158,9 +140,7 @@ fn a_second_mirror_takes_over_from_a_killed_one() {
     let mut first = operator.start_mirror(&place.path().join("first"), "--prefix app/");
     operator.awaits("mirror status", "up to date");
     let second = operator.start_mirror(&place.path().join("second"), "");
-    wait::until_true("the second one waits", PATIENCE, || {
-        second.output().contains("another mirror runs")
-    });
+    wait::until_true("the second one waits", PATIENCE, || second.output().contains("another mirror runs"));
     first.kill().unwrap();
     assert!(old.put("app/a", "1"));
     await_key(&new, "app/a", Some("1"));
@@ -177,24 +157,16 @@ fn copies_from_a_hung_registry_are_not_up_to_date() {
         || serde_json::from_str::<serde_json::Value>(&operator.run("mirror status --output json").1).unwrap();
     old.signal(Signal::STOP);
     operator.awaits("mirror status", "the old registry doesn't answer");
-    wait::until_true("the copies age", PATIENCE, || {
-        status()["age_ms"].as_u64() > Some(8_000)
-    });
+    wait::until_true("the copies age", PATIENCE, || status()["age_ms"].as_u64() > Some(8_000));
     old.signal(Signal::CONT);
-    wait::until_true("the problem is gone", PATIENCE, || {
-        status()["problems"] == json!([])
-    });
+    wait::until_true("the problem is gone", PATIENCE, || status()["problems"] == json!([]));
 }
 
 #[test]
 fn a_wrong_start_changes_nothing() {
     let place = tempfile::tempdir().unwrap();
     let (old, new, operator) = two_registries(place.path());
-    operator.sees(
-        &format!("mirror consul {}", free_address()),
-        1,
-        "Connection refused",
-    );
+    operator.sees(&format!("mirror consul {}", free_address()), 1, "Connection refused");
     operator.sees("mirror OLD/wrong", 1, "404");
     operator.sees(&format!("mirror etcd {}", old.http), 1, "404");
     operator.sees("mirror cutover app/", REFUSED, "no registry is mirrored");
@@ -207,37 +179,21 @@ fn a_wrong_start_changes_nothing() {
 fn a_cutover_makes_consul_refuse_writes() {
     let place = tempfile::tempdir().unwrap();
     let (old, new) = (SpineProcess::governed(), server(place.path(), "new"));
-    let secret = |path: &str, body: &str| {
-        put(old.http_addr(), path, body)["SecretID"]
-            .as_str()
-            .unwrap()
-            .to_owned()
-    };
+    let secret =
+        |path: &str, body: &str| put(old.http_addr(), path, body)["SecretID"].as_str().unwrap().to_owned();
     let root = secret("/v1/acl/bootstrap", "");
     let policy =
         json!({"Name": "spine-mirror-app", "Rules": "key_prefix \"app/\" {\n  policy = \"write\"\n}"});
-    put(
-        old.http_addr(),
-        &format!("/v1/acl/policy?token={root}"),
-        &policy.to_string(),
-    );
-    let client = secret(
-        &format!("/v1/acl/token?token={root}"),
-        r#"{"Policies": [{"Name": "spine-mirror-app"}]}"#,
-    );
+    put(old.http_addr(), &format!("/v1/acl/policy?token={root}"), &policy.to_string());
+    let client =
+        secret(&format!("/v1/acl/token?token={root}"), r#"{"Policies": [{"Name": "spine-mirror-app"}]}"#);
     let may_write = || http::put_key(old.http_addr(), &format!("app/a?token={client}"), "1");
-    let operator = Operator {
-        spine: new.grpc,
-        old: format!("consul {} --old-token {root}", old.http_addr()),
-    };
+    let operator =
+        Operator { spine: new.grpc, old: format!("consul {} --old-token {root}", old.http_addr()) };
     let _mirror = operator.start_mirror(&place.path().join("mirror"), "");
     assert!(may_write());
     await_key(&new, "app/a", Some("1"));
-    operator.sees(
-        "mirror cutover app/",
-        0,
-        "refuses writes that rest on spine-mirror-app",
-    );
+    operator.sees("mirror cutover app/", 0, "refuses writes that rest on spine-mirror-app");
     assert!(!may_write());
     operator.sees("mirror cutover app/", 0, "");
     wait::until_true("the client may write again", PATIENCE, may_write);
@@ -248,16 +204,13 @@ fn keys_move_from_etcd_and_back() {
     let place = tempfile::tempdir().unwrap();
     let [url, peer] = [(); 2].map(|()| format!("http://{}", free_address()));
     let mut command = Command::new("etcd");
-    command
-        .current_dir(place.path())
-        .args(["--bcrypt-cost", "4", "--listen-peer-urls", &peer]);
+    command.current_dir(place.path()).args(["--bcrypt-cost", "4", "--listen-peer-urls", &peer]);
     command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
     let mut etcd = Process::new("etcd", place.path().join("etcd.log"));
     let mut restart = || {
         etcd.kill().unwrap();
         etcd.start(&mut command).unwrap();
-        etcd.await_ready(PATIENCE, || http::is_ok(&format!("{url}/health")))
-            .unwrap();
+        etcd.await_ready(PATIENCE, || http::is_ok(&format!("{url}/health"))).unwrap();
     };
     restart();
     let etcdctl = |words: &str| {
@@ -266,13 +219,7 @@ fn keys_move_from_etcd_and_back() {
         etcdctl
     };
     let as_client = |words: &str| {
-        String::from_utf8(
-            etcdctl(&format!("--user app:pw {words}"))
-                .output()
-                .unwrap()
-                .stdout,
-        )
-        .unwrap()
+        String::from_utf8(etcdctl(&format!("--user app:pw {words}")).output().unwrap().stdout).unwrap()
     };
     http::post(&format!("{url}/v3/lease/grant"), r#"{"ID": 7, "TTL": 600}"#).unwrap();
     for words in [
@@ -289,10 +236,7 @@ fn keys_move_from_etcd_and_back() {
         compat::must(&mut etcdctl(words));
     }
     let new = server(place.path(), "new");
-    let operator = Operator {
-        spine: new.grpc,
-        old: format!("etcd {url} --old-user root:pw"),
-    };
+    let operator = Operator { spine: new.grpc, old: format!("etcd {url} --old-user root:pw") };
     let mut mirror = operator.start_mirror(&place.path().join("mirror"), "");
     operator.awaits("mirror compare OLD", "keys: 3, instances: 0, differences: 0");
     operator.sees("mirror compare OLD", 0, "lease 0000000000000007");
@@ -321,13 +265,9 @@ fn keys_move_from_etcd_and_back() {
     operator.sees("mirror cutover /app/", 0, "locked or leased: \"/app/leased\"");
     assert_eq!(as_client("put /app/a refused"), "");
     operator.sees("kv put /app/a third", 0, "");
-    wait::until_true("etcd has the copy", PATIENCE, || {
-        as_client("get /app/a") == "/app/a\nthird\n"
-    });
+    wait::until_true("etcd has the copy", PATIENCE, || as_client("get /app/a") == "/app/a\nthird\n");
     operator.sees("mirror cutover /app/", 0, "");
-    wait::until_true("the client may write again", PATIENCE, || {
-        as_client("put /app/a fourth") == "OK\n"
-    });
+    wait::until_true("the client may write again", PATIENCE, || as_client("put /app/a fourth") == "OK\n");
     operator.awaits("kv get /app/a", "fourth");
 
     as_client(&format!("put /app/{} 1", "k".repeat(5_000)));

@@ -24,10 +24,7 @@ const WITHIN: Duration = Duration::from_mins(1);
 
 #[test]
 fn promtool_accepts_the_rules_and_their_cases() {
-    for arguments in [
-        ["check", "config", "prometheus.yml"],
-        ["test", "rules", "alerts_test.yml"],
-    ] {
+    for arguments in [["check", "config", "prometheus.yml"], ["test", "rules", "alerts_test.yml"]] {
         compat::must(Command::new("promtool").args(arguments).current_dir(DIRECTORY));
     }
 }
@@ -35,9 +32,7 @@ fn promtool_accepts_the_rules_and_their_cases() {
 #[test]
 fn each_alert_has_a_case_and_a_row_in_the_manual() {
     let alerts = |text| -> BTreeSet<_> {
-        words(text)
-            .filter(|word| word.starts_with("Spine") && *word != "Spine")
-            .collect()
+        words(text).filter(|word| word.starts_with("Spine") && *word != "Spine").collect()
     };
     assert!(alerts(ALERTS).contains("SpineServerDown"));
     assert_eq!(alerts(ALERTS), alerts(CASES));
@@ -51,10 +46,7 @@ fn each_metric_exists() {
         .filter(|word| word.starts_with("spine_") || word.starts_with("process_"))
         .map(|name| name.trim_end_matches("_bucket"))
         .partition(|name| SERIES.iter().any(|row| row.name == *name));
-    assert!(
-        !known.is_empty() && unknown.is_empty(),
-        "no such metrics: {unknown:?}"
-    );
+    assert!(!known.is_empty() && unknown.is_empty(), "no such metrics: {unknown:?}");
 }
 
 #[test]
@@ -66,22 +58,12 @@ fn a_killed_server_fires_its_alert() {
 
     let leader = cluster.leader();
     cluster.kill(leader);
-    let took = wait::until_true("an alert fires", WITHIN, || {
-        !firing(&prometheus, "instance").is_empty()
-    });
-    assert!(
-        took > Duration::from_secs(25),
-        "a restart would fire it, too: {took:?}"
-    );
-    assert_eq!(
-        firing(&prometheus, "instance"),
-        [format!("SpineServerDown {}", cluster.http(leader))]
-    );
+    let took = wait::until_true("an alert fires", WITHIN, || !firing(&prometheus, "instance").is_empty());
+    assert!(took > Duration::from_secs(25), "a restart would fire it, too: {took:?}");
+    assert_eq!(firing(&prometheus, "instance"), [format!("SpineServerDown {}", cluster.http(leader))]);
 
     cluster.start_all();
-    wait::until_true("the alert ends", WITHIN, || {
-        firing(&prometheus, "instance").is_empty()
-    });
+    wait::until_true("the alert ends", WITHIN, || firing(&prometheus, "instance").is_empty());
 }
 
 #[test]
@@ -92,16 +74,12 @@ fn certificates_fire_their_alert_until_they_are_replaced() {
     let server = server_with_tls(&directory, &[]);
     let prometheus = monitor(&[server.http_addr()]);
     let expected = ["grpc", "https", "peer"].map(|port| format!("SpineCertificateExpiresSoon {port}"));
-    wait::until_true("each port has its alert", WITHIN, || {
-        firing(&prometheus, "port") == expected
-    });
+    wait::until_true("each port has its alert", WITHIN, || firing(&prometheus, "port") == expected);
 
     fs::remove_dir_all(&directory).expect("made above");
     make_certificates(&directory, "30");
     server.put("/v1/agent/reload", "");
-    wait::until_true("the alerts end", WITHIN, || {
-        firing(&prometheus, "port").is_empty()
-    });
+    wait::until_true("the alerts end", WITHIN, || firing(&prometheus, "port").is_empty());
 }
 
 #[test]
@@ -109,29 +87,19 @@ fn each_panel_has_data() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let directory = temporary.path().to_string_lossy();
     make_certificates(&directory, "30");
-    let options = [
-        "--backup-to",
-        &directory,
-        "--governance=writes",
-        "--client-rate=5",
-    ];
+    let options = ["--backup-to", &directory, "--governance=writes", "--client-rate=5"];
     let server = server_with_tls(&directory, &options);
     let prometheus = monitor(&[server.http_addr()]);
     let token = server.bootstrap();
     let probed = json!({"Name": "web", "Check": {"TCP": free_address(), "Interval": "1s"}});
-    server.put(
-        &format!("/v1/agent/service/register?token={token}"),
-        &probed.to_string(),
-    );
+    server.put(&format!("/v1/agent/service/register?token={token}"), &probed.to_string());
     for refusal in [403, 429] {
         wait::until_true(&format!("a write gets {refusal}"), WITHIN, || {
             http::put(&server.url("/v1/kv/a"), "").is_some_and(|answer| answer.status() == refusal)
         });
     }
 
-    let dashboard = DASHBOARD
-        .replace("$cluster", "dc1")
-        .replace("$__rate_interval", "1m");
+    let dashboard = DASHBOARD.replace("$cluster", "dc1").replace("$__rate_interval", "1m");
     let dashboard: Value = serde_json::from_str(&dashboard).expect("the dashboard is JSON");
     let panels = dashboard["panels"].as_array().expect("a dashboard has panels");
     for panel in panels.iter().filter(|panel| panel["type"] != "row") {
@@ -139,10 +107,7 @@ fn each_panel_has_data() {
             let expression = target["expr"].as_str().expect("a query has an expression");
             let series = wait::until(expression, WITHIN, || prometheus.query(expression).pop());
             for label in words(target["legendFormat"].as_str().unwrap_or_default()) {
-                assert!(
-                    series["metric"][label].is_string(),
-                    "{expression} has no label {label}"
-                );
+                assert!(series["metric"][label].is_string(), "{expression} has no label {label}");
             }
         }
     }
@@ -151,10 +116,7 @@ fn each_panel_has_data() {
 /// Starts Prometheus with the shipped configuration, but shorter intervals, and waits until it has scraped all servers.
 fn monitor(servers: &[SocketAddr]) -> Prometheus {
     let example = r#"["n1:8500", "n2:8500", "n3:8500"]"#;
-    assert!(
-        CONFIGURATION.contains(example),
-        "the example's servers must be replaced"
-    );
+    assert!(CONFIGURATION.contains(example), "the example's servers must be replaced");
     let configuration = CONFIGURATION
         .replace(example, &json!(servers).to_string())
         .replace("alerts.yml", &format!("{DIRECTORY}/alerts.yml"))
@@ -170,9 +132,7 @@ fn monitor(servers: &[SocketAddr]) -> Prometheus {
 fn firing(prometheus: &Prometheus, label: &str) -> Vec<String> {
     let alerts = prometheus.query(r#"ALERTS{alertstate="firing"}"#);
     let describe = |alert: &Value| {
-        ["alertname", label]
-            .map(|label| alert["metric"][label].as_str().unwrap_or("-"))
-            .join(" ")
+        ["alertname", label].map(|label| alert["metric"][label].as_str().unwrap_or("-")).join(" ")
     };
     let mut alerts: Vec<_> = alerts.iter().map(describe).collect();
     alerts.sort();

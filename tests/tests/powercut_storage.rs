@@ -10,26 +10,27 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::{
+    io::{BufRead, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::{Arc, mpsc},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use spine_node::storage::checkpoint::{CheckpointError, Chunk, Chunks, Engine, Header};
-use spine_node::storage::log::{
-    LogEngine, LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write,
+use spine_node::{
+    storage::{
+        checkpoint::{CheckpointError, Chunk, Chunks, Engine, Header},
+        log::{LogEngine, LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write},
+        segment::SegmentLogDirectory,
+        sled::{SledEngine, SledOptions},
+        sled_log::SledLogDirectory,
+    },
+    world::files::OsFiles,
 };
-use spine_node::storage::segment::SegmentLogDirectory;
-use spine_node::storage::sled::{SledEngine, SledOptions};
-use spine_node::storage::sled_log::SledLogDirectory;
-use spine_node::world::files::OsFiles;
-use spine_testbed::ext4::Ext4;
-use spine_testbed::process::without_flushes;
-use spine_tests::disk::Rng;
-use spine_tests::namespace::sealed;
-use spine_tests::rounds::rounds;
+use spine_testbed::{ext4::Ext4, process::without_flushes};
+use spine_tests::{disk::Rng, namespace::sealed, rounds::rounds};
 
 /// Number of power cuts in a round that must count.
 const CUTS: u32 = 6;
@@ -83,11 +84,7 @@ fn without_flushes_loss_is_reported() {
         let logs = [LogWork(LogEngine::Segment), LogWork(LogEngine::Sled)];
         for work in [&logs[0] as &dyn WriteWorkload, &logs[1], &CheckpointWork] {
             let tally = campaign(work, NAME, Flushes::Skipped, 3);
-            assert!(
-                !tally.losses.is_empty(),
-                "{}: nothing was lost without flushes",
-                work.name()
-            );
+            assert!(!tally.losses.is_empty(), "{}: nothing was lost without flushes", work.name());
         }
     });
 }
@@ -278,48 +275,26 @@ impl LogWork {
     /// Opens the log. Creates it if there is none and `create` is true.
     fn open(&self, dir: &Path, create: bool) -> Result<Arc<dyn LogStore>, LogError> {
         // Small, so that several segments are begun and recycled between two cuts.
-        let options = LogOptions {
-            segment_bytes: 1024 * 1024,
-            ..LogOptions::default()
-        };
+        let options = LogOptions { segment_bytes: 1024 * 1024, ..LogOptions::default() };
         let hooks = LogHooks::fatal(|_| std::process::exit(3));
         let (dir, identity) = (dir.to_owned(), Bytes::from_static(b"powercut"));
         Ok(match self.0 {
             LogEngine::Segment => {
                 let files = Arc::new(OsFiles);
-                let place = SegmentLogDirectory {
-                    files,
-                    dir,
-                    options,
-                    hooks,
-                };
-                let opened = if create && !place.exists()? {
-                    place.create(identity, 7)
-                } else {
-                    place.open()
-                };
+                let place = SegmentLogDirectory { files, dir, options, hooks };
+                let opened =
+                    if create && !place.exists()? { place.create(identity, 7) } else { place.open() };
                 Arc::new(opened?.start()?)
             }
             LogEngine::Sled => {
                 let place = SledLogDirectory { dir, options, hooks };
-                Arc::new(if create && !place.exists()? {
-                    place.create(&identity)?
-                } else {
-                    place.open()?
-                })
+                Arc::new(if create && !place.exists()? { place.create(&identity)? } else { place.open()? })
             }
         })
     }
 
     fn entry(term: u64, index: u64) -> LogEntry {
-        LogEntry {
-            position: Position {
-                term,
-                leader: 1,
-                index,
-            },
-            payload: Self::payload(index),
-        }
+        LogEntry { position: Position { term, leader: 1, index }, payload: Self::payload(index) }
     }
 
     /// Payload of about 300 bytes that follows from the index.
@@ -370,12 +345,7 @@ impl WriteWorkload for LogWork {
             let last = next + ENTRIES_PER_WRITE - 1;
             println!("sent {last}");
             let entries = (next..=last).map(|index| Self::entry(term, index)).collect();
-            Self::submit(
-                &*log,
-                Write::Append(entries),
-                format!("acked {last}"),
-                sender.clone(),
-            );
+            Self::submit(&*log, Write::Append(entries), format!("acked {last}"), sender.clone());
             next = last + 1;
             if number % VOTE_EVERY == 0 {
                 // A vote has the last index at its time, so that the check finds a lost vote.
@@ -401,22 +371,15 @@ impl WriteWorkload for LogWork {
         if last < acked {
             return Err(format!("{acked:?} was acknowledged, {last:?} is there"));
         }
-        let entries = log
-            .read(0..u64::MAX, usize::MAX)
-            .map_err(|error| error.to_string())?;
+        let entries = log.read(0..u64::MAX, usize::MAX).map_err(|error| error.to_string())?;
         let first = state.purged.map_or(0, |purged| purged.index + 1);
         if entries.len() as u64 != last.map_or(0, |last| last + 1 - first) {
             return Err(format!("{} entries of {first}..={last:?}", entries.len()));
         }
-        if let Some(bad) = entries
-            .iter()
-            .find(|entry| entry.payload != Self::payload(entry.position.index))
-        {
+        if let Some(bad) = entries.iter().find(|entry| entry.payload != Self::payload(entry.position.index)) {
             return Err(format!("entry {} has another content", bad.position.index));
         }
-        let vote = state
-            .vote
-            .map(|vote| u64::from_le_bytes(vote[..].try_into().unwrap()));
+        let vote = state.vote.map(|vote| u64::from_le_bytes(vote[..].try_into().unwrap()));
         // A vote follows every 50th write. A new writer may make a few more writes before its first vote.
         let votes_behind = (VOTE_EVERY + 10) * ENTRIES_PER_WRITE;
         if acked.is_some_and(|acked| vote.unwrap_or(0) + votes_behind < acked) {
@@ -437,27 +400,15 @@ impl CheckpointWork {
     fn chunk(log_index: u64, number: u64) -> Chunk {
         let mut rng = Rng::new(log_index << 16 | number);
         let length = usize::try_from(10_000 + rng.below(54_000)).unwrap();
-        let value: Vec<u8> = (0..length.div_ceil(8))
-            .flat_map(|_| rng.next_u64().to_le_bytes())
-            .collect();
-        Chunk {
-            key: Bytes::copy_from_slice(&number.to_be_bytes()),
-            value: Bytes::from(value),
-        }
+        let value: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        Chunk { key: Bytes::copy_from_slice(&number.to_be_bytes()), value: Bytes::from(value) }
     }
 
     fn verify(header: &Header, chunks: &mut Chunks<'_>) -> Result<(), String> {
-        let found: Vec<Chunk> = chunks
-            .collect::<Result<_, CheckpointError>>()
-            .map_err(|error| error.to_string())?;
-        let expected: Vec<Chunk> = (0..CHUNKS)
-            .map(|number| Self::chunk(header.log_index, number))
-            .collect();
-        if found == expected {
-            Ok(())
-        } else {
-            Err("another content".to_owned())
-        }
+        let found: Vec<Chunk> =
+            chunks.collect::<Result<_, CheckpointError>>().map_err(|error| error.to_string())?;
+        let expected: Vec<Chunk> = (0..CHUNKS).map(|number| Self::chunk(header.log_index, number)).collect();
+        if found == expected { Ok(()) } else { Err("another content".to_owned()) }
     }
 
     fn engine(dir: &Path) -> Result<SledEngine, CheckpointError> {
@@ -482,10 +433,7 @@ impl WriteWorkload for CheckpointWork {
         let mut bytes = 0;
         for log_index in first.. {
             println!("sent {log_index}");
-            let header = Header {
-                log_index,
-                meta: Bytes::from_static(b"powercut"),
-            };
+            let header = Header { log_index, meta: Bytes::from_static(b"powercut") };
             let mut chunks = (0..CHUNKS).map(|number| {
                 let chunk = Self::chunk(log_index, number);
                 bytes += chunk.value.len();
@@ -499,9 +447,7 @@ impl WriteWorkload for CheckpointWork {
 
     fn check(&self, dir: &Path, acked: Option<u64>) -> Result<Option<u64>, String> {
         let engine = Self::engine(dir).map_err(|error| error.to_string())?;
-        let newest = engine
-            .newest_verified(&mut Self::verify)
-            .map_err(|error| error.to_string())?;
+        let newest = engine.newest_verified(&mut Self::verify).map_err(|error| error.to_string())?;
         let there = newest.as_ref().map(|newest| newest.header.log_index);
         if there < acked {
             return Err(format!("{acked:?} was acknowledged, {there:?} is there"));

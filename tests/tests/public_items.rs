@@ -14,15 +14,9 @@ mod of_0_4_0 {
 #[test]
 fn each_release_since_0_4_0_has_its_program() {
     let own = include_str!("public_items.rs");
-    let releases = release::all()
-        .into_iter()
-        .skip_while(|release| release.version != "0.4.0");
+    let releases = release::all().into_iter().skip_while(|release| release.version != "0.4.0");
     for release in releases {
         let line = format!("include!(\"../public_items/{}.rs.in\");", release.version);
-        assert!(
-            own.contains(&line),
-            "run generate.py in a checkout of {}, and add {line}",
-            release.version
-        );
+        assert!(own.contains(&line), "run generate.py in a checkout of {}, and add {line}", release.version);
     }
 }

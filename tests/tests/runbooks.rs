@@ -95,26 +95,16 @@ impl Machine {
         let [http, grpc, peer] = std::array::from_fn(|_| spine_process::free_address());
         let spine = format!("#!/bin/sh\nexec {} \"$@\"\n", spine_process::binary().display());
         let journal = "#!/bin/sh\ncat PLACE/log\n";
-        for (name, script) in [
-            ("unit", UNIT),
-            ("systemctl", SYSTEMCTL),
-            ("journalctl", journal),
-            ("spine", &spine),
-        ] {
+        for (name, script) in
+            [("unit", UNIT), ("systemctl", SYSTEMCTL), ("journalctl", journal), ("spine", &spine)]
+        {
             let script = script.replace("PLACE", &place.display().to_string());
             let script = script.replace("HTTP", &http.to_string());
             let path = bin.join(name);
             fs::write(&path, script).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         }
-        Self {
-            name,
-            http,
-            grpc,
-            peer,
-            shell: Shell::new(&bin, &[("SPINE_ADDR", grpc.to_string())]),
-            place,
-        }
+        Self { name, http, grpc, peer, shell: Shell::new(&bin, &[("SPINE_ADDR", grpc.to_string())]), place }
     }
 
     /// State directory. `data` in the machine's configuration is a link to it.
@@ -204,14 +194,9 @@ impl Drop for Machine {
 
 /// Carries out a page on these machines.
 fn carry_out(page: &str, machines: &mut [&mut Machine]) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../deploy/runbooks")
-        .join(page);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/runbooks").join(page);
     let steps = steps(&fs::read_to_string(path).unwrap());
-    let peers: Vec<_> = machines
-        .iter()
-        .map(|machine| (machine.name, machine.peer))
-        .collect();
+    let peers: Vec<_> = machines.iter().map(|machine| (machine.name, machine.peer)).collect();
     let peers: BTreeMap<_, _> = peers.into_iter().collect();
     let mut expected = Vec::new();
     for (at, step) in steps.iter().enumerate() {
@@ -232,11 +217,7 @@ fn carry_out(page: &str, machines: &mut [&mut Machine]) {
             step.shown
         );
         let asked = steps.get(at + 1).is_some_and(|next| next.command == "echo $?");
-        assert!(
-            code == 0 || asked,
-            "{page}: {}# {command}\nends with {code}: {printed:#?}",
-            step.prompt
-        );
+        assert!(code == 0 || asked, "{page}: {}# {command}\nends with {code}: {printed:#?}", step.prompt);
         expected.push(code);
     }
     assert!(expected.len() > 5, "{page} has hardly a command");
@@ -250,9 +231,7 @@ fn three(place: &Path) -> [Machine; 3] {
 }
 
 fn found(machines: &[Machine; 3]) {
-    let founders = machines
-        .each_ref()
-        .map(|machine| format!("{}={}", machine.name, machine.peer));
+    let founders = machines.each_ref().map(|machine| format!("{}={}", machine.name, machine.peer));
     for machine in machines {
         machine.configure(&founders);
         machine.systemctl(&["start", "--no-block", "spine"]);
@@ -367,16 +346,8 @@ fn disk_full() {
 #[test]
 fn every_page_has_a_test() {
     let pages = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/runbooks")).unwrap();
-    let mut pages: Vec<_> = pages
-        .map(|page| page.unwrap().file_name().into_string().unwrap())
-        .collect();
+    let mut pages: Vec<_> = pages.map(|page| page.unwrap().file_name().into_string().unwrap()).collect();
     pages.sort();
-    let tested = [
-        "README.md",
-        "disk-full.md",
-        "lost-quorum.md",
-        "replaced-hardware.md",
-        "wiped-node.md",
-    ];
+    let tested = ["README.md", "disk-full.md", "lost-quorum.md", "replaced-hardware.md", "wiped-node.md"];
     assert_eq!(pages, tested);
 }

@@ -11,15 +11,10 @@ use spine_tests::spine_process::example;
 /// Output of a simulation of the whole node in a process of its own, without its processor time.
 fn simulate(seed: u64, more: &[&str]) -> String {
     let mut sim = Command::new(example("sim"));
-    sim.args(["--seed", &seed.to_string(), "--seconds", "40"])
-        .args(more);
+    sim.args(["--seed", &seed.to_string(), "--seconds", "40"]).args(more);
     let run = sim.output().unwrap();
     let printed = String::from_utf8(run.stdout).unwrap();
-    assert!(
-        run.status.success(),
-        "{sim:?}: {printed}{}",
-        String::from_utf8_lossy(&run.stderr)
-    );
+    assert!(run.status.success(), "{sim:?}: {printed}{}", String::from_utf8_lossy(&run.stderr));
     let (told, _cost) = printed.split_once("; cost ").unwrap();
     told.to_owned()
 }
@@ -28,11 +23,7 @@ fn simulate(seed: u64, more: &[&str]) -> String {
 fn assert_repeats(seed: u64, more: &[&str]) {
     thread::scope(|scope| {
         let other = scope.spawn(|| simulate(seed, more));
-        assert_eq!(
-            simulate(seed, more),
-            other.join().unwrap(),
-            "seed {seed} went two ways"
-        );
+        assert_eq!(simulate(seed, more), other.join().unwrap(), "seed {seed} went two ways");
     });
 }
 

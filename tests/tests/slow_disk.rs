@@ -56,11 +56,7 @@ fn a_leader_with_a_slow_disk_steps_aside() {
         let (took, during) = puts.until_another_leads(&cluster, slow);
         let after = puts.timed(PUTS);
         await_stepped_aside(&cluster, slow);
-        assert_ne!(
-            puts.leader_without(&cluster, slow),
-            Some(name(slow)),
-            "leadership came back"
-        );
+        assert_ne!(puts.leader_without(&cluster, slow), Some(name(slow)), "leadership came back");
         drop(freezing);
         println!("slow disk: another server led after {took:.1?}; put, ms (min/median/max):");
         for (phase, took) in [("before", &before), ("meanwhile", &during), ("after", &after)] {
@@ -73,100 +69,85 @@ fn a_leader_with_a_slow_disk_steps_aside() {
 
 #[test]
 fn a_leader_whose_disk_has_stopped_is_relieved_and_comes_back() {
-    sealed(
-        "a_leader_whose_disk_has_stopped_is_relieved_and_comes_back",
-        || {
-            let place = tempfile::tempdir().unwrap();
-            let disks = Disks::mount(place.path());
-            let mut cluster = Cluster::new(disks.data(), place.path());
-            cluster.start_all();
-            let load = Load::start_paced(&cluster, REST);
-            load.await_more(BETWEEN);
+    sealed("a_leader_whose_disk_has_stopped_is_relieved_and_comes_back", || {
+        let place = tempfile::tempdir().unwrap();
+        let disks = Disks::mount(place.path());
+        let mut cluster = Cluster::new(disks.data(), place.path());
+        cluster.start_all();
+        let load = Load::start_paced(&cluster, REST);
+        load.await_more(BETWEEN);
 
-            let stuck = cluster.leader();
-            let frozen = Frozen::freeze(disks.0[stuck].path());
-            let began = Instant::now();
-            cluster.await_leader_beside(stuck);
-            let relieved = began.elapsed();
-            says_that_it_is_stuck(&cluster, stuck);
-            doctor_blames(&cluster, stuck);
-            wait::until_true("the freeze was long", PATIENCE, || began.elapsed() >= STOPPED);
-            load.await_more(BETWEEN);
+        let stuck = cluster.leader();
+        let frozen = Frozen::freeze(disks.0[stuck].path());
+        let began = Instant::now();
+        cluster.await_leader_beside(stuck);
+        let relieved = began.elapsed();
+        says_that_it_is_stuck(&cluster, stuck);
+        doctor_blames(&cluster, stuck);
+        wait::until_true("the freeze was long", PATIENCE, || began.elapsed() >= STOPPED);
+        load.await_more(BETWEEN);
 
-            let thawed = Instant::now();
-            drop(frozen);
-            await_stepped_aside(&cluster, stuck);
-            let back = follows_again(&mut cluster, stuck);
-            load.await_more(BETWEEN);
-            let written = load.end();
-            println!(
-                "leader's disk stopped for {:.1?}: another led after {relieved:.1?}; longest time without an acknowledged write \
+        let thawed = Instant::now();
+        drop(frozen);
+        await_stepped_aside(&cluster, stuck);
+        let back = follows_again(&mut cluster, stuck);
+        load.await_more(BETWEEN);
+        let written = load.end();
+        println!(
+            "leader's disk stopped for {:.1?}: another led after {relieved:.1?}; longest time without an acknowledged write \
              {:.2} s, after the thaw {:.2} s; it followed {back:.1?} after the thaw; {written}",
-                thawed - began,
-                written.gap(began, thawed),
-                written.gap(thawed, Instant::now()),
-            );
-            assert!(
-                written.gap(began, thawed) < GAP_MAX.as_secs_f64(),
-                "writes stood still"
-            );
-            written.must_be_there(&cluster);
-            cluster.must_agree();
-            drop(cluster);
-        },
-    );
+            thawed - began,
+            written.gap(began, thawed),
+            written.gap(thawed, Instant::now()),
+        );
+        assert!(written.gap(began, thawed) < GAP_MAX.as_secs_f64(), "writes stood still");
+        written.must_be_there(&cluster);
+        cluster.must_agree();
+        drop(cluster);
+    });
 }
 
 #[test]
 fn a_follower_whose_disk_has_stopped_holds_nobody_up_and_comes_back() {
-    sealed(
-        "a_follower_whose_disk_has_stopped_holds_nobody_up_and_comes_back",
-        || {
-            let place = tempfile::tempdir().unwrap();
-            let disks = Disks::mount(place.path());
-            let mut cluster = Cluster::new(disks.data(), place.path());
-            cluster.start_all();
-            let leader = cluster.leader();
-            let stuck = (leader + 1) % SERVERS;
-            let load = Load::start_paced(&cluster, REST);
-            load.await_more(BETWEEN);
-            let puts = Puts::at(&cluster.grpc(leader).to_string());
-            let before = puts.timed(PUTS);
+    sealed("a_follower_whose_disk_has_stopped_holds_nobody_up_and_comes_back", || {
+        let place = tempfile::tempdir().unwrap();
+        let disks = Disks::mount(place.path());
+        let mut cluster = Cluster::new(disks.data(), place.path());
+        cluster.start_all();
+        let leader = cluster.leader();
+        let stuck = (leader + 1) % SERVERS;
+        let load = Load::start_paced(&cluster, REST);
+        load.await_more(BETWEEN);
+        let puts = Puts::at(&cluster.grpc(leader).to_string());
+        let before = puts.timed(PUTS);
 
-            let frozen = Frozen::freeze(disks.0[stuck].path());
-            let began = Instant::now();
-            let mut during = puts.timed(PUTS);
-            while began.elapsed() < STOPPED {
-                during.extend(puts.timed(PUTS));
-            }
-            says_that_it_is_stuck(&cluster, stuck);
-            doctor_blames(&cluster, stuck);
+        let frozen = Frozen::freeze(disks.0[stuck].path());
+        let began = Instant::now();
+        let mut during = puts.timed(PUTS);
+        while began.elapsed() < STOPPED {
+            during.extend(puts.timed(PUTS));
+        }
+        says_that_it_is_stuck(&cluster, stuck);
+        doctor_blames(&cluster, stuck);
 
-            let thawed = Instant::now();
-            drop(frozen);
-            let back = follows_again(&mut cluster, stuck);
-            load.await_more(BETWEEN);
-            let written = load.end();
-            println!(
-                "follower's disk stopped for {:.1?}: put at the leader, ms (min/median/max): before {}, meanwhile {}; it \
+        let thawed = Instant::now();
+        drop(frozen);
+        let back = follows_again(&mut cluster, stuck);
+        load.await_more(BETWEEN);
+        let written = load.end();
+        println!(
+            "follower's disk stopped for {:.1?}: put at the leader, ms (min/median/max): before {}, meanwhile {}; it \
                  followed {back:.1?} after the thaw; {written}",
-                thawed - began,
-                spread(&before),
-                spread(&during),
-            );
-            assert!(
-                median(&during) <= median(&before) * 3 + Duration::from_millis(20),
-                "puts are slow"
-            );
-            assert!(
-                written.gap(began, thawed) < GAP_MAX.as_secs_f64(),
-                "writes stood still"
-            );
-            written.must_be_there(&cluster);
-            cluster.must_agree();
-            drop((puts, cluster));
-        },
-    );
+            thawed - began,
+            spread(&before),
+            spread(&during),
+        );
+        assert!(median(&during) <= median(&before) * 3 + Duration::from_millis(20), "puts are slow");
+        assert!(written.gap(began, thawed) < GAP_MAX.as_secs_f64(), "writes stood still");
+        written.must_be_there(&cluster);
+        cluster.must_agree();
+        drop((puts, cluster));
+    });
 }
 
 /// Checks that a server whose disk has stopped reports neither that it is the leader nor that it is ready.
@@ -183,10 +164,7 @@ fn says_that_it_is_stuck(cluster: &Cluster, at: usize) {
 /// Checks that `spine doctor`, connected to another server, reports that this one's disk is stuck.
 fn doctor_blames(cluster: &Cluster, at: usize) {
     let addr = cluster.grpc((at + 1) % SERVERS).to_string();
-    let output = Command::new(spine_process::binary())
-        .args(["doctor", "--addr", &addr])
-        .output()
-        .unwrap();
+    let output = Command::new(spine_process::binary()).args(["doctor", "--addr", &addr]).output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     let blames = |line: &str| line.contains("FAIL") && line.contains("log") && line.contains(&name(at));
     assert!(said.lines().any(blames), "{said}");
@@ -211,9 +189,7 @@ fn name(at: usize) -> String {
 /// Waits until a server has given up leadership because of its disk, and has logged the reason.
 fn await_stepped_aside(cluster: &Cluster, at: usize) {
     wait::until_true("the server knows that another one leads", PATIENCE, || {
-        cluster
-            .metric(at, "spine_raft_stepped_aside_total")
-            .is_some_and(|times| times >= 1.0)
+        cluster.metric(at, "spine_raft_stepped_aside_total").is_some_and(|times| times >= 1.0)
     });
     assert!(cluster.output(at).contains("because of this one's disk"));
 }
@@ -248,12 +224,7 @@ impl Drop for Frozen {
 }
 
 fn fsfreeze(what: &str, mount: &Path) -> bool {
-    Command::new("fsfreeze")
-        .arg(what)
-        .arg(mount)
-        .status()
-        .unwrap()
-        .success()
+    Command::new("fsfreeze").arg(what).arg(mount).status().unwrap().success()
 }
 
 /// Freezes a file system again and again, until this value is dropped.
@@ -274,10 +245,7 @@ impl Freezing {
                 drop(frozen);
             }
         });
-        Self {
-            over,
-            thread: Some(thread),
-        }
+        Self { over, thread: Some(thread) }
     }
 }
 
@@ -324,10 +292,7 @@ impl Puts {
     /// Puts until a server other than `at` is the leader. Returns the time until then, and the latencies of the puts.
     fn until_another_leads(&self, cluster: &Cluster, at: usize) -> (Duration, Vec<Duration>) {
         let (began, mut took) = (Instant::now(), Vec::new());
-        while self
-            .leader_without(cluster, at)
-            .is_none_or(|leader| leader == name(at))
-        {
+        while self.leader_without(cluster, at).is_none_or(|leader| leader == name(at)) {
             assert!(began.elapsed() < PATIENCE, "{} leads still", name(at));
             took.extend(self.timed(1));
         }
@@ -354,11 +319,5 @@ fn spread(took: &[Duration]) -> String {
     let ms = |took: Duration| took.as_secs_f64() * 1e3;
     let (least, most) = (took.iter().min().copied(), took.iter().max().copied());
     let (least, most) = (least.unwrap_or_default(), most.unwrap_or_default());
-    format!(
-        "{:.1} / {:.1} / {:.1} of {}",
-        ms(least),
-        ms(median(took)),
-        ms(most),
-        took.len()
-    )
+    format!("{:.1} / {:.1} / {:.1} of {}", ms(least), ms(median(took)), ms(most), took.len())
 }

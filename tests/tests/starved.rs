@@ -50,9 +50,7 @@ fn no_leader_changes_and_no_live_lease_ends() {
         let hungry = ComputingPrograms::start();
         let long = ROUND * rounds();
         let began = Instant::now();
-        wait::until_true("the time is over", long + Duration::from_mins(1), || {
-            began.elapsed() >= long
-        });
+        wait::until_true("the time is over", long + Duration::from_mins(1), || began.elapsed() >= long);
         let runnable = fs::read_to_string("/proc/loadavg").unwrap();
         let elections = owners.term(&cluster) - term;
         drop(hungry);
@@ -78,12 +76,7 @@ struct ComputingPrograms(Vec<Child>);
 
 impl ComputingPrograms {
     fn start() -> Self {
-        let program = || {
-            Command::new("sh")
-                .args(["-c", "while :; do :; done"])
-                .spawn()
-                .unwrap()
-        };
+        let program = || Command::new("sh").args(["-c", "while :; do :; done"]).spawn().unwrap();
         Self((0..PROGRAMS).map(|_| program()).collect())
     }
 }
@@ -108,11 +101,8 @@ struct Owners {
 
 impl Owners {
     fn start(cluster: &Cluster) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let over = Arc::new(AtomicBool::new(false));
         let inside = runtime.enter();
         let clients = (0..SERVERS).map(|at| Client::connect(&cluster.grpc_of_all(at)).unwrap());
@@ -120,9 +110,7 @@ impl Owners {
         drop(inside);
         for owner in 0..OWNERS {
             let registration = Registration::new("owner", "127.0.0.1", 1).id(&format!("owner-{owner}"));
-            let registered = clients[owner % SERVERS]
-                .catalog
-                .register(registration.ttl_check(ttl(owner)));
+            let registered = clients[owner % SERVERS].catalog.register(registration.ttl_check(ttl(owner)));
             runtime.block_on(registered).unwrap();
         }
         let renewing = (0..OWNERS).map(|owner| {
@@ -137,12 +125,7 @@ impl Owners {
         let watch = clients[0].watch.topics([spine_client::Topic::service("owner")]);
         let stream = runtime.block_on(watch.start()).unwrap();
         let ended = runtime.spawn(watch_ends(stream, over.clone()));
-        Self {
-            runtime,
-            renewing,
-            ended,
-            over,
-        }
+        Self { runtime, renewing, ended, over }
     }
 
     /// Highest term that any server knows.
@@ -159,10 +142,7 @@ impl Owners {
     fn end(self) -> LeaseResults {
         self.over.store(true, Ordering::Release);
         let ended = self.runtime.block_on(self.ended).unwrap();
-        let mut kept = LeaseResults {
-            ended: ended.len(),
-            ..LeaseResults::default()
-        };
+        let mut kept = LeaseResults { ended: ended.len(), ..LeaseResults::default() };
         for (owner, renewals) in self.renewing.into_iter().enumerate() {
             let renewals = self.runtime.block_on(renewals).unwrap();
             let silence = renewals.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
@@ -188,12 +168,7 @@ async fn renew(client: Client, owner: usize, over: Arc<AtomicBool>) -> Vec<Insta
     let mut pace = tokio::time::interval(ttl(owner) / 3);
     while !over.load(Ordering::Acquire) {
         pace.tick().await;
-        if client
-            .health
-            .report(&check, v1::Status::Passing, "")
-            .await
-            .is_ok()
-        {
+        if client.health.report(&check, v1::Status::Passing, "").await.is_ok() {
             renewals.push(Instant::now());
         }
     }
@@ -209,9 +184,7 @@ async fn watch_ends(mut stream: WatchStream, over: Arc<AtomicBool>) -> Vec<Strin
         };
         for event in batch.unwrap().events {
             if let Some(v1::event::Change::Check(check)) = event.change
-                && check
-                    .after
-                    .is_some_and(|after| after.status() == v1::Status::Critical)
+                && check.after.is_some_and(|after| after.status() == v1::Status::Critical)
             {
                 ended.push(check.id);
             }

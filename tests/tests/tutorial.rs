@@ -13,18 +13,23 @@
 //! The scripts that write are also run against three servers that need a credential for each write. [`with_token`] has the
 //! only change that they need there, and `register.py` needs none.
 
-use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use spine_tests::server::{self, Server};
-use spine_tests::spine_process::{self, SpineProcess};
-use spine_tests::tutorial::{BACKBONE, InstalledPrograms, ReaderSession, SPINE};
-use spine_tests::{http, namespace, wait};
+use spine_tests::{
+    http, namespace,
+    server::{self, Server},
+    spine_process::{self, SpineProcess},
+    tutorial::{BACKBONE, InstalledPrograms, ReaderSession, SPINE},
+    wait,
+};
 
 /// Time limit for events that happen at once on an idle machine.
 const SOON: Duration = Duration::from_secs(20);
@@ -52,17 +57,11 @@ fn backbone() {
         session.spawn("kiosk", session.blocks.shell("python notify_svc.py"));
         listed(&registry, "notify-svc", SOON);
         let kiosk_since = Instant::now();
-        wait::until_true("the kiosk answers", SOON, || {
-            http::get("http://localhost:5001/").is_some()
-        });
+        wait::until_true("the kiosk answers", SOON, || http::get("http://localhost:5001/").is_some());
         let call = session.blocks.shell("python call_notify.py");
         let answer = "POST http://localhost:5001/notify\nRESPONSE: {'status': 'queued'}\n";
         assert_eq!(session.run(call).stdout, answer);
-        assert!(
-            session
-                .output("kiosk")
-                .contains("Your passport app #123 received.")
-        );
+        assert!(session.output("kiosk").contains("Your passport app #123 received."));
 
         // 6.1: another kiosk, which sends heartbeats by POST.
         session.build_heartbeat(session.blocks.file("registry/heartbeat.go"));
@@ -73,18 +72,13 @@ fn backbone() {
         // 6.3: the health loop of the kiosk names its service instead of a check.
         session.write("health.py");
         session.spawn("health", "python health.py");
-        wait::until_true("the kiosk is healthy", SOON, || {
-            status(&registry, "notify-svc") == "passing"
-        });
+        wait::until_true("the kiosk is healthy", SOON, || status(&registry, "notify-svc") == "passing");
 
         // 6.2: the circuit breaker opens at the third failure. Then it also blocks calls to the healthy kiosk.
         session.prepare_breaker();
         let (up, down) = ("http://localhost:5001/notify", "http://localhost:5999/notify");
         let calls = format!("node breaker.mjs {up} {down} {down} {down} {up}");
-        assert_eq!(
-            session.run(&calls).stdout,
-            "200\nfailed\nfailed\nfailed\ncircuit open\n"
-        );
+        assert_eq!(session.run(&calls).stdout, "200\nfailed\nfailed\nfailed\ncircuit open\n");
 
         // 9.3: the page that shows all services.
         assert!(http::is_ok(&registry.url("/ui/")));
@@ -96,26 +90,17 @@ fn backbone() {
         end("notify_svc.py");
         end("./heartbeat");
         let stopped = Instant::now();
-        wait::until_true("the kiosk is critical", SOON, || {
-            status(&registry, "notify-svc") == "critical"
-        });
+        wait::until_true("the kiosk is critical", SOON, || status(&registry, "notify-svc") == "critical");
         for service in ["notify-svc", "email-svc"] {
             let left = REMOVED_WITHIN.saturating_sub(stopped.elapsed());
-            wait::until_true(&format!("{service} is off the map"), left, || {
-                !is_listed(&registry, service)
-            });
-            eprintln!(
-                "{service} was off the map {:.1} s after it stopped",
-                stopped.elapsed().as_secs_f64()
-            );
+            wait::until_true(&format!("{service} is off the map"), left, || !is_listed(&registry, service));
+            eprintln!("{service} was off the map {:.1} s after it stopped", stopped.elapsed().as_secs_f64());
         }
 
         // 9.5: the kiosk registers itself again.
         session.spawn("kiosk-again", session.blocks.shell("python notify_svc.py"));
         listed(&registry, "notify-svc", SOON);
-        wait::until_true("the kiosk answers again", SOON, || {
-            session.run(call).stdout == answer
-        });
+        wait::until_true("the kiosk answers again", SOON, || session.run(call).stdout == answer);
     });
 }
 
@@ -144,28 +129,15 @@ fn spine() {
         assert_eq!(key.as_deref(), Some("http://localhost:8001"));
 
         // 10: the photo service stops. The program that called it before gets an open circuit.
-        let calling_photo = session
-            .blocks
-            .file("caller.py")
-            .replacen("\"identity\"", "\"photo\"", 1);
+        let calling_photo = session.blocks.file("caller.py").replacen("\"identity\"", "\"photo\"", 1);
         assert_ne!(calling_photo, session.blocks.file("caller.py"));
         session.write_text("caller.py", &calling_photo);
-        let mut step = session
-            .blocks
-            .shell("pkill -f")
-            .lines()
-            .map(|line| line.split("  ").next().unwrap_or(line));
-        let pattern = step
-            .next()
-            .and_then(|line| line.strip_prefix("pkill -f "))
-            .expect("the step's first line");
+        let mut step =
+            session.blocks.shell("pkill -f").lines().map(|line| line.split("  ").next().unwrap_or(line));
+        let pattern =
+            step.next().and_then(|line| line.strip_prefix("pkill -f ")).expect("the step's first line");
         let call = step.next().expect("the step's second line");
-        let printed = session
-            .blocks
-            .output("CircuitOpen")
-            .lines()
-            .last()
-            .expect("the output's last line");
+        let printed = session.blocks.output("CircuitOpen").lines().last().expect("the output's last line");
         assert_eq!(session.run(call).stdout, "{'up': True}\n");
         end(pattern.trim_matches('"'));
         let opened = wait::until_true("the circuit opens", DEAD_WITHIN, || {
@@ -175,16 +147,11 @@ fn spine() {
                 && refused.stderr.lines().last() == Some(printed)
         });
 
-        eprintln!(
-            "the circuit opened {:.1} s after the service stopped",
-            opened.as_secs_f64()
-        );
+        eprintln!("the circuit opened {:.1} s after the service stopped", opened.as_secs_f64());
 
         // The circuit closes when the service has returned.
         session.spawn("photo", "uvicorn photo:app --port 8002");
-        wait::until_true("the circuit closes", DEAD_WITHIN, || {
-            session.run(call).stdout == "{'up': True}\n"
-        });
+        wait::until_true("the circuit closes", DEAD_WITHIN, || session.run(call).stdout == "{'up': True}\n");
 
         // 7: the shipped package finds the service that the printed core.py has registered.
         session.write_literal_sdk();
@@ -195,10 +162,7 @@ fn spine() {
         // other clients.
         let literal = "REG_URL=http://localhost:8500/hex python literal.py";
         assert!(session.run(&format!("{literal} register")).status.success());
-        assert_eq!(
-            session.run(&format!("{literal} lookup")).stdout,
-            "http://localhost:8009\n"
-        );
+        assert_eq!(session.run(&format!("{literal} lookup")).stdout, "http://localhost:8009\n");
         assert_eq!(session.run("python lookup.py").stdout, "http://localhost:8009\n");
     });
 }
@@ -266,10 +230,7 @@ fn backbone_with_governance() {
             registry.services() == ["consul", "email-svc", "notify-svc"]
         });
         wait::until_true("the kiosk is called", SOON, || {
-            session
-                .run("python call_notify.py")
-                .stdout
-                .ends_with("{'status': 'queued'}\n")
+            session.run("python call_notify.py").stdout.ends_with("{'status': 'queued'}\n")
         });
         session.spawn("health", &run("python shown.py health.py"));
         printed(&session, "health", "notify-svc 200");
@@ -323,13 +284,7 @@ fn spine_with_governance() {
         let other = session.blocks.file("register.py").replace("\"photo\"", "\"tax\"");
         session.write_text("other.py", &other);
         let refused = session.run(&format!("SPINE_TOKEN={grant} python other.py"));
-        assert!(
-            refused
-                .stderr
-                .contains("lacks permission 'service:write' on \"tax\""),
-            "{}",
-            refused.stderr
-        );
+        assert!(refused.stderr.contains("lacks permission 'service:write' on \"tax\""), "{}", refused.stderr);
         registry.refuses_key(&grant, "services/tax");
         assert_eq!(registry.services(), ["consul", "identity", "photo"]);
 
@@ -337,12 +292,7 @@ fn spine_with_governance() {
         session.write_literal_sdk();
         session.write_text("shown.py", SHOWN);
         let refused = session.run("python shown.py literal.py register");
-        assert!(
-            refused
-                .stdout
-                .contains("literal 403 Permission denied: anonymous token"),
-            "{refused:?}"
-        );
+        assert!(refused.stdout.contains("literal 403 Permission denied: anonymous token"), "{refused:?}");
         let class = with_token(session.blocks.file("hms_spine/core.py"));
         session.write_text("literal/hms_spine/core.py", &class);
         let grant = registry.grant(&["key:services/literal"]);
@@ -354,9 +304,7 @@ fn spine_with_governance() {
 
 /// Waits until a program has printed a text.
 fn printed(session: &ReaderSession, program: &str, text: &str) {
-    wait::until_true(&format!("{program} prints {text:?}"), SOON, || {
-        session.output(program).contains(text)
-    });
+    wait::until_true(&format!("{program} prints {text:?}"), SOON, || session.output(program).contains(text));
 }
 
 /// Program that runs a script as it is, and prints the end of the URL, the status and the text of each response that the
@@ -377,20 +325,13 @@ runpy.run_path(sys.argv[0], run_name='__main__')
 /// header, and the one in Go into the URL.
 fn with_token(script: &str) -> String {
     let edited = if script.contains("http.Post(") {
-        script.replacen(
-            "/register\"",
-            "/register?token=\" + os.Getenv(\"CONSUL_HTTP_TOKEN\")",
-            1,
-        )
+        script.replacen("/register\"", "/register?token=\" + os.Getenv(\"CONSUL_HTTP_TOKEN\")", 1)
     } else {
         let session = "import os, requests\nregistry = requests.Session()\n\
                        registry.headers['X-Consul-Token'] = os.environ['CONSUL_HTTP_TOKEN']\n";
         format!("{session}{}", script.replace("requests.put(", "registry.put("))
     };
-    assert!(
-        edited.contains("TOKEN") && !edited.contains("requests.put("),
-        "{edited}"
-    );
+    assert!(edited.contains("TOKEN") && !edited.contains("requests.put("), "{edited}");
     edited
 }
 
@@ -411,13 +352,7 @@ impl<'a> Governed<'a> {
         registry.run("governance init --out keys");
         let root = place.join("keys/root.pub").display().to_string();
         for server in &mut registry.servers {
-            server.start(&[
-                "serve",
-                "--initial-cluster",
-                &founders,
-                "--governance-root",
-                &root,
-            ]);
+            server.start(&["serve", "--initial-cluster", &founders, "--governance-root", &root]);
         }
         for server in &mut registry.servers {
             server.await_ready();
@@ -459,10 +394,7 @@ impl<'a> Governed<'a> {
         let answer = http::put(&format!("{url}?token={token}"), "x").expect("the registry answers");
         assert_eq!(answer.status(), 403);
         let text = answer.text().expect("a refusal has a text");
-        assert!(
-            text.contains(&format!("lacks permission 'key:write' on {key:?}")),
-            "{text}"
-        );
+        assert!(text.contains(&format!("lacks permission 'key:write' on {key:?}")), "{text}");
         assert_eq!(http::get(&url).map(|answer| answer.status().as_u16()), Some(404));
     }
 
@@ -474,9 +406,8 @@ impl<'a> Governed<'a> {
             .filter_map(|server| http::get(&format!("http://{}/metrics", server.http))?.text().ok());
         let series = "spine_forbidden_total{";
         let counted = metrics.flat_map(|text| {
-            let lines = text
-                .lines()
-                .filter(|line| line.starts_with(series) && line.contains("no_credential"));
+            let lines =
+                text.lines().filter(|line| line.starts_with(series) && line.contains("no_credential"));
             let numbers = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
             numbers.collect::<Vec<_>>()
         });
@@ -490,20 +421,13 @@ fn within_three_sigma(step: &Value) {
     let weights = &step["weights"];
     let versions: Vec<&String> = weights.as_object().expect("weights by version").keys().collect();
     let weight: f64 = versions.iter().map(|version| number(weights, version)).sum();
-    let calls: f64 = step["calls"]
-        .as_object()
-        .expect("calls by version")
-        .values()
-        .filter_map(Value::as_f64)
-        .sum();
+    let calls: f64 =
+        step["calls"].as_object().expect("calls by version").values().filter_map(Value::as_f64).sum();
     for version in versions {
         let share = number(weights, version) / weight;
         let sigma = (calls * share * (1.0 - share)).sqrt();
         let off = (number(&step["calls"], version) - calls * share).abs();
-        assert!(
-            off <= 3.0 * sigma,
-            "{version} is {off} calls off its share, sigma is {sigma}: {step}"
-        );
+        assert!(off <= 3.0 * sigma, "{version} is {off} calls off its share, sigma is {sigma}: {step}");
     }
 }
 
@@ -516,17 +440,11 @@ fn registry(session: &ReaderSession) -> SpineProcess {
 
 fn is_listed(registry: &SpineProcess, service: &str) -> bool {
     let rows = http::get_json(&registry.url(&format!("/v1/catalog/service/{service}")));
-    !rows
-        .expect("the registry answers")
-        .as_array()
-        .expect("a list")
-        .is_empty()
+    !rows.expect("the registry answers").as_array().expect("a list").is_empty()
 }
 
 fn listed(registry: &SpineProcess, service: &str, within: Duration) {
-    wait::until_true(&format!("{service} is listed"), within, || {
-        is_listed(registry, service)
-    });
+    wait::until_true(&format!("{service} is listed"), within, || is_listed(registry, service));
 }
 
 /// Status of the only check of `service`; empty if there is none.

@@ -22,10 +22,7 @@ pub(super) struct Call<T: Rpc> {
 
 impl<T: Rpc> Call<T> {
     pub(super) fn new(request: T) -> Self {
-        Self {
-            request,
-            response: None,
-        }
+        Self { request, response: None }
     }
 
     /// Response to a call that has succeeded.
@@ -37,10 +34,7 @@ impl<T: Rpc> Call<T> {
 impl<T: Rpc> Exchange for Call<T> {
     fn send(&mut self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>> {
         let (metadata, extensions, ()) = options.into_parts();
-        let answer = T::send(
-            channel,
-            Request::from_parts(metadata, extensions, self.request.clone()),
-        );
+        let answer = T::send(channel, Request::from_parts(metadata, extensions, self.request.clone()));
         Box::pin(async {
             let (metadata, response, _) = answer.await?.into_parts();
             self.response = Some(response);

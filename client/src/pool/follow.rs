@@ -20,20 +20,14 @@ pub(super) async fn follow(pool: Weak<Shared>) {
     loop {
         let Some(shared) = pool.upgrade() else { return };
         let lost = shared.lost.clone();
-        let pool_of_now = Pool {
-            shared,
-            deadline: READ_WITHIN,
-        };
+        let pool_of_now = Pool { shared, deadline: READ_WITHIN };
         // A failed read leaves the servers unchanged.
         if let Ok(mut members) = members(&pool_of_now).await {
             // Failed members are tried last, but they stay in the list: they may be back before the next
             // read.
             members.sort_by_key(|member| member.failed);
             let reached = members.iter().map(|member| member.grpc_address.as_str());
-            pool_of_now
-                .shared
-                .servers
-                .learn(reached.filter(|address| !address.is_empty()));
+            pool_of_now.shared.servers.learn(reached.filter(|address| !address.is_empty()));
         }
         drop(pool_of_now);
         sleep(READ_AGAIN_AFTER).await;
@@ -48,9 +42,7 @@ pub(super) async fn follow(pool: Weak<Shared>) {
 /// Members as the leader confirms them. A removed server that doesn't know about its removal would return
 /// outdated ones.
 async fn members(pool: &Pool) -> Result<Vec<v1::Member>> {
-    let request = v1::ListMembersRequest {
-        consistency: v1::Consistency::Linearizable.into(),
-    };
+    let request = v1::ListMembersRequest { consistency: v1::Consistency::Linearizable.into() };
     let answer: v1::ListMembersResponse = pool.call(Kind::Read, request).await?;
     Ok(answer.members)
 }

@@ -22,9 +22,7 @@ pub(super) async fn is_all_that_is_spoken(address: &str) -> bool {
     let begins_http2 = |answer: &[u8]| answer.get(at) == Some(&settings);
     match answer(address, HTTP2).await {
         Some(answer) if begins_http2(&answer) => false,
-        Some(_) => answer(address, HTTP1)
-            .await
-            .is_some_and(|answer| answer == *b"HTTP/"),
+        Some(_) => answer(address, HTTP1).await.is_some_and(|answer| answer == *b"HTTP/"),
         None => false,
     }
 }

@@ -31,11 +31,7 @@ pub(crate) struct OpenStream<T> {
 
 impl<T> OpenStream<T> {
     pub(crate) fn new(messages: Streaming<T>, server: Arc<str>, connection: Arc<Channel>) -> Self {
-        Self {
-            messages,
-            server,
-            _connection: connection,
-        }
+        Self { messages, server, _connection: connection }
     }
 }
 
@@ -57,14 +53,7 @@ pub(crate) struct ServerRotation {
 impl ServerRotation {
     /// Starts at the server that answered last.
     pub(crate) fn new(pool: Pool) -> Self {
-        Self {
-            index: pool.preferred(),
-            address: None,
-            failures: 0,
-            round: None,
-            pause: None,
-            pool,
-        }
+        Self { index: pool.preferred(), address: None, failures: 0, round: None, pause: None, pool }
     }
 
     /// Starts an attempt. Returns a connection to the server, which must be held as long as the stream; its
@@ -77,13 +66,8 @@ impl ServerRotation {
 
     fn end(&mut self) -> Instant {
         let (now, servers) = (Instant::now(), self.pool.servers());
-        let under_way = self
-            .round
-            .filter(|round| round.tried < servers && round.ends > now);
-        let round = under_way.unwrap_or_else(|| Round {
-            ends: now + self.pool.deadline(),
-            tried: 0,
-        });
+        let under_way = self.round.filter(|round| round.tried < servers && round.ends > now);
+        let round = under_way.unwrap_or_else(|| Round { ends: now + self.pool.deadline(), tried: 0 });
         self.round = Some(round);
         end_of_read(round.ends, servers - 1 - round.tried)
     }

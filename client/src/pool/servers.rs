@@ -74,9 +74,7 @@ impl Connections {
         while open.len() > 1 && open.last().is_some_and(|last| users(last) == 0) {
             open.pop();
         }
-        let free = open
-            .iter()
-            .find(|connection| users(connection) < CALLS_PER_CONNECTION);
+        let free = open.iter().find(|connection| users(connection) < CALLS_PER_CONNECTION);
         if let Some(connection) = free {
             return connection.clone();
         }
@@ -90,10 +88,8 @@ impl Servers {
     /// Creates the list from the configured addresses.
     pub(super) fn new(addresses: &[String], tls: &Tls) -> Result<Self> {
         let tls = tls.config_for(addresses)?;
-        let named = addresses
-            .iter()
-            .map(|address| Server::new(address, tls.as_ref()))
-            .collect::<Result<Vec<_>>>()?;
+        let named =
+            addresses.iter().map(|address| Server::new(address, tls.as_ref())).collect::<Result<Vec<_>>>()?;
         // Clients that start together begin with different servers.
         let first = usize::try_from(random() % named.len() as u64).unwrap_or_default();
         let list = List {
@@ -101,11 +97,7 @@ impl Servers {
             preferred: AtomicUsize::new(first),
             leader: AtomicUsize::new(NO_LEADER),
         };
-        Ok(Self {
-            named,
-            list: RwLock::new(Arc::new(list)),
-            tls,
-        })
+        Ok(Self { named, list: RwLock::new(Arc::new(list)), tls })
     }
 
     /// Current list.
@@ -161,12 +153,8 @@ impl List {
     /// Records that the server at this index has failed: the next call starts at another one.
     pub(super) fn failed(&self, at: usize) {
         let next = (at + 1) % self.servers.len();
-        let _ = self
-            .preferred
-            .compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
-        let _ = self
-            .leader
-            .compare_exchange(at, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.preferred.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.leader.compare_exchange(at, NO_LEADER, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Index of the server with this address.
@@ -187,10 +175,7 @@ impl List {
             let is_new = servers.iter().all(|server| &*server.address != address);
             let known = self.index_of(address).map(|index| self.servers[index].clone());
             // An invalid address can't be used.
-            if let Some(server) = known
-                .or_else(|| Server::new(address, tls).ok())
-                .filter(|_| is_new)
-            {
+            if let Some(server) = known.or_else(|| Server::new(address, tls).ok()).filter(|_| is_new) {
                 servers.push(server);
             }
             if servers.len() == SERVERS_MAX {
@@ -217,11 +202,7 @@ impl List {
         };
         let preferred = index(self.preferred()).unwrap_or(0);
         let leader = self.leader().and_then(index).unwrap_or(NO_LEADER);
-        Some(Self {
-            servers,
-            preferred: AtomicUsize::new(preferred),
-            leader: AtomicUsize::new(leader),
-        })
+        Some(Self { servers, preferred: AtomicUsize::new(preferred), leader: AtomicUsize::new(leader) })
     }
 }
 
@@ -235,10 +216,7 @@ impl Server {
                 .map_err(|_| wrong())?
                 .tls_config(tls.clone())
                 .map_err(|error| {
-                    Error::Config(format!(
-                        "the certificates for TLS are unusable: {}",
-                        innermost(&error)
-                    ))
+                    Error::Config(format!("the certificates for TLS are unusable: {}", innermost(&error)))
                 })?,
         };
         let endpoint = endpoint
@@ -328,10 +306,7 @@ mod tests {
 
     fn addresses(servers: &Servers) -> Vec<String> {
         let list = servers.list();
-        list.all()
-            .iter()
-            .map(|server| server.address.to_string())
-            .collect()
+        list.all().iter().map(|server| server.address.to_string()).collect()
     }
 
     #[tokio::test]

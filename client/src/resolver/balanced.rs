@@ -137,11 +137,7 @@ impl Balanced {
         resolver: Resolver,
         endpoint: impl Fn(&str) -> Option<Endpoint> + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            resolver,
-            endpoint: Arc::new(endpoint),
-            channels: Arc::default(),
-        }
+        Self { resolver, endpoint: Arc::new(endpoint), channels: Arc::default() }
     }
 
     fn channel(&self, address: String) -> Option<Channel> {
@@ -246,8 +242,6 @@ fn judged(pick: Pick, body: Body) -> Body {
 
 impl fmt::Debug for Balanced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Balanced")
-            .field("resolver", &self.resolver)
-            .finish_non_exhaustive()
+        f.debug_struct("Balanced").field("resolver", &self.resolver).finish_non_exhaustive()
     }
 }

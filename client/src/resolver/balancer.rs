@@ -53,13 +53,7 @@ pub(crate) enum RequestOutcome {
 
 impl Balancer {
     pub(crate) fn new(policy: BreakerPolicy) -> Self {
-        Self {
-            policy,
-            candidates: Vec::new(),
-            closed: Vec::new(),
-            chances: None,
-            probe_at: None,
-        }
+        Self { policy, candidates: Vec::new(), closed: Vec::new(), chances: None, probe_at: None }
     }
 
     /// Replaces the instances. One that was there before at the same address keeps its breaker.
@@ -95,10 +89,8 @@ impl Balancer {
             (None, several, _) => self.closed[rng.random_range(0..several)],
         };
         let candidate = &mut self.candidates[at];
-        let generation = candidate
-            .breaker
-            .enter(now, self.policy)
-            .expect("a closed breaker lets all through");
+        let generation =
+            candidate.breaker.enter(now, self.policy).expect("a closed breaker lets all through");
         Ok((candidate.target.clone(), generation))
     }
 
@@ -143,35 +135,22 @@ impl Balancer {
 
     /// Recomputes the derived fields after a breaker or the instances have changed.
     fn arrange(&mut self) {
-        let weighted = self
-            .candidates
-            .iter()
-            .any(|candidate| candidate.target.weight > 0);
+        let weighted = self.candidates.iter().any(|candidate| candidate.target.weight > 0);
         let closed = |(at, candidate): (usize, &Candidate)| {
             let shares = candidate.target.weight > 0 || !weighted;
             (shares && candidate.breaker.is_closed()).then_some(at)
         };
         self.closed = self.candidates.iter().enumerate().filter_map(closed).collect();
-        let weights = self
-            .closed
-            .iter()
-            .map(|&at| u64::from(self.candidates[at].target.weight));
+        let weights = self.closed.iter().map(|&at| u64::from(self.candidates[at].target.weight));
         // `None` if there are no instances, or none with a weight.
         self.chances = WeightedIndex::new(weights).ok();
-        self.probe_at = self
-            .candidates
-            .iter()
-            .filter_map(|candidate| candidate.breaker.probe_at())
-            .min();
+        self.probe_at = self.candidates.iter().filter_map(|candidate| candidate.breaker.probe_at()).min();
     }
 }
 
 impl Candidate {
     fn new(target: ResolvedTarget) -> Self {
-        Self {
-            target: Arc::new(target),
-            breaker: Breaker::default(),
-        }
+        Self { target: Arc::new(target), breaker: Breaker::default() }
     }
 }
 
@@ -181,9 +160,7 @@ fn order(a: &ResolvedTarget, b: &ResolvedTarget) -> Ordering {
 
 /// Finds the entry of the same instance at the same address.
 fn find(candidates: &[Candidate], target: &ResolvedTarget) -> Option<usize> {
-    let at = candidates
-        .binary_search_by(|candidate| order(&candidate.target, target))
-        .ok()?;
+    let at = candidates.binary_search_by(|candidate| order(&candidate.target, target)).ok()?;
     let there = &candidates[at].target;
     (there.address == target.address && there.port == target.port).then_some(at)
 }
@@ -273,10 +250,7 @@ mod tests {
         let (probed, generation) = balancer.pick(due, &mut rng).unwrap();
         let later = due + Duration::from_secs(1);
         balancer.ended(&probed, generation, RequestOutcome::Unknown, later);
-        assert!(
-            balancer.pick(later, &mut rng).is_ok(),
-            "what was given up makes room for the next"
-        );
+        assert!(balancer.pick(later, &mut rng).is_ok(), "what was given up makes room for the next");
         assert_eq!(of(&[]).pick(now, &mut rng).unwrap_err(), NoCandidate::Empty);
     }
 
@@ -288,10 +262,7 @@ mod tests {
         fail(&mut balancer, now, 3);
         balancer.replace([target("0", 1), target("a", 5)]);
         assert_eq!(shares(&mut balancer, 10), BTreeMap::from([("0".into(), 10)]));
-        let moved = ResolvedTarget {
-            port: 81,
-            ..target("a", 5)
-        };
+        let moved = ResolvedTarget { port: 81, ..target("a", 5) };
         balancer.replace([moved]);
         assert!(balancer.pick(now, &mut rng).is_ok());
         assert_eq!(balancer.targets().count(), 1);

@@ -31,10 +31,7 @@ impl BreakerPolicy {
 
 impl Default for BreakerPolicy {
     fn default() -> Self {
-        Self {
-            failures: 3,
-            pause: Duration::from_secs(30),
-        }
+        Self { failures: 3, pause: Duration::from_secs(30) }
     }
 }
 
@@ -137,10 +134,7 @@ impl Breaker {
 mod tests {
     use super::*;
 
-    const POLICY: BreakerPolicy = BreakerPolicy {
-        failures: 3,
-        pause: Duration::from_secs(30),
-    };
+    const POLICY: BreakerPolicy = BreakerPolicy { failures: 3, pause: Duration::from_secs(30) };
 
     fn fail(breaker: &mut Breaker, now: Instant, times: u32) {
         for _ in 0..times {
@@ -167,11 +161,7 @@ mod tests {
         fail(&mut breaker, now, 3);
         let due = now + POLICY.pause;
         assert_eq!(breaker.probe_at(), Some(due));
-        assert!(
-            breaker
-                .enter(due.checked_sub(Duration::from_millis(1)).unwrap(), POLICY)
-                .is_none()
-        );
+        assert!(breaker.enter(due.checked_sub(Duration::from_millis(1)).unwrap(), POLICY).is_none());
         let probe = breaker.enter(due, POLICY).unwrap();
         assert!(breaker.enter(due, POLICY).is_none(), "one at a time");
         breaker.succeeded(probe);
@@ -199,10 +189,7 @@ mod tests {
 
     #[test]
     fn the_pause_is_limited_to_a_year() {
-        let policy = BreakerPolicy {
-            failures: 1,
-            pause: Duration::MAX,
-        };
+        let policy = BreakerPolicy { failures: 1, pause: Duration::MAX };
         let (mut breaker, now) = (Breaker::default(), Instant::now());
         for since in [now, now + DURATION_MAX] {
             let generation = breaker.enter(since, policy).unwrap();

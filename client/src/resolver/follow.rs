@@ -82,11 +82,7 @@ impl Follower {
                 };
                 // The watch ended for an unknown node, for discarded history, or because another cluster took
                 // over these addresses. The instances known so far are kept.
-                pause = if followed.is_ok() {
-                    None
-                } else {
-                    Some(longer(pause))
-                };
+                pause = if followed.is_ok() { None } else { Some(longer(pause)) };
                 sleep(jittered(pause.unwrap_or(READ_AGAIN_AFTER))).await;
                 match self.read().await {
                     Ok(read) => {

@@ -66,10 +66,7 @@ impl ResolverBuilder {
     pub(crate) fn new(client: Client, service: String) -> Self {
         Self {
             client,
-            wanted: InstanceFilter {
-                service,
-                ..InstanceFilter::default()
-            },
+            wanted: InstanceFilter { service, ..InstanceFilter::default() },
             breaker: BreakerPolicy::default(),
             clock: Arc::new(Instant::now),
         }
@@ -126,18 +123,13 @@ impl ResolverBuilder {
         });
         shared.publish(read.resolved(&shared.wanted));
         let watch_task = tokio::spawn(follower.run(read, shared.clone())).abort_handle();
-        Ok(Resolver {
-            shared,
-            _watch_task: Arc::new(WatchTask(watch_task)),
-        })
+        Ok(Resolver { shared, _watch_task: Arc::new(WatchTask(watch_task)) })
     }
 }
 
 impl fmt::Debug for ResolverBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ResolverBuilder")
-            .field("wanted", &self.wanted)
-            .finish_non_exhaustive()
+        f.debug_struct("ResolverBuilder").field("wanted", &self.wanted).finish_non_exhaustive()
     }
 }
 
@@ -167,11 +159,7 @@ impl Resolver {
         let mut state = self.shared.state();
         let service = || self.service().to_owned();
         match state.balancer.pick(now, &mut rand::rng()) {
-            Ok((target, generation)) => Ok(Pick {
-                target,
-                generation,
-                shared: Some(self.shared.clone()),
-            }),
+            Ok((target, generation)) => Ok(Pick { target, generation, shared: Some(self.shared.clone()) }),
             Err(NoCandidate::Open(probe_at)) => Err(NoTarget::CircuitOpen {
                 service: service(),
                 retry_in: probe_at.saturating_duration_since(now),
@@ -179,10 +167,9 @@ impl Resolver {
             Err(NoCandidate::Empty) if state.registered == 0 => {
                 Err(NoTarget::NotFound { service: service() })
             }
-            Err(NoCandidate::Empty) => Err(NoTarget::NonePasses {
-                service: service(),
-                registered: state.registered,
-            }),
+            Err(NoCandidate::Empty) => {
+                Err(NoTarget::NonePasses { service: service(), registered: state.registered })
+            }
         }
     }
 
@@ -251,10 +238,7 @@ impl Pick {
     fn end(&mut self, end: RequestOutcome) {
         if let Some(shared) = self.shared.take() {
             let now = (shared.clock)();
-            shared
-                .state()
-                .balancer
-                .ended(&self.target, self.generation, end, now);
+            shared.state().balancer.ended(&self.target, self.generation, end, now);
         }
     }
 }
@@ -337,9 +321,7 @@ impl Shared {
 
 impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resolver")
-            .field("wanted", &self.wanted)
-            .finish_non_exhaustive()
+        f.debug_struct("Resolver").field("wanted", &self.wanted).finish_non_exhaustive()
     }
 }
 

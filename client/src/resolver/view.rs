@@ -61,10 +61,7 @@ struct CheckResult {
 impl ServiceView {
     /// Builds the view from a complete read of a service.
     pub(crate) fn read(service: &str, endpoints: Vec<v1::Endpoint>) -> Self {
-        let mut view = Self {
-            service: service.to_owned(),
-            ..Self::default()
-        };
+        let mut view = Self { service: service.to_owned(), ..Self::default() };
         for endpoint in endpoints {
             view.is_held |= endpoint.held;
             let node = endpoint.node.unwrap_or_default();
@@ -166,10 +163,7 @@ impl ServiceView {
         let status = check.status();
         let v1::Check { node, definition, .. } = check;
         let definition = definition.unwrap_or_default();
-        let result = CheckResult {
-            instance: definition.instance,
-            status,
-        };
+        let result = CheckResult { instance: definition.instance, status };
         let key = (node, definition.id);
         if self.checks.get(&key) == Some(&result) {
             // Only its output has changed.
@@ -203,19 +197,14 @@ impl ServiceView {
     fn worst(&self) -> BTreeMap<(&str, &str), Status> {
         let mut worst = BTreeMap::new();
         for ((node, _), CheckResult { instance, status }) in &self.checks {
-            let known = worst
-                .entry((node.as_str(), instance.as_str()))
-                .or_insert(Status::Passing);
+            let known = worst.entry((node.as_str(), instance.as_str())).or_insert(Status::Passing);
             *known = (*known).max(*status);
         }
         worst
     }
 
     fn target(&self, node: &str, service: &v1::Service, status: Status) -> v1::ResolvedTarget {
-        let weights = service.weights.unwrap_or(v1::Weights {
-            passing: 1,
-            warning: 1,
-        });
+        let weights = service.weights.unwrap_or(v1::Weights { passing: 1, warning: 1 });
         let address = if service.address.is_empty() {
             self.nodes.get(node).cloned().unwrap_or_default()
         } else {
@@ -261,10 +250,7 @@ mod tests {
     fn node(name: &str, address: &str) -> v1::Node {
         v1::Node {
             name: name.into(),
-            definition: Some(v1::NodeDefinition {
-                address: address.into(),
-                ..v1::NodeDefinition::default()
-            }),
+            definition: Some(v1::NodeDefinition { address: address.into(), ..v1::NodeDefinition::default() }),
             ..v1::Node::default()
         }
     }
@@ -277,10 +263,7 @@ mod tests {
                 name: "photo".into(),
                 port: 80,
                 meta: [("version".to_owned(), version.to_owned())].into(),
-                weights: Some(v1::Weights {
-                    passing: 7,
-                    warning: 2,
-                }),
+                weights: Some(v1::Weights { passing: 7, warning: 2 }),
                 ..v1::Service::default()
             }),
             ..v1::Instance::default()
@@ -305,10 +288,7 @@ mod tests {
         let endpoint = |id: &str, version: &str| v1::Endpoint {
             node: Some(node("n1", "10.0.0.1")),
             instance: Some(instance("n1", id, version)),
-            checks: vec![
-                check("n1", id, id, Status::Passing),
-                check("n1", "serf", "", Status::Passing),
-            ],
+            checks: vec![check("n1", id, id, Status::Passing), check("n1", "serf", "", Status::Passing)],
             status: Status::Passing.into(),
             ..v1::Endpoint::default()
         };
@@ -316,10 +296,7 @@ mod tests {
     }
 
     fn wanted() -> InstanceFilter {
-        InstanceFilter {
-            service: "photo".into(),
-            ..InstanceFilter::default()
-        }
+        InstanceFilter { service: "photo".into(), ..InstanceFilter::default() }
     }
 
     fn ids(view: &ServiceView, wanted: &InstanceFilter) -> Vec<String> {
@@ -328,10 +305,7 @@ mod tests {
     }
 
     fn event(change: Change) -> v1::Event {
-        v1::Event {
-            index: 1,
-            change: Some(change),
-        }
+        v1::Event { index: 1, change: Some(change) }
     }
 
     fn check_event(node: &str, id: &str, service: &str, after: Option<v1::Check>) -> v1::Event {
@@ -358,10 +332,7 @@ mod tests {
     fn an_instance_without_an_address_has_that_of_its_node() {
         let resolved = view().targets(&wanted());
         let target = &resolved.targets[0];
-        assert_eq!(
-            (target.address.as_str(), target.port, target.weight),
-            ("10.0.0.1", 80, 7)
-        );
+        assert_eq!((target.address.as_str(), target.port, target.weight), ("10.0.0.1", 80, 7));
         assert_eq!(resolved.registered, 2);
     }
 
@@ -371,15 +342,9 @@ mod tests {
         let mut tagged = instance("n1", "c", "");
         tagged.service.as_mut().unwrap().tags = vec!["2".into(), "blue".into()];
         view.apply(registered("n1", "c", Some(tagged)));
-        let second = InstanceFilter {
-            version: "2".into(),
-            ..wanted()
-        };
+        let second = InstanceFilter { version: "2".into(), ..wanted() };
         assert_eq!(ids(&view, &second), ["b", "c"]);
-        let blue = InstanceFilter {
-            tags: vec!["blue".into()],
-            ..second
-        };
+        let blue = InstanceFilter { tags: vec!["blue".into()], ..second };
         assert_eq!(ids(&view, &blue), ["c"]);
         assert_eq!(view.targets(&blue).registered, 1);
     }
@@ -388,27 +353,14 @@ mod tests {
     fn the_worst_check_of_an_instance_and_its_node_decides_its_health() {
         let mut view = view();
         let warns = Some(check("n1", "a", "a", Status::Warning));
-        assert_eq!(
-            view.apply(check_event("n1", "a", "photo", warns)),
-            Effect::Changed
-        );
+        assert_eq!(view.apply(check_event("n1", "a", "photo", warns)), Effect::Changed);
         assert_eq!(ids(&view, &wanted()), ["b"]);
-        let with_warning = InstanceFilter {
-            warning: true,
-            ..wanted()
-        };
+        let with_warning = InstanceFilter { warning: true, ..wanted() };
         assert_eq!(view.targets(&with_warning).targets[0].weight, 2);
 
         let dead = Some(check("n1", "serf", "", Status::Critical));
-        assert_eq!(
-            view.apply(check_event("n1", "serf", "", dead.clone())),
-            Effect::Changed
-        );
-        assert_eq!(
-            view.apply(check_event("n1", "serf", "", dead)),
-            Effect::None,
-            "only its output"
-        );
+        assert_eq!(view.apply(check_event("n1", "serf", "", dead.clone())), Effect::Changed);
+        assert_eq!(view.apply(check_event("n1", "serf", "", dead)), Effect::None, "only its output");
         assert_eq!(ids(&view, &with_warning), [""; 0]);
         assert_eq!(view.targets(&wanted()).registered, 2);
 
@@ -420,10 +372,7 @@ mod tests {
     #[test]
     fn a_service_with_held_instances_is_read_again() {
         let mut view = view();
-        let begins = v1::HoldChange {
-            service: "photo".into(),
-            begins: true,
-        };
+        let begins = v1::HoldChange { service: "photo".into(), begins: true };
         assert_eq!(view.apply(event(Change::Hold(begins))), Effect::Unknown);
         // The status of its checks is not what the servers report.
         view.is_held = true;
@@ -442,10 +391,7 @@ mod tests {
         assert_eq!(ids(&view, &wanted()), [""; 0]);
         // Events of other services change nothing.
         let foreign = Some(check("n1", "x", "x", Status::Critical));
-        assert_eq!(
-            view.apply(check_event("n1", "x", "other", foreign.clone())),
-            Effect::None
-        );
+        assert_eq!(view.apply(check_event("n1", "x", "other", foreign.clone())), Effect::None);
         assert_eq!(view.apply(check_event("n9", "x", "", foreign)), Effect::None);
     }
 
@@ -461,10 +407,7 @@ mod tests {
         };
         assert_eq!(view.apply(event(Change::Node(renamed))), Effect::Changed);
         assert_eq!(view.targets(&wanted()).targets[0].address, "10.0.0.9");
-        let gone = v1::NodeChange {
-            name: "n1".into(),
-            ..v1::NodeChange::default()
-        };
+        let gone = v1::NodeChange { name: "n1".into(), ..v1::NodeChange::default() };
         view.apply(event(Change::Node(gone)));
         let back = Some(instance("n1", "a", "1"));
         assert_eq!(view.apply(registered("n1", "a", back)), Effect::Unknown);

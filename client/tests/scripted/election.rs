@@ -10,9 +10,7 @@ use v1::election_server;
 use super::{Act, Script, refusal};
 
 fn nobody_takes_part<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented(
-        "no script has an election that is taken part in",
-    ))
+    Err(Status::unimplemented("no script has an election that is taken part in"))
 }
 
 #[tonic::async_trait]

@@ -55,11 +55,7 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) async fn start<const N: usize>(acts: [Act; N]) -> Self {
-        Self::play(Arc::new(Mutex::new(Log {
-            acts: acts.into(),
-            ..Log::default()
-        })))
-        .await
+        Self::play(Arc::new(Mutex::new(Log { acts: acts.into(), ..Log::default() }))).await
     }
 
     /// Starts another server that continues the same script.
@@ -70,10 +66,7 @@ impl Server {
     async fn play(log: Arc<Mutex<Log>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let script = Script {
-            log: log.clone(),
-            address: address.clone(),
-        };
+        let script = Script { log: log.clone(), address: address.clone() };
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             let serving = transport::Server::builder()
@@ -89,12 +82,7 @@ impl Server {
                 _ = stopped => {}
             }
         });
-        Self {
-            address,
-            log,
-            stop,
-            task,
-        }
+        Self { address, log, stop, task }
     }
 
     /// Stops immediately; calls in progress are interrupted.
@@ -124,10 +112,8 @@ impl Server {
 
     /// Sets the members that the server reports.
     pub(crate) fn name_members(&self, members: &[&Server]) {
-        let member = |server: &&Server| v1::Member {
-            grpc_address: server.address.clone(),
-            ..v1::Member::default()
-        };
+        let member =
+            |server: &&Server| v1::Member { grpc_address: server.address.clone(), ..v1::Member::default() };
         self.log.lock().unwrap().members = members.iter().map(member).collect();
     }
 
@@ -190,11 +176,7 @@ fn refusal(code: &'static str) -> Status {
     let metadata = status.metadata_mut();
     metadata.insert("spine-code", code.parse().unwrap());
     metadata.insert("spine-remedy", "the remedy".parse().unwrap());
-    let outcome = if code == "outcome_unknown" {
-        "unknown"
-    } else {
-        "not-applied"
-    };
+    let outcome = if code == "outcome_unknown" { "unknown" } else { "not-applied" };
     metadata.insert("spine-outcome", outcome.parse().unwrap());
     if code == "compacted" {
         metadata.insert("spine-oldest-index", "42".parse().unwrap());
@@ -214,10 +196,7 @@ impl kv_server::Kv for Script {
 
     async fn count(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountResponse>, Status> {
         self.play::<_, v1::CountResponse>(request).await?;
-        Ok(Response::new(v1::CountResponse {
-            header: None,
-            count: 7,
-        }))
+        Ok(Response::new(v1::CountResponse { header: None, count: 7 }))
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
@@ -255,10 +234,7 @@ impl lease_server::Lease for Script {
     ) -> Result<Response<v1::LeaseGrantResponse>, Status> {
         let ttl_ms = request.get_ref().ttl_ms;
         self.play::<_, v1::LeaseGrantResponse>(request).await?;
-        Ok(Response::new(v1::LeaseGrantResponse {
-            ttl_ms,
-            ..v1::LeaseGrantResponse::default()
-        }))
+        Ok(Response::new(v1::LeaseGrantResponse { ttl_ms, ..v1::LeaseGrantResponse::default() }))
     }
 
     async fn renew(
@@ -308,10 +284,7 @@ impl members_server::Members for Script {
         _: Request<v1::ListMembersRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
         let members = self.log.lock().unwrap().members.clone();
-        Ok(Response::new(v1::ListMembersResponse {
-            members,
-            ..v1::ListMembersResponse::default()
-        }))
+        Ok(Response::new(v1::ListMembersResponse { members, ..v1::ListMembersResponse::default() }))
     }
 
     async fn server_status(
@@ -350,8 +323,7 @@ impl watch_server::Watch for Script {
             let mut log = self.log.lock().unwrap();
             let act = log.acts.pop_front().unwrap_or(Act::Refuse("shutting_down"));
             if matches!(act, Act::Tell(_)) {
-                log.watched
-                    .push((self.address.clone(), request.get_ref().from_index));
+                log.watched.push((self.address.clone(), request.get_ref().from_index));
                 log.clusters.push(request.get_ref().cluster_id.clone());
             }
             act
@@ -368,10 +340,7 @@ impl watch_server::Watch for Script {
             cluster_id: CLUSTER.to_owned(),
         };
         let messages = script.iter().map(|(index, events)| v1::WatchResponse {
-            events: events
-                .iter()
-                .map(|&index| v1::Event { index, change: None })
-                .collect(),
+            events: events.iter().map(|&index| v1::Event { index, change: None }).collect(),
             index: *index,
             cluster_id: String::new(),
         });

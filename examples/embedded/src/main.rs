@@ -33,17 +33,10 @@ async fn main() -> Result<(), Failure> {
     // Every node accepts every request. After a response from one node, linearizable reads at all nodes include its
     // result.
     let registry = nodes[0].registry();
-    let index = registry
-        .propose(&request(), registration("photo", 8080)?)
-        .await?
-        .index;
+    let index = registry.propose(&request(), registration("photo", 8080)?).await?.index;
     for node in &nodes {
         let passing = resolve(&*node.registry(), "photo").await?;
-        println!(
-            "{}: photo is at {}",
-            node.registry().status().name,
-            passing.join(", ")
-        );
+        println!("{}: photo is at {}", node.registry().status().name, passing.join(", "));
     }
 
     // A watch is a position in the change log, so no change is lost.
@@ -60,14 +53,8 @@ async fn main() -> Result<(), Failure> {
     let name = lost.registry().status().name;
     lost.stop().await?;
     let began = Instant::now();
-    nodes[0]
-        .registry()
-        .propose(&request(), put("after", "the leader"))
-        .await?;
-    println!(
-        "{name}, the leader, has gone; the next write took {:?}",
-        began.elapsed()
-    );
+    nodes[0].registry().propose(&request(), put("after", "the leader")).await?;
+    println!("{name}, the leader, has gone; the next write took {:?}", began.elapsed());
     let passing = resolve(&*nodes[1].registry(), "photo").await?;
     println!("photo is at {}", passing.join(", "));
 
@@ -85,13 +72,7 @@ async fn found(directory: &Path) -> Result<Vec<Node>, Failure> {
     for number in 0..3 {
         let listener = world.net.listen((Ipv4Addr::LOCALHOST, 0).into()).await?;
         let address = listener.address()?.to_string();
-        ports.push((
-            Peer {
-                name: format!("n{number}"),
-                address,
-            },
-            listener,
-        ));
+        ports.push((Peer { name: format!("n{number}"), address }, listener));
     }
     let founders: Vec<Peer> = ports.iter().map(|(peer, _)| peer.clone()).collect();
     let mut starts = Vec::new();
@@ -107,11 +88,7 @@ async fn found(directory: &Path) -> Result<Vec<Node>, Failure> {
             ..NodeSettings::new(NodeName::parse(&peer.name)?, directory.join(&peer.name))
         };
         // The nodes must start together, because each waits for the others at its first start.
-        starts.push(tokio::spawn(Node::start(
-            settings,
-            world.clone(),
-            Arc::new(Uncounted),
-        )));
+        starts.push(tokio::spawn(Node::start(settings, world.clone(), Arc::new(Uncounted))));
     }
     let mut nodes = Vec::new();
     for start in starts {
@@ -177,8 +154,6 @@ async fn resolve(registry: &dyn Registry, service: &str) -> Result<Vec<String>, 
 /// Index of the leader among the nodes, according to the first one.
 fn leader(nodes: &[Node]) -> usize {
     let name = nodes[0].registry().status().leader;
-    let leads = nodes
-        .iter()
-        .position(|node| Some(node.registry().status().name) == name);
+    let leads = nodes.iter().position(|node| Some(node.registry().status().name) == name);
     leads.unwrap_or_default()
 }

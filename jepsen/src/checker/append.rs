@@ -21,11 +21,8 @@ use crate::history::{History, Operation, Response, Transaction};
 /// Checks all transactions.
 pub fn check(history: &History) -> Findings {
     let mut findings = Findings::default();
-    let transactions: Vec<SentTransaction<'_>> = history
-        .operations
-        .iter()
-        .filter_map(SentTransaction::of)
-        .collect();
+    let transactions: Vec<SentTransaction<'_>> =
+        history.operations.iter().filter_map(SentTransaction::of).collect();
     let versions = versions::Versions::of(&transactions, &mut findings);
     cycles::check(&transactions, &versions, &mut findings);
     findings
@@ -48,11 +45,7 @@ impl<'a> SentTransaction<'a> {
             Some(Response::Transacted { lists, .. }) => Some(lists.as_slice()),
             _ => None,
         };
-        Some(Self {
-            operation,
-            transaction,
-            lists,
-        })
+        Some(Self { operation, transaction, lists })
     }
 
     /// Returns the lists that it read, with their keys.

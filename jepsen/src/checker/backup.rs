@@ -30,24 +30,14 @@ pub fn check(history: &History) -> Findings {
         if let (Call::Save { file, stale }, Some(Response::Saved { index, revision })) =
             (&operation.call, operation.response())
         {
-            let snapshot = Snapshot {
-                operation,
-                index: *index,
-                revision: *revision,
-            };
+            let snapshot = Snapshot { operation, index: *index, revision: *revision };
             snapshot.check_age(history, *stale, &mut findings);
             snapshots.insert(file, snapshot);
         }
     }
     for record in &history.observations {
         match &record.observation {
-            Observation::Restored {
-                file,
-                rows,
-                applied,
-                next,
-                told,
-            } => {
+            Observation::Restored { file, rows, applied, next, told } => {
                 let Some(snapshot) = snapshots.get(file.as_path()) else {
                     continue;
                 };

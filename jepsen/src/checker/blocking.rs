@@ -22,13 +22,7 @@ const EARLY: Duration = Duration::from_millis(50);
 pub fn check(history: &History, ledger: &Ledger<'_>, context: CheckContext<'_>, findings: &mut Findings) {
     let mut watchers: BTreeMap<u64, Vec<QueryResponse<'_>>> = BTreeMap::new();
     for operation in &history.operations {
-        if let Call::Block {
-            watcher,
-            key,
-            recurse,
-            index,
-            wait_ms,
-        } = &operation.call
+        if let Call::Block { watcher, key, recurse, index, wait_ms } = &operation.call
             && let Some(Response::Changed { index: new, rows }) = operation.response()
         {
             let newest = rows.iter().map(|row| row.modify).max();
@@ -91,12 +85,8 @@ impl QueryResponse<'_> {
 fn check_falls(responses: &[QueryResponse<'_>], findings: &mut Findings) {
     for pair in responses.windows(2) {
         if pair[1].index < pair[0].index {
-            let detail = format!(
-                "from {} to {}: {}",
-                pair[0].index,
-                pair[1].index,
-                pair[1].operation.describe()
-            );
+            let detail =
+                format!("from {} to {}: {}", pair[0].index, pair[1].index, pair[1].operation.describe());
             findings.violation("index falls", detail);
         }
     }
@@ -112,11 +102,8 @@ fn check_wakes(
     let (Some(first), Some(last)) = (responses.first(), responses.last()) else {
         return;
     };
-    let keys: Vec<&str> = if first.recurse {
-        ledger.keys_below(first.key).collect()
-    } else {
-        vec![first.key]
-    };
+    let keys: Vec<&str> =
+        if first.recurse { ledger.keys_below(first.key).collect() } else { vec![first.key] };
     for key in keys {
         for (index, change) in ledger.behind(key, first.index) {
             let acknowledged = ledger.operation(change).map_or(Micros::NEVER, |by| by.end);

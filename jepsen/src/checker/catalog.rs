@@ -33,11 +33,8 @@ pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
         if let (Call::Passing { service, stale }, Some(Response::Passing { ids })) =
             (&operation.call, operation.response())
         {
-            let list = PassingList {
-                operation,
-                stale: *stale,
-                ids: ids.iter().map(String::as_str).collect(),
-            };
+            let list =
+                PassingList { operation, stale: *stale, ids: ids.iter().map(String::as_str).collect() };
             let Some(service) = services.get_mut(service.as_str()) else {
                 continue;
             };
@@ -56,14 +53,7 @@ fn services(history: &History) -> BTreeMap<&str, Service<'_>> {
     let mut services: BTreeMap<&str, Service<'_>> = BTreeMap::new();
     for operation in &history.operations {
         match &operation.call {
-            Call::RegisterInstance {
-                service,
-                id,
-                interval_ms,
-                timeout_ms,
-                failures,
-                ..
-            } => {
+            Call::RegisterInstance { service, id, interval_ms, timeout_ms, failures, .. } => {
                 let instance = services.entry(service).or_default().instances.entry(id);
                 let instance = instance.or_default();
                 instance.interval = Duration::from_millis(*interval_ms);
@@ -192,10 +182,7 @@ impl PassingList<'_> {
     fn describe(&self) -> String {
         let Operation { node, start, end, .. } = self.operation;
         let how = if self.stale { "stale" } else { "linearizable" };
-        format!(
-            "the {how} read from {node} between {start} and {end} lists {:?}",
-            self.ids
-        )
+        format!("the {how} read from {node} between {start} and {end} lists {:?}", self.ids)
     }
 
     /// Returns whether the list may be outdated: the read was stale, and a fault affected the server.
@@ -224,10 +211,7 @@ impl<'a> FirstListed<'a> {
     /// count.
     fn note(&mut self, list: &PassingList<'a>, since: Micros) {
         if since != self.since {
-            *self = Self {
-                since,
-                ..Self::default()
-            };
+            *self = Self { since, ..Self::default() };
         }
         let at = list.operation.end;
         if !list.stale {
@@ -277,11 +261,7 @@ impl Instance<'_> {
         }
         let gone = self.deregistrations.iter().filter(|one| one.response().is_some());
         if let Some(gone) = gone.map(|one| one.end).min() {
-            let due = if list.stale {
-                context.due(gone, AGREED_WITHIN, SETTLE)
-            } else {
-                gone
-            };
+            let due = if list.stale { context.due(gone, AGREED_WITHIN, SETTLE) } else { gone };
             if start > due {
                 return Some(("listed after deregistration", format!("deregistered at {gone}")));
             }
@@ -289,12 +269,8 @@ impl Instance<'_> {
         let (since, state) = self.state(start, end)?;
         let is_dead = is_dead(state) && !outages.may_hold(since, end);
         let due = context.due(since, self.probing() + AGREED_WITHIN, SETTLE);
-        (is_dead && start > due).then(|| {
-            (
-                "dead and listed",
-                format!("{state:?} since {since}, to be removed by {due}"),
-            )
-        })
+        (is_dead && start > due)
+            .then(|| ("dead and listed", format!("{state:?} since {since}, to be removed by {due}")))
     }
 
     /// Returns whether the instance is listed because it is up, and not because an outage still keeps it listed.
@@ -322,12 +298,7 @@ impl Instance<'_> {
         }
         let since = self.registered()?.max(since);
         let due = context.due(since, self.interval + self.timeout + AGREED_WITHIN, SETTLE);
-        (start > due).then(|| {
-            (
-                "healthy and not listed",
-                format!("up since {since}, to be listed by {due}"),
-            )
-        })
+        (start > due).then(|| ("healthy and not listed", format!("up since {since}, to be listed by {due}")))
     }
 
     /// Reports an instance that is missing from a list, although it was listed before and has been up ever since.
@@ -342,11 +313,7 @@ impl Instance<'_> {
         if state != InstanceState::Up || self.leaves(*end) {
             return None;
         }
-        let first = if list.stale {
-            *first_listed.by_node.get(node.as_str())?
-        } else {
-            first_listed.fresh?
-        };
+        let first = if list.stale { *first_listed.by_node.get(node.as_str())? } else { first_listed.fresh? };
         if first_listed.since != since || first >= *start {
             return None;
         }
@@ -357,11 +324,6 @@ impl Instance<'_> {
                 && fault.from < first.after(ON_DISK_AFTER)
         };
         let is_excused = list.stale && context.faults.iter().any(forgot);
-        (!is_excused).then(|| {
-            (
-                "healthy and removed",
-                format!("up since {since}, listed since {first}"),
-            )
-        })
+        (!is_excused).then(|| ("healthy and removed", format!("up since {since}, listed since {first}")))
     }
 }

@@ -23,10 +23,7 @@ pub const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 pub fn check(history: &History, all: &BTreeMap<Workload, History>, context: CheckContext<'_>) -> Findings {
     let mut findings = Findings::default();
     check_falls(history, context, &mut findings);
-    let over = history
-        .observations
-        .iter()
-        .find(|record| record.observation == Observation::FaultsOver);
+    let over = history.observations.iter().find(|record| record.observation == Observation::FaultsOver);
     if let Some(over) = over {
         if !context.faults.is_empty() {
             check_leader(history, over.at, context, &mut findings);
@@ -41,18 +38,12 @@ pub fn check(history: &History, all: &BTreeMap<Workload, History>, context: Chec
 /// beginning.
 fn check_falls(history: &History, context: CheckContext<'_>, findings: &mut Findings) {
     let is_replaced = |node: &str, at: Micros| {
-        let mut changes = context
-            .faults
-            .iter()
-            .filter(|fault| fault.fault == FaultKind::Membership.name());
+        let mut changes = context.faults.iter().filter(|fault| fault.fault == FaultKind::Membership.name());
         changes.any(|fault| fault.overlaps(at, at) && fault.nodes.iter().any(|touched| touched == node))
     };
     let mut before: BTreeMap<&str, (u64, u64, Micros)> = BTreeMap::new();
     for record in &history.observations {
-        let Observation::Status {
-            term, index, ready, ..
-        } = &record.observation
-        else {
+        let Observation::Status { term, index, ready, .. } = &record.observation else {
             continue;
         };
         let (node, at) = (record.node.as_str(), record.at);
@@ -98,9 +89,7 @@ fn check_writes(
     findings: &mut Findings,
 ) {
     let operations = all.values().flat_map(|history| &history.operations);
-    let behind: Vec<_> = operations
-        .filter(|one| one.start >= over && !one.call.is_read())
-        .collect();
+    let behind: Vec<_> = operations.filter(|one| one.start >= over && !one.call.is_read()).collect();
     let due = over.after(WRITES_WITHIN * context.time_factor);
     let acknowledged = behind.iter().filter(|one| one.response().is_some());
     let first = acknowledged.map(|one| one.end).min().unwrap_or(Micros::NEVER);

@@ -24,12 +24,7 @@ pub fn check(history: &History, pass: impl Fn(Counter, &History, &Ledger<'_>, &m
     let mut findings = Findings::default();
     let parts: Vec<_> = [Counter::Index, Counter::Revision]
         .into_iter()
-        .filter(|counter| {
-            history
-                .operations
-                .iter()
-                .any(|one| one.dialect.counter() == *counter)
-        })
+        .filter(|counter| history.operations.iter().any(|one| one.dialect.counter() == *counter))
         .map(|counter| (counter, by_counter(history, counter)))
         .collect();
     let mut orders = Vec::new();
@@ -59,10 +54,7 @@ fn by_counter(history: &History, counter: Counter) -> History {
         }
         (!operation.call.is_read()).then(|| without_number(operation.clone()))
     });
-    History {
-        operations: operations.collect(),
-        observations: streams(history, counter),
-    }
+    History { operations: operations.collect(), observations: streams(history, counter) }
 }
 
 fn without_number(mut write: Operation) -> Operation {
@@ -76,19 +68,16 @@ fn without_number(mut write: Operation) -> Operation {
 /// Returns the observations of the watchers that use a counter.
 pub(crate) fn streams(history: &History, counter: Counter) -> Vec<ObservationRecord> {
     let mut watchers = BTreeSet::new();
-    let own = history
-        .observations
-        .iter()
-        .filter(|record| match &record.observation {
-            Observation::WatchStart { watcher, dialect, .. } if dialect.counter() == counter => {
-                watchers.insert(*watcher);
-                true
-            }
-            Observation::WatchBatch { watcher, .. } | Observation::WatchEnd { watcher, .. } => {
-                watchers.contains(watcher)
-            }
-            _ => false,
-        });
+    let own = history.observations.iter().filter(|record| match &record.observation {
+        Observation::WatchStart { watcher, dialect, .. } if dialect.counter() == counter => {
+            watchers.insert(*watcher);
+            true
+        }
+        Observation::WatchBatch { watcher, .. } | Observation::WatchEnd { watcher, .. } => {
+            watchers.contains(watcher)
+        }
+        _ => false,
+    });
     own.cloned().collect()
 }
 
@@ -122,10 +111,8 @@ fn compare(
     revisions: &BTreeMap<ChangeId<'_>, u64>,
     findings: &mut Findings,
 ) {
-    let mut changes: Vec<_> = indexes
-        .iter()
-        .filter_map(|(change, index)| Some((index, revisions.get(change)?, change)))
-        .collect();
+    let mut changes: Vec<_> =
+        indexes.iter().filter_map(|(change, index)| Some((index, revisions.get(change)?, change))).collect();
     changes.sort_unstable();
     for pair in changes.windows(2) {
         let [(index, revision, change), (next_index, next_revision, next)] = [pair[0], pair[1]];

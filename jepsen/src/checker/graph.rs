@@ -14,9 +14,7 @@ pub type GraphPath<E> = Vec<(usize, E)>;
 impl<E: Clone> Graph<E> {
     /// Creates a graph with `nodes` nodes and no edges.
     pub fn new(nodes: usize) -> Self {
-        Self {
-            edges: vec![Vec::new(); nodes],
-        }
+        Self { edges: vec![Vec::new(); nodes] }
     }
 
     /// Adds an edge. An edge from a node to itself is ignored.
@@ -166,11 +164,7 @@ impl<E, F: Fn(&E) -> bool> Tarjan<'_, E, F> {
     }
 
     fn enter(&mut self, node: usize) {
-        self.marks[node] = Some(Mark {
-            number: self.next,
-            low: self.next,
-            is_on_stack: true,
-        });
+        self.marks[node] = Some(Mark { number: self.next, low: self.next, is_on_stack: true });
         self.next += 1;
         self.stack.push(node);
     }
@@ -234,14 +228,7 @@ mod tests {
 
     #[test]
     fn finds_the_shortest_way_and_no_other() {
-        let graph = graph(&[
-            (0, 1, 'a'),
-            (1, 2, 'a'),
-            (2, 0, 'a'),
-            (0, 3, 'b'),
-            (3, 0, 'b'),
-            (1, 4, 'a'),
-        ]);
+        let graph = graph(&[(0, 1, 'a'), (1, 2, 'a'), (2, 0, 'a'), (0, 3, 'b'), (3, 0, 'b'), (1, 4, 'a')]);
         let cycle = graph.cycle(&[0, 1, 2, 3], |_| true).unwrap();
         assert_eq!(cycle, [(0, 'b'), (3, 'b')]);
         let cycle = graph.cycle(&[0, 1, 2], |edge| *edge == 'a').unwrap();
@@ -258,9 +245,7 @@ mod tests {
             let mut reach = [[false; 7]; 7];
             let mut noise = seed * 7_919 + 1;
             for _ in 0..9 {
-                noise = noise
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1_442_695);
+                noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
                 let (from, to) = (noise / 65_536 % 7, noise / 16_777_216 % 7);
                 graph.add(from, to, ());
                 reach[from][to] |= from != to;

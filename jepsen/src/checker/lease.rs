@@ -122,9 +122,7 @@ fn leases(history: &History) -> BTreeMap<&str, Lease<'_>> {
             continue;
         };
         lease.lists.push((operation, rows));
-        let is_put = lease
-            .keys
-            .is_some_and(|(put, _)| put.response().is_some() && put.end < operation.start);
+        let is_put = lease.keys.is_some_and(|(put, _)| put.response().is_some() && put.end < operation.start);
         match (stale, rows.is_empty()) {
             (false, false) => lease.alive.push(operation),
             (false, true) if is_put => lease.gone.push(operation),
@@ -141,10 +139,7 @@ fn lease_of(key: &str) -> Option<&str> {
 
 impl Lease<'_> {
     fn check_not_early(&self, name: &str, findings: &mut Findings) {
-        let answered = self
-            .renewals
-            .iter()
-            .filter(|one| matches!(one.outcome, Outcome::Ok(_)));
+        let answered = self.renewals.iter().filter(|one| matches!(one.outcome, Outcome::Ok(_)));
         let Some(last) = answered.max_by_key(|one| one.start) else {
             return;
         };
@@ -176,11 +171,7 @@ impl Lease<'_> {
                 !is_same && one.start <= alive.start
             });
             let renewed = before.map(|one| {
-                if one.end == Micros::NEVER {
-                    context.due(one.start, DEADLINE, SETTLE)
-                } else {
-                    one.end
-                }
+                if one.end == Micros::NEVER { context.due(one.start, DEADLINE, SETTLE) } else { one.end }
             });
             let Some(renewed) = renewed.max() else { continue };
             let leaderless = leaderless(context, nodes, renewed, alive.start);
@@ -201,15 +192,9 @@ impl Lease<'_> {
             .filter(|one| matches!(one.outcome, Outcome::Ok(_)))
             .map(|one| one.end)
             .min();
-        let after = self
-            .alive
-            .iter()
-            .find(|alive| revoked.is_some_and(|revoked| alive.start > revoked));
+        let after = self.alive.iter().find(|alive| revoked.is_some_and(|revoked| alive.start > revoked));
         if let Some(alive) = after {
-            findings.violation(
-                "alive after revocation",
-                format!("{name} was revoked: {}", alive.describe()),
-            );
+            findings.violation("alive after revocation", format!("{name} was revoked: {}", alive.describe()));
         }
     }
 
@@ -232,12 +217,7 @@ fn leaderless(context: CheckContext<'_>, nodes: usize, from: Micros, until: Micr
     let mut spans: Vec<(Micros, Micros)> = faults
         .iter()
         .filter(|fault| !fault.cut_off.is_empty())
-        .map(|fault| {
-            (
-                fault.from.max(from),
-                fault.until.after(SETTLE * time_factor).min(until),
-            )
-        })
+        .map(|fault| (fault.from.max(from), fault.until.after(SETTLE * time_factor).min(until)))
         .filter(|(from, until)| from < until)
         .collect();
     spans.sort_unstable();
@@ -246,9 +226,7 @@ fn leaderless(context: CheckContext<'_>, nodes: usize, from: Micros, until: Micr
         sum += until.since(from.max(counted));
         counted = until.max(counted);
     }
-    let restarts = faults
-        .iter()
-        .filter(|fault| fault.cut_off.len() >= nodes && fault.overlaps(from, until));
+    let restarts = faults.iter().filter(|fault| fault.cut_off.len() >= nodes && fault.overlaps(from, until));
     sum + RESTART * u32::try_from(restarts.count()).unwrap_or(u32::MAX)
 }
 
@@ -257,22 +235,14 @@ fn check_streams(history: &History, leases: &BTreeMap<&str, Lease<'_>>, findings
     // Deleted keys by index, for each watcher and lease.
     let mut ends: BTreeMap<(u64, &str), BTreeMap<u64, BTreeSet<&str>>> = BTreeMap::new();
     for record in &history.observations {
-        if let Observation::WatchStart {
-            watcher,
-            resumed: false,
-            ..
-        } = record.observation
-        {
+        if let Observation::WatchStart { watcher, resumed: false, .. } = record.observation {
             // The previous stream was not resumed, so the watcher may have missed some of the earlier deletions.
             ends.retain(|(told, _), _| *told != watcher);
         }
         let Observation::WatchBatch { watcher, events, .. } = &record.observation else {
             continue;
         };
-        for KeyEvent {
-            index, key, after, ..
-        } in events
-        {
+        for KeyEvent { index, key, after, .. } in events {
             if let (Some(lease), None) = (lease_of(key), after) {
                 let at = ends.entry((*watcher, lease)).or_default();
                 at.entry(*index).or_default().insert(key);

@@ -124,23 +124,15 @@ impl<'a> Ledger<'a> {
 
     /// Returns whether a deletion without a known index can have happened between a change and the end of a read.
     pub fn may_be_deleted(&self, key: &str, change: Option<Change<'a>>, read_end: Micros) -> bool {
-        let begun = change
-            .and_then(|change| self.operation(change))
-            .map_or(Micros(0), |by| by.start);
-        let mut unindexed = self
-            .unindexed_deletions
-            .iter()
-            .filter(|one| covers(&one.call, key));
+        let begun = change.and_then(|change| self.operation(change)).map_or(Micros(0), |by| by.start);
+        let mut unindexed = self.unindexed_deletions.iter().filter(|one| covers(&one.call, key));
         unindexed.any(|one| one.start <= read_end && one.end >= begun)
     }
 
     /// Returns whether the index is known for every change of a key that can have happened before a moment.
     pub fn is_certain(&self, key: &str, before: Micros) -> bool {
         let writes = self.unindexed_writes.get(key);
-        let mut deletions = self
-            .unindexed_deletions
-            .iter()
-            .filter(|one| covers(&one.call, key));
+        let mut deletions = self.unindexed_deletions.iter().filter(|one| covers(&one.call, key));
         writes.is_none_or(|first| *first > before) && deletions.all(|one| one.start > before)
     }
 
@@ -210,10 +202,8 @@ impl<'a> Ledger<'a> {
     fn see(&mut self, row: &'a Row, findings: &mut Findings) {
         let Row { key, value, modify } = row;
         let Some(write) = self.writes.get(&(key.as_str(), value.as_str())) else {
-            findings.violation(
-                "phantom",
-                format!("{key} = {value:?} at {modify}, and no operation wrote it"),
-            );
+            findings
+                .violation("phantom", format!("{key} = {value:?} at {modify}, and no operation wrote it"));
             return;
         };
         let by = &self.history.operations[write.by];

@@ -172,8 +172,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
         self.list.lift(operation);
         self.left -= usize::from(output.is_some());
-        self.placed
-            .push((operation, std::mem::replace(&mut self.state, next)));
+        self.placed.push((operation, std::mem::replace(&mut self.state, next)));
         true
     }
 
@@ -236,18 +235,13 @@ impl List {
         let begins = operations.iter().enumerate();
         let begins = begins.map(|(at, one)| (one.start, false, EntryKind::Begin(at)));
         let ends = operations.iter().enumerate();
-        let ends = ends
-            .filter(|(_, one)| one.output.is_some())
-            .map(|(at, one)| (one.end, true, EntryKind::End(at)));
+        let ends =
+            ends.filter(|(_, one)| one.output.is_some()).map(|(at, one)| (one.end, true, EntryKind::End(at)));
         let mut order: Vec<_> = begins.chain(ends).collect();
         // An end and a start in the same microsecond count as overlapping.
         order.sort_by_key(|(time, is_end, _)| (*time, *is_end));
         let mut list = Self {
-            entries: vec![ListEntry {
-                kind: EntryKind::Head,
-                previous: 0,
-                next: None,
-            }],
+            entries: vec![ListEntry { kind: EntryKind::Head, previous: 0, next: None }],
             begin: vec![0; operations.len()],
             end: vec![None; operations.len()],
         };
@@ -259,11 +253,7 @@ impl List {
                 EntryKind::Head => {}
             }
             list.entries[at - 1].next = Some(at);
-            list.entries.push(ListEntry {
-                kind,
-                previous: at - 1,
-                next: None,
-            });
+            list.entries.push(ListEntry { kind, previous: at - 1, next: None });
         }
         list
     }

@@ -28,18 +28,11 @@ pub fn check(history: &History) -> Findings {
     let mut locks: BTreeMap<&str, Vec<LockHold<'_>>> = BTreeMap::new();
     let mut last: BTreeMap<&str, &Operation> = BTreeMap::new();
     for operation in &history.operations {
-        let Call::Acquire {
-            lock, lease, queue, ..
-        } = &operation.call
-        else {
+        let Call::Acquire { lock, lease, queue, .. } = &operation.call else {
             continue;
         };
         last.insert(lock, operation);
-        if let Some(Response::Acquired {
-            fence: Some(fence),
-            index,
-        }) = operation.response()
-        {
+        if let Some(Response::Acquired { fence: Some(fence), index }) = operation.response() {
             locks.entry(lock).or_default().push(LockHold {
                 operation,
                 lease,
@@ -152,10 +145,7 @@ fn check_numbers(lock: &str, holds: &[LockHold<'_>], findings: &mut Findings) {
             && other.lease != hold.lease
         {
             let (one, two) = (hold.operation.describe(), other.operation.describe());
-            findings.violation(
-                "fencing number assigned twice",
-                format!("{lock}: {one}; and {two}"),
-            );
+            findings.violation("fencing number assigned twice", format!("{lock}: {one}; and {two}"));
         }
     }
     // Acquisition with the greatest number, of those that have ended.
@@ -176,15 +166,10 @@ fn check_numbers(lock: &str, holds: &[LockHold<'_>], findings: &mut Findings) {
             findings.violation("fencing number falls", format!("{lock}: {one}; then {two}"));
         }
     }
-    let mut indexed: Vec<(u64, u64)> = holds
-        .iter()
-        .filter_map(|hold| Some((hold.fence, hold.index?)))
-        .collect();
+    let mut indexed: Vec<(u64, u64)> =
+        holds.iter().filter_map(|hold| Some((hold.fence, hold.index?))).collect();
     indexed.sort_unstable();
-    if let Some(pair) = indexed
-        .windows(2)
-        .find(|pair| pair[0].0 < pair[1].0 && pair[0].1 >= pair[1].1)
-    {
+    if let Some(pair) = indexed.windows(2).find(|pair| pair[0].0 < pair[1].0 && pair[0].1 >= pair[1].1) {
         let [(one, first), (two, second)] = [pair[0], pair[1]];
         let detail = format!("{lock}: number {one} was given at index {first}, number {two} at {second}");
         findings.violation("fencing number falls", detail);
@@ -240,13 +225,7 @@ fn check_guarded(
     let mut last: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
     let mut gone: BTreeSet<(&str, &str)> = BTreeSet::new();
     for ObservationRecord { at, observation, .. } in observations {
-        let Observation::Guarded {
-            lock,
-            lease,
-            fence,
-            accepted,
-        } = observation
-        else {
+        let Observation::Guarded { lock, lease, fence, accepted } = observation else {
             continue;
         };
         if !accepted {

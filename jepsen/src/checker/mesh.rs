@@ -12,21 +12,13 @@ const FOLLOWED_WITHIN: Duration = Duration::from_secs(5);
 /// Checks the requests of all callers.
 pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
     let mut findings = Findings::default();
-    let with = |action| {
-        history
-            .operations
-            .iter()
-            .filter(move |one| one.call == Call::Mesh { action })
-    };
+    let with = |action| history.operations.iter().filter(move |one| one.call == Call::Mesh { action });
     let outages: Vec<_> = with(MeshAction::Direct).filter(|one| one.failed()).collect();
     let mut last_served = BTreeMap::new();
     for request in with(MeshAction::Proxied) {
         if let Some(Response::Served { split }) = request.response() {
             last_served.insert(&request.node, (request, *split));
-        } else if !outages
-            .iter()
-            .any(|outage| outage.start <= request.end && request.start <= outage.end)
-        {
+        } else if !outages.iter().any(|outage| outage.start <= request.end && request.start <= outage.end) {
             findings.violation("request failed", request.describe());
         }
     }
@@ -37,18 +29,11 @@ pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
         let is_due = |one: &&Operation| {
             one.response().is_some() && one.end.after(FOLLOWED_WITHIN * context.time_factor) < request.start
         };
-        match history
-            .operations
-            .iter()
-            .filter(is_due)
-            .filter_map(split_number)
-            .max()
-        {
+        match history.operations.iter().filter(is_due).filter_map(split_number).max() {
             None => findings.undecided("no split was stored"),
-            Some(due) if split < Some(due) => findings.violation(
-                "old split",
-                format!("{}; split {due} was due", request.describe()),
-            ),
+            Some(due) if split < Some(due) => {
+                findings.violation("old split", format!("{}; split {due} was due", request.describe()))
+            }
             Some(_) => {}
         }
     }
@@ -57,9 +42,7 @@ pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
 
 fn split_number(operation: &Operation) -> Option<u64> {
     match operation.call {
-        Call::Mesh {
-            action: MeshAction::Split(number),
-        } => Some(number),
+        Call::Mesh { action: MeshAction::Split(number) } => Some(number),
         _ => None,
     }
 }

@@ -102,10 +102,7 @@ impl Findings {
     }
 
     fn keep(&mut self, violation: Violation) {
-        let same = self
-            .violations
-            .iter()
-            .filter(|known| known.rule == violation.rule);
+        let same = self.violations.iter().filter(|known| known.rule == violation.rule);
         if same.count() < VIOLATIONS_KEPT {
             self.violations.push(violation);
         }
@@ -129,20 +126,12 @@ pub struct CheckContext<'a> {
 impl<'a> CheckContext<'a> {
     /// Creates the context of a run with these faults, on a machine that was not overloaded.
     pub fn faults(faults: &'a [Fault]) -> Self {
-        Self {
-            faults,
-            time_factor: 1,
-        }
+        Self { faults, time_factor: 1 }
     }
 
     /// Returns the deadline for an action that started at `at`; see [`Fault::due`].
     fn due(&self, at: Micros, bound: Duration, settle: Duration) -> Micros {
-        Fault::due(
-            self.faults,
-            at,
-            bound * self.time_factor,
-            settle * self.time_factor,
-        )
+        Fault::due(self.faults, at, bound * self.time_factor, settle * self.time_factor)
     }
 }
 

@@ -29,27 +29,15 @@ pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
                     check_of.read(key, rows.first(), None, false)
                 }
             }
-            (
-                Call::Cas { key, expect, .. },
-                Response::Written {
-                    done,
-                    index: Some(index),
-                },
-            ) => check_of.cas(key, expect, *done, *index),
-            (
-                Call::Delete { key },
-                Response::Deleted {
-                    count: Some(count),
-                    index: Some(index),
-                },
-            ) => check_of.delete(key, *count, *index),
-            (
-                Call::DeletePrefix { prefix },
-                Response::Deleted {
-                    count: Some(count),
-                    index: Some(index),
-                },
-            ) => check_of.delete_prefix(prefix, *count, *index),
+            (Call::Cas { key, expect, .. }, Response::Written { done, index: Some(index) }) => {
+                check_of.cas(key, expect, *done, *index)
+            }
+            (Call::Delete { key }, Response::Deleted { count: Some(count), index: Some(index) }) => {
+                check_of.delete(key, *count, *index)
+            }
+            (Call::DeletePrefix { prefix }, Response::Deleted { count: Some(count), index: Some(index) }) => {
+                check_of.delete_prefix(prefix, *count, *index)
+            }
             _ => None,
         };
         if let Some(Complaint(rule, detail)) = complaint {
@@ -74,24 +62,19 @@ impl ResponseCheck<'_> {
         if let Some(applied) = applied {
             return self.as_of(key, row, applied);
         }
-        self.not_from_the_future(row)
-            .or_else(|| if stale { None } else { self.fresh(key, row) })
+        self.not_from_the_future(row).or_else(|| if stale { None } else { self.fresh(key, row) })
     }
 
     fn list(&self, prefix: &str, rows: &[Row], applied: Option<u64>, stale: bool) -> Option<Complaint> {
         let mut seen = rows.iter().map(|row| row.key.as_str()).collect::<Vec<_>>();
         if !seen.is_sorted_by(|a, b| a < b) || seen.iter().any(|key| !key.starts_with(prefix)) {
-            return Some(Complaint(
-                "wrong keys",
-                format!("rows below {prefix}, each once, in order"),
-            ));
+            return Some(Complaint("wrong keys", format!("rows below {prefix}, each once, in order")));
         }
         seen.extend(self.ledger.keys_below(prefix));
         seen.sort_unstable();
         seen.dedup();
         let row_of = |key: &str| rows.iter().find(|row| row.key == key);
-        seen.into_iter()
-            .find_map(|key| self.read(key, row_of(key), applied, stale))
+        seen.into_iter().find_map(|key| self.read(key, row_of(key), applied, stale))
     }
 
     /// The row must be that of the key at the index that was read.
@@ -134,9 +117,7 @@ impl ResponseCheck<'_> {
         let changes: Vec<_> = self.ledger.behind(key, 0).collect();
         let last = changes.iter().rposition(|(_, change)| known_before(*change))?;
         let explained = changes[last..].iter().any(|(_, change)| change.after.is_none())
-            || self
-                .ledger
-                .may_be_deleted(key, Some(changes[last].1), self.operation.end);
+            || self.ledger.may_be_deleted(key, Some(changes[last].1), self.operation.end);
         (!explained).then(|| {
             let detail = format!("{key} was written at {} and not deleted", changes[last].0);
             Complaint("stale read", detail)
@@ -150,10 +131,8 @@ impl ResponseCheck<'_> {
         let before = self.ledger.value_before(key, index).map_or(0, |(since, _)| since);
         (done != (before == expect.index)).then(|| {
             let verb = if done { "was done" } else { "was refused" };
-            let detail = format!(
-                "expecting {} it {verb} at {index}, where {key} is of {before}",
-                expect.index
-            );
+            let detail =
+                format!("expecting {} it {verb} at {index}, where {key} is of {before}", expect.index);
             Complaint("wrong compare-and-set", detail)
         })
     }
@@ -242,21 +221,14 @@ fn ordered_events<'a>(history: &'a History, ledger: &Ledger<'_>) -> Vec<OrderedE
     for operation in &history.operations {
         let event = match operation.response() {
             Some(
-                Response::Row {
-                    applied: Some(index), ..
-                }
-                | Response::Rows {
-                    applied: Some(index), ..
-                },
+                Response::Row { applied: Some(index), .. } | Response::Rows { applied: Some(index), .. },
             ) => Some((*index, read_kind(operation))),
             Some(Response::Row { row: Some(row), .. }) => Some((row.modify, EventKind::Observed)),
             Some(Response::Changed { rows, .. } | Response::Rows { rows, .. }) => {
                 let newest = rows.iter().map(|row| row.modify).max();
                 newest.map(|index| (index, EventKind::Observed))
             }
-            _ => ledger
-                .index_of(operation)
-                .map(|index| (index, EventKind::Change(operation))),
+            _ => ledger.index_of(operation).map(|index| (index, EventKind::Change(operation))),
         };
         ordered_events.extend(event.map(|(index, kind)| OrderedEvent {
             start: operation.start,

@@ -95,15 +95,8 @@ mod tests {
         assert!(of(19).0.is_empty());
         let outages = of(25);
         assert_eq!(outages.0, [(second(101), second(130))]);
-        assert_eq!(
-            outages.holds(second(100), second(110), second(111)),
-            Some(second(101))
-        );
-        assert_eq!(
-            outages.holds(second(70), second(110), second(111)),
-            None,
-            "long dead before"
-        );
+        assert_eq!(outages.holds(second(100), second(110), second(111)), Some(second(101)));
+        assert_eq!(outages.holds(second(70), second(110), second(111)), None, "long dead before");
         assert!(!outages.may_hold(second(50), second(110)));
         assert!(outages.may_hold(second(100), second(110)) && !outages.may_hold(second(100), second(100)));
     }

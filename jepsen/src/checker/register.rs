@@ -56,9 +56,7 @@ pub fn black_box(history: &History, limit: Duration) -> Findings {
             });
         }
     });
-    found
-        .into_inner()
-        .expect("no worker panics while it holds the findings")
+    found.into_inner().expect("no worker panics while it holds the findings")
 }
 
 /// Returns the key of an operation that reads or changes the current state of a single key.
@@ -86,12 +84,7 @@ fn one_key(key: &str, operations: &[&Operation], limit: Duration) -> Findings {
     match linearizable::check(&Register, &intervals, limit) {
         Linearizability::Holds => {}
         Linearizability::Violated { placed, stuck } => {
-            let last: Vec<_> = placed
-                .iter()
-                .rev()
-                .take(5)
-                .map(|at| kept[*at].describe())
-                .collect();
+            let last: Vec<_> = placed.iter().rev().take(5).map(|at| kept[*at].describe()).collect();
             let detail = format!(
                 "{key}: {} of {} operations can be ordered; then not: {}; before it, latest first: {}",
                 placed.len(),
@@ -116,13 +109,11 @@ impl<'a> Values<'a> {
     const UNSEEN: Value = 1;
 
     fn seen_in(operations: &[&'a Operation]) -> Self {
-        let seen = operations
-            .iter()
-            .filter_map(|one| match (&one.call, one.response()) {
-                (_, Some(Response::Row { row: Some(row), .. })) => Some(row.value.as_str()),
-                (Call::Cas { expect, .. }, _) => expect.value.as_deref(),
-                _ => None,
-            });
+        let seen = operations.iter().filter_map(|one| match (&one.call, one.response()) {
+            (_, Some(Response::Row { row: Some(row), .. })) => Some(row.value.as_str()),
+            (Call::Cas { expect, .. }, _) => expect.value.as_deref(),
+            _ => None,
+        });
         let mut numbers = HashMap::new();
         for value in seen {
             let next = Value::try_from(numbers.len()).unwrap_or(Value::MAX - 2) + 2;
@@ -173,11 +164,6 @@ impl<'a> Values<'a> {
             }
             _ => return None,
         };
-        Some(Interval {
-            start: operation.start,
-            end: operation.end,
-            input,
-            output,
-        })
+        Some(Interval { start: operation.start, end: operation.end, input, output })
     }
 }

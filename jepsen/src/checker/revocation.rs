@@ -25,19 +25,12 @@ pub fn check(history: &History) -> Findings {
         let Some(Revocation { at, index }) = revoked.get(set.as_str()) else {
             continue;
         };
-        if let (
-            Some(index),
-            Some(Response::Written {
-                index: Some(written), ..
-            }),
-        ) = (index, operation.response())
+        if let (Some(index), Some(Response::Written { index: Some(written), .. })) =
+            (index, operation.response())
             && operation.dialect.counter() == Counter::Index
             && written > index
         {
-            let detail = format!(
-                "{}; its credential was revoked at index {index}",
-                operation.describe()
-            );
+            let detail = format!("{}; its credential was revoked at index {index}", operation.describe());
             findings.violation("index after revocation", detail);
         }
         if operation.start <= *at {
@@ -87,10 +80,7 @@ fn revocations(history: &History) -> BTreeMap<&str, Revocation> {
         if let (Call::RevokeCredential { set, .. }, Some(Response::Written { index, .. })) =
             (&operation.call, operation.response())
         {
-            let revocation = Revocation {
-                at: operation.end,
-                index: *index,
-            };
+            let revocation = Revocation { at: operation.end, index: *index };
             revoked.entry(set.as_str()).or_insert(revocation);
         }
     }

@@ -97,9 +97,8 @@ impl Set<'_> {
         for read in &self.reads {
             for member in &read.members {
                 let seen = read.operation.end;
-                let since = known
-                    .entry(*member)
-                    .or_insert_with(|| (seen, format!("seen at {}", read_at(read))));
+                let since =
+                    known.entry(*member).or_insert_with(|| (seen, format!("seen at {}", read_at(read))));
                 if seen < since.0 {
                     *since = (seen, format!("seen at {}", read_at(read)));
                 }
@@ -121,9 +120,7 @@ impl Set<'_> {
         let last: Vec<_> = self.reads.iter().filter(|read| read.last).collect();
         for node in nodes {
             for stale in [false, true] {
-                let was_read = last
-                    .iter()
-                    .any(|read| read.operation.node == *node && read.stale == stale);
+                let was_read = last.iter().any(|read| read.operation.node == *node && read.stale == stale);
                 if !was_read {
                     let how = if stale { "stale" } else { "linearizable" };
                     findings.undecided(format!("{name} has no last {how} read on {node}"));
@@ -132,24 +129,15 @@ impl Set<'_> {
         }
         let different = |pair: &&[&Read<'_>]| pair[0].members != pair[1].members;
         if let Some(pair) = last.windows(2).find(different) {
-            let only: Vec<_> = pair[0]
-                .members
-                .symmetric_difference(&pair[1].members)
-                .take(10)
-                .collect();
+            let only: Vec<_> = pair[0].members.symmetric_difference(&pair[1].members).take(10).collect();
             let (one, other) = (read_at(pair[0]), read_at(pair[1]));
-            findings.violation(
-                "nodes differ",
-                format!("{name}: {one} and {other} differ in {only:?}"),
-            );
+            findings.violation("nodes differ", format!("{name}: {one} and {other} differ in {only:?}"));
         }
     }
 }
 
 fn read_at(read: &Read<'_>) -> String {
-    let Operation {
-        node, start, process, ..
-    } = read.operation;
+    let Operation { node, start, process, .. } = read.operation;
     let how = if read.stale { "stale" } else { "linearizable" };
     format!("the {how} read of p{} on {node} from {start}", process.0)
 }

@@ -31,13 +31,7 @@ pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
     let mut open: BTreeMap<u64, Stream<'_>> = BTreeMap::new();
     for record in &history.observations {
         match &record.observation {
-            Observation::WatchStart {
-                watcher,
-                prefix,
-                from,
-                resumed,
-                ..
-            } => {
+            Observation::WatchStart { watcher, prefix, from, resumed, .. } => {
                 let previous = open.get(watcher).filter(|_| *resumed);
                 let stream = Stream {
                     watcher: *watcher,
@@ -55,11 +49,7 @@ pub fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
                     before.check_complete(&unindexed, ledger, findings);
                 }
             }
-            Observation::WatchBatch {
-                watcher,
-                index,
-                events,
-            } => {
+            Observation::WatchBatch { watcher, index, events } => {
                 if let Some(stream) = open.get_mut(watcher) {
                     stream.take(record.at, *index, events, ledger, findings);
                 }
@@ -92,13 +82,7 @@ struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     fn name(&self) -> String {
-        let Self {
-            watcher,
-            node,
-            prefix,
-            from,
-            ..
-        } = self;
+        let Self { watcher, node, prefix, from, .. } = self;
         format!("watcher {watcher} of {prefix} on {node}, from {from}")
     }
 
@@ -127,12 +111,7 @@ impl<'a> Stream<'a> {
     }
 
     fn complaint(&self, event: &KeyEvent, ledger: &Ledger<'_>) -> Option<(&'static str, String)> {
-        let KeyEvent {
-            index,
-            key,
-            before,
-            after,
-        } = event;
+        let KeyEvent { index, key, before, after } = event;
         if !key.starts_with(self.prefix) {
             return Some(("event outside the range", String::new()));
         }
@@ -140,10 +119,7 @@ impl<'a> Stream<'a> {
             return Some(("event sent twice", String::new()));
         }
         if *index == self.told && *index == self.newest && *index > self.from {
-            return Some((
-                "request split",
-                "an earlier batch had a part of its events".to_owned(),
-            ));
+            return Some(("request split", "an earlier batch had a part of its events".to_owned()));
         }
         if *index <= self.told {
             let detail = format!("all up to index {} had been sent", self.told);
@@ -160,16 +136,10 @@ impl<'a> Stream<'a> {
             return Some(("phantom", "no operation deleted it".to_owned()));
         }
         let expected = ledger.value_before(key, *index);
-        let told = before
-            .as_ref()
-            .map(|Row { value, modify, .. }| (*modify, value.as_str()));
+        let told = before.as_ref().map(|Row { value, modify, .. }| (*modify, value.as_str()));
         let is_excused = told.is_none() && self.may_have_missed_deletion(key, *index, ledger);
-        (told != expected && !is_excused).then(|| {
-            (
-                "wrong row before",
-                format!("the event has {told:?}, and the key was {expected:?}"),
-            )
-        })
+        (told != expected && !is_excused)
+            .then(|| ("wrong row before", format!("the event has {told:?}, and the key was {expected:?}")))
     }
 
     /// Returns whether the value that a key had before an index may have been deleted before the watcher began, by a
@@ -185,9 +155,7 @@ impl<'a> Stream<'a> {
     fn check_complete(&self, unindexed: &[&Operation], ledger: &Ledger<'_>, findings: &mut Findings) {
         let mut reached = self.opened;
         for ((index, key), change) in ledger.between(self.prefix, self.from, self.told) {
-            reached = ledger
-                .operation(change)
-                .map_or(reached, |by| by.start.max(reached));
+            reached = ledger.operation(change).map_or(reached, |by| by.start.max(reached));
             let is_excused = change.after.is_none() && self.may_have_missed_deletion(key, index, ledger);
             if !self.seen.contains(&(index, key)) && !is_excused {
                 let by = ledger.operation(change).map(Operation::describe);
@@ -203,10 +171,8 @@ impl<'a> Stream<'a> {
         for write in unindexed {
             let is_watched = matches!(&write.call, Call::Write { key, .. } if key.starts_with(self.prefix));
             if is_watched && self.opened < write.start && write.end < reached {
-                findings.violation(
-                    "write without an event",
-                    format!("{}; {}", write.describe(), self.name()),
-                );
+                findings
+                    .violation("write without an event", format!("{}; {}", write.describe(), self.name()));
             }
         }
     }
@@ -222,12 +188,8 @@ impl<'a> Stream<'a> {
             })
             .max();
         if let Some(newest) = newest.filter(|newest| *newest > self.told) {
-            let detail = format!(
-                "changed at {newest}, sent up to {} by {}; {}",
-                self.told,
-                self.last,
-                self.name()
-            );
+            let detail =
+                format!("changed at {newest}, sent up to {} by {}; {}", self.told, self.last, self.name());
             findings.violation("watch misses the last change", detail);
         }
     }

@@ -81,14 +81,8 @@ impl RestoredServer {
         let mut process = Process::new(&endpoint.name, file.with_extension("log"));
         let mut command = process::Command::new(db::binary().map_err(said)?);
         let arguments = server_arguments("open", &endpoint.name, &data, endpoint.http, endpoint.grpc);
-        process
-            .start(command.arg("serve").args(arguments))
-            .map_err(said)?;
-        Ok(Self {
-            process,
-            endpoint,
-            data,
-        })
+        process.start(command.arg("serve").args(arguments)).map_err(said)?;
+        Ok(Self { process, endpoint, data })
     }
 
     /// Returns whether the process has ended by itself.

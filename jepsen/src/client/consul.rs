@@ -38,56 +38,33 @@ impl Consul {
             .tls_certs_only([])
             .build()
             .expect("a client without special settings can be built");
-        Self {
-            http,
-            base: format!("http://{address}/v1"),
-            deadline,
-        }
+        Self { http, base: format!("http://{address}/v1"), deadline }
     }
 
     pub(crate) async fn perform(&self, call: &Call) -> Result<Response, Failure> {
         match call {
             Call::Read { key, stale } => {
                 let rows = self.rows(&format!("/kv/{key}?{}", mode(*stale))).await?.1;
-                Ok(Response::Row {
-                    row: rows.into_iter().next(),
-                    applied: None,
-                })
+                Ok(Response::Row { row: rows.into_iter().next(), applied: None })
             }
             Call::Write { key, value } => self.put(&format!("/kv/{key}"), value.clone()).await,
             Call::Cas { key, expect, value } => {
-                self.put(&format!("/kv/{key}?cas={}", expect.index), value.clone())
-                    .await
+                self.put(&format!("/kv/{key}?cas={}", expect.index), value.clone()).await
             }
             Call::Delete { key } => self.delete(&format!("/kv/{key}")).await,
             Call::DeletePrefix { prefix } => self.delete(&format!("/kv/{prefix}?recurse")).await,
             Call::List { prefix, stale } => {
-                let rows = self
-                    .rows(&format!("/kv/{prefix}?recurse&{}", mode(*stale)))
-                    .await?
-                    .1;
+                let rows = self.rows(&format!("/kv/{prefix}?recurse&{}", mode(*stale))).await?.1;
                 Ok(Response::Rows { rows, applied: None })
             }
-            Call::Block {
-                key,
-                recurse,
-                index,
-                wait_ms,
-                ..
-            } => self.block(key, *recurse, *index, *wait_ms).await,
+            Call::Block { key, recurse, index, wait_ms, .. } => {
+                self.block(key, *recurse, *index, *wait_ms).await
+            }
             Call::Add { set, member } => {
-                self.put(&format!("/kv/{}", member_key(set, *member)), member.to_string())
-                    .await
+                self.put(&format!("/kv/{}", member_key(set, *member)), member.to_string()).await
             }
             Call::Members { set, stale, .. } => self.members(set, *stale).await,
-            Call::RegisterInstance {
-                service,
-                id,
-                address,
-                interval_ms,
-                timeout_ms,
-                failures,
-            } => {
+            Call::RegisterInstance { service, id, address, interval_ms, timeout_ms, failures } => {
                 let body = json!({
                     "Name": service, "ID": id, "Address": address.ip().to_string(), "Port": address.port(),
                     "Check": {
@@ -99,16 +76,15 @@ impl Consul {
                 self.agent("/agent/service/register", body.to_string()).await
             }
             Call::DeregisterInstance { id, .. } => {
-                self.agent(&format!("/agent/service/deregister/{id}"), String::new())
-                    .await
+                self.agent(&format!("/agent/service/deregister/{id}"), String::new()).await
             }
             Call::Passing { service, stale } => self.passing(service, *stale).await,
             Call::Transact(transaction) => self.transact(transaction).await,
             Call::RevokeCredential { credential, .. } => self.delete_token(credential).await,
             Call::Mesh { .. } => Err(Failure::Fail("the workload sends this itself".to_owned())),
-            Call::Save { .. } => Err(Failure::Fail(
-                "Consul's API has no snapshots here: use the native API".to_owned(),
-            )),
+            Call::Save { .. } => {
+                Err(Failure::Fail("Consul's API has no snapshots here: use the native API".to_owned()))
+            }
             Call::Grant { .. }
             | Call::Renew { .. }
             | Call::Revoke { .. }
@@ -120,9 +96,7 @@ impl Consul {
     }
 
     pub(super) fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        self.http
-            .request(method, format!("{}{path}", self.base))
-            .timeout(self.deadline)
+        self.http.request(method, format!("{}{path}", self.base)).timeout(self.deadline)
     }
 
     /// Reads the rows of keys, and the index of the response. Status 404 means that there are no rows.
@@ -142,10 +116,7 @@ impl Consul {
         if !parse_bool(&body)? {
             return Err(Failure::Unknown(format!("the answer to a deletion is {body:?}")));
         }
-        Ok(Response::Deleted {
-            count: None,
-            index: None,
-        })
+        Ok(Response::Deleted { count: None, index: None })
     }
 
     async fn block(&self, key: &str, recurse: bool, index: u64, wait_ms: u64) -> Result<Response, Failure> {
@@ -167,10 +138,7 @@ impl Consul {
             StatusCode::NOT_FOUND => Vec::new(),
             status => decode(status, &body)?,
         };
-        Ok(Response::Members {
-            members: members(set, keys.into_iter()),
-            applied: None,
-        })
+        Ok(Response::Members { members: members(set, keys.into_iter()), applied: None })
     }
 
     async fn agent(&self, path: &str, body: String) -> Result<Response, Failure> {
@@ -227,21 +195,13 @@ pub(super) async fn send(request: RequestBuilder) -> Result<(StatusCode, Option<
     }
     let error = format!("{} {}", status.as_u16(), body.trim());
     let refused = status.is_client_error() || body.trim() == "No cluster leader";
-    if refused && !is_unknown {
-        Err(Failure::Fail(error))
-    } else {
-        Err(Failure::Unknown(error))
-    }
+    if refused && !is_unknown { Err(Failure::Fail(error)) } else { Err(Failure::Unknown(error)) }
 }
 
 /// Converts an error into a failure. The request may have arrived, unless there was no connection.
 fn unanswered(error: &reqwest::Error) -> Failure {
     let text = innermost(error);
-    if error.is_connect() {
-        Failure::Fail(text)
-    } else {
-        Failure::Unknown(text)
-    }
+    if error.is_connect() { Failure::Fail(text) } else { Failure::Unknown(text) }
 }
 
 /// Returns the innermost cause, which tells most: the error of the operating system.
@@ -274,9 +234,7 @@ pub(super) fn parse_bool(body: &str) -> Result<bool, Failure> {
     match body.trim() {
         "true" => Ok(true),
         "false" => Ok(false),
-        other => Err(Failure::Unknown(format!(
-            "the answer is neither true nor false: {other:?}"
-        ))),
+        other => Err(Failure::Unknown(format!("the answer is neither true nor false: {other:?}"))),
     }
 }
 
@@ -293,11 +251,7 @@ fn rows(status: StatusCode, body: &str) -> Result<Vec<Row>, Failure> {
         .map(|row| {
             let value = BASE64_STANDARD.decode(row.value.unwrap_or_default());
             let value = value.map_err(|error| Failure::Fail(error.to_string()))?;
-            Ok(Row {
-                key: row.key,
-                value: super::native::text(&value),
-                modify: row.modify_index,
-            })
+            Ok(Row { key: row.key, value: super::native::text(&value), modify: row.modify_index })
         })
         .collect()
 }

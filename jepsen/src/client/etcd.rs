@@ -63,17 +63,10 @@ impl Etcd {
             Call::Revoke { lease } => self.revoke(lease).await,
             Call::Alive { lease, .. } => self.is_alive(lease).await,
             Call::Attach { lease, keys } => self.attach(lease, keys).await,
-            Call::Acquire {
-                lock,
-                lease,
-                queue: true,
-                wait_ms,
-            } => self.lock(lock, lease, Duration::from_millis(*wait_ms)).await,
-            Call::Release {
-                lock,
-                lease,
-                queue: true,
-            } => self.unlock(lock, lease).await,
+            Call::Acquire { lock, lease, queue: true, wait_ms } => {
+                self.lock(lock, lease, Duration::from_millis(*wait_ms)).await
+            }
+            Call::Release { lock, lease, queue: true } => self.unlock(lock, lease).await,
             Call::Acquire { queue: false, .. }
             | Call::Release { queue: false, .. }
             | Call::Block { .. }
@@ -104,9 +97,7 @@ async fn within<T>(limit: Duration, request: impl Future<Output = T>) -> Result<
 
 /// Returns the message of a response.
 fn message<T>(result: Result<tonic::Response<T>, Status>) -> Result<T, Failure> {
-    result
-        .map(tonic::Response::into_inner)
-        .map_err(|status| failure(&status))
+    result.map(tonic::Response::into_inner).map_err(|status| failure(&status))
 }
 
 /// Converts a gRPC status. The outcome of `Unavailable` is unknown whatever its text says, as it is for etcd's clients.
@@ -123,11 +114,7 @@ fn failure(status: &Status) -> Failure {
     );
     // The transport uses some of these codes, too.
     let is_refusal = is_definite && status.message().starts_with("etcdserver: ");
-    let outcome = if is_refusal || was_not_sent(status) {
-        Failure::Fail
-    } else {
-        Failure::Unknown
-    };
+    let outcome = if is_refusal || was_not_sent(status) { Failure::Fail } else { Failure::Unknown };
     outcome(format!("{:?}: {}", status.code(), status.message()))
 }
 
@@ -137,11 +124,7 @@ fn revision(header: Option<ResponseHeader>) -> u64 {
 }
 
 fn row(kv: &KeyValue) -> Row {
-    Row {
-        key: text(&kv.key),
-        value: text(&kv.value),
-        modify: kv.mod_revision.cast_unsigned(),
-    }
+    Row { key: text(&kv.key), value: text(&kv.value), modify: kv.mod_revision.cast_unsigned() }
 }
 
 /// Returns the first key after all keys with a prefix.
@@ -159,13 +142,9 @@ mod tests {
     #[test]
     fn only_a_refusal_by_the_server_is_a_certain_failure() {
         let is_certain = |status| matches!(failure(&status), Failure::Fail(_));
-        assert!(is_certain(Status::permission_denied(
-            "etcdserver: permission denied"
-        )));
+        assert!(is_certain(Status::permission_denied("etcdserver: permission denied")));
         assert!(!is_certain(Status::unavailable("etcdserver: no leader")));
-        assert!(!is_certain(Status::deadline_exceeded(
-            "context deadline exceeded"
-        )));
+        assert!(!is_certain(Status::deadline_exceeded("context deadline exceeded")));
         assert!(!is_certain(Status::resource_exhausted("h2 protocol error")));
     }
 }

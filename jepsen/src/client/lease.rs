@@ -35,12 +35,9 @@ impl Native {
     /// Sends a call about leases or locks.
     pub(super) async fn perform_lease_call(&self, call: &Call) -> Result<Response, Failure> {
         match call {
-            Call::Grant {
-                lease,
-                ttl_ms,
-                lock_delay_ms,
-                deletes,
-            } => self.grant(lease, *ttl_ms, *lock_delay_ms, *deletes).await,
+            Call::Grant { lease, ttl_ms, lock_delay_ms, deletes } => {
+                self.grant(lease, *ttl_ms, *lock_delay_ms, *deletes).await
+            }
             Call::Renew { lease } => match self.client().lease.renew(id(lease)?).await {
                 Ok(_) => Ok(Response::Lives { alive: true }),
                 Err(error) if is_gone(&error) => Ok(Response::Lives { alive: false }),
@@ -69,18 +66,11 @@ impl Native {
                     Err(error) => Err(error.into()),
                 }
             }
-            Call::Acquire {
-                lock,
-                lease,
-                queue: true,
-                wait_ms,
-            } => self.wait_for_lock(lock, id(lease)?, *wait_ms).await,
+            Call::Acquire { lock, lease, queue: true, wait_ms } => {
+                self.wait_for_lock(lock, id(lease)?, *wait_ms).await
+            }
             Call::Acquire { lock, lease, .. } => self.lock_key(lock, id(lease)?).await,
-            Call::Release {
-                lock,
-                lease,
-                queue: true,
-            } => {
+            Call::Release { lock, lease, queue: true } => {
                 let request = LockReleaseRequest {
                     name: lock.clone().into(),
                     lease: id(lease)?.into(),
@@ -96,9 +86,7 @@ impl Native {
                 let answer = txn.commit().await?;
                 Ok(written(answer.unmet.is_empty(), Some(answer.index)))
             }
-            other => Err(Failure::Fail(format!(
-                "{other:?} is no call about leases or locks"
-            ))),
+            other => Err(Failure::Fail(format!("{other:?} is no call about leases or locks"))),
         }
     }
 
@@ -109,11 +97,7 @@ impl Native {
         lock_delay_ms: u64,
         deletes: bool,
     ) -> Result<Response, Failure> {
-        let end = if deletes {
-            LeaseEnd::Delete
-        } else {
-            LeaseEnd::Release
-        };
+        let end = if deletes { LeaseEnd::Delete } else { LeaseEnd::Release };
         let request = LeaseGrantRequest {
             id: id(lease)?.into(),
             ttl_ms,
@@ -123,10 +107,7 @@ impl Native {
             ..LeaseGrantRequest::default()
         };
         let answer = self.client().lease.grant_with(request).await?;
-        Ok(Response::Granted {
-            lease: uuid(&answer.id),
-            ttl_ms: answer.ttl_ms,
-        })
+        Ok(Response::Granted { lease: uuid(&answer.id), ttl_ms: answer.ttl_ms })
     }
 
     async fn wait_for_lock(&self, lock: &str, lease: LeaseId, wait_ms: u64) -> Result<Response, Failure> {
@@ -137,10 +118,7 @@ impl Native {
             keep_place: false,
         };
         let wait = Duration::from_millis(wait_ms);
-        match LockClient::new(self.channel())
-            .acquire(within(request, wait))
-            .await
-        {
+        match LockClient::new(self.channel()).acquire(within(request, wait)).await {
             Ok(answer) => {
                 let answer = answer.into_inner();
                 let fence = answer.place.filter(|_| answer.acquired).map(|place| place.fence);
@@ -154,14 +132,7 @@ impl Native {
     /// Takes the lock of a key, which Consul's API can take as well. The fencing number tells how often the lock was
     /// taken.
     async fn lock_key(&self, lock: &str, lease: LeaseId) -> Result<Response, Failure> {
-        let answer = match self
-            .client()
-            .kv
-            .txn()
-            .then(Op::lock(lock.to_owned(), lease))
-            .commit()
-            .await
-        {
+        let answer = match self.client().kv.txn().then(Op::lock(lock.to_owned(), lease)).commit().await {
             Ok(answer) => answer,
             Err(error) if is_gone(&error) => return Ok(not_acquired()),
             Err(error) => return Err(error.into()),
@@ -177,10 +148,7 @@ impl Native {
         let number = kv.map(|kv| kv.lock_index);
         let number = number
             .ok_or_else(|| Failure::Unknown("a response to a lock without the key's row".to_owned()))?;
-        Ok(Response::Acquired {
-            fence: Some(number),
-            index: put.and_then(|put| put.fence),
-        })
+        Ok(Response::Acquired { fence: Some(number), index: put.and_then(|put| put.fence) })
     }
 }
 
@@ -210,12 +178,9 @@ impl Consul {
     /// Sends a call about leases or locks.
     pub(super) async fn perform_lease_call(&self, call: &Call) -> Result<Response, Failure> {
         match call {
-            Call::Grant {
-                ttl_ms,
-                lock_delay_ms,
-                deletes,
-                ..
-            } => self.create(*ttl_ms, *lock_delay_ms, *deletes).await,
+            Call::Grant { ttl_ms, lock_delay_ms, deletes, .. } => {
+                self.create(*ttl_ms, *lock_delay_ms, *deletes).await
+            }
             Call::Renew { lease } => {
                 let request = self.request(Method::PUT, &format!("/session/renew/{lease}"));
                 let (status, _, _) = send(request).await?;
@@ -240,9 +205,7 @@ impl Consul {
                     json!({"KV": {"Verb": "lock", "Key": key, "Value": value, "Session": lease}})
                 };
                 let ops: Vec<Value> = keys.iter().map(lock).collect();
-                let request = self
-                    .request(Method::PUT, "/txn")
-                    .body(Value::from(ops).to_string());
+                let request = self.request(Method::PUT, "/txn").body(Value::from(ops).to_string());
                 match send(request).await {
                     Ok(done) => success(done).map(|_| written(true, None)),
                     Err(Failure::Fail(error)) if error.contains("invalid session") => {
@@ -256,12 +219,9 @@ impl Consul {
             }
             Call::Acquire { lock, lease, .. } => self.acquire(lock, lease).await,
             Call::Release { lock, lease, .. } => {
-                self.put(&format!("/kv/{lock}?release={lease}"), lease.clone())
-                    .await
+                self.put(&format!("/kv/{lock}?release={lease}"), lease.clone()).await
             }
-            other => Err(Failure::Fail(format!(
-                "{other:?} is no call about leases or locks"
-            ))),
+            other => Err(Failure::Fail(format!("{other:?} is no call about leases or locks"))),
         }
     }
 
@@ -271,9 +231,7 @@ impl Consul {
             "TTL": format!("{ttl_ms}ms"), "LockDelay": format!("{lock_delay_ms}ms"),
             "Behavior": if deletes { "delete" } else { "release" },
         });
-        let request = self
-            .request(Method::PUT, "/session/create")
-            .body(body.to_string());
+        let request = self.request(Method::PUT, "/session/create").body(body.to_string());
         let (status, _, body) = send(request).await?;
         let CreatedSession { id } = decode(status, &body)?;
         Ok(Response::Granted { lease: id, ttl_ms })
@@ -294,10 +252,7 @@ impl Consul {
         let row = row.ok_or_else(|| {
             Failure::Unknown("the lock was taken, and lost before its number was read".to_owned())
         })?;
-        Ok(Response::Acquired {
-            fence: Some(row.lock_index),
-            index: None,
-        })
+        Ok(Response::Acquired { fence: Some(row.lock_index), index: None })
     }
 }
 
@@ -306,10 +261,7 @@ pub(super) fn written(done: bool, index: Option<u64>) -> Response {
 }
 
 pub(super) fn not_acquired() -> Response {
-    Response::Acquired {
-        fence: None,
-        index: None,
-    }
+    Response::Acquired { fence: None, index: None }
 }
 
 /// Parses a lease id that is written as a UUID.

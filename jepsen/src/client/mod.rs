@@ -10,13 +10,14 @@ mod transact;
 
 use std::time::Duration;
 
-pub(crate) use self::backup::{RESTORED_WITHIN, RestoredServer};
-pub use self::consul::Consul;
-pub(crate) use self::credential::Credential;
-pub(crate) use self::etcd::{Etcd, EtcdWatch, WatchMessage};
-pub(crate) use self::lease::uuid;
-pub use self::native::Native;
-pub(crate) use self::native::{row, text};
+pub(crate) use self::{
+    backup::{RESTORED_WITHIN, RestoredServer},
+    credential::Credential,
+    etcd::{Etcd, EtcdWatch, WatchMessage},
+    lease::uuid,
+    native::{row, text},
+};
+pub use self::{consul::Consul, native::Native};
 use crate::{
     endpoint::Endpoint,
     history::{Call, Dialect, MeshAction, Process, Recorder, Response, Workload},
@@ -79,10 +80,7 @@ impl NodeClient {
             Dialect::Consul => self.consul.perform(call).await,
             Dialect::Etcd => match &self.etcd {
                 Some(etcd) => etcd.perform(call).await,
-                None => Err(Failure::Fail(format!(
-                    "{} has no address of etcd's API",
-                    self.node
-                ))),
+                None => Err(Failure::Fail(format!("{} has no address of etcd's API", self.node))),
             },
         };
         result.map_err(|failure| match failure {
@@ -104,18 +102,12 @@ pub struct RecordingClient {
 impl RecordingClient {
     /// Creates a client with a new process number.
     pub fn new(recorder: &Recorder, workload: Workload) -> Self {
-        Self {
-            recorder: recorder.clone(),
-            workload,
-            process: recorder.process(),
-        }
+        Self { recorder: recorder.clone(), workload, process: recorder.process() }
     }
 
     /// Sends a call to a server, and records the outcome. Returns `None` if there was no response.
     pub async fn call(&mut self, at: &NodeClient, dialect: Dialect, call: Call) -> Option<Response> {
-        let invocation = self
-            .recorder
-            .invoke(self.process, self.workload, &at.node, dialect, call.clone());
+        let invocation = self.recorder.invoke(self.process, self.workload, &at.node, dialect, call.clone());
         let (answer, process) = invocation.end(at.perform(dialect, &call).await);
         self.process = process;
         answer

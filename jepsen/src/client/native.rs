@@ -27,9 +27,7 @@ pub struct Native {
 
 impl Native {
     pub(crate) fn new(address: SocketAddr, deadline: Duration, secret: Option<&str>) -> Self {
-        let mut builder = Client::builder(&address.to_string())
-            .deadline(deadline)
-            .wait_for_server(false);
+        let mut builder = Client::builder(&address.to_string()).deadline(deadline).wait_for_server(false);
         if let Some(secret) = secret {
             builder = builder.token(secret);
         }
@@ -37,12 +35,7 @@ impl Native {
         let stale = fresh.stale();
         let channel =
             Endpoint::from_shared(format!("http://{address}")).expect("a socket address is a URI's");
-        Self {
-            fresh,
-            stale,
-            address,
-            channel: channel.connect_timeout(CONNECT_WITHIN).connect_lazy(),
-        }
+        Self { fresh, stale, address, channel: channel.connect_timeout(CONNECT_WITHIN).connect_lazy() }
     }
 
     /// Returns the client with linearizable reads.
@@ -75,22 +68,12 @@ impl Native {
             Call::Delete { key } => self.delete(KeyRange::Key(key.clone().into())).await,
             Call::DeletePrefix { prefix } => self.delete(KeyRange::Prefix(prefix.clone().into())).await,
             Call::List { prefix, stale } => self.list(prefix, *stale).await,
-            Call::Block { .. } => Err(Failure::Fail(
-                "the native API has no blocking queries: use Consul's API".to_owned(),
-            )),
-            Call::Add { set, member } => {
-                self.put(&member_key(set, *member), &member.to_string(), None)
-                    .await
+            Call::Block { .. } => {
+                Err(Failure::Fail("the native API has no blocking queries: use Consul's API".to_owned()))
             }
+            Call::Add { set, member } => self.put(&member_key(set, *member), &member.to_string(), None).await,
             Call::Members { set, stale, .. } => self.members(set, *stale).await,
-            Call::RegisterInstance {
-                service,
-                id,
-                address,
-                interval_ms,
-                timeout_ms,
-                failures,
-            } => {
+            Call::RegisterInstance { service, id, address, interval_ms, timeout_ms, failures } => {
                 let check = check(*address, *interval_ms, *timeout_ms, *failures);
                 let registration = Registration::new(service, &address.ip().to_string(), address.port());
                 self.register(registration.id(id).check(check)).await
@@ -101,9 +84,7 @@ impl Native {
                     target: Some(proto::deregister_request::Target::Instance(id.clone())),
                 };
                 let answer = self.fresh.catalog.deregister_with(request).await?;
-                Ok(Response::Registered {
-                    index: Some(answer.index),
-                })
+                Ok(Response::Registered { index: Some(answer.index) })
             }
             Call::Passing { service, stale } => {
                 let answer = self.reader(*stale).catalog.resolve(service).await?;
@@ -142,18 +123,12 @@ impl Native {
         };
         let answer = self.fresh.kv.put_with(request).await?;
         let done = answer.outcome() != proto::PutOutcome::GuardFailed;
-        Ok(Response::Written {
-            done,
-            index: Some(answer.index),
-        })
+        Ok(Response::Written { done, index: Some(answer.index) })
     }
 
     async fn delete(&self, range: KeyRange) -> Result<Response, Failure> {
         let answer = self.fresh.kv.delete(range).await?;
-        Ok(Response::Deleted {
-            count: Some(answer.deleted),
-            index: Some(answer.index),
-        })
+        Ok(Response::Deleted { count: Some(answer.deleted), index: Some(answer.index) })
     }
 
     async fn list(&self, prefix: &str, stale: bool) -> Result<Response, Failure> {
@@ -188,9 +163,7 @@ impl Native {
 
     async fn register(&self, registration: Registration) -> Result<Response, Failure> {
         let answer = self.fresh.catalog.register(registration).await?;
-        Ok(Response::Registered {
-            index: Some(answer.index),
-        })
+        Ok(Response::Registered { index: Some(answer.index) })
     }
 }
 
@@ -198,21 +171,13 @@ impl Native {
 /// written". The checkers find out whether that is true.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        if error.is_not_applied() {
-            Self::Fail(error.to_string())
-        } else {
-            Self::Unknown(error.to_string())
-        }
+        if error.is_not_applied() { Self::Fail(error.to_string()) } else { Self::Unknown(error.to_string()) }
     }
 }
 
 /// Converts a row for the history.
 pub(crate) fn row(kv: &proto::KeyValue) -> Row {
-    Row {
-        key: text(&kv.key),
-        value: text(&kv.value),
-        modify: kv.modify_index,
-    }
+    Row { key: text(&kv.key), value: text(&kv.value), modify: kv.modify_index }
 }
 
 /// Converts bytes to text. All keys and values of the harness are text. Other bytes were not written by the harness,
@@ -231,10 +196,7 @@ fn guard(expect: &Expect) -> Guard {
 fn check(address: SocketAddr, interval_ms: u64, timeout_ms: u64, failures: u32) -> proto::CheckDefinition {
     let probe = proto::HttpProbe {
         url: format!("http://{address}/health"),
-        pace: Some(proto::Pace {
-            interval_ms,
-            timeout_ms,
-        }),
+        pace: Some(proto::Pace { interval_ms, timeout_ms }),
         ..proto::HttpProbe::default()
     };
     proto::CheckDefinition {

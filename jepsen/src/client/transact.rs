@@ -37,22 +37,16 @@ impl Native {
                     let (key, present) = (key.clone(), *modify > 0);
                     let (condition, op) = match transaction.expecting {
                         ConflictCheck::Guard => {
-                            let guard = if present {
-                                Guard::ModifyIndex(*modify)
-                            } else {
-                                Guard::Absent
-                            };
+                            let guard = if present { Guard::ModifyIndex(*modify) } else { Guard::Absent };
                             (None, Op::put_if(key, longer, guard))
                         }
                         _ if !present => (Some(Compare::absent(key.clone())), Op::put(key, longer)),
-                        ConflictCheck::Index => (
-                            Some(Compare::modify_index(key.clone(), *modify)),
-                            Op::put(key, longer),
-                        ),
-                        ConflictCheck::Value => (
-                            Some(Compare::value(key.clone(), list_text(list))),
-                            Op::put(key, longer),
-                        ),
+                        ConflictCheck::Index => {
+                            (Some(Compare::modify_index(key.clone(), *modify)), Op::put(key, longer))
+                        }
+                        ConflictCheck::Value => {
+                            (Some(Compare::value(key.clone(), list_text(list))), Op::put(key, longer))
+                        }
                     };
                     txn = txn.then(op);
                     if let Some(condition) = condition {
@@ -100,10 +94,7 @@ fn transacted(transaction: &Transaction, answer: &TxnResponse) -> Result<Respons
             _ => return Err(odd()),
         }
     }
-    Ok(Response::Transacted {
-        lists,
-        index: Some(answer.index),
-    })
+    Ok(Response::Transacted { lists, index: Some(answer.index) })
 }
 
 /// Response of `/v1/txn`.
@@ -162,25 +153,18 @@ impl Consul {
         let reads = transaction.steps.iter().zip(&rows);
         let reads = reads.filter(|(step, _)| matches!(step, Step::Read { .. }));
         let lists: Result<_, _> = reads.map(|(_, row)| row.list()).collect();
-        Ok(Response::Transacted {
-            lists: lists?,
-            index: None,
-        })
+        Ok(Response::Transacted { lists: lists?, index: None })
     }
 
     /// Sends operations that each return one row.
     async fn txn(&self, ops: Vec<Value>, rows: usize) -> Result<Vec<TxnRow>, Failure> {
-        let request = self
-            .request(Method::PUT, "/txn")
-            .body(Value::from(ops).to_string());
+        let request = self.request(Method::PUT, "/txn").body(Value::from(ops).to_string());
         let (status, index, body) = send(request).await?;
         let body = success((status, index, body))?;
         // The transaction was committed, even if its response can't be read.
         let answer: Result<TxnBody, Failure> = decode(status, &body);
         let Ok(TxnBody { results }) = answer else {
-            return Err(Failure::Unknown(format!(
-                "an unexpected response to a transaction: {body}"
-            )));
+            return Err(Failure::Unknown(format!("an unexpected response to a transaction: {body}")));
         };
         if results.len() != rows {
             return Err(Failure::Unknown(format!("{} rows of {rows}", results.len())));

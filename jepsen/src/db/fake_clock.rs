@@ -2,9 +2,10 @@
 //! an offset from a file. The monotonic clock remains that of the kernel, as when an administrator or NTP sets a
 //! machine's clock.
 
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 /// Wall clock of one server.
 #[derive(Clone, Debug)]

@@ -9,21 +9,22 @@
 pub mod fake_clock;
 pub mod server;
 
-use std::env;
-use std::fs;
-use std::io;
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::{
+    env, fs, io,
+    net::SocketAddr,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
-use spine_testbed::ext4::Ext4;
-use spine_testbed::namespace;
-
-use crate::endpoint::{Endpoint, Endpoints};
-use crate::governance;
-use crate::net::{Host, Network, Node};
 use fake_clock::FakeClock;
 use server::{DataLocation, Server};
+use spine_testbed::{ext4::Ext4, namespace};
+
+use crate::{
+    endpoint::{Endpoint, Endpoints},
+    governance,
+    net::{Host, Network, Node},
+};
 
 /// Parameters of a cluster.
 #[derive(Clone, Debug)]
@@ -92,9 +93,8 @@ impl Cluster {
         if spec.governed {
             governance::create_files(&spec.directory, &spec.binary)?;
         }
-        let servers: io::Result<Vec<Server>> = Node::first(spec.nodes)
-            .map(|node| new_server(spec, node))
-            .collect();
+        let servers: io::Result<Vec<Server>> =
+            Node::first(spec.nodes).map(|node| new_server(spec, node)).collect();
         let guest = spec.changes.then(|| new_server(spec, Node(spec.nodes + 1)));
         let mut cluster = Self {
             servers: servers?,
@@ -124,10 +124,7 @@ impl Cluster {
             grpc: server.grpc(),
             etcd: Some(server.etcd()),
         });
-        Endpoints {
-            nodes: nodes.collect(),
-            harness: Host::Clients.address().into(),
-        }
+        Endpoints { nodes: nodes.collect(), harness: Host::Clients.address().into() }
     }
 
     /// Returns all servers except the guest, in the order of their numbers.
@@ -190,10 +187,7 @@ impl Cluster {
 
     /// Returns the leader. If several servers claim to lead, it is the one with the newest term.
     pub fn leader(&self) -> Option<Node> {
-        let leading = self
-            .servers
-            .iter()
-            .filter(|server| !server.process.is_suspended());
+        let leading = self.servers.iter().filter(|server| !server.process.is_suspended());
         let leading = leading.filter_map(|server| Some((server.leading_term()?, server.node())));
         leading.max().map(|(_, node)| node)
     }

@@ -1,21 +1,24 @@
 //! Server under test: its command line, and the status that it reports.
 
-use std::fs;
-use std::io;
-use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::{
+    fs, io,
+    net::SocketAddr,
+    os::unix::process::CommandExt,
+    path::PathBuf,
+    process::Command,
+    time::{Duration, SystemTime},
+};
 
-use spine_testbed::ext4::Ext4;
-use spine_testbed::process::{Process, server_arguments, without_flushes};
+use spine_testbed::{
+    ext4::Ext4,
+    process::{Process, server_arguments, without_flushes},
+};
 
-use super::ClusterSpec;
-use super::fake_clock::FakeClock;
-use crate::governance;
-use crate::http;
-use crate::net::{Host, Network, Node};
+use super::{ClusterSpec, fake_clock::FakeClock};
+use crate::{
+    governance, http,
+    net::{Host, Network, Node},
+};
 
 /// Server under test, running or not.
 #[derive(Debug)]
@@ -73,19 +76,13 @@ impl Server {
             process: Process::new(&node.to_string(), spec.directory.join(format!("{node}.log"))),
             node,
             binary: spec.binary.clone(),
-            initial_cluster: if is_alone {
-                String::new()
-            } else {
-                founders.join(",")
-            },
+            initial_cluster: if is_alone { String::new() } else { founders.join(",") },
             seeds: String::new(),
             peer_port: PEER,
             is_open: spec.changes || !is_alone,
             data,
             clock,
-            governance: spec
-                .governed
-                .then(|| governance::server_arguments(&spec.directory)),
+            governance: spec.governed.then(|| governance::server_arguments(&spec.directory)),
             seal_key: spec.sealed.then(|| spec.directory.join(SEAL_KEY)),
             without_flushes: spec.without_flushes,
             searched: 0,
@@ -179,11 +176,7 @@ impl Server {
             Command::new(&self.binary)
         };
         let (name, data) = (self.node.to_string(), self.data_dir());
-        let mode = if self.governance.is_some() {
-            "writes"
-        } else {
-            "open"
-        };
+        let mode = if self.governance.is_some() { "writes" } else { "open" };
         command
             .arg("serve")
             .args(server_arguments(mode, &name, &data, self.http(), self.grpc()))
@@ -247,10 +240,7 @@ impl Server {
         let output = self.process.output();
         let new = output.get(self.searched..).unwrap_or_default();
         let (node, lines) = (self.node, new.lines().collect::<Vec<_>>());
-        let panics = lines
-            .iter()
-            .enumerate()
-            .filter(|(_, line)| line.contains("panicked at"));
+        let panics = lines.iter().enumerate().filter(|(_, line)| line.contains("panicked at"));
         let panics = panics.map(|(place, line)| {
             let message = lines.get(place + 1).copied().unwrap_or_default();
             format!("{node}: {line} {message}")

@@ -104,18 +104,9 @@ impl History {
         let mut open: BTreeMap<Process, (Workload, usize)> = BTreeMap::new();
         for (at, line) in lines.into_iter().enumerate() {
             let StampedLine { t, line } = line?;
-            let unpaired = |process| ReadError::Unpaired {
-                number: at + 1,
-                process,
-            };
+            let unpaired = |process| ReadError::Unpaired { number: at + 1, process };
             let (process, outcome) = match line {
-                Line::Invoke {
-                    p,
-                    w,
-                    node,
-                    dialect,
-                    call,
-                } => {
+                Line::Invoke { p, w, node, dialect, call } => {
                     let operations = &mut histories.entry(w).or_default().operations;
                     if open.insert(p, (w, operations.len())).is_some() {
                         return Err(unpaired(p));
@@ -131,17 +122,9 @@ impl History {
                     });
                     continue;
                 }
-                Line::Saw {
-                    w,
-                    node,
-                    sight: observation,
-                } => {
+                Line::Saw { w, node, sight: observation } => {
                     let observations = &mut histories.entry(w).or_default().observations;
-                    observations.push(ObservationRecord {
-                        at: t,
-                        node,
-                        observation,
-                    });
+                    observations.push(ObservationRecord { at: t, node, observation });
                     continue;
                 }
                 Line::Ok { p, out } => (p, Outcome::Ok(out)),
@@ -185,24 +168,13 @@ impl Operation {
 
     /// Describes the operation for a report: process, server, dialect, time, call and outcome.
     pub fn describe(&self) -> String {
-        let Self {
-            process,
-            node,
-            dialect,
-            call,
-            start,
-            ..
-        } = self;
+        let Self { process, node, dialect, call, start, .. } = self;
         let outcome = match &self.outcome {
             Outcome::Ok(out) => format!("ok at {}: {}", self.end, json(out)),
             Outcome::Fail(error) => format!("failed at {}: {error}", self.end),
             Outcome::Unknown(error) => format!("unknown: {error}"),
         };
-        format!(
-            "p{} at {start} on {node} ({dialect}): {}; {outcome}",
-            process.0,
-            json(call)
-        )
+        format!("p{} at {start} on {node} ({dialect}): {}; {outcome}", process.0, json(call))
     }
 }
 

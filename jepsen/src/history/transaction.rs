@@ -77,9 +77,7 @@ pub(crate) fn list_text(list: &[u64]) -> String {
 /// client appends.
 pub(crate) fn list_of(value: &str) -> Vec<u64> {
     let elements = value.split_whitespace();
-    elements
-        .map(|element| element.parse().unwrap_or(u64::MAX))
-        .collect()
+    elements.map(|element| element.parse().unwrap_or(u64::MAX)).collect()
 }
 
 #[cfg(test)]

@@ -33,15 +33,8 @@ struct Sink {
 impl Recorder {
     /// Creates a history file at `path`.
     pub fn create(path: &Path, clock: Clock) -> io::Result<Self> {
-        let sink = Sink {
-            file: BufWriter::new(File::create_new(path)?),
-            next_process: 1,
-            broken: None,
-        };
-        Ok(Self {
-            clock,
-            sink: Arc::new(Mutex::new(sink)),
-        })
+        let sink = Sink { file: BufWriter::new(File::create_new(path)?), next_process: 1, broken: None };
+        Ok(Self { clock, sink: Arc::new(Mutex::new(sink)) })
     }
 
     /// Returns the clock that stamps the lines.
@@ -66,30 +59,14 @@ impl Recorder {
         call: Call,
     ) -> Invocation<'_> {
         let node = node.to_owned();
-        self.write(
-            self.clock.now(),
-            Line::Invoke {
-                p,
-                w,
-                node,
-                dialect,
-                call,
-            },
-        );
+        self.write(self.clock.now(), Line::Invoke { p, w, node, dialect, call });
         Invocation { recorder: self, p }
     }
 
     /// Records an observation.
     pub fn saw(&self, w: Workload, node: &str, observation: Observation) {
         let node = node.to_owned();
-        self.write(
-            self.clock.now(),
-            Line::Saw {
-                w,
-                node,
-                sight: observation,
-            },
-        );
+        self.write(self.clock.now(), Line::Saw { w, node, sight: observation });
     }
 
     fn write(&self, t: Micros, line: Line) {

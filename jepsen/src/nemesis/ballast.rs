@@ -4,18 +4,21 @@
 //! number must not be below the last acknowledged one, nor above the last attempted one. A write of unknown outcome may
 //! take effect after later ones, so the writer then continues with a new key.
 
-use std::collections::VecDeque;
-use std::fmt::Write as _;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    fmt::Write as _,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 
-use crate::endpoint::Endpoints;
-use crate::http;
+use crate::{endpoint::Endpoints, http};
 
 /// Prefix of the keys. No workload uses it.
 const PREFIX: &str = "ballast/";
@@ -80,11 +83,7 @@ impl Ballast {
                 }
             })
         });
-        RunningWriters {
-            threads: threads.collect(),
-            state: Arc::clone(&self.state),
-            stopped,
-        }
+        RunningWriters { threads: threads.collect(), state: Arc::clone(&self.state), stopped }
     }
 
     /// Reads every key through any server, and records the losses. No writer may be running.
@@ -94,10 +93,7 @@ impl Ballast {
         let mut nodes: VecDeque<SocketAddr> = endpoints.nodes.iter().map(|node| node.http).collect();
         // A key without an acknowledgement may hold anything that was attempted, or nothing.
         for (key, bounds) in keys.filter(|(_, bounds)| bounds.acknowledged > 0) {
-            let Bounds {
-                acknowledged,
-                attempted,
-            } = bounds;
+            let Bounds { acknowledged, attempted } = bounds;
             match read(key, &mut nodes) {
                 Some(found) if (acknowledged..=attempted).contains(&found) => {}
                 Some(found) => self.losses.push(format!(
@@ -192,11 +188,7 @@ fn read(key: usize, nodes: &mut VecDeque<SocketAddr>) -> Option<u64> {
     while start.elapsed() < READ_WITHIN {
         match http::get(*nodes.front()?, &path, RESPONSE_TIMEOUT) {
             Ok(answer) if answer.is_success() => {
-                return answer
-                    .text()
-                    .split(' ')
-                    .next()
-                    .and_then(|number| number.parse().ok());
+                return answer.text().split(' ').next().and_then(|number| number.parse().ok());
             }
             Ok(answer) if answer.status == 404 => return Some(0),
             _ => {

@@ -4,18 +4,21 @@
 //! At the end of each change every server of the cluster must be a voter, and no other server may be a member.
 //! Otherwise there is an incident.
 
-use std::fmt::Write as _;
-use std::io;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    fmt::Write as _,
+    io, thread,
+    time::{Duration, Instant},
+};
 
 use spine_client::{Client, Error, proto};
 use spine_testbed::wait::until_true;
 
 use super::{FaultEffect, Nemesis, list};
-use crate::http;
-use crate::net::Node;
-use crate::schedule::{MembershipChange, Target};
+use crate::{
+    http,
+    net::Node,
+    schedule::{MembershipChange, Target},
+};
 
 /// Time limit for a joining server to become a voter. It needs a snapshot, and an election or two on a loaded machine.
 const VOTES_WITHIN: Duration = Duration::from_mins(1);
@@ -87,12 +90,7 @@ impl Nemesis<'_> {
         thread::sleep(lasts);
         let killed = self.join_empty(node, kill)?;
         let before = before.filter(|_| removed.is_some());
-        Ok(self.replaced(
-            format!("remove {node}, and let it join again"),
-            node,
-            killed,
-            before,
-        ))
+        Ok(self.replaced(format!("remove {node}, and let it join again"), node, killed, before))
     }
 
     /// Lets the guest join and become a voter, and removes it again.
@@ -122,28 +120,16 @@ impl Nemesis<'_> {
         }
         thread::sleep(lasts);
         self.bring_back(nodes)?;
-        let places: Vec<String> = nodes
-            .iter()
-            .map(|node| self.cluster.server(*node).peer().to_string())
-            .collect();
+        let places: Vec<String> =
+            nodes.iter().map(|node| self.cluster.server(*node).peer().to_string()).collect();
         let asked = self.resolve(Target::Follower(Node(1)));
         let known = until_true(VOTES_WITHIN, || {
-            let known = http::get(
-                self.cluster.server(asked).http(),
-                "/v1/status/peers",
-                ANSWER_WITHIN,
-            );
-            known.is_ok_and(|known| {
-                places
-                    .iter()
-                    .all(|place| known.text().contains(&format!("{place:?}")))
-            })
+            let known = http::get(self.cluster.server(asked).http(), "/v1/status/peers", ANSWER_WITHIN);
+            known.is_ok_and(|known| places.iter().all(|place| known.text().contains(&format!("{place:?}"))))
         });
         if !known {
             let (nodes, places) = (list(nodes), places.join(", "));
-            self.incidents.push(format!(
-                "{asked} does not know {nodes} at {places} {VOTES_WITHIN:?} later"
-            ));
+            self.incidents.push(format!("{asked} does not know {nodes} at {places} {VOTES_WITHIN:?} later"));
         }
         Ok(FaultEffect {
             detail: format!("give {} other addresses", list(nodes)),
@@ -165,9 +151,7 @@ impl Nemesis<'_> {
         }
         self.bring_back(&[killed.as_slice(), &[node]].concat())?;
         if !self.votes(node) {
-            self.incidents.push(format!(
-                "{node} has no vote {VOTES_WITHIN:?} after it was started to join"
-            ));
+            self.incidents.push(format!("{node} has no vote {VOTES_WITHIN:?} after it was started to join"));
         }
         Ok(killed)
     }
@@ -192,12 +176,9 @@ impl Nemesis<'_> {
         }
         match self.cluster.server_mut(node).process.await_end(ENDS_WITHIN)? {
             Some(status) if status.success() || !in_order => {}
-            Some(status) => self
-                .incidents
-                .push(format!("{node} left, and ended with {status}")),
+            Some(status) => self.incidents.push(format!("{node} left, and ended with {status}")),
             None => {
-                self.incidents
-                    .push(format!("{node} is no longer a member, but still runs"));
+                self.incidents.push(format!("{node} is no longer a member, but still runs"));
                 self.end(&[node])?;
             }
         }
@@ -221,18 +202,11 @@ impl Nemesis<'_> {
         let is_so = until_true(VOTES_WITHIN, || {
             let asked = self.resolve(Target::Leader(nodes[0]));
             let members = self.once(asked, async |client| client.members.list().await);
-            found = members
-                .unwrap_or_default()
-                .into_iter()
-                .map(|member| member.name)
-                .collect();
+            found = members.unwrap_or_default().into_iter().map(|member| member.name).collect();
             found == expected
         });
-        let silent: Vec<String> = nodes
-            .iter()
-            .filter(|node| !self.votes(**node))
-            .map(Node::to_string)
-            .collect();
+        let silent: Vec<String> =
+            nodes.iter().filter(|node| !self.votes(**node)).map(Node::to_string).collect();
         if !is_so || !silent.is_empty() {
             self.incidents.push(format!(
                 "the members must be {}, all of them voters; they are {}, without a vote: {}",
@@ -245,8 +219,7 @@ impl Nemesis<'_> {
     }
 
     fn status(&self, node: Node) -> Option<proto::ServerStatusResponse> {
-        self.once(node, async |client| client.stale().members.server_status().await)
-            .ok()
+        self.once(node, async |client| client.stale().members.server_status().await).ok()
     }
 
     /// Lets one server remove another. Repeats the request until the removal is certain, because a response may be lost
@@ -297,9 +270,5 @@ impl Nemesis<'_> {
 
 /// Describes the servers that were killed during a change.
 fn describe_killed(killed: &[Node]) -> String {
-    if killed.is_empty() {
-        String::new()
-    } else {
-        format!(", and kill {} meanwhile", list(killed))
-    }
+    if killed.is_empty() { String::new() } else { format!(", and kill {} meanwhile", list(killed)) }
 }

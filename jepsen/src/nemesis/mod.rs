@@ -17,20 +17,26 @@ mod power;
 mod process;
 mod wall_clock;
 
-use std::collections::BTreeSet;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant},
+};
 
 use ballast::Ballast;
 
-use crate::clock::{Clock, Micros};
-use crate::db::{Cluster, READY_WITHIN};
-use crate::fault::Fault;
-use crate::net::Node;
-use crate::schedule::{Action, QUIET_MIN, Schedule, ScheduledFault, Target};
+use crate::{
+    clock::{Clock, Micros},
+    db::{Cluster, READY_WITHIN},
+    fault::Fault,
+    net::Node,
+    schedule::{Action, QUIET_MIN, Schedule, ScheduledFault, Target},
+};
 
 /// Handle that ends a schedule early. Clones end the same schedule.
 #[derive(Clone, Debug, Default)]
@@ -65,13 +71,7 @@ struct FaultEffect {
 impl<'a> Nemesis<'a> {
     /// Creates a nemesis for a cluster. `clock` is that of the run's history.
     pub fn new(cluster: &'a mut Cluster, clock: Clock) -> Self {
-        Self {
-            cluster,
-            clock,
-            ballast: Ballast::default(),
-            incidents: Vec::new(),
-            given_up: BTreeSet::new(),
-        }
+        Self { cluster, clock, ballast: Ballast::default(), incidents: Vec::new(), given_up: BTreeSet::new() }
     }
 
     /// Injects all faults of the schedule, one after another, as long as a majority of the servers comes back. Passes
@@ -171,9 +171,8 @@ impl<'a> Nemesis<'a> {
         let unexpected_failures = self.cluster.unexpected_failures()?;
         self.incidents.extend(unexpected_failures);
         let nodes = self.cluster.nodes().into_iter();
-        let down: Vec<Node> = nodes
-            .filter(|node| self.cluster.server(*node).process.id().is_none())
-            .collect();
+        let down: Vec<Node> =
+            nodes.filter(|node| self.cluster.server(*node).process.id().is_none()).collect();
         self.bring_back(&down)
     }
 
@@ -222,7 +221,5 @@ fn list(nodes: &[Node]) -> String {
 /// Joins the parts of the evidence. If one part is missing, there is no evidence.
 fn all(evidence: impl IntoIterator<Item = Option<String>>) -> Option<String> {
     let parts: Option<Vec<String>> = evidence.into_iter().collect();
-    parts
-        .filter(|parts| !parts.is_empty())
-        .map(|parts| parts.join("; "))
+    parts.filter(|parts| !parts.is_empty()).map(|parts| parts.join("; "))
 }

@@ -1,11 +1,15 @@
 //! Faults that drop packets between servers.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 use super::{FaultEffect, Nemesis};
-use crate::net::partition::{Partition, cut_off};
-use crate::schedule::PartitionShape;
+use crate::{
+    net::partition::{Partition, cut_off},
+    schedule::PartitionShape,
+};
 
 impl Nemesis<'_> {
     /// Cuts the directions of a partition for a while.

@@ -1,8 +1,6 @@
 //! Faults that cut the power of disks.
 
-use std::io;
-use std::thread;
-use std::time::Duration;
+use std::{io, thread, time::Duration};
 
 use spine_testbed::wait;
 

@@ -1,15 +1,16 @@
 //! Faults that kill, restart or suspend processes.
 
-use std::io;
-use std::os::unix::process::ExitStatusExt;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    io,
+    os::unix::process::ExitStatusExt,
+    thread,
+    time::{Duration, Instant},
+};
 
 use spine_testbed::process::Signal;
 
 use super::{FaultEffect, Nemesis, all, list};
-use crate::db::STOPPED_WITHIN;
-use crate::net::Node;
+use crate::{db::STOPPED_WITHIN, net::Node};
 
 impl Nemesis<'_> {
     /// Kills these servers at once, and starts them again after a while.
@@ -49,8 +50,7 @@ impl Nemesis<'_> {
         let ended = self.cluster.server_mut(node).process.stop(STOPPED_WITHIN)?;
         let in_order = ended.is_some_and(|status| status.success());
         if !in_order {
-            self.incidents
-                .push(format!("{node} was asked to end, and ended with {ended:?}"));
+            self.incidents.push(format!("{node} was asked to end, and ended with {ended:?}"));
         }
         thread::sleep(lasts);
         self.bring_back(&[node])?;

@@ -1,8 +1,9 @@
 //! Faults that set wall clocks.
 
-use std::io;
-use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    io, thread,
+    time::{Duration, Instant, SystemTime},
+};
 
 use spine_testbed::wait;
 

@@ -1,17 +1,18 @@
 //! Network namespace: the devices, addresses and ports of one host.
 
-use std::fs::{File, OpenOptions};
-use std::io;
-use std::net::Ipv4Addr;
-use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
-use std::process::Command;
+use std::{
+    fs::{File, OpenOptions},
+    io,
+    net::Ipv4Addr,
+    os::{fd::AsFd, unix::fs::OpenOptionsExt},
+    process::Command,
+};
 
-use rustix::fs::OFlags;
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use spine_testbed::namespace::on_own_thread;
-use spine_testbed::process::run;
-use spine_testbed::sys;
+use rustix::{
+    fs::OFlags,
+    thread::{LinkNameSpaceType, move_into_link_name_space},
+};
+use spine_testbed::{namespace::on_own_thread, process::run, sys};
 
 /// Handle of a namespace. The namespace has no name, so it ends with its last process and socket and with this handle.
 #[derive(Debug)]

@@ -1,9 +1,11 @@
 //! Rules for the packets between hosts: which directions are cut, how slow they are and how much they lose. Also counts
 //! the packets.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -68,9 +70,7 @@ impl Matrix {
     /// Sets the treatment of packets in these directions.
     pub fn set_links(&self, directions: impl IntoIterator<Item = Direction>, link: Link) {
         let mut state = self.0.lock();
-        state
-            .links
-            .extend(directions.into_iter().map(|direction| (direction, link)));
+        state.links.extend(directions.into_iter().map(|direction| (direction, link)));
     }
 
     /// Returns the packet counts of a direction since the start.
@@ -81,9 +81,7 @@ impl Matrix {
     /// Returns the number of packets that were dropped since the start because one of these directions was cut.
     pub fn dropped(&self, directions: &BTreeSet<Direction>) -> u64 {
         let state = self.0.lock();
-        let counts = directions
-            .iter()
-            .filter_map(|direction| state.counts.get(direction));
+        let counts = directions.iter().filter_map(|direction| state.counts.get(direction));
         counts.map(|counts| counts.cut).sum()
     }
 
@@ -118,8 +116,7 @@ impl Matrix {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-    use std::time::Duration;
+    use std::{collections::BTreeSet, time::Duration};
 
     use super::{Counts, Link, Matrix};
     use crate::net::{Host, Node};
@@ -136,10 +133,7 @@ mod tests {
         assert!(matrix.admit((A, B)).is_none());
         assert!(matrix.admit((B, A)).is_some(), "the way back is open");
         assert!(matrix.arrives((B, A)));
-        let expected = Counts {
-            cut: 2,
-            ..Counts::default()
-        };
+        let expected = Counts { cut: 2, ..Counts::default() };
         assert_eq!(matrix.counts(A, B), expected);
         assert_eq!(matrix.dropped(&BTreeSet::from([(A, B), (B, A)])), 2);
         matrix.heal();
@@ -149,10 +143,7 @@ mod tests {
     #[test]
     fn a_link_is_slow_until_it_is_healed() {
         let matrix = Matrix::default();
-        let slow = Link {
-            delay: Duration::from_millis(20),
-            ..Link::default()
-        };
+        let slow = Link { delay: Duration::from_millis(20), ..Link::default() };
         matrix.set_links([(A, B)], slow);
         assert_eq!(matrix.admit((A, B)), Some(slow));
         assert_eq!(matrix.admit((B, A)), Some(Link::default()));

@@ -19,9 +19,7 @@ pub mod matrix;
 pub mod partition;
 mod switch;
 
-use std::fmt;
-use std::io;
-use std::net::Ipv4Addr;
+use std::{fmt, io, net::Ipv4Addr};
 
 use host::Namespace;
 pub use matrix::{Counts, Link, Matrix};
@@ -112,11 +110,7 @@ impl Network {
         }
         let matrix = Matrix::default();
         let switch = Switch::start(ports, matrix.clone(), seed)?;
-        Ok(Self {
-            hosts,
-            matrix,
-            _switch: switch,
-        })
+        Ok(Self { hosts, matrix, _switch: switch })
     }
 
     /// Returns the rules that the switch follows, with its counts.

@@ -3,11 +3,9 @@
 //! Clients can still reach every server, except with [`Partition::Unreachable`]. The checkers need the responses of
 //! servers that are cut off from their peers.
 
-use std::collections::BTreeSet;
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
-use super::matrix::Direction;
-use super::{Host, Node};
+use super::{Host, Node, matrix::Direction};
 
 /// Partition between given servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,9 +50,7 @@ impl Partition {
             }
             Self::Unreachable(_) => false,
         };
-        let pairs = nodes
-            .iter()
-            .flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
+        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
         let between_nodes = pairs
             .filter(|(from, to)| from != to && is_cut(*from, *to))
             .map(|(from, to)| (Host::Node(from), Host::Node(to)));
@@ -92,23 +88,17 @@ impl fmt::Display for Partition {
 /// there is no such set, no server is safe.
 pub fn cut_off(cut: &BTreeSet<Direction>, nodes: &[Node]) -> Vec<Node> {
     let hear_each_other = |some: &[Node]| {
-        some.iter().all(|from| {
-            some.iter()
-                .all(|to| !cut.contains(&(Host::Node(*from), Host::Node(*to))))
-        })
+        some.iter().all(|from| some.iter().all(|to| !cut.contains(&(Host::Node(*from), Host::Node(*to)))))
     };
     let subsets = (0_u32..1 << nodes.len()).map(|bits| {
         let members = nodes.iter().enumerate();
         let members = members.filter(|(place, _)| bits & (1 << place) != 0);
         members.map(|(_, node)| *node).collect::<Vec<_>>()
     });
-    let able: Vec<Vec<Node>> = subsets
-        .filter(|some| 2 * some.len() > nodes.len() && hear_each_other(some))
-        .collect();
+    let able: Vec<Vec<Node>> =
+        subsets.filter(|some| 2 * some.len() > nodes.len() && hear_each_other(some)).collect();
     let largest = |some: &&Vec<Node>| {
-        !able
-            .iter()
-            .any(|other| other.len() > some.len() && some.iter().all(|node| other.contains(node)))
+        !able.iter().any(|other| other.len() > some.len() && some.iter().all(|node| other.contains(node)))
     };
     let largest: Vec<&Vec<Node>> = able.iter().filter(largest).collect();
     let is_safe = |node: &Node| !largest.is_empty() && largest.iter().all(|some| some.contains(node));
@@ -131,19 +121,12 @@ mod tests {
         let nodes: Vec<Node> = Node::first(nodes).collect();
         let directions = partition.directions(&nodes);
         let cut_off: Vec<String> = cut_off(&directions, &nodes).iter().map(Node::to_string).collect();
-        let directions: Vec<String> = directions
-            .iter()
-            .map(|(from, to)| format!("{from}>{to}"))
-            .collect();
+        let directions: Vec<String> = directions.iter().map(|(from, to)| format!("{from}>{to}")).collect();
         (directions.join(" "), cut_off.join(" "))
     }
 
     fn expect(partition: &Partition, nodes: u8, directions: &str, cut_off: &str) {
-        assert_eq!(
-            of(partition, nodes),
-            (directions.to_owned(), cut_off.to_owned()),
-            "{partition}"
-        );
+        assert_eq!(of(partition, nodes), (directions.to_owned(), cut_off.to_owned()), "{partition}");
     }
 
     #[test]
@@ -151,12 +134,7 @@ mod tests {
         expect(&Partition::Isolated(A), 3, "n1>n2 n1>n3 n2>n1 n3>n1", "n1");
         expect(&Partition::Mute(A), 3, "n1>n2 n1>n3", "n1");
         expect(&Partition::Deaf(A), 3, "n2>n1 n3>n1", "n1");
-        expect(
-            &Partition::Halves(BTreeSet::from([A, C])),
-            3,
-            "n1>n2 n2>n1 n2>n3 n3>n2",
-            "n2",
-        );
+        expect(&Partition::Halves(BTreeSet::from([A, C])), 3, "n1>n2 n2>n1 n2>n3 n3>n2", "n2");
         // If one end of the bridge leads, the other end receives nothing from it.
         expect(&Partition::Bridge(B), 3, "n1>n3 n3>n1", "n1 n3");
         expect(&Partition::Ring, 3, "", "");
@@ -165,12 +143,7 @@ mod tests {
 
     #[test]
     fn five_nodes() {
-        expect(
-            &Partition::Bridge(C),
-            5,
-            "n1>n4 n1>n5 n2>n4 n2>n5 n4>n1 n4>n2 n5>n1 n5>n2",
-            "n1 n2 n4 n5",
-        );
+        expect(&Partition::Bridge(C), 5, "n1>n4 n1>n5 n2>n4 n2>n5 n4>n1 n4>n2 n5>n1 n5>n2", "n1 n2 n4 n5");
         expect(
             &Partition::Ring,
             5,

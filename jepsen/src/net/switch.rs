@@ -1,23 +1,30 @@
 //! Thread that moves packets between the hosts: it reads them from the TUN devices, applies the rules of the matrix,
 //! and delivers them.
 
-use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::net::Ipv4Addr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::BinaryHeap,
+    fs::File,
+    io::{self, Read, Write},
+    net::Ipv4Addr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
 
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
+};
 
-use super::matrix::{Direction, Matrix};
-use super::{Host, Link};
+use super::{
+    Host, Link,
+    matrix::{Direction, Matrix},
+};
 
 /// Handle of the running thread. Dropping it ends the thread.
 #[derive(Debug)]
@@ -41,10 +48,7 @@ impl Switch {
             let stopped = Arc::clone(&stopped);
             move || mover.run(&stopped)
         })?;
-        Ok(Self {
-            stopped,
-            thread: Some(thread),
-        })
+        Ok(Self { stopped, thread: Some(thread) })
     }
 }
 
@@ -108,22 +112,14 @@ impl PacketMover {
     /// Waits until a packet arrives or the next one in transit is due. Returns the positions of the devices with
     /// packets.
     fn wait(&self) -> Result<Vec<usize>, Errno> {
-        let until_due = self
-            .in_transit
-            .peek()
-            .map_or(WAIT_MAX, |Reverse(next)| next.due.duration_since(Instant::now()));
+        let until_due =
+            self.in_transit.peek().map_or(WAIT_MAX, |Reverse(next)| next.due.duration_since(Instant::now()));
         let timeout = Timespec::try_from(until_due.min(WAIT_MAX)).expect("50 ms fit");
-        let mut polled: Vec<PollFd<'_>> = self
-            .ports
-            .iter()
-            .map(|(_, tun)| PollFd::new(tun, PollFlags::IN))
-            .collect();
+        let mut polled: Vec<PollFd<'_>> =
+            self.ports.iter().map(|(_, tun)| PollFd::new(tun, PollFlags::IN)).collect();
         poll(&mut polled, Some(&timeout))?;
         let ready = polled.iter().enumerate();
-        Ok(ready
-            .filter(|(_, tun)| tun.revents().contains(PollFlags::IN))
-            .map(|(port, _)| port)
-            .collect())
+        Ok(ready.filter(|(_, tun)| tun.revents().contains(PollFlags::IN)).map(|(port, _)| port).collect())
     }
 
     /// Applies the rules to a packet that a host has sent.
@@ -161,11 +157,7 @@ impl PacketMover {
 
     fn deliver_due(&mut self) {
         let now = Instant::now();
-        while self
-            .in_transit
-            .peek()
-            .is_some_and(|Reverse(next)| next.due <= now)
-        {
+        while self.in_transit.peek().is_some_and(|Reverse(next)| next.due <= now) {
             if let Some(Reverse(due)) = self.in_transit.pop() {
                 self.deliver(due.direction, &due.packet);
             }

@@ -30,10 +30,7 @@ pub(super) fn good(seed: u64) -> History {
         },
     };
     let Simulation { operations, .. } = simulate(plan);
-    History {
-        operations,
-        observations: Vec::new(),
-    }
+    History { operations, observations: Vec::new() }
 }
 
 /// Read of a list: the position of its operation, and that of the list in the response.
@@ -50,11 +47,7 @@ struct ReadsAndAppends {
 
 impl ReadsAndAppends {
     fn of(history: &History) -> Self {
-        let mut seen = Self {
-            reads: BTreeMap::new(),
-            longest: BTreeMap::new(),
-            writers: BTreeMap::new(),
-        };
+        let mut seen = Self { reads: BTreeMap::new(), longest: BTreeMap::new(), writers: BTreeMap::new() };
         for (at, operation) in history.operations.iter().enumerate() {
             let Call::Transact(transaction) = &operation.call else {
                 continue;
@@ -80,11 +73,8 @@ impl ReadsAndAppends {
     /// Returns the reads of a key by transactions that don't append to it.
     fn plain_reads(&self, history: &History, key: &str) -> Vec<Read> {
         let reads = self.reads.get(key).into_iter().flatten().copied();
-        let appends = |at: usize| {
-            transaction_of(&history.operations[at])
-                .appends()
-                .any(|(own, _)| own == key)
-        };
+        let appends =
+            |at: usize| transaction_of(&history.operations[at]).appends().any(|(own, _)| own == key);
         reads.filter(|(at, _)| !appends(*at)).collect()
     }
 }
@@ -122,9 +112,8 @@ fn seen_element(history: &History, seen: &ReadsAndAppends, rng: &mut StdRng) -> 
         let (writer, key) = seen.writers.get(element)?;
         Some((*element, key.clone(), *writer))
     });
-    let answered: Vec<_> = all
-        .filter(|(_, _, writer)| history.operations[*writer].response().is_some())
-        .collect();
+    let answered: Vec<_> =
+        all.filter(|(_, _, writer)| history.operations[*writer].response().is_some()).collect();
     any(rng, &answered)
 }
 
@@ -139,9 +128,7 @@ pub(super) fn lost_append(history: &mut History, rng: &mut StdRng) -> Option<()>
     let seen = ReadsAndAppends::of(history);
     let (element, key, writer) = seen_element(history, &seen, rng)?;
     let end = history.operations[writer].end;
-    let is_missed = seen.reads[&key]
-        .iter()
-        .any(|(at, _)| history.operations[*at].start > end);
+    let is_missed = seen.reads[&key].iter().any(|(at, _)| history.operations[*at].start > end);
     forget(history, &seen, &key, element);
     is_missed.then_some(())
 }
@@ -150,9 +137,7 @@ pub(super) fn aborted_read(history: &mut History, rng: &mut StdRng) -> Option<()
     let seen = ReadsAndAppends::of(history);
     let (element, key, writer) = seen_element(history, &seen, rng)?;
     let by_others = seen.reads[&key].iter().filter(|read| read.0 != writer);
-    let is_read = by_others
-        .into_iter()
-        .any(|read| list(history, *read).contains(&element));
+    let is_read = by_others.into_iter().any(|read| list(history, *read).contains(&element));
     history.operations[writer].outcome = Outcome::Fail("a list was changed meanwhile".to_owned());
     is_read.then_some(())
 }
@@ -164,11 +149,7 @@ pub(super) fn phantom(history: &mut History, rng: &mut StdRng) -> Option<()> {
 }
 
 fn any_read(history: &History, rng: &mut StdRng) -> Option<Read> {
-    let reads: Vec<Read> = ReadsAndAppends::of(history)
-        .reads
-        .into_values()
-        .flatten()
-        .collect();
+    let reads: Vec<Read> = ReadsAndAppends::of(history).reads.into_values().flatten().collect();
     any(rng, &reads)
 }
 
@@ -187,22 +168,12 @@ pub(super) fn appended_twice(history: &mut History, rng: &mut StdRng) -> Option<
 pub(super) fn another_order(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let seen = ReadsAndAppends::of(history);
     let reads = seen.reads.values().filter(|reads| reads.len() > 1).flatten();
-    let long: Vec<Read> = reads
-        .copied()
-        .filter(|read| list(history, *read).len() > 2)
-        .collect();
+    let long: Vec<Read> = reads.copied().filter(|read| list(history, *read).len() > 2).collect();
     let read = any(rng, &long)?;
     let known = list(history, read).len();
-    let key = seen
-        .reads
-        .iter()
-        .find(|(_, reads)| reads.contains(&read))?
-        .0
-        .clone();
+    let key = seen.reads.iter().find(|(_, reads)| reads.contains(&read))?.0.clone();
     let others = seen.reads[&key].iter().filter(|other| **other != read);
-    let is_contradicted = others
-        .into_iter()
-        .any(|other| list(history, *other).len() >= known);
+    let is_contradicted = others.into_iter().any(|other| list(history, *other).len() >= known);
     list_mut(history, read).swap(0, 1);
     is_contradicted.then_some(())
 }
@@ -260,11 +231,7 @@ pub(super) fn stale_read(history: &mut History, rng: &mut StdRng) -> Option<()> 
     behind.retain(|(at, _)| history.operations[*at].start > end);
     let (at, _) = any(rng, &behind)?;
     // All its reads of that list are changed. Otherwise the transaction would contradict itself.
-    for read in seen
-        .plain_reads(history, &key)
-        .into_iter()
-        .filter(|read| read.0 == at)
-    {
+    for read in seen.plain_reads(history, &key).into_iter().filter(|read| read.0 == at) {
         cut(history, read, element);
     }
     Some(())
@@ -281,17 +248,13 @@ fn cut(history: &mut History, read: Read, element: u64) {
 /// Returns the first number that a transaction appends to a list.
 fn first_appended(history: &History, at: usize, key: &str) -> Option<u64> {
     let mut appends = transaction_of(&history.operations[at]).appends();
-    appends
-        .find(|(own, _)| *own == key)
-        .and_then(|(_, elements)| elements.first().copied())
+    appends.find(|(own, _)| *own == key).and_then(|(_, elements)| elements.first().copied())
 }
 
 /// Returns the last number that a transaction appends to a list.
 fn last_appended(history: &History, at: usize, key: &str) -> Option<u64> {
     let mut appends = transaction_of(&history.operations[at]).appends();
-    appends
-        .find(|(own, _)| *own == key)
-        .and_then(|(_, elements)| elements.last().copied())
+    appends.find(|(own, _)| *own == key).and_then(|(_, elements)| elements.last().copied())
 }
 
 /// Takes two transactions that both append to the same two lists, and swaps their numbers in one of the lists. So the
@@ -300,10 +263,7 @@ pub(super) fn writes_in_two_orders(history: &mut History, rng: &mut StdRng) -> O
     let seen = ReadsAndAppends::of(history);
     let keys: Vec<&String> = seen.longest.keys().collect();
     let mut pairs = Vec::new();
-    for (one, two) in keys
-        .iter()
-        .flat_map(|one| keys.iter().map(move |two| (*one, *two)))
-    {
+    for (one, two) in keys.iter().flat_map(|one| keys.iter().map(move |two| (*one, *two))) {
         if one == two {
             continue;
         }
@@ -322,10 +282,7 @@ pub(super) fn writes_in_two_orders(history: &mut History, rng: &mut StdRng) -> O
         pairs.extend(both.windows(2).map(|pair| (two.clone(), pair[0], pair[1])));
     }
     let (key, first, second) = any(rng, &pairs)?;
-    let (first, second) = (
-        first_appended(history, first, &key)?,
-        first_appended(history, second, &key)?,
-    );
+    let (first, second) = (first_appended(history, first, &key)?, first_appended(history, second, &key)?);
     for read in &seen.reads[&key] {
         for element in list_mut(history, *read) {
             if *element == first {
@@ -344,11 +301,7 @@ pub(super) fn writes_in_two_orders(history: &mut History, rng: &mut StdRng) -> O
 fn crossing(history: &History, seen: &ReadsAndAppends) -> Vec<[(Read, u64); 2]> {
     let mut found = Vec::new();
     let plain = |key: &String| seen.plain_reads(history, key);
-    for (x, y) in seen
-        .longest
-        .keys()
-        .flat_map(|x| seen.longest.keys().map(move |y| (x, y)))
-    {
+    for (x, y) in seen.longest.keys().flat_map(|x| seen.longest.keys().map(move |y| (x, y))) {
         let once = |read: &Read, key: &str| {
             let reads = transaction_of(&history.operations[read.0]).reads();
             reads.filter(|other| *other == key).count() == 1

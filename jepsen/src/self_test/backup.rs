@@ -1,9 +1,6 @@
 //! Valid snapshots, and errors planted in what was restored from them.
 
-#![expect(
-    clippy::unnecessary_wraps,
-    reason = "all planters have one type, and some always find a place"
-)]
+#![expect(clippy::unnecessary_wraps, reason = "all planters have one type, and some always find a place")]
 
 use std::collections::BTreeMap;
 
@@ -40,10 +37,8 @@ pub(super) fn good(seed: u64) -> History {
         },
     };
     let mut simulation = simulate(plan);
-    let mut history = History {
-        operations: std::mem::take(&mut simulation.operations),
-        observations: Vec::new(),
-    };
+    let mut history =
+        History { operations: std::mem::take(&mut simulation.operations), observations: Vec::new() };
     for number in 1..=3 {
         take(&mut simulation, &mut history, number);
     }
@@ -53,17 +48,10 @@ pub(super) fn good(seed: u64) -> History {
 
 /// Adds a snapshot at the time of a random change, and its restore.
 fn take(simulation: &mut Simulation, history: &mut History, number: u64) {
-    let Simulation {
-        store, moments, rng, ..
-    } = simulation;
+    let Simulation { store, moments, rng, .. } = simulation;
     let at = rng.random_range(store.log.len() / 2..store.log.len());
     let index = store.log[at].index;
-    let told: Vec<KeyEvent> = store
-        .log
-        .iter()
-        .filter(|event| event.index <= index)
-        .cloned()
-        .collect();
+    let told: Vec<KeyEvent> = store.log.iter().filter(|event| event.index <= index).cloned().collect();
     let mut rows: BTreeMap<&str, Row> = BTreeMap::new();
     for event in &told {
         match &event.after {
@@ -73,18 +61,12 @@ fn take(simulation: &mut Simulation, history: &mut History, number: u64) {
     }
     let file = std::path::PathBuf::from(format!("{number}.snapshot"));
     let start = moments[&index];
-    let out = Response::Saved {
-        index,
-        revision: index,
-    };
+    let out = Response::Saved { index, revision: index };
     history.operations.push(Operation {
         process: Process(3_000_000 + number),
         node: "n1".to_owned(),
         dialect: Dialect::Native,
-        call: Call::Save {
-            file: file.clone(),
-            stale: false,
-        },
+        call: Call::Save { file: file.clone(), stale: false },
         start,
         end: Micros(start.0 + 1),
         outcome: Outcome::Ok(as_returned_by(Dialect::Native, out)),
@@ -117,25 +99,12 @@ fn rows_mut(history: &mut History, at: usize) -> &mut Vec<Row> {
 
 /// Returns the rows of all acknowledged writes, with the start of each write.
 fn written(history: &History) -> Vec<(Row, Micros)> {
-    let written = history
-        .operations
-        .iter()
-        .filter_map(|one| match (&one.call, one.response()?) {
-            (
-                Call::Write { key, value },
-                Response::Written {
-                    index: Some(index), ..
-                },
-            ) => Some((
-                Row {
-                    key: key.clone(),
-                    value: value.clone(),
-                    modify: *index,
-                },
-                one.start,
-            )),
-            _ => None,
-        });
+    let written = history.operations.iter().filter_map(|one| match (&one.call, one.response()?) {
+        (Call::Write { key, value }, Response::Written { index: Some(index), .. }) => {
+            Some((Row { key: key.clone(), value: value.clone(), modify: *index }, one.start))
+        }
+        _ => None,
+    });
     written.collect()
 }
 
@@ -159,11 +128,8 @@ pub(super) fn row_lost(history: &mut History, rng: &mut StdRng) -> Option<()> {
 
 pub(super) fn row_of_later(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let (at, index) = any(history, rng);
-    let later: Vec<Row> = written(history)
-        .into_iter()
-        .map(|(row, _)| row)
-        .filter(|row| row.modify > index)
-        .collect();
+    let later: Vec<Row> =
+        written(history).into_iter().map(|(row, _)| row).filter(|row| row.modify > index).collect();
     let later = later.choose(rng)?.clone();
     let rows = rows_mut(history, at);
     rows.retain(|row| row.key != later.key);
@@ -173,11 +139,8 @@ pub(super) fn row_of_later(history: &mut History, rng: &mut StdRng) -> Option<()
 
 pub(super) fn deleted_row_kept(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let (at, index) = any(history, rng);
-    let mut before: Vec<Row> = written(history)
-        .into_iter()
-        .map(|(row, _)| row)
-        .filter(|row| row.modify <= index)
-        .collect();
+    let mut before: Vec<Row> =
+        written(history).into_iter().map(|(row, _)| row).filter(|row| row.modify <= index).collect();
     let rows = rows_mut(history, at);
     before.retain(|old| rows.iter().all(|row| row.key != old.key));
     rows.push(before.choose(rng)?.clone());
@@ -209,9 +172,7 @@ pub(super) fn too_old(history: &mut History, rng: &mut StdRng) -> Option<()> {
 /// Moves the request for a snapshot, and its response, before the start of a write that the snapshot contains.
 pub(super) fn of_the_future(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let (_, index) = any(history, rng);
-    let (_, begun) = written(history)
-        .into_iter()
-        .rfind(|(row, _)| row.modify <= index)?;
+    let (_, begun) = written(history).into_iter().rfind(|(row, _)| row.modify <= index)?;
     let saving = saving(history, index)?;
     history.operations[saving].start = Micros(begun.0.checked_sub(2)?);
     history.operations[saving].end = Micros(begun.0 - 1);
@@ -237,11 +198,8 @@ pub(super) fn revision_falls(history: &mut History, rng: &mut StdRng) -> Option<
 /// Gives the first write after the restore an index that the old cluster assigned after the snapshot.
 pub(super) fn number_given_again(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let (at, index) = any(history, rng);
-    let later: Vec<u64> = written(history)
-        .into_iter()
-        .map(|(row, _)| row.modify)
-        .filter(|modify| *modify > index)
-        .collect();
+    let later: Vec<u64> =
+        written(history).into_iter().map(|(row, _)| row.modify).filter(|modify| *modify > index).collect();
     let given = *later.choose(rng)?;
     if let Observation::Restored { next, .. } = &mut history.observations[at].observation {
         next.0 = given;
@@ -260,9 +218,7 @@ pub(super) fn watch_goes_on(history: &mut History, rng: &mut StdRng) -> Option<(
 
 pub(super) fn not_restored(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let (at, _) = any(history, rng);
-    history.observations[at].observation = Observation::NotRestored {
-        file: "1.snapshot".into(),
-        error: "the restored server ended".to_owned(),
-    };
+    history.observations[at].observation =
+        Observation::NotRestored { file: "1.snapshot".into(), error: "the restored server ended".to_owned() };
     Some(())
 }

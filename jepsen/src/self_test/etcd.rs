@@ -71,9 +71,7 @@ pub(super) const CHECKER_TESTS: &[CheckerTest] = &[
 /// Compares the orders by indexes and by revisions, and ignores all other rules.
 fn same_order(history: &History) -> Findings {
     let mut findings = counters::check(history, |_, _, _, _| {});
-    findings
-        .violations
-        .retain(|one| one.rule == counters::ORDERS_DIFFER);
+    findings.violations.retain(|one| one.rule == counters::ORDERS_DIFFER);
     findings.count = findings.violations.len();
     findings
 }
@@ -100,11 +98,7 @@ fn translate(operation: &mut Operation) {
         return;
     };
     let (number, rows) = match response {
-        Response::Written { done: false, index }
-        | Response::Deleted {
-            count: Some(0),
-            index,
-        } => {
+        Response::Written { done: false, index } | Response::Deleted { count: Some(0), index } => {
             *index = None;
             return;
         }
@@ -123,39 +117,21 @@ fn translate(operation: &mut Operation) {
 /// another server.
 fn watched(seed: u64) -> History {
     let mut history = mixed(good::watch(seed), seed);
-    history
-        .operations
-        .retain(|one| !matches!(one.call, Call::Block { .. }));
+    history.operations.retain(|one| !matches!(one.call, Call::Block { .. }));
     for mut record in take(&mut history.observations) {
         let mut notice = None;
         match &mut record.observation {
-            Observation::WatchStart {
-                watcher: 1 | 2,
-                dialect,
-                from,
-                resumed,
-                ..
-            } => {
+            Observation::WatchStart { watcher: 1 | 2, dialect, from, resumed, .. } => {
                 (*dialect, *from) = (Dialect::Etcd, *from + OFFSET);
                 if *resumed {
                     "n1".clone_into(&mut record.node);
                 }
             }
-            Observation::WatchBatch {
-                watcher: watcher @ (1 | 2),
-                index,
-                events,
-            } => {
+            Observation::WatchBatch { watcher: watcher @ (1 | 2), index, events } => {
                 *index += OFFSET;
-                for KeyEvent {
-                    index, before, after, ..
-                } in events
-                {
+                for KeyEvent { index, before, after, .. } in events {
                     *index += OFFSET;
-                    before
-                        .iter_mut()
-                        .chain(after)
-                        .for_each(|row| row.modify += OFFSET);
+                    before.iter_mut().chain(after).for_each(|row| row.modify += OFFSET);
                 }
                 notice = index.is_multiple_of(5).then_some(Observation::WatchBatch {
                     watcher: *watcher,
@@ -174,9 +150,7 @@ fn watched(seed: u64) -> History {
 }
 
 fn plant_in_etcd(history: &mut History, rng: &mut StdRng, plant: PlantError) -> Option<()> {
-    let operations = history
-        .operations
-        .extract_if(.., |one| one.dialect == Dialect::Etcd);
+    let operations = history.operations.extract_if(.., |one| one.dialect == Dialect::Etcd);
     let mut part = History {
         operations: operations.collect(),
         observations: counters::streams(history, Counter::Revision),
@@ -194,23 +168,13 @@ fn foreign_write_unsent(history: &mut History, rng: &mut StdRng) -> Option<()> {
     history.observations = counters::streams(history, Counter::Revision);
     // Without the native streams the indexes are incomplete. So no operation keeps one.
     history.operations.retain(|one| !one.call.is_read());
-    history
-        .operations
-        .iter_mut()
-        .filter(|one| one.dialect == Dialect::Native)
-        .for_each(translate);
+    history.operations.iter_mut().filter(|one| one.dialect == Dialect::Native).for_each(translate);
     let at = rng.random_range(10..50);
     let mut write = history.operations[at].clone();
     write.response()?;
     write.dialect = Dialect::Consul;
-    write.call = Call::Write {
-        key: "w/unsent".to_owned(),
-        value: String::new(),
-    };
-    write.outcome = Outcome::Ok(Response::Written {
-        done: true,
-        index: None,
-    });
+    write.call = Call::Write { key: "w/unsent".to_owned(), value: String::new() };
+    write.outcome = Outcome::Ok(Response::Written { done: true, index: None });
     history.operations.insert(at, write);
     Some(())
 }
@@ -224,11 +188,7 @@ fn split(history: &mut History, at: usize, first: usize) -> Option<()> {
 }
 
 fn revision_split(history: &mut History, rng: &mut StdRng) -> Option<()> {
-    let at = pick(
-        rng,
-        history,
-        |events| matches!(events, [.., one, last] if one.index == last.index),
-    )?;
+    let at = pick(rng, history, |events| matches!(events, [.., one, last] if one.index == last.index))?;
     let events = batch_mut(history, at)?.1.len();
     split(history, at, events - 1)
 }
@@ -239,11 +199,7 @@ fn notice_ahead(history: &mut History, rng: &mut StdRng) -> Option<()> {
 }
 
 fn new_row_as_previous(history: &mut History, rng: &mut StdRng) -> Option<()> {
-    let at = pick(
-        rng,
-        history,
-        |events| matches!(events, [one, ..] if one.after.is_some()),
-    )?;
+    let at = pick(rng, history, |events| matches!(events, [one, ..] if one.after.is_some()))?;
     let event = batch_mut(history, at)?.1.first_mut()?;
     event.before.clone_from(&event.after);
     Some(())
@@ -254,12 +210,8 @@ fn around_resumption(history: &History) -> Option<(usize, usize)> {
     let (mut before, mut is_resumed) = (None, false);
     for (at, record) in history.observations.iter().enumerate() {
         match &record.observation {
-            Observation::WatchStart {
-                watcher: 1, resumed, ..
-            } => is_resumed = *resumed,
-            Observation::WatchBatch {
-                watcher: 1, events, ..
-            } if !events.is_empty() => {
+            Observation::WatchStart { watcher: 1, resumed, .. } => is_resumed = *resumed,
+            Observation::WatchBatch { watcher: 1, events, .. } if !events.is_empty() => {
                 if is_resumed {
                     return Some((before?, at));
                 }
@@ -301,12 +253,7 @@ fn no_notice(history: &mut History, rng: &mut StdRng) -> Option<()> {
 }
 
 fn writes_refused(history: &mut History, _: &mut StdRng) -> Option<()> {
-    let refusal = history
-        .operations
-        .iter()
-        .find(|one| one.failed())?
-        .outcome
-        .clone();
+    let refusal = history.operations.iter().find(|one| one.failed())?.outcome.clone();
     for write in history.operations.iter_mut().filter(|one| !one.call.is_read()) {
         write.outcome = refusal.clone();
     }

@@ -42,10 +42,7 @@ fn keys(seed: u64, unknown: u32, native: bool) -> History {
         },
     };
     let Simulation { operations, .. } = simulate(plan);
-    History {
-        operations,
-        observations: Vec::new(),
-    }
+    History { operations, observations: Vec::new() }
 }
 
 fn key_call(rng: &mut StdRng, last_reads: &LastReads, value: &mut u64) -> (Dialect, Call) {
@@ -71,11 +68,7 @@ fn key_call(rng: &mut StdRng, last_reads: &LastReads, value: &mut u64) -> (Diale
 
 fn dialect(rng: &mut StdRng, call: &Call) -> Dialect {
     let deletes = matches!(call, Call::Delete { .. } | Call::DeletePrefix { .. });
-    if rng.random_bool(if deletes { 0.1 } else { 0.4 }) {
-        Dialect::Consul
-    } else {
-        Dialect::Native
-    }
+    if rng.random_bool(if deletes { 0.1 } else { 0.4 }) { Dialect::Consul } else { Dialect::Native }
 }
 
 /// Creates operations on sets, with the final reads.
@@ -105,20 +98,13 @@ pub(crate) fn set(seed: u64) -> History {
     for (set, node) in sets.iter().flat_map(|set| NODES.map(|node| (set, node))) {
         for stale in [false, true] {
             let set = set.clone();
-            let call = Call::Members {
-                set,
-                stale,
-                last: true,
-            };
+            let call = Call::Members { set, stale, last: true };
             let out = simulation.store.apply(&call);
             let operation = answered(&mut at, node, Dialect::Native, call, out);
             simulation.operations.push(operation);
         }
     }
-    History {
-        operations: simulation.operations,
-        observations: Vec::new(),
-    }
+    History { operations: simulation.operations, observations: Vec::new() }
 }
 
 /// Creates an operation by a new client, shortly after `at`, and moves `at` to its end.
@@ -177,9 +163,7 @@ pub(crate) fn watch(seed: u64) -> History {
 
 /// Adds a watch. Each batch contains one or several complete requests, and the stream is resumed now and then.
 fn stream(simulation: &mut Simulation, watcher: u64, node: &str, history: &mut History) {
-    let Simulation {
-        store, moments, rng, ..
-    } = simulation;
+    let Simulation { store, moments, rng, .. } = simulation;
     let Store { log, .. } = store;
     let mut saw = |at, observation| history.saw(at, node, observation);
     let start = |from, resumed| Observation::WatchStart {
@@ -198,18 +182,9 @@ fn stream(simulation: &mut Simulation, watcher: u64, node: &str, history: &mut H
         let is_whole = log.get(at + 1).is_none_or(|next| next.index != event.index);
         let is_last = at + 1 == log.len();
         if is_whole && (is_last || at == half || rng.random_bool(0.5)) {
-            last = moments[&event.index]
-                .after(Duration::from_micros(rng.random_range(10..500)))
-                .max(last);
+            last = moments[&event.index].after(Duration::from_micros(rng.random_range(10..500))).max(last);
             let (index, events) = (event.index, std::mem::take(&mut events));
-            saw(
-                last,
-                Observation::WatchBatch {
-                    watcher,
-                    index,
-                    events,
-                },
-            );
+            saw(last, Observation::WatchBatch { watcher, index, events });
             if at >= half && !is_last && (!has_resumed || rng.random_bool(0.1)) {
                 has_resumed = true;
                 let error = "left".to_owned();
@@ -225,18 +200,11 @@ fn queries(simulation: &Simulation, watcher: u64, key: &str, recurse: bool) -> V
     let is_meant = |event: &KeyEvent| event.key == key || (recurse && event.key.starts_with(key));
     let wait = Duration::from_millis(20);
     let (mut rows, mut index, mut behind) = (BTreeMap::new(), 1_u64, 0_u64);
-    let mut log = simulation
-        .store
-        .log
-        .iter()
-        .filter(|event| is_meant(event))
-        .peekable();
+    let mut log = simulation.store.log.iter().filter(|event| is_meant(event)).peekable();
     let (mut at, mut operations) = (Micros(0), Vec::new());
     while at <= simulation.end.after(wait) {
         let start = at;
-        let wakes = log
-            .peek()
-            .map(|event| simulation.moments[&event.index].max(start));
+        let wakes = log.peek().map(|event| simulation.moments[&event.index].max(start));
         let end = wakes
             .filter(|moment| behind > 0 && *moment < start.after(wait))
             .unwrap_or(if behind == 0 { start } else { start.after(wait) });
@@ -252,19 +220,10 @@ fn queries(simulation: &Simulation, watcher: u64, key: &str, recurse: bool) -> V
             process: Process(2_000_000 + watcher),
             node: "n1".to_owned(),
             dialect: Dialect::Consul,
-            call: Call::Block {
-                watcher,
-                key: key.to_owned(),
-                recurse,
-                index: behind,
-                wait_ms: 20,
-            },
+            call: Call::Block { watcher, key: key.to_owned(), recurse, index: behind, wait_ms: 20 },
             start,
             end,
-            outcome: Outcome::Ok(Response::Changed {
-                index,
-                rows: rows.values().cloned().collect(),
-            }),
+            outcome: Outcome::Ok(Response::Changed { index, rows: rows.values().cloned().collect() }),
         });
         (behind, at) = (index, end.after(Duration::from_micros(20)));
     }
@@ -303,10 +262,7 @@ pub(crate) fn catalog(seed: u64) -> History {
         history.operations.push(operation);
     }
     let mut leaving = second(50);
-    let call = Call::DeregisterInstance {
-        service: "photo".to_owned(),
-        id: "leaver".to_owned(),
-    };
+    let call = Call::DeregisterInstance { service: "photo".to_owned(), id: "leaver".to_owned() };
     let out = Response::Registered { index: Some(9) };
     let operation = answered(&mut leaving, "n2", Dialect::Native, call, out);
     history.operations.push(operation);
@@ -324,9 +280,7 @@ pub(crate) fn catalog(seed: u64) -> History {
             }
         };
         let ids = ["alive", "leaver", "mortal"].iter().filter(|id| passing(id));
-        let out = Response::Passing {
-            ids: ids.map(|id| (*id).to_owned()).collect(),
-        };
+        let out = Response::Passing { ids: ids.map(|id| (*id).to_owned()).collect() };
         let service = "photo".to_owned();
         let call = Call::Passing { service, stale };
         // No read overlaps the deregistration: each comes before it or after it.
@@ -356,34 +310,21 @@ pub(crate) fn cluster(seed: u64) -> History {
         for node in NODES {
             let is_led = rng.random_bool(0.9);
             let leader = if is_led { "n1".to_owned() } else { String::new() };
-            let observation = Observation::Status {
-                term,
-                index,
-                leader,
-                ready: true,
-            };
+            let observation = Observation::Status { term, index, leader, ready: true };
             history.saw(at, node, observation);
         }
     }
     for node in NODES {
-        let observation = Observation::Content {
-            index,
-            checksum: "5eed".to_owned(),
-        };
+        let observation = Observation::Content { index, checksum: "5eed".to_owned() };
         history.saw(Micros(50_000_000), node, observation);
     }
     // The samples belong to the `cluster` workload. These writes stand for those of another one.
     let mut at = Micros(0);
     while at < Micros(50_000_000) {
         let (key, value) = ("r/1".to_owned(), at.0.to_string());
-        let out = Response::Written {
-            done: true,
-            index: None,
-        };
+        let out = Response::Written { done: true, index: None };
         let call = Call::Write { key, value };
-        history
-            .operations
-            .push(answered(&mut at, "n1", Dialect::Consul, call, out));
+        history.operations.push(answered(&mut at, "n1", Dialect::Consul, call, out));
         at = at.after(Duration::from_millis(500));
     }
     history

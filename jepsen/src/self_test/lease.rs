@@ -29,21 +29,11 @@ pub(super) fn good(seed: u64) -> History {
 fn one_lease(builder: &mut HistoryBuilder, rng: &mut StdRng, number: u64) {
     let lease = format!("lease{number}");
     let mut now = 10 + rng.random_range(0..3_000);
-    let granted = Response::Granted {
-        lease: lease.clone(),
-        ttl_ms: TTL,
-    };
-    let call = Call::Grant {
-        lease: lease.clone(),
-        ttl_ms: TTL,
-        lock_delay_ms: 0,
-        deletes: true,
-    };
+    let granted = Response::Granted { lease: lease.clone(), ttl_ms: TTL };
+    let call = Call::Grant { lease: lease.clone(), ttl_ms: TTL, lock_delay_ms: 0, deletes: true };
     builder.answered(rng, ms(now), call, granted);
-    let call = Call::Attach {
-        lease: lease.clone(),
-        keys: rows(&lease).into_iter().map(|row| row.key).collect(),
-    };
+    let call =
+        Call::Attach { lease: lease.clone(), keys: rows(&lease).into_iter().map(|row| row.key).collect() };
     builder.answered(rng, ms(now + 2), call, done());
     // Time of the last renewal, even if its response was lost.
     let mut renewed = now;
@@ -74,12 +64,7 @@ fn one_lease(builder: &mut HistoryBuilder, rng: &mut StdRng, number: u64) {
         let there = at < gone;
         if rng.random_bool(0.5) {
             let (lease, stale) = (lease.clone(), false);
-            builder.answered(
-                rng,
-                ms(at),
-                Call::Alive { lease, stale },
-                Response::Lives { alive: there },
-            );
+            builder.answered(rng, ms(at), Call::Alive { lease, stale }, Response::Lives { alive: there });
         } else {
             let (prefix, stale) = (format!("l/{lease}/"), false);
             let rows = if there { rows(&lease) } else { Vec::new() };
@@ -93,36 +78,20 @@ fn one_lease(builder: &mut HistoryBuilder, rng: &mut StdRng, number: u64) {
     }
     for watcher in 1..=2 {
         let index = 100 + number;
-        let ended = |row: Row| KeyEvent {
-            index,
-            key: row.key.clone(),
-            before: Some(row),
-            after: None,
-        };
+        let ended = |row: Row| KeyEvent { index, key: row.key.clone(), before: Some(row), after: None };
         let events = rows(&lease).into_iter().map(ended).collect();
-        let batch = Observation::WatchBatch {
-            watcher,
-            index,
-            events,
-        };
+        let batch = Observation::WatchBatch { watcher, index, events };
         builder.history.saw(ms(gone + watcher), "n1", batch);
     }
 }
 
 fn rows(lease: &str) -> Vec<Row> {
-    let row = |key: u64| Row {
-        key: format!("l/{lease}/{key}"),
-        value: lease.to_owned(),
-        modify: 7,
-    };
+    let row = |key: u64| Row { key: format!("l/{lease}/{key}"), value: lease.to_owned(), modify: 7 };
     (0..2).map(row).collect()
 }
 
 fn done() -> Response {
-    Response::Written {
-        done: true,
-        index: None,
-    }
+    Response::Written { done: true, index: None }
 }
 
 /// Returns the lease that an operation reads.
@@ -162,14 +131,11 @@ fn is_revoked(history: &History, lease: &str) -> bool {
 
 /// Returns the time until which a lease must live.
 fn promised(history: &History, lease: &str) -> Micros {
-    let renewals = history
-        .operations
-        .iter()
-        .filter(|one| match (&one.call, one.response()) {
-            (Call::Grant { lease: granted, .. }, Some(_)) => granted == lease,
-            (Call::Renew { lease: renewed }, Some(_)) => renewed == lease,
-            _ => false,
-        });
+    let renewals = history.operations.iter().filter(|one| match (&one.call, one.response()) {
+        (Call::Grant { lease: granted, .. }, Some(_)) => granted == lease,
+        (Call::Renew { lease: renewed }, Some(_)) => renewed == lease,
+        _ => false,
+    });
     let last = renewals.map(|one| one.start).max().unwrap_or_default();
     last.after(Duration::from_millis(TTL))
 }

@@ -29,10 +29,7 @@ pub(super) fn good(seed: u64) -> History {
             &mut rng,
             ms(granted),
             grant(),
-            Response::Granted {
-                lease: lease.clone(),
-                ttl_ms: TTL,
-            },
+            Response::Granted { lease: lease.clone(), ttl_ms: TTL },
         );
         let taken = free + rng.random_range(2..10);
         builder.operation(
@@ -60,11 +57,7 @@ pub(super) fn good(seed: u64) -> History {
             free = renewed + TTL + DELAY + 20;
             late = rng.random_bool(0.7).then_some((lease, fence));
         } else {
-            let call = Call::Release {
-                lock: "k/1".to_owned(),
-                lease,
-                queue: false,
-            };
+            let call = Call::Release { lock: "k/1".to_owned(), lease, queue: false };
             let (done, index) = (true, None);
             builder.answered(&mut rng, ms(now + 1), call, Response::Written { done, index });
             free = now + 2;
@@ -74,36 +67,18 @@ pub(super) fn good(seed: u64) -> History {
         &mut rng,
         ms(free),
         grant(),
-        Response::Granted {
-            lease: "last".to_owned(),
-            ttl_ms: TTL,
-        },
+        Response::Granted { lease: "last".to_owned(), ttl_ms: TTL },
     );
-    builder.answered(
-        &mut rng,
-        ms(free + 2),
-        acquire("last"),
-        acquired(Some(HOLDERS * 3 + 1)),
-    );
+    builder.answered(&mut rng, ms(free + 2), acquire("last"), acquired(Some(HOLDERS * 3 + 1)));
     builder.end()
 }
 
 fn grant() -> Call {
-    Call::Grant {
-        lease: String::new(),
-        ttl_ms: TTL,
-        lock_delay_ms: DELAY,
-        deletes: false,
-    }
+    Call::Grant { lease: String::new(), ttl_ms: TTL, lock_delay_ms: DELAY, deletes: false }
 }
 
 fn acquire(lease: &str) -> Call {
-    Call::Acquire {
-        lock: "k/1".to_owned(),
-        lease: lease.to_owned(),
-        queue: false,
-        wait_ms: 0,
-    }
+    Call::Acquire { lock: "k/1".to_owned(), lease: lease.to_owned(), queue: false, wait_ms: 0 }
 }
 
 fn acquired(fence: Option<u64>) -> Response {
@@ -111,12 +86,8 @@ fn acquired(fence: Option<u64>) -> Response {
 }
 
 fn guarded(builder: &mut HistoryBuilder, at: u64, lease: &str, fence: u64, accepted: bool) {
-    let observation = Observation::Guarded {
-        lock: "k/1".to_owned(),
-        lease: lease.to_owned(),
-        fence,
-        accepted,
-    };
+    let observation =
+        Observation::Guarded { lock: "k/1".to_owned(), lease: lease.to_owned(), fence, accepted };
     builder.history.saw(ms(at), "", observation);
 }
 
@@ -185,9 +156,7 @@ pub(super) fn fence_falls(history: &mut History, rng: &mut StdRng) -> Option<()>
     let mut pairs = Vec::new();
     for (at, first) in all.iter().enumerate() {
         let end = history.operations[*first].end;
-        let later = all[at..]
-            .iter()
-            .filter(|other| history.operations[**other].start > end);
+        let later = all[at..].iter().filter(|other| history.operations[**other].start > end);
         pairs.extend(later.map(|second| (*first, *second)));
     }
     let (first, second) = pairs.choose(rng).copied()?;

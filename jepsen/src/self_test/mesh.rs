@@ -13,27 +13,14 @@ pub(super) fn good(seed: u64) -> History {
     let (mut builder, rng) = (HistoryBuilder::default(), &mut StdRng::seed_from_u64(seed));
     for number in 0..60 {
         let (at, action) = (number * 1_000, MeshAction::Split(number));
-        builder.answered(
-            rng,
-            ms(at),
-            Call::Mesh { action },
-            Response::Written {
-                done: true,
-                index: None,
-            },
-        );
+        builder.answered(rng, ms(at), Call::Mesh { action }, Response::Written { done: true, index: None });
         let outcome = if rng.random_bool(0.1) {
             Outcome::Fail("503".into())
         } else {
             Outcome::Ok(Response::Served { split: Some(number) })
         };
         for action in [MeshAction::Proxied, MeshAction::Direct] {
-            builder.operation(
-                rng,
-                (ms(at + 100), ms(at + 110)),
-                Call::Mesh { action },
-                outcome.clone(),
-            );
+            builder.operation(rng, (ms(at + 100), ms(at + 110)), Call::Mesh { action }, outcome.clone());
         }
     }
     builder.end()
@@ -41,9 +28,7 @@ pub(super) fn good(seed: u64) -> History {
 
 /// A request fails although the service answers.
 pub(super) fn request_fails(history: &mut History, rng: &mut StdRng) -> Option<()> {
-    const PROXIED: Call = Call::Mesh {
-        action: MeshAction::Proxied,
-    };
+    const PROXIED: Call = Call::Mesh { action: MeshAction::Proxied };
     pick(history, rng, |one| one.call == PROXIED && !one.failed())?.outcome = Outcome::Fail("503".into());
     Some(())
 }

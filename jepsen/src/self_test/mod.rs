@@ -77,19 +77,13 @@ impl Trial {
 
 /// Tests every checker with every error.
 pub fn run(seed: u64) -> Vec<Trial> {
-    CHECKER_TESTS
-        .iter()
-        .chain(etcd::CHECKER_TESTS)
-        .flat_map(|subject| subject.trials(seed))
-        .collect()
+    CHECKER_TESTS.iter().chain(etcd::CHECKER_TESTS).flat_map(|subject| subject.trials(seed)).collect()
 }
 
 /// Formats the results as a table.
 pub fn table(trials: &[Trial]) -> String {
-    let mut table = format!(
-        "{:<12} {:<28} {:>7} {:>5}  rules\n",
-        "checker", "planted error", "planted", "found"
-    );
+    let mut table =
+        format!("{:<12} {:<28} {:>7} {:>5}  rules\n", "checker", "planted error", "planted", "found");
     for trial in trials {
         let rules: Vec<_> = trial.rules.iter().copied().collect();
         let verdict = if trial.passed() { "" } else { "  FAIL" };
@@ -135,12 +129,8 @@ impl CheckerTest {
             trial.planted += 1;
             let findings = (self.check)(&history);
             trial.found += u64::from(!findings.is_clean());
-            trial
-                .rules
-                .extend(findings.violations.iter().map(|violation| violation.rule));
-            trial
-                .rules
-                .extend((!findings.undecided.is_empty()).then_some("undecided"));
+            trial.rules.extend(findings.violations.iter().map(|violation| violation.rule));
+            trial.rules.extend((!findings.undecided.is_empty()).then_some("undecided"));
         }
         trial
     }
@@ -241,15 +231,9 @@ const CHECKER_TESTS: &[CheckerTest] = &[
         errors: &[
             ("dead instance stays", plant_cluster::dead_stays),
             ("healthy instance removed", plant_cluster::living_leaves),
-            (
-                "healthy one gone on a server",
-                plant_cluster::living_leaves_one_node,
-            ),
+            ("healthy one gone on a server", plant_cluster::living_leaves_one_node),
             ("healthy one never listed", plant_cluster::living_never_comes),
-            (
-                "recovered one never listed",
-                plant_cluster::revived_never_comes_back,
-            ),
+            ("recovered one never listed", plant_cluster::revived_never_comes_back),
             ("removed while healthy", plant_cluster::leaves_too_early),
             ("deregistered and listed", plant_cluster::deregistered_and_shown),
             ("unknown instance listed", plant_cluster::ghost),

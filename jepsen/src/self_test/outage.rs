@@ -37,10 +37,7 @@ pub(super) fn good(seed: u64) -> History {
     while now < END {
         let is_dead = (ALONE_DEAD.start + 1_000..ALONE_DEAD.end + 1_000).contains(&now);
         let ids = (0..SIZE).filter(|number| *number != ALONE || !is_dead).map(id);
-        let call = Call::Passing {
-            service: "rack".to_owned(),
-            stale: rng.random_bool(0.5),
-        };
+        let call = Call::Passing { service: "rack".to_owned(), stale: rng.random_bool(0.5) };
         builder.answered(&mut rng, ms(now), call, Response::Passing { ids: ids.collect() });
         now += rng.random_range(100..300);
     }
@@ -50,14 +47,7 @@ pub(super) fn good(seed: u64) -> History {
             _ => TOGETHER.contains(&number).then_some(TOGETHER_DEAD),
         };
         let mut saw = |at, state| {
-            builder.history.saw(
-                ms(at),
-                "",
-                Observation::Instance {
-                    id: id(number),
-                    state,
-                },
-            );
+            builder.history.saw(ms(at), "", Observation::Instance { id: id(number), state });
         };
         saw(0, InstanceState::Up);
         if let Some(dead) = dead {

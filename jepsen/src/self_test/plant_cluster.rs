@@ -1,9 +1,6 @@
 //! Errors planted in the lists of passing instances and in the status of the servers.
 
-#![expect(
-    clippy::unnecessary_wraps,
-    reason = "all planters have one type, and some always find a place"
-)]
+#![expect(clippy::unnecessary_wraps, reason = "all planters have one type, and some always find a place")]
 
 use std::ops::Range;
 
@@ -111,14 +108,10 @@ pub(crate) fn index_falls(history: &mut History, rng: &mut StdRng) -> Option<()>
 }
 
 pub(crate) fn nodes_differ(history: &mut History, _: &mut StdRng) -> Option<()> {
-    let content = history
-        .observations
-        .iter_mut()
-        .rev()
-        .find_map(|one| match &mut one.observation {
-            Observation::Content { checksum, .. } => Some(checksum),
-            _ => None,
-        })?;
+    let content = history.observations.iter_mut().rev().find_map(|one| match &mut one.observation {
+        Observation::Content { checksum, .. } => Some(checksum),
+        _ => None,
+    })?;
     "0ther".clone_into(content);
     Some(())
 }

@@ -21,10 +21,7 @@ fn fresh_read(history: &History, rng: &mut StdRng, key: &str, after: Micros) -> 
 /// Chooses an operation for which `holds` is true.
 fn pick(rng: &mut StdRng, history: &History, holds: impl Fn(&Operation) -> bool) -> Option<usize> {
     let operations = history.operations.iter().enumerate();
-    let found: Vec<usize> = operations
-        .filter(|(_, one)| holds(one))
-        .map(|(at, _)| at)
-        .collect();
+    let found: Vec<usize> = operations.filter(|(_, one)| holds(one)).map(|(at, _)| at).collect();
     (!found.is_empty()).then(|| found[rng.random_range(0..found.len())])
 }
 
@@ -50,16 +47,9 @@ fn two_writes(history: &History, rng: &mut StdRng, same_key: bool) -> Option<(Ro
 /// Returns the row that a write stored, if it was acknowledged and its index is known.
 fn written(operation: &Operation) -> Option<Row> {
     match (&operation.call, operation.response()?) {
-        (
-            Call::Write { key, value },
-            Response::Written {
-                index: Some(index), ..
-            },
-        ) => Some(Row {
-            key: key.clone(),
-            value: value.clone(),
-            modify: *index,
-        }),
+        (Call::Write { key, value }, Response::Written { index: Some(index), .. }) => {
+            Some(Row { key: key.clone(), value: value.clone(), modify: *index })
+        }
         _ => None,
     }
 }
@@ -74,9 +64,7 @@ fn row_mut(operation: &mut Operation) -> Option<(&mut Option<Row>, &mut Option<u
 
 fn index_mut(operation: &mut Operation) -> Option<&mut u64> {
     match &mut operation.outcome {
-        Outcome::Ok(Response::Written {
-            index: Some(index), ..
-        }) => Some(index),
+        Outcome::Ok(Response::Written { index: Some(index), .. }) => Some(index),
         _ => None,
     }
 }
@@ -204,9 +192,8 @@ pub(crate) fn wrong_count_of_a_deletion(history: &mut History, rng: &mut StdRng)
         let is_meant = matches!(one.call, Call::Delete { .. });
         is_meant && matches!(one.response(), Some(Response::Deleted { count: Some(_), .. }))
     })?;
-    if let Outcome::Ok(Response::Deleted {
-        count: Some(count), ..
-    }) = &mut history.operations[deletion].outcome
+    if let Outcome::Ok(Response::Deleted { count: Some(count), .. }) =
+        &mut history.operations[deletion].outcome
     {
         *count = 1 - *count;
     }
@@ -259,9 +246,7 @@ fn member(
     rng: &mut StdRng,
     holds: impl Fn(&Operation) -> bool,
 ) -> Option<(String, u64, usize)> {
-    let add = pick(rng, history, |one| {
-        matches!(one.call, Call::Add { .. }) && holds(one)
-    })?;
+    let add = pick(rng, history, |one| matches!(one.call, Call::Add { .. }) && holds(one))?;
     match &history.operations[add].call {
         Call::Add { set, member } => Some((set.clone(), *member, add)),
         _ => None,

@@ -68,13 +68,9 @@ pub(crate) fn events_swapped(history: &mut History, rng: &mut StdRng) -> Option<
 }
 
 pub(crate) fn deletion_half_told(history: &mut History, rng: &mut StdRng) -> Option<()> {
-    let at = pick(rng, history, |events| {
-        events.windows(2).any(|pair| pair[0].index == pair[1].index)
-    })?;
+    let at = pick(rng, history, |events| events.windows(2).any(|pair| pair[0].index == pair[1].index))?;
     let events = batch_mut(history, at)?.1;
-    let half = events
-        .windows(2)
-        .position(|pair| pair[0].index == pair[1].index)?;
+    let half = events.windows(2).position(|pair| pair[0].index == pair[1].index)?;
     events.remove(half);
     Some(())
 }
@@ -89,9 +85,7 @@ pub(crate) fn value_of_before(history: &mut History, rng: &mut StdRng) -> Option
 }
 
 pub(crate) fn row_before_missing(history: &mut History, rng: &mut StdRng) -> Option<()> {
-    let at = pick(rng, history, |events| {
-        events.iter().any(|one| one.before.is_some())
-    })?;
+    let at = pick(rng, history, |events| events.iter().any(|one| one.before.is_some()))?;
     let events = batch_mut(history, at)?.1;
     events.iter_mut().find(|one| one.before.is_some())?.before = None;
     Some(())
@@ -102,12 +96,7 @@ pub(crate) fn phantom_deletion(history: &mut History, rng: &mut StdRng) -> Optio
     let at = pick(rng, history, |events| events.last().is_some_and(is_other))?;
     let events = batch_mut(history, at)?.1;
     let index = events.last()?.index;
-    events.push(KeyEvent {
-        index,
-        key: "w/1".to_owned(),
-        before: None,
-        after: None,
-    });
+    events.push(KeyEvent { index, key: "w/1".to_owned(), before: None, after: None });
     Some(())
 }
 
@@ -214,20 +203,12 @@ fn late(history: &mut History, rng: &mut StdRng, deletion: bool) -> Option<()> {
         .iter()
         .filter(|one| matches!(one.call, Call::Delete { .. }) == deletion)
         .filter_map(|one| match one.response()? {
-            Response::Written {
-                done: true,
-                index: Some(index),
-            }
-            | Response::Deleted {
-                count: Some(1),
-                index: Some(index),
-            } => Some(*index),
+            Response::Written { done: true, index: Some(index) }
+            | Response::Deleted { count: Some(1), index: Some(index) } => Some(*index),
             _ => None,
         })
         .collect();
-    let at = answer(rng, history, |_, behind, index| {
-        index > behind && stated.contains(&index)
-    })?;
+    let at = answer(rng, history, |_, behind, index| index > behind && stated.contains(&index))?;
     let operation = history.operations[at].clone();
     let delay = Duration::from_secs(10);
     for other in &mut history.operations {

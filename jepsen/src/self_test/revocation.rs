@@ -22,10 +22,7 @@ pub(super) fn good(seed: u64) -> History {
         for member in 0..40 {
             let at = begin + member * ROUND / 40;
             let times = (ms(at), ms(at + 5));
-            let call = Call::Add {
-                set: set.clone(),
-                member,
-            };
+            let call = Call::Add { set: set.clone(), member };
             let outcome = if at > revoked {
                 Outcome::Fail("403 Permission denied".to_owned())
             } else if rng.random_bool(0.1) {
@@ -36,21 +33,11 @@ pub(super) fn good(seed: u64) -> History {
             };
             builder.operation(&mut rng, times, call, outcome);
         }
-        let call = Call::RevokeCredential {
-            set: set.clone(),
-            credential: String::new(),
-        };
+        let call = Call::RevokeCredential { set: set.clone(), credential: String::new() };
         let times = (ms(revoked), ms(revoked + 10));
         builder.operation(&mut rng, times, call, Outcome::Ok(written(revoked)));
-        let read = |last, stale| Call::Members {
-            set: set.clone(),
-            stale,
-            last,
-        };
-        let out = Response::Members {
-            members: members.clone(),
-            applied: None,
-        };
+        let read = |last, stale| Call::Members { set: set.clone(), stale, last };
+        let out = Response::Members { members: members.clone(), applied: None };
         builder.answered(&mut rng, ms(revoked + 20), read(false, false), out.clone());
         for (number, node) in ["n1", "n2", "n3"].into_iter().enumerate() {
             for stale in [false, true] {
@@ -66,10 +53,7 @@ pub(super) fn good(seed: u64) -> History {
 
 /// Response to a write. The time in milliseconds serves as its index.
 fn written(index: u64) -> Response {
-    Response::Written {
-        done: true,
-        index: Some(index),
-    }
+    Response::Written { done: true, index: Some(index) }
 }
 
 /// Chooses an operation for which `holds` is true.

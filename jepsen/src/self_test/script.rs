@@ -27,11 +27,7 @@ impl History {
     /// Adds an observation of a server; `node` is empty for one of the harness.
     pub(super) fn saw(&mut self, at: Micros, node: &str, observation: Observation) {
         let node = node.to_owned();
-        self.observations.push(ObservationRecord {
-            at,
-            node,
-            observation,
-        });
+        self.observations.push(ObservationRecord { at, node, observation });
     }
 }
 

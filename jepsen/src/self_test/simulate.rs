@@ -60,12 +60,8 @@ where
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let mut processes = 0..;
     let mut process = || Process(processes.next().unwrap_or_default());
-    let mut clients: Vec<Client> = (0..plan.clients)
-        .map(|_| Client {
-            process: process(),
-            last_reads: LastReads::new(),
-        })
-        .collect();
+    let mut clients: Vec<Client> =
+        (0..plan.clients).map(|_| Client { process: process(), last_reads: LastReads::new() }).collect();
     let mut due: BinaryHeap<_> = (0..clients.len())
         .map(|client| Reverse((rng.random_range(0..1000_u64), client, Stage::Begin)))
         .collect();
@@ -115,9 +111,7 @@ where
                 answers.insert(operation, out);
             }
             Stage::End { operation } => {
-                let out = answers
-                    .remove(&operation)
-                    .expect("an effect comes before its end");
+                let out = answers.remove(&operation).expect("an effect comes before its end");
                 remember(&mut clients[client].last_reads, &operations[operation].call, &out);
                 let operation = &mut operations[operation];
                 operation.outcome = Outcome::Ok(as_returned_by(operation.dialect, out));
@@ -126,13 +120,7 @@ where
             }
         }
     }
-    Simulation {
-        operations,
-        store,
-        moments,
-        end,
-        rng,
-    }
+    Simulation { operations, store, moments, end, rng }
 }
 
 fn remember(last_reads: &mut LastReads, call: &Call, out: &Response) {
@@ -146,15 +134,9 @@ pub(crate) fn as_returned_by(dialect: Dialect, out: Response) -> Response {
     match (dialect, out) {
         (Dialect::Consul, Response::Row { row, .. }) => Response::Row { row, applied: None },
         (Dialect::Consul, Response::Rows { rows, .. }) => Response::Rows { rows, applied: None },
-        (Dialect::Consul, Response::Members { members, .. }) => Response::Members {
-            members,
-            applied: None,
-        },
+        (Dialect::Consul, Response::Members { members, .. }) => Response::Members { members, applied: None },
         (Dialect::Consul, Response::Written { done, .. }) => Response::Written { done, index: None },
-        (Dialect::Consul, Response::Deleted { .. }) => Response::Deleted {
-            count: None,
-            index: None,
-        },
+        (Dialect::Consul, Response::Deleted { .. }) => Response::Deleted { count: None, index: None },
         (_, out) => out,
     }
 }

@@ -22,29 +22,20 @@ impl Store {
     /// Returns the rows of all keys with a prefix.
     pub(crate) fn below(&self, prefix: &str) -> Vec<Row> {
         let below = self.rows.range(prefix.to_owned()..);
-        below
-            .take_while(|(key, _)| key.starts_with(prefix))
-            .map(|(_, row)| row.clone())
-            .collect()
+        below.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, row)| row.clone()).collect()
     }
 
     /// Applies a call. The response states every index. The caller removes those that an API does not return.
     pub(crate) fn apply(&mut self, call: &Call) -> Response {
         match call {
-            Call::Read { key, .. } => Response::Row {
-                row: self.rows.get(key).cloned(),
-                applied: Some(self.index),
-            },
-            Call::List { prefix, .. } => Response::Rows {
-                rows: self.below(prefix),
-                applied: Some(self.index),
-            },
+            Call::Read { key, .. } => {
+                Response::Row { row: self.rows.get(key).cloned(), applied: Some(self.index) }
+            }
+            Call::List { prefix, .. } => {
+                Response::Rows { rows: self.below(prefix), applied: Some(self.index) }
+            }
             Call::Members { set, .. } => Response::Members {
-                members: self
-                    .below(set)
-                    .iter()
-                    .filter_map(|row| row.value.parse().ok())
-                    .collect(),
+                members: self.below(set).iter().filter_map(|row| row.value.parse().ok()).collect(),
                 applied: Some(self.index),
             },
             Call::Write { key, value } => self.put(key, value),
@@ -55,10 +46,7 @@ impl Store {
                     return self.put(key, value);
                 }
                 self.index += 1;
-                Response::Written {
-                    done: false,
-                    index: Some(self.index),
-                }
+                Response::Written { done: false, index: Some(self.index) }
             }
             Call::Delete { key } => {
                 let keys = self.rows.contains_key(key).then(|| key.clone());
@@ -97,10 +85,7 @@ impl Store {
                 }
             }
         }
-        Response::Transacted {
-            lists: read,
-            index: Some(self.index),
-        }
+        Response::Transacted { lists: read, index: Some(self.index) }
     }
 
     fn list(&self, key: &str) -> Vec<u64> {
@@ -110,22 +95,10 @@ impl Store {
 
     fn put(&mut self, key: &str, value: &str) -> Response {
         self.index += 1;
-        let after = Row {
-            key: key.to_owned(),
-            value: value.to_owned(),
-            modify: self.index,
-        };
+        let after = Row { key: key.to_owned(), value: value.to_owned(), modify: self.index };
         let before = self.rows.insert(key.to_owned(), after.clone());
-        self.log.push(KeyEvent {
-            index: self.index,
-            key: key.to_owned(),
-            before,
-            after: Some(after),
-        });
-        Response::Written {
-            done: true,
-            index: Some(self.index),
-        }
+        self.log.push(KeyEvent { index: self.index, key: key.to_owned(), before, after: Some(after) });
+        Response::Written { done: true, index: Some(self.index) }
     }
 
     fn delete(&mut self, keys: Vec<String>) -> Response {
@@ -133,16 +106,8 @@ impl Store {
         let count = keys.len() as u64;
         for key in keys {
             let before = self.rows.remove(&key);
-            self.log.push(KeyEvent {
-                index: self.index,
-                key,
-                before,
-                after: None,
-            });
+            self.log.push(KeyEvent { index: self.index, key, before, after: None });
         }
-        Response::Deleted {
-            count: Some(count),
-            index: Some(self.index),
-        }
+        Response::Deleted { count: Some(count), index: Some(self.index) }
     }
 }

@@ -130,18 +130,11 @@ pub(super) async fn finish(context: &Context, lists: &Lists) {
     let nodes = context.clients();
     for (round, keys) in lists.all().chunks(LISTS_AT_ONCE).enumerate() {
         let steps = keys.iter().map(|key| Step::Read { key: key.clone() });
-        let transaction = Transaction {
-            steps: steps.collect(),
-            expecting: ConflictCheck::Index,
-        };
+        let transaction = Transaction { steps: steps.collect(), expecting: ConflictCheck::Index };
         for attempt in 0..LAST_READS {
             let node = &nodes[(round + attempt) % nodes.len()];
             let call = Call::Transact(transaction.clone());
-            if client
-                .call(node, context.dialect_in_turn(round), call)
-                .await
-                .is_some()
-            {
+            if client.call(node, context.dialect_in_turn(round), call).await.is_some() {
                 break;
             }
             sleep(PAUSE).await;

@@ -67,10 +67,7 @@ async fn save(mut worker: Worker) {
             return;
         }
         let file = directory.join(format!("{number}.snapshot"));
-        let call = Call::Save {
-            file: file.clone(),
-            stale: worker.rng.random_bool(0.3),
-        };
+        let call = Call::Save { file: file.clone(), stale: worker.rng.random_bool(0.3) };
         let Some(Response::Saved { index, .. }) = worker.call(Dialect::Native, call).await else {
             continue;
         };
@@ -93,21 +90,10 @@ async fn inspect_restored(context: &Context, file: PathBuf, index: u64) -> Resul
     await_ready(&mut server, &node).await?;
     let (rows, applied) = rows(&node).await?;
     let told = told(&node, index).await?;
-    let put = node
-        .native
-        .client()
-        .kv
-        .put(format!("{PREFIX}restored"), "yes")
-        .await;
+    let put = node.native.client().kv.put(format!("{PREFIX}restored"), "yes").await;
     let put = put.map_err(|error| format!("a write: {error}"))?;
     server.end().map_err(|error| error.to_string())?;
-    Ok(Observation::Restored {
-        file,
-        rows,
-        applied,
-        next: (put.index, put.revision),
-        told,
-    })
+    Ok(Observation::Restored { file, rows, applied, next: (put.index, put.revision), told })
 }
 
 async fn await_ready(server: &mut RestoredServer, node: &NodeClient) -> Result<(), String> {
@@ -121,24 +107,16 @@ async fn await_ready(server: &mut RestoredServer, node: &NodeClient) -> Result<(
             return Err("the restored server ended".to_owned());
         }
         if Instant::now() > until {
-            return Err(format!(
-                "the restored server isn't ready within {RESTORED_WITHIN:?}"
-            ));
+            return Err(format!("the restored server isn't ready within {RESTORED_WITHIN:?}"));
         }
         sleep(PAUSE).await;
     }
 }
 
 async fn rows(node: &NodeClient) -> Result<(Vec<Row>, u64), String> {
-    let call = Call::List {
-        prefix: PREFIX.to_owned(),
-        stale: false,
-    };
+    let call = Call::List { prefix: PREFIX.to_owned(), stale: false };
     match node.perform(Dialect::Native, &call).await {
-        Ok(Response::Rows {
-            rows,
-            applied: Some(applied),
-        }) => Ok((rows, applied)),
+        Ok(Response::Rows { rows, applied: Some(applied) }) => Ok((rows, applied)),
         Ok(other) => Err(format!("an unexpected response to a list: {other:?}")),
         Err(Failure::Fail(error) | Failure::Unknown(error)) => Err(format!("a list: {error}")),
     }
@@ -154,9 +132,7 @@ async fn told(node: &NodeClient, index: u64) -> Result<Option<Vec<KeyEvent>>, St
         stream.next().await
     };
     match timeout(TOLD_WITHIN, first).await {
-        Ok(Ok(batch)) => Ok(Some(
-            batch.events.into_iter().filter_map(watch::key_event).collect(),
-        )),
+        Ok(Ok(batch)) => Ok(Some(batch.events.into_iter().filter_map(watch::key_event).collect())),
         Ok(Err(Error::Compacted { .. })) => Ok(None),
         Ok(Err(error)) => Err(format!("a watch: {error}")),
         Err(_) => Err("a watch without any response".to_owned()),

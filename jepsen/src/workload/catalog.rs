@@ -37,11 +37,7 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
         for at in 0..STEADY + UNSTEADY {
             number += 1;
             let worker = Worker::new(context, Workload::Catalog, number);
-            let owner = InstanceOwner {
-                worker,
-                service,
-                number,
-            };
+            let owner = InstanceOwner { worker, service, number };
             workers.spawn(owner.run(at < STEADY));
         }
     }
@@ -112,10 +108,7 @@ impl InstanceOwner {
     /// Deregisters an instance through any server.
     async fn deregister(&mut self, id: &str) {
         loop {
-            let call = Call::DeregisterInstance {
-                service: self.service.to_owned(),
-                id: id.to_owned(),
-            };
+            let call = Call::DeregisterInstance { service: self.service.to_owned(), id: id.to_owned() };
             let dialect = self.worker.any_dialect();
             let answer = self.worker.call(dialect, call).await;
             if answer.is_some() || !self.worker.context.rest(PAUSE).await {
@@ -173,16 +166,12 @@ pub(super) async fn read_passing(
         (Dialect::Consul, false),
         (Dialect::Native, true),
     ];
-    let modes = modes
-        .iter()
-        .flat_map(|mode| services.map(|service| (mode, service)));
+    let modes = modes.iter().flat_map(|mode| services.map(|service| (mode, service)));
     let mut client = RecordingClient::new(&context.recorder, workload);
     let mut next = Instant::now();
     for ((dialect, stale), service) in modes.cycle() {
         let (service, stale) = (service.to_owned(), *stale);
-        client
-            .call(&node, *dialect, Call::Passing { service, stale })
-            .await;
+        client.call(&node, *dialect, Call::Passing { service, stale }).await;
         next = (next + READ_INTERVAL).max(Instant::now());
         if !context.rest(next.saturating_duration_since(Instant::now())).await {
             return;

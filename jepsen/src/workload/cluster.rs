@@ -32,19 +32,8 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
 async fn sample(context: Context, node: NodeClient) {
     loop {
         if let Some(status) = status(&node).await {
-            let proto::ServerStatusResponse {
-                term,
-                index,
-                leader,
-                ready,
-                ..
-            } = status;
-            let observation = Observation::Status {
-                term,
-                index,
-                leader,
-                ready,
-            };
+            let proto::ServerStatusResponse { term, index, leader, ready, .. } = status;
+            let observation = Observation::Status { term, index, leader, ready };
             context.recorder.saw(Workload::Cluster, &node.node, observation);
         }
         if !context.rest(SAMPLE_EVERY).await {
@@ -103,10 +92,8 @@ pub async fn await_same_content(context: &Context, deadline: Duration) {
         for node in &nodes {
             contents.push(content(node).await);
         }
-        let different: BTreeSet<Option<u64>> = contents
-            .iter()
-            .map(|content| content.map(|(_, checksum)| checksum))
-            .collect();
+        let different: BTreeSet<Option<u64>> =
+            contents.iter().map(|content| content.map(|(_, checksum)| checksum)).collect();
         let is_same = different.len() == 1 && !different.contains(&None);
         if is_same || Instant::now() > until {
             for (node, content) in nodes.iter().zip(contents) {
@@ -137,13 +124,7 @@ async fn content(node: &NodeClient) -> Option<(u64, u64)> {
         for endpoint in client.catalog.instances(&service.name).await.ok()? {
             let instance = endpoint.instance.unwrap_or_default();
             let registered = instance.service.unwrap_or_default();
-            (
-                &instance.node,
-                &registered.id,
-                &registered.address,
-                registered.port,
-            )
-                .hash(&mut hasher);
+            (&instance.node, &registered.id, &registered.address, registered.port).hash(&mut hasher);
             [instance.create_index, instance.modify_index].hash(&mut hasher);
         }
     }

@@ -117,11 +117,7 @@ async fn answer(mut stream: TcpStream, state: InstanceState, born: Instant) -> i
             }
             InstanceState::Flapping => (born.elapsed().as_millis() / FLAP.as_millis()).is_multiple_of(2),
         };
-        let status = if is_well {
-            "200 OK"
-        } else {
-            "500 Internal Server Error"
-        };
+        let status = if is_well { "200 OK" } else { "500 Internal Server Error" };
         let answer = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
         stream.write_all(answer.as_bytes()).await?;
     }

@@ -87,14 +87,8 @@ async fn live(worker: &mut Worker, mut owned: OwnedLease) -> bool {
 async fn read_lease(worker: &mut Worker, owned: &OwnedLease) -> bool {
     let dialect = worker.one_of(&owned.dialects);
     let call = match worker.rng.random_range(0..10) {
-        0..5 => Call::Alive {
-            lease: owned.lease.clone(),
-            stale: false,
-        },
-        chance => Call::List {
-            prefix: below(&owned.lease),
-            stale: chance == 9,
-        },
+        0..5 => Call::Alive { lease: owned.lease.clone(), stale: false },
+        chance => Call::List { prefix: below(&owned.lease), stale: chance == 9 },
     };
     match worker.call(dialect, call).await {
         Some(Response::Lives { alive }) => !alive,

@@ -55,21 +55,14 @@ impl GuardedResources {
         let greatest = shown.entry(lock).or_default();
         let accepted = fence >= *greatest;
         *greatest = fence.max(*greatest);
-        let observation = Observation::Guarded {
-            lock: lock.to_owned(),
-            lease: lease.to_owned(),
-            fence,
-            accepted,
-        };
+        let observation =
+            Observation::Guarded { lock: lock.to_owned(), lease: lease.to_owned(), fence, accepted };
         self.recorder.saw(Workload::Lock, "", observation);
     }
 }
 
 pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
-    let guarded = Arc::new(GuardedResources {
-        shown: Mutex::default(),
-        recorder: context.recorder.clone(),
-    });
+    let guarded = Arc::new(GuardedResources { shown: Mutex::default(), recorder: context.recorder.clone() });
     for client in 0..CLIENTS {
         let worker = Worker::new(context, Workload::Lock, client);
         let guarded = Arc::clone(&guarded);
@@ -136,16 +129,10 @@ impl Holder {
                 lock: lock.to_owned(),
                 lease: owned.lease.clone(),
                 queue,
-                wait_ms: if queue {
-                    self.worker.rng.random_range(WAIT_MS)
-                } else {
-                    0
-                },
+                wait_ms: if queue { self.worker.rng.random_range(WAIT_MS) } else { 0 },
             };
             match self.worker.call(dialect, call).await? {
-                Response::Acquired {
-                    fence: Some(fence), ..
-                } => return Some(fence),
+                Response::Acquired { fence: Some(fence), .. } => return Some(fence),
                 _ if queue => {}
                 _ => {
                     let is_due = owned.confirmed.elapsed() > owned.ttl / 3;
@@ -184,11 +171,7 @@ impl Holder {
 
     async fn release(&mut self, lock: &str, queue: bool, owned: &OwnedLease) {
         let dialect = dialect_for(&mut self.worker, queue, owned);
-        let call = Call::Release {
-            lock: lock.to_owned(),
-            lease: owned.lease.clone(),
-            queue,
-        };
+        let call = Call::Release { lock: lock.to_owned(), lease: owned.lease.clone(), queue };
         self.worker.call(dialect, call).await;
     }
 

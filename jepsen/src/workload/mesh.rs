@@ -22,25 +22,12 @@ const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 const ROTATIONS: [u64; 5] = [5, 12, 19, 26, 33];
 
 pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
-    let sidecars = context
-        .sidecars
-        .clone()
-        .expect("a run with this workload has started them");
-    let proxied = sidecars
-        .callers
-        .iter()
-        .map(|&(name, address)| (MeshAction::Proxied, name, address));
-    let direct = sidecars
-        .instances
-        .iter()
-        .map(|(name, instance)| (MeshAction::Direct, *name, instance.address()));
+    let sidecars = context.sidecars.clone().expect("a run with this workload has started them");
+    let proxied = sidecars.callers.iter().map(|&(name, address)| (MeshAction::Proxied, name, address));
+    let direct =
+        sidecars.instances.iter().map(|(name, instance)| (MeshAction::Direct, *name, instance.address()));
     for (worker, (action, name, address)) in (1..).zip(proxied.chain(direct)) {
-        let caller = Caller {
-            worker,
-            action,
-            name,
-            address,
-        };
+        let caller = Caller { worker, action, name, address };
         workers.spawn(caller.run(context.clone(), sidecars.clone()));
     }
     workers.spawn(operate(context.clone()));
@@ -69,10 +56,7 @@ async fn operate(context: Context) {
     while context.rest(CHANGE_PAUSE).await {
         let server = &servers[rng.random_range(0..servers.len())];
         let mesh = &server.native.client().mesh;
-        let written = |index| Response::Written {
-            done: true,
-            index: Some(index),
-        };
+        let written = |index| Response::Written { done: true, index: Some(index) };
         if ROTATIONS.contains(&number) {
             let rotating = async { Ok(written(mesh.rotate_ca().await?.index)) };
             record(&context, &server.node, MeshAction::Rotate, rotating).await;

@@ -25,16 +25,17 @@ use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::{sync::watch as channel, task::JoinSet, time::sleep};
 
+pub(crate) use self::append::transaction;
+pub use self::{
+    backup::BACKUPS,
+    cluster::{await_caught_up, await_same_content},
+    sidecars::Sidecars,
+};
 use crate::{
     client::{NodeClient, RecordingClient},
     endpoint::Endpoints,
     history::{Call, Dialect, Recorder, Response, Workload},
 };
-
-pub(crate) use self::append::transaction;
-pub use self::backup::BACKUPS;
-pub use self::cluster::{await_caught_up, await_same_content};
-pub use self::sidecars::Sidecars;
 
 /// Dialects with watch streams and queues for locks. Their responses tell the full result of a request.
 const NATIVE_AND_ETCD: &[Dialect] = &[Dialect::Native, Dialect::Etcd];
@@ -108,9 +109,7 @@ impl Context {
     /// Creates clients for all servers, which send a credential.
     fn clients_with(&self, secret: &str) -> Vec<NodeClient> {
         let nodes = self.endpoints.nodes.iter();
-        nodes
-            .map(|node| NodeClient::with_credential(node, Some(secret)))
-            .collect()
+        nodes.map(|node| NodeClient::with_credential(node, Some(secret))).collect()
     }
 
     /// Returns the gRPC addresses of all servers in one text, for a client that uses all of them.
@@ -290,9 +289,7 @@ impl Worker {
 
     /// Draws one of some dialects. There must be at least one.
     fn one_of(&mut self, dialects: &[Dialect]) -> Dialect {
-        *dialects
-            .choose(&mut self.rng)
-            .expect("the caller names a dialect")
+        *dialects.choose(&mut self.rng).expect("the caller names a dialect")
     }
 
     fn any_dialect(&mut self) -> Dialect {
@@ -302,10 +299,6 @@ impl Worker {
     /// Draws a dialect, but seldom Consul's, whose responses don't tell the full result of a request.
     fn seldom_consul(&mut self) -> Dialect {
         let others = self.context.used_of(NATIVE_AND_ETCD);
-        if others.is_empty() || self.rng.random_bool(0.2) {
-            self.any_dialect()
-        } else {
-            self.one_of(&others)
-        }
+        if others.is_empty() || self.rng.random_bool(0.2) { self.any_dialect() } else { self.one_of(&others) }
     }
 }

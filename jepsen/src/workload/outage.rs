@@ -26,12 +26,7 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
     let worker = Worker::new(context, Workload::Outage, 0);
     workers.spawn(run(worker));
     for node in context.clients() {
-        workers.spawn(super::catalog::read_passing(
-            context.clone(),
-            node,
-            Workload::Outage,
-            SERVICES,
-        ));
+        workers.spawn(super::catalog::read_passing(context.clone(), node, Workload::Outage, SERVICES));
     }
 }
 
@@ -54,11 +49,7 @@ async fn run(mut worker: Worker) {
             let count = if many { TOGETHER } else { ALONE };
             ill.extend(instances.sample(&mut worker.rng, count));
         }
-        let state = if worker.rng.random_bool(0.5) {
-            InstanceState::Failing
-        } else {
-            InstanceState::Stopped
-        };
+        let state = if worker.rng.random_bool(0.5) { InstanceState::Failing } else { InstanceState::Stopped };
         for (id, instance) in &ill {
             worker.set(id, instance, state);
         }

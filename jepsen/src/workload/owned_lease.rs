@@ -57,11 +57,7 @@ impl Worker {
         let can_use_session = self.context.uses(Dialect::Consul) && granters != [Dialect::Etcd];
         granters.retain(|dialect| *dialect != Dialect::Consul);
         let is_session = granters.is_empty() || (can_use_session && self.rng.random_bool(0.15));
-        let dialect = if is_session {
-            Dialect::Consul
-        } else {
-            self.one_of(&granters)
-        };
+        let dialect = if is_session { Dialect::Consul } else { self.one_of(&granters) };
         let ttl_ms = self.rng.random_range(TTL_MS);
         // etcd's API names only leases with short ids, and Consul's only those that belong to a node.
         let (lease, ttl_ms, dialects) = match dialect {
@@ -73,12 +69,7 @@ impl Worker {
             Dialect::Etcd => (String::new(), ttl_ms, NATIVE_AND_ETCD),
         };
         let sent = Instant::now();
-        let call = Call::Grant {
-            lease,
-            ttl_ms,
-            lock_delay_ms,
-            deletes,
-        };
+        let call = Call::Grant { lease, ttl_ms, lock_delay_ms, deletes };
         match self.call(dialect, call).await? {
             Response::Granted { lease, ttl_ms } => Some(OwnedLease {
                 lease,

@@ -24,9 +24,8 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) {
 
 /// Lets a group of clients use one key after another.
 async fn work(context: Context, group: u64) {
-    let mut clients = (0..CLIENTS)
-        .map(|client| Client::new(&context, group * CLIENTS + client))
-        .collect::<Vec<_>>();
+    let mut clients =
+        (0..CLIENTS).map(|client| Client::new(&context, group * CLIENTS + client)).collect::<Vec<_>>();
     for round in 0.. {
         let mut at_work = JoinSet::new();
         for mut client in clients.drain(..) {
@@ -53,12 +52,7 @@ struct Client {
 
 impl Client {
     fn new(context: &Context, number: u64) -> Self {
-        Self {
-            worker: Worker::new(context, Workload::Register, number),
-            number,
-            written: 0,
-            known: None,
-        }
+        Self { worker: Worker::new(context, Workload::Register, number), number, written: 0, known: None }
     }
 
     async fn use_key(&mut self, key: &str) {

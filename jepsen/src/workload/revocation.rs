@@ -112,11 +112,7 @@ async fn revoke_repeatedly(mut worker: Worker, sender: channel::Sender<Newest>, 
         if !context.rest(used).await || !revoke(&mut worker, dialect, &set, credential.id).await {
             return;
         }
-        let call = Call::Members {
-            set,
-            stale: false,
-            last: false,
-        };
+        let call = Call::Members { set, stale: false, last: false };
         let reader = worker.any_dialect();
         worker.call(reader, call).await;
     }
@@ -126,10 +122,7 @@ async fn revoke_repeatedly(mut worker: Worker, sender: channel::Sender<Newest>, 
 /// stop before that.
 async fn revoke(worker: &mut Worker, dialect: Dialect, set: &str, credential: String) -> bool {
     let context = worker.context.clone();
-    let call = Call::RevokeCredential {
-        set: set.to_owned(),
-        credential,
-    };
+    let call = Call::RevokeCredential { set: set.to_owned(), credential };
     while worker.call(dialect, call.clone()).await.is_none() {
         if !context.rest(PAUSE).await {
             return false;

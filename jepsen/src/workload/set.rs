@@ -65,9 +65,7 @@ async fn work(mut worker: Worker, added_members: Arc<AddedMembers>) {
 /// Reads every set through every server, with linearizable and with stale reads.
 pub(super) async fn finish(context: &Context, added_members: &AddedMembers) {
     let added = added_members.0.load(Ordering::Relaxed);
-    let sets: Vec<String> = (0..added.div_ceil(MEMBERS))
-        .map(|number| set(number * MEMBERS))
-        .collect();
+    let sets: Vec<String> = (0..added.div_ceil(MEMBERS)).map(|number| set(number * MEMBERS)).collect();
     read_last(context, Workload::Set, &sets).await;
 }
 
@@ -78,11 +76,7 @@ pub(super) async fn read_last(context: &Context, workload: Workload, sets: &[Str
     for node in context.clients() {
         for set in sets {
             for stale in [false, true] {
-                let call = Call::Members {
-                    set: set.clone(),
-                    stale,
-                    last: true,
-                };
+                let call = Call::Members { set: set.clone(), stale, last: true };
                 let dialect = context.dialect_in_turn(turn);
                 turn += 1;
                 for _ in 0..LAST_READS {

@@ -44,10 +44,7 @@ impl Sidecars {
     /// Envoy is missing, or the mesh doesn't work in time.
     pub async fn start(endpoints: &Endpoints, directory: &Path) -> io::Result<Self> {
         let servers: Vec<_> = endpoints.nodes.iter().map(NodeClient::new).collect();
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .timeout(ANSWERED_WITHIN)
-            .build();
+        let http = reqwest::Client::builder().no_proxy().timeout(ANSWERED_WITHIN).build();
         let mut sidecars = Self {
             callers: Vec::new(),
             instances: Vec::new(),
@@ -66,10 +63,7 @@ impl Sidecars {
         store(json!({"Kind": "service-intentions", "Name": "api", "Sources": sources})).await?;
 
         let host = endpoints.harness.to_string();
-        for (id, server) in ["v1", "v2", "delta", "sotw"]
-            .into_iter()
-            .zip((0..servers.len()).cycle())
-        {
+        for (id, server) in ["v1", "v2", "delta", "sotw"].into_iter().zip((0..servers.len()).cycle()) {
             let mut command = Command::new(db::binary()?);
             command
                 .args(["connect", "envoy", "--sidecar-for", id, "--addr"])
@@ -86,10 +80,7 @@ impl Sidecars {
                 Registration::new("web", &host, 0)
             };
             let catalog = &servers[server].native.client().catalog;
-            catalog
-                .register(registration.id(id))
-                .await
-                .map_err(io::Error::other)?;
+            catalog.register(registration.id(id)).await.map_err(io::Error::other)?;
             let mut envoy = Process::new(id, directory.join(format!("envoy-{id}.log")));
             envoy.start(command.args(["--", "--concurrency", "1"]))?;
             sidecars.envoys.push(envoy);
@@ -119,16 +110,10 @@ impl Sidecars {
     pub(super) async fn call(&self, address: SocketAddr) -> Result<Response, Failure> {
         let answer = self.http.get(format!("http://{address}/")).send().await;
         let answer = answer.map_err(|error| Failure::Fail(format!("{error:?}")))?;
-        let split = answer
-            .headers()
-            .get(SPLIT_HEADER)
-            .and_then(|value| value.to_str().ok()?.parse().ok());
+        let split = answer.headers().get(SPLIT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
         match answer.status() {
             status if status.is_success() => Ok(Response::Served { split }),
-            status => Err(Failure::Fail(format!(
-                "{status}: {}",
-                answer.text().await.unwrap_or_default()
-            ))),
+            status => Err(Failure::Fail(format!("{status}: {}", answer.text().await.unwrap_or_default()))),
         }
     }
 }
@@ -147,8 +132,7 @@ pub(super) async fn store_split(mesh: &Mesh, number: u64) -> Result<u64, spine_c
         1 => (&[("v2", 100)], [("v1", 1), ("v2", 99)]),
         _ => (&[("v1", 80), ("v2", 20)], [("v1", 80), ("v2", 20)]),
     };
-    mesh.put_config(splitter("delta", number, coming_and_going))
-        .await?;
+    mesh.put_config(splitter("delta", number, coming_and_going)).await?;
     mesh.put_config(splitter("sotw", number, &shifting)).await
 }
 
@@ -162,9 +146,8 @@ fn splitter(name: &str, number: u64, shares: &[(&str, u8)]) -> String {
 
 /// Free address behind a port. A port that the kernel chooses could go to a connection before Envoy listens.
 fn free_address(after: u16) -> io::Result<SocketAddr> {
-    let candidates: Vec<_> = (1..100)
-        .map(|step| SocketAddr::from((Ipv4Addr::LOCALHOST, after + step)))
-        .collect();
+    let candidates: Vec<_> =
+        (1..100).map(|step| SocketAddr::from((Ipv4Addr::LOCALHOST, after + step))).collect();
     TcpListener::bind(&candidates[..])?.local_addr()
 }
 

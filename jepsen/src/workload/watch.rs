@@ -49,12 +49,7 @@ pub(super) struct WatchProgress {
 
 impl WatchProgress {
     fn new(workload: Workload, prefix: &'static str) -> Arc<Self> {
-        Arc::new(Self {
-            workload,
-            prefix,
-            last_index: AtomicU64::new(0),
-            last_revision: AtomicU64::new(0),
-        })
+        Arc::new(Self { workload, prefix, last_index: AtomicU64::new(0), last_revision: AtomicU64::new(0) })
     }
 
     fn target(&self, counter: Counter) -> &AtomicU64 {
@@ -101,12 +96,7 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) -> Arc<WatchPr
     for node in context.clients() {
         for (key, recurse) in [("w/a1", false), ("w/b2", false), (PREFIX, true)] {
             number += 1;
-            let query = BlockingQuery {
-                watcher: number,
-                node: node.clone(),
-                key,
-                recurse,
-            };
+            let query = BlockingQuery { watcher: number, node: node.clone(), key, recurse };
             workers.spawn(query.run(context.clone(), context.rng(Workload::Watch, number)));
         }
     }
@@ -180,31 +170,16 @@ async fn write(mut worker: Worker, number: u64) {
 pub(super) async fn finish(context: &Context, progress: &WatchProgress) {
     let key = format!("{}end", progress.prefix);
     let until = Instant::now() + ARRIVED_WITHIN;
-    let write = |attempt: usize| Call::Write {
-        key: key.clone(),
-        value: attempt.to_string(),
-    };
-    repeat(
-        context,
-        progress.workload,
-        context.dialect_in_turn(0),
-        until,
-        write,
-    )
-    .await;
+    let write = |attempt: usize| Call::Write { key: key.clone(), value: attempt.to_string() };
+    repeat(context, progress.workload, context.dialect_in_turn(0), until, write).await;
     for dialect in context.used_of(NATIVE_AND_ETCD) {
-        let read = |_| Call::Read {
-            key: key.clone(),
-            stale: false,
-        };
+        let read = |_| Call::Read { key: key.clone(), stale: false };
         let target = match repeat(context, progress.workload, dialect, until, read).await {
             Some(Response::Row { row: Some(row), .. }) => row.modify.max(1),
             // No server accepts a write, which the checker of the cluster reports. The watchers may end.
             _ => 1,
         };
-        progress
-            .target(dialect.counter())
-            .store(target, Ordering::Relaxed);
+        progress.target(dialect.counter()).store(target, Ordering::Relaxed);
     }
 }
 
@@ -288,12 +263,7 @@ impl Watcher {
         deadline: &mut Option<Instant>,
     ) -> bool {
         let stay = Duration::from_millis(self.rng.random_range(STAY_MS));
-        let leave = Instant::now()
-            + if self.moves {
-                stay
-            } else {
-                Duration::from_hours(24)
-            };
+        let leave = Instant::now() + if self.moves { stay } else { Duration::from_hours(24) };
         *position = Some(stream.index());
         loop {
             if self.progress.may_end(Counter::Index, *position, deadline) {
@@ -329,14 +299,7 @@ impl Watcher {
         let Batch { events, index } = batch;
         let events = events.into_iter().filter_map(key_event).collect();
         let watcher = self.number;
-        self.saw(
-            name,
-            Observation::WatchBatch {
-                watcher,
-                index,
-                events,
-            },
-        );
+        self.saw(name, Observation::WatchBatch { watcher, index, events });
     }
 
     fn end(&self, name: &str, error: &str) {

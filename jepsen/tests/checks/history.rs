@@ -7,10 +7,7 @@ use spine_jepsen::{
 };
 
 fn write(key: &str, value: &str) -> Call {
-    Call::Write {
-        key: key.to_owned(),
-        value: value.to_owned(),
-    }
+    Call::Write { key: key.to_owned(), value: value.to_owned() }
 }
 
 #[test]
@@ -23,15 +20,8 @@ fn is_read_back_as_written() {
     let (first, second) = (invoke(one, write("r/1", "1")), invoke(other, write("r/1", "2")));
     let (_, next) = second.end(Err(Failure::Unknown("cut".to_owned())));
     assert_ne!(next, other, "a client goes on as another process");
-    let row = Row {
-        key: "r/1".to_owned(),
-        value: "\u{1f642} \"quoted\"".to_owned(),
-        modify: u64::MAX,
-    };
-    let answer = Response::Row {
-        row: Some(row),
-        applied: None,
-    };
+    let row = Row { key: "r/1".to_owned(), value: "\u{1f642} \"quoted\"".to_owned(), modify: u64::MAX };
+    let answer = Response::Row { row: Some(row), applied: None };
     assert_eq!(first.end(Ok(answer.clone())), (Some(answer.clone()), one));
     drop(invoke(one, write("r/1", "3")));
     let failed = invoke(next, write("r/1", "4"));
@@ -40,19 +30,13 @@ fn is_read_back_as_written() {
     recorder.flush().unwrap();
 
     let histories = History::read(&path).unwrap();
-    let outcomes: Vec<_> = histories[&Workload::Register]
-        .operations
-        .iter()
-        .map(|one| one.outcome.clone())
-        .collect();
+    let outcomes: Vec<_> =
+        histories[&Workload::Register].operations.iter().map(|one| one.outcome.clone()).collect();
     assert_eq!(outcomes[0], Outcome::Ok(answer));
     assert_eq!(outcomes[1], Outcome::Unknown("cut".to_owned()));
     assert!(matches!(&outcomes[2], Outcome::Unknown(_)), "never ended");
     assert_eq!(outcomes[3], Outcome::Fail("refused".to_owned()));
-    assert_eq!(
-        histories[&Workload::Cluster].observations[0].observation,
-        Observation::FaultsOver
-    );
+    assert_eq!(histories[&Workload::Cluster].observations[0].observation, Observation::FaultsOver);
 }
 
 #[test]

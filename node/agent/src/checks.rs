@@ -12,6 +12,10 @@ use http::Method;
 use serde_json::{Value, json};
 use spine_consul::limits::WAIT_DEFAULT;
 use spine_core::{Check, CheckId, Index};
+use spine_replica::{
+    probe::{AssignedCheck, OUTPUT_REPORT_INTERVAL, ProbeOptions, ProbeResult, Prober},
+    world::rng::Rng,
+};
 use tokio::{
     sync::{Semaphore, watch},
     task::{AbortHandle, JoinSet},
@@ -24,10 +28,6 @@ use super::{
     servers::Answer,
 };
 use crate::limits::AGENT_PROBE_RUNS_MAX;
-use spine_replica::{
-    probe::{AssignedCheck, OUTPUT_REPORT_INTERVAL, ProbeOptions, ProbeResult, Prober},
-    world::rng::Rng,
-};
 
 /// Pause before a call that no server answered is sent again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -59,20 +59,9 @@ impl HostChecks {
         loop {
             while tasks.try_join_next().is_some() {}
             // The server adds up to a sixteenth to the time that it waits.
-            let wait = if seen == 0 {
-                Duration::ZERO
-            } else {
-                WAIT_DEFAULT * 17 / 16
-            };
-            let path = format!(
-                "/v1/spine/host/checks?index={seen}&wait={}s",
-                WAIT_DEFAULT.as_secs()
-            );
-            let call = AgentCall {
-                method: Method::GET,
-                wait,
-                ..AgentCall::put(&path, String::new())
-            };
+            let wait = if seen == 0 { Duration::ZERO } else { WAIT_DEFAULT * 17 / 16 };
+            let path = format!("/v1/spine/host/checks?index={seen}&wait={}s", WAIT_DEFAULT.as_secs());
+            let call = AgentCall { method: Method::GET, wait, ..AgentCall::put(&path, String::new()) };
             match self.calls.send(call).await {
                 Ok(answer) if answer.status.is_success() => {
                     seen = index_of(&answer.headers).unwrap_or(0);
@@ -119,11 +108,7 @@ impl HostChecks {
                 row: receiver,
             };
             let task = tasks.spawn(run.repeat(row));
-            let check = RunningCheck {
-                definition,
-                row: sender,
-                task,
-            };
+            let check = RunningCheck { definition, row: sender, task };
             if let Some(before) = running.insert(id, check) {
                 before.task.abort();
             }
@@ -272,11 +257,7 @@ mod tests {
             self.most.fetch_max(now, Ordering::Relaxed);
             yield_now().await;
             self.now.fetch_sub(1, Ordering::Relaxed);
-            ProbeResult {
-                status: Status::Passing,
-                output: "".into(),
-                denied: false,
-            }
+            ProbeResult { status: Status::Passing, output: "".into(), denied: false }
         }
     }
 
@@ -289,11 +270,7 @@ mod tests {
         7, "Critical", "", 5, false, 7, 9]]"#;
 
     fn answer(body: String) -> Answer {
-        Answer {
-            status: http::StatusCode::OK,
-            headers: http::HeaderMap::new(),
-            body: body.into(),
-        }
+        Answer { status: http::StatusCode::OK, headers: http::HeaderMap::new(), body: body.into() }
     }
 
     #[test]

@@ -10,6 +10,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use spine_replica::world::net::{Listener, Net, Stream};
+use spine_server::config::HostPort;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UdpSocket,
@@ -20,8 +22,6 @@ use tokio::{
 
 use super::listen::bind;
 use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_DNS_QUESTIONS_MAX};
-use spine_replica::world::net::{Listener, Net, Stream};
-use spine_server::config::HostPort;
 
 /// Time for a server's response. Resolvers ask again after 5 s, and there may be three servers.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
@@ -308,9 +308,10 @@ fn failure(question: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use spine_replica::world::net::OsNet;
+
     use super::*;
     use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_DNS_QUESTIONS_MAX};
-    use spine_replica::world::net::OsNet;
 
     fn message(id: u8, name: &str) -> Vec<u8> {
         let mut message = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
@@ -322,17 +323,11 @@ mod tests {
     async fn a_question_without_a_server_gets_an_error_or_the_last_response() {
         let relay = DnsRelay::new(Arc::new(OsNet), Vec::new());
         let answer = relay.answer(Transport::Udp, &message(7, "web")).await.unwrap();
-        assert_eq!(
-            (answer[1], answer[2] & 0x80, answer[3] & 0x0f),
-            (7, 0x80, SERVFAIL)
-        );
+        assert_eq!((answer[1], answer[2] & 0x80, answer[3] & 0x0f), (7, 0x80, SERVFAIL));
         assert!(!says_something(&answer));
         let key = (Transport::Udp, Box::from(&message(1, "web")[2..]));
         relay.kept.lock().keep(key, &message(1, "answer"));
-        assert_eq!(
-            relay.answer(Transport::Udp, &message(9, "web")).await,
-            Some(message(9, "answer"))
-        );
+        assert_eq!(relay.answer(Transport::Udp, &message(9, "web")).await, Some(message(9, "answer")));
         let over_tcp = relay.answer(Transport::Tcp, &message(9, "web")).await.unwrap();
         assert_eq!(over_tcp[3] & 0x0f, SERVFAIL);
         assert_eq!(relay.answer(Transport::Udp, b"short").await, None);
@@ -375,9 +370,7 @@ mod tests {
     #[test]
     fn questions_above_the_limit_are_dropped() {
         let relay = DnsRelay::new(Arc::new(OsNet), Vec::new());
-        let mut admitted: Vec<_> = (0..AGENT_DNS_QUESTIONS_MAX)
-            .map_while(|_| relay.admit())
-            .collect();
+        let mut admitted: Vec<_> = (0..AGENT_DNS_QUESTIONS_MAX).map_while(|_| relay.admit()).collect();
         assert_eq!(admitted.len(), AGENT_DNS_QUESTIONS_MAX);
         assert!(relay.admit().is_none());
         admitted.pop();

@@ -7,6 +7,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde_json::json;
 use spine_consul::{AGENT_TOKEN, HOST};
 use spine_core::NodeName;
+use spine_replica::world::rng::Rng;
+use spine_server::definitions::registrar::{AgentEndpoints, DefinitionFiles};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -14,8 +16,6 @@ use super::{
     servers::{Answer, NoAnswer, ServerRequest, Servers},
     tokens::{TokenKind, Tokens},
 };
-use spine_replica::world::rng::Rng;
-use spine_server::definitions::registrar::{AgentEndpoints, DefinitionFiles};
 
 /// File with the id of the node.
 const ID_FILE: &str = "node-id";
@@ -81,13 +81,7 @@ impl AgentCalls {
 impl AgentEndpoints for AgentCalls {
     async fn put(&self, path: &str, body: String, token: Option<String>) -> Option<(StatusCode, String)> {
         let token = token.or_else(|| self.tokens.get(TokenKind::Definitions));
-        let answer = self
-            .send(AgentCall {
-                token,
-                ..AgentCall::put(path, body)
-            })
-            .await
-            .ok()?;
+        let answer = self.send(AgentCall { token, ..AgentCall::put(path, body) }).await.ok()?;
         Some((answer.status, text(&answer)))
     }
 }
@@ -98,11 +92,7 @@ pub(super) async fn keep_definitions(
     files: DefinitionFiles,
     mut presence: watch::Receiver<Presence>,
 ) {
-    while presence
-        .wait_for(|now| *now == Presence::Registered)
-        .await
-        .is_ok()
-    {
+    while presence.wait_for(|now| *now == Presence::Registered).await.is_ok() {
         tokio::select! {
             () = files.keep_registered(&*calls) => {}
             changed = presence.changed() => if changed.is_err() { return },
@@ -123,13 +113,7 @@ pub(super) struct AgentCall<'a> {
 
 impl<'a> AgentCall<'a> {
     pub(super) fn put(path: &'a str, body: String) -> Self {
-        Self {
-            method: Method::PUT,
-            path,
-            body,
-            wait: Duration::ZERO,
-            token: None,
-        }
+        Self { method: Method::PUT, path, body, wait: Duration::ZERO, token: None }
     }
 }
 
@@ -236,10 +220,8 @@ pub(super) fn text(answer: &Answer) -> String {
 
 /// Body that registers the host.
 pub(super) fn registration(id: &str, address: &str, meta: &[NodeMeta], lease: Duration) -> String {
-    let meta: serde_json::Map<_, _> = meta
-        .iter()
-        .map(|entry| (entry.key.clone(), entry.value.clone().into()))
-        .collect();
+    let meta: serde_json::Map<_, _> =
+        meta.iter().map(|entry| (entry.key.clone(), entry.value.clone().into())).collect();
     let lease = format!("{}ms", lease.as_millis());
     json!({ "ID": id, "Address": address, "NodeMeta": meta, "Lease": lease }).to_string()
 }
@@ -251,11 +233,7 @@ pub(super) fn registration(id: &str, address: &str, meta: &[NodeMeta], lease: Du
 )]
 pub(super) fn own_address(servers: &[SocketAddr]) -> Option<String> {
     servers.iter().find_map(|server| {
-        let any: SocketAddr = if server.is_ipv4() {
-            ([0, 0, 0, 0], 0).into()
-        } else {
-            ([0u16; 8], 0).into()
-        };
+        let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
         let socket = std::net::UdpSocket::bind(any).ok()?;
         socket.connect(server).ok()?;
         Some(socket.local_addr().ok()?.ip().to_string())
@@ -264,8 +242,9 @@ pub(super) fn own_address(servers: &[SocketAddr]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use spine_replica::World;
+
+    use super::*;
 
     #[test]
     fn the_id_of_a_node_survives_a_restart() {
@@ -304,11 +283,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_host_on_one_machine_with_its_server_is_at_loopback() {
-        let server = World::real()
-            .net
-            .listen(([127, 0, 0, 1], 0).into())
-            .await
-            .unwrap();
+        let server = World::real().net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = server.address().unwrap();
         assert_eq!(own_address(&[address]).as_deref(), Some("127.0.0.1"));
         assert_eq!(own_address(&[]), None);

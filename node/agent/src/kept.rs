@@ -49,13 +49,7 @@ pub(super) fn index_of(headers: &HeaderMap) -> Option<u64> {
 
 impl KeptAnswers {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            bytes_max,
-            bytes: 0,
-            answers: HashMap::new(),
-            by_use: BTreeMap::new(),
-            uses: 0,
-        }
+        Self { bytes_max, bytes: 0, answers: HashMap::new(), by_use: BTreeMap::new(), uses: 0 }
     }
 
     /// Keeps a response, if it says something about the content: the content itself, or that there is none.
@@ -65,20 +59,13 @@ impl KeptAnswers {
         }
         self.forget(question);
         let headers = answer.headers.iter();
-        let headers: usize = headers
-            .map(|(name, value)| name.as_str().len() + value.len())
-            .sum();
+        let headers: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
         let bytes = ENTRY_BYTES + 2 * question.content.len() + headers + answer.body.len();
         if bytes > self.bytes_max {
             return;
         }
         self.uses += 1;
-        let kept = KeptAnswer {
-            answer: answer.clone(),
-            at: now,
-            used: self.uses,
-            bytes,
-        };
+        let kept = KeptAnswer { answer: answer.clone(), at: now, used: self.uses, bytes };
         self.by_use.insert(self.uses, question.clone());
         self.answers.insert(question.clone(), kept);
         self.bytes += bytes;
@@ -140,11 +127,7 @@ mod tests {
     use super::*;
 
     fn question(content: &str) -> Question {
-        Question {
-            content: content.to_owned(),
-            credential: None,
-            as_text: false,
-        }
+        Question { content: content.to_owned(), credential: None, as_text: false }
     }
 
     fn answer(body: &str) -> Answer {
@@ -163,9 +146,7 @@ mod tests {
     fn a_kept_response_tells_its_age() {
         let (mut kept, began) = (KeptAnswers::new(10_000), Instant::now());
         kept.keep(&question("a"), &answer("x"), began);
-        let found = kept
-            .find(&question("a"), began + Duration::from_millis(61_500))
-            .unwrap();
+        let found = kept.find(&question("a"), began + Duration::from_millis(61_500)).unwrap();
         assert_eq!(found.body, "x");
         let header = |name: &HeaderName| found.headers[name].to_str().unwrap().to_owned();
         let shown = [&header::AGE, &X_CACHE, &LAST_CONTACT, &KNOWN_LEADER, &INDEX].map(header);
@@ -185,18 +166,12 @@ mod tests {
         assert_eq!(there, [true, false, true, true]);
         assert!(kept.bytes <= kept.bytes_max && kept.by_use.len() == kept.answers.len());
         kept.keep(&question("a"), &answer(&"x".repeat(10_000)), now);
-        assert!(
-            kept.find(&question("a"), now).is_none(),
-            "too large, and the old one is outdated"
-        );
+        assert!(kept.find(&question("a"), now).is_none(), "too large, and the old one is outdated");
     }
 
     #[test]
     fn a_response_above_the_limit_is_not_kept() {
-        let (mut kept, now) = (
-            KeptAnswers::new(crate::limits::AGENT_KEPT_BYTES_MAX),
-            Instant::now(),
-        );
+        let (mut kept, now) = (KeptAnswers::new(crate::limits::AGENT_KEPT_BYTES_MAX), Instant::now());
         let largest = crate::limits::AGENT_KEPT_BYTES_MAX - 2 * ENTRY_BYTES;
         for (length, is_kept) in [(largest, true), (crate::limits::AGENT_KEPT_BYTES_MAX, false)] {
             kept.keep(&question("a"), &answer(&"x".repeat(length)), now);
@@ -207,22 +182,16 @@ mod tests {
     #[test]
     fn a_refusal_ends_its_response_and_an_ended_credential_all_of_its_own() {
         let (mut kept, now) = (KeptAnswers::new(10_000), Instant::now());
-        let asked =
-            [("a", "one"), ("b", "one"), ("c", "one"), ("a", "two")].map(|(content, token)| Question {
-                credential: Some(token.into()),
-                ..question(content)
-            });
+        let asked = [("a", "one"), ("b", "one"), ("c", "one"), ("a", "two")]
+            .map(|(content, token)| Question { credential: Some(token.into()), ..question(content) });
         for question in &asked {
             kept.keep(question, &answer("x"), now);
         }
-        for (refusal, expected) in [
-            ("Permission denied", [false, true, true, true]),
-            ("ACL not found", [false, false, false, true]),
-        ] {
+        for (refusal, expected) in
+            [("Permission denied", [false, true, true, true]), ("ACL not found", [false, false, false, true])]
+        {
             kept.forget_refused(&asked[0], &answer(refusal));
-            let there = asked
-                .each_ref()
-                .map(|question| kept.find(question, now).is_some());
+            let there = asked.each_ref().map(|question| kept.find(question, now).is_some());
             assert_eq!(there, expected, "{refusal}");
         }
     }
@@ -231,10 +200,7 @@ mod tests {
     fn errors_are_not_kept() {
         let (mut kept, now) = (KeptAnswers::new(10_000), Instant::now());
         kept.keep(&question("a"), &answer("x"), now);
-        let error = Answer {
-            status: StatusCode::INTERNAL_SERVER_ERROR,
-            ..answer("No cluster leader")
-        };
+        let error = Answer { status: StatusCode::INTERNAL_SERVER_ERROR, ..answer("No cluster leader") };
         kept.keep(&question("a"), &error, now);
         assert_eq!(kept.find(&question("a"), now).unwrap().body, "x");
     }

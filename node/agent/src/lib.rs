@@ -35,6 +35,13 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use rustls::{ClientConfig, RootCertStore};
 use spine_core::NodeName;
+use spine_replica::{
+    probe::{Guard, NetProber},
+    tls::{self, PemFile, TlsError},
+    world::World,
+};
+pub use spine_server::definitions::DefinitionError;
+use spine_server::{config::HostPort, definitions::registrar::DefinitionFiles};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 pub use self::options::{InvalidOption, Options, Settings};
@@ -48,13 +55,6 @@ use self::{
     servers::Servers,
     tokens::Tokens,
 };
-use spine_replica::{
-    probe::{Guard, NetProber},
-    tls::{self, PemFile, TlsError},
-    world::World,
-};
-pub use spine_server::definitions::DefinitionError;
-use spine_server::{config::HostPort, definitions::registrar::DefinitionFiles};
 
 /// Time for the first answer of a server. After it, the agent runs without one, and goes on asking.
 const FIRST_ANSWER_TIME: Duration = Duration::from_secs(3);
@@ -118,10 +118,8 @@ impl Agent {
     /// [`AgentError`].
     pub async fn start(settings: Settings, world: World) -> Result<Self, AgentError> {
         let name = settings.name.clone();
-        let id = host::node_id(&settings.data_dir, &*world.rng).map_err(|source| AgentError::DataDir {
-            directory: settings.data_dir.clone(),
-            source,
-        })?;
+        let id = host::node_id(&settings.data_dir, &*world.rng)
+            .map_err(|source| AgentError::DataDir { directory: settings.data_dir.clone(), source })?;
         let http = match &settings.http {
             Some(at) => Some(bound("--http-addr", at, listen::bind(&*world.net, at).await)?),
             None => None,
@@ -138,11 +136,8 @@ impl Agent {
         let servers = settings.servers.clone();
         let servers = Arc::new(Servers::new(world.net.clone(), tls, servers, world.rng.bits()));
         let tokens = Arc::new(Tokens::new(&settings));
-        let calls = Arc::new(AgentCalls {
-            servers: servers.clone(),
-            node: name.clone(),
-            tokens: tokens.clone(),
-        });
+        let calls =
+            Arc::new(AgentCalls { servers: servers.clone(), node: name.clone(), tokens: tokens.clone() });
         let mut tasks = JoinSet::new();
 
         let files = DefinitionFiles::open(settings.config_dir.clone())?;
@@ -155,22 +150,10 @@ impl Agent {
             presence: presence.clone(),
         };
         tasks.spawn(lease.keep());
-        tasks.spawn(host::keep_definitions(
-            calls.clone(),
-            files.clone(),
-            is_present.clone(),
-        ));
-        let control = Arc::new(Control {
-            node: name.clone(),
-            servers: servers.clone(),
-            files,
-            tokens,
-            presence,
-        });
-        let own_ports = [http_address, dns_address]
-            .into_iter()
-            .flatten()
-            .map(|at| at.port());
+        tasks.spawn(host::keep_definitions(calls.clone(), files.clone(), is_present.clone()));
+        let control =
+            Arc::new(Control { node: name.clone(), servers: servers.clone(), files, tokens, presence });
+        let own_ports = [http_address, dns_address].into_iter().flatten().map(|at| at.port());
         let guard = Guard::new(settings.probe_allow.clone(), own_ports);
         let checks = HostChecks {
             calls,
@@ -180,23 +163,13 @@ impl Agent {
         let is_registered = first_answer(is_present).await?;
         tasks.spawn(checks.run());
         if let Some(listener) = http {
-            tasks.spawn(listen::serve(
-                listener,
-                Arc::new(Proxy::new(servers, control.clone())),
-            ));
+            tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(servers, control.clone()))));
         }
         if let Some(ports) = dns {
             let relay = Arc::new(DnsRelay::new(world.net.clone(), settings.dns_servers));
             tasks.spawn(relay.serve(ports));
         }
-        Ok(Self {
-            name,
-            http: http_address,
-            dns: dns_address,
-            is_registered,
-            control,
-            _tasks: tasks,
-        })
+        Ok(Self { name, http: http_address, dns: dns_address, is_registered, control, _tasks: tasks })
     }
 }
 
@@ -218,20 +191,12 @@ impl Agent {
 }
 
 fn bound<T>(option: &'static str, at: &HostPort, bound: io::Result<T>) -> Result<T, AgentError> {
-    bound.map_err(|source| AgentError::Listen {
-        option,
-        address: at.clone(),
-        source,
-    })
+    bound.map_err(|source| AgentError::Listen { option, address: at.clone(), source })
 }
 
 /// Waits until a server has registered the host. Returns false if none answers in time.
 async fn first_answer(mut presence: watch::Receiver<Presence>) -> Result<bool, AgentError> {
-    let answered = timeout(
-        FIRST_ANSWER_TIME,
-        presence.wait_for(|now| *now != Presence::Unknown),
-    )
-    .await;
+    let answered = timeout(FIRST_ANSWER_TIME, presence.wait_for(|now| *now != Presence::Unknown)).await;
     match answered {
         Ok(Ok(now)) => match &*now {
             Presence::Refused(reason) => Err(AgentError::Refused(reason.clone())),

@@ -4,19 +4,19 @@ use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::{task::JoinSet, time::sleep};
-
-use super::proxy::Proxy;
-use crate::limits::AGENT_UNSENT_BYTES_MAX;
 use spine_replica::{
     limits::HEAD_BYTES_MAX,
     world::net::{Listener, Net, Stream},
 };
-use spine_server::limits::{HEAD_TIME_MAX, HEADERS_MAX};
 use spine_server::{
     config::{HostPort, defaults},
+    limits::{HEAD_TIME_MAX, HEADERS_MAX},
     server::unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
 };
+use tokio::{task::JoinSet, time::sleep};
+
+use super::proxy::Proxy;
+use crate::limits::AGENT_UNSENT_BYTES_MAX;
 
 /// Pause after a failed accept. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

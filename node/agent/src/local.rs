@@ -6,6 +6,7 @@ use axum::body::Body;
 use http::{HeaderMap, Method, Response, StatusCode, request::Parts};
 use serde_json::json;
 use spine_core::NodeName;
+use spine_server::definitions::registrar::DefinitionFiles;
 use tokio::{sync::watch, time::timeout};
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     servers::{ServerRequest, Servers},
     tokens::{TokenKind, Tokens},
 };
-use spine_server::definitions::registrar::DefinitionFiles;
 
 /// Time for the response of a server.
 const ANSWER_TIME: Duration = Duration::from_secs(6);
@@ -23,13 +23,8 @@ const PRESENCE_TIME: Duration = Duration::from_secs(3);
 /// Call by which a server decides whether a client may control this agent.
 const CONTROL: &str = "/v1/spine/host/control";
 /// Calls of `/v1/agent/` that servers answer for their own machine, and everything below them.
-const OF_MACHINE: &[&str] = &[
-    "/v1/agent/join",
-    "/v1/agent/force-leave",
-    "/v1/agent/host",
-    "/v1/agent/monitor",
-    "/v1/agent/metrics",
-];
+const OF_MACHINE: &[&str] =
+    &["/v1/agent/join", "/v1/agent/force-leave", "/v1/agent/host", "/v1/agent/monitor", "/v1/agent/metrics"];
 
 /// Call that the agent answers itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,11 +47,7 @@ pub(super) enum LocalCall {
 pub(super) fn call(request: &Parts) -> Option<LocalCall> {
     let path = request.uri.path();
     let of_put = |call| {
-        if request.method == Method::PUT {
-            call
-        } else {
-            LocalCall::NeedsPut
-        }
+        if request.method == Method::PUT { call } else { LocalCall::NeedsPut }
     };
     match path {
         "/livez" => return Some(LocalCall::Alive),
@@ -71,11 +62,7 @@ pub(super) fn call(request: &Parts) -> Option<LocalCall> {
         let rest = path.strip_prefix(**parent);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    OF_MACHINE
-        .iter()
-        .find(is_below)
-        .copied()
-        .map(LocalCall::NotSupported)
+    OF_MACHINE.iter().find(is_below).copied().map(LocalCall::NotSupported)
 }
 
 /// Parts of the agent that operators control.
@@ -171,22 +158,14 @@ mod tests {
     fn calls_about_the_machine_stay_here() {
         assert_eq!(local("PUT", "/v1/agent/leave"), Some(LocalCall::Leave));
         assert_eq!(local("GET", "/v1/agent/leave"), Some(LocalCall::NeedsPut));
-        for below in [
-            "/v1/agent/force-leave/s1",
-            "/v1/agent/join/10.0.0.1",
-            "/v1/agent/metrics?format=prometheus",
-        ] {
-            assert!(
-                matches!(local("PUT", below), Some(LocalCall::NotSupported(_))),
-                "{below}"
-            );
+        for below in
+            ["/v1/agent/force-leave/s1", "/v1/agent/join/10.0.0.1", "/v1/agent/metrics?format=prometheus"]
+        {
+            assert!(matches!(local("PUT", below), Some(LocalCall::NotSupported(_))), "{below}");
         }
-        for passed_on in [
-            "/v1/agent/services",
-            "/v1/agent/self",
-            "/v1/agent/check/pass/leave",
-            "/v1/kv/v1/agent/leave",
-        ] {
+        for passed_on in
+            ["/v1/agent/services", "/v1/agent/self", "/v1/agent/check/pass/leave", "/v1/kv/v1/agent/leave"]
+        {
             assert_eq!(local("PUT", passed_on), None, "{passed_on}");
         }
     }

@@ -3,9 +3,9 @@
 use std::{fmt, io, path::PathBuf, str::FromStr, time::Duration};
 
 use spine_core::NodeName;
+use spine_server::config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults};
 
 use crate::limits::{AGENT_LEASE_MAX, AGENT_LEASE_MIN};
-use spine_server::config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults};
 
 /// Port on which today's programs look for the DNS of Consul's agent.
 const DNS_PORT: u16 = 8600;
@@ -38,12 +38,7 @@ pub struct Options {
     #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off")]
     dns_addr: Option<Listen>,
     /// DNS addresses of the servers [default: the hosts of --join with port 8600]
-    #[arg(
-        long,
-        env = "SPINE_AGENT_DNS_SERVERS",
-        value_name = "HOST:PORT,…",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "SPINE_AGENT_DNS_SERVERS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     dns_servers: Option<Vec<HostPort>>,
     /// Directory with definitions of this host's services and checks, as Consul's agents read them: files in JSON and HCL. They
     /// are read again at SIGHUP [default: none]
@@ -53,12 +48,7 @@ pub struct Options {
     #[arg(long, env = "SPINE_ADVERTISE_ADDR", value_name = "HOST")]
     advertise_addr: Option<String>,
     /// Metadata of this host's node, as KEY=VALUE
-    #[arg(
-        long,
-        env = "SPINE_NODE_META",
-        value_name = "KEY=VALUE,…",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "SPINE_NODE_META", value_name = "KEY=VALUE,…", value_delimiter = ',')]
     node_meta: Vec<NodeMeta>,
     /// Time after which the services of this host count as critical if nothing is heard from the agent [default: 30s]
     #[arg(long, env = "SPINE_AGENT_LEASE", value_name = "TIME")]
@@ -70,12 +60,7 @@ pub struct Options {
     #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
     /// Credential for the HTTP requests of programs that send none. Every program of this host then has its rights
-    #[arg(
-        long,
-        env = "SPINE_AGENT_DEFAULT_TOKEN",
-        hide_env_values = true,
-        value_name = "TOKEN"
-    )]
+    #[arg(long, env = "SPINE_AGENT_DEFAULT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     default_token: Option<Secret>,
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
     #[arg(long, alias = "ca-file", env = "SPINE_CA_FILE", value_name = "FILE")]
@@ -244,18 +229,15 @@ impl FromStr for ServerAddress {
             Some((scheme, _)) => return Err(format!("servers speak http and https, not {scheme}")),
             None => (false, text),
         };
-        let has_port = rest
-            .rsplit_once(':')
-            .is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
+        let has_port =
+            rest.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
         let port = defaults::HTTP_PORT;
         let full = match rest {
             _ if has_port => rest.to_owned(),
             _ if rest.contains(':') && !rest.starts_with('[') => format!("[{rest}]:{port}"),
             _ => format!("{rest}:{port}"),
         };
-        let at = full
-            .parse()
-            .map_err(|_| format!("{text:?} is not HOST or HOST:PORT"))?;
+        let at = full.parse().map_err(|_| format!("{text:?} is not HOST or HOST:PORT"))?;
         Ok(Self { tls, at })
     }
 }
@@ -278,13 +260,8 @@ impl FromStr for NodeMeta {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (key, value) = text
-            .split_once('=')
-            .ok_or_else(|| format!("{text:?} is not KEY=VALUE"))?;
-        Ok(Self {
-            key: key.to_owned(),
-            value: value.to_owned(),
-        })
+        let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not KEY=VALUE"))?;
+        Ok(Self { key: key.to_owned(), value: value.to_owned() })
     }
 }
 
@@ -296,9 +273,7 @@ mod tests {
     use crate::limits::{AGENT_LEASE_MAX, AGENT_LEASE_MIN};
 
     fn server(text: &str) -> Option<String> {
-        text.parse::<ServerAddress>()
-            .ok()
-            .map(|server| server.to_string())
+        text.parse::<ServerAddress>().ok().map(|server| server.to_string())
     }
 
     #[test]
@@ -321,15 +296,7 @@ mod tests {
     }
 
     fn resolve(more: &[&str]) -> Result<Settings, String> {
-        let line = [
-            "agent",
-            "--join",
-            "s1,s2:80",
-            "--data-dir",
-            "data",
-            "--name",
-            "web7",
-        ];
+        let line = ["agent", "--join", "s1,s2:80", "--data-dir", "data", "--name", "web7"];
         let matches = Options::augment_args(Command::new("agent")).get_matches_from(line.iter().chain(more));
         let options = Options::from_arg_matches(&matches).unwrap();
         options.resolve().map_err(|error| error.to_string())
@@ -339,14 +306,8 @@ mod tests {
     fn the_defaults_are_the_ports_of_consuls_agent() {
         let settings = resolve(&[]).unwrap();
         let shown = |at: &HostPort| at.to_string();
-        assert_eq!(
-            settings.http.as_ref().map(shown).as_deref(),
-            Some("127.0.0.1:8500")
-        );
-        assert_eq!(
-            settings.dns.as_ref().map(shown).as_deref(),
-            Some("127.0.0.1:8600")
-        );
+        assert_eq!(settings.http.as_ref().map(shown).as_deref(), Some("127.0.0.1:8500"));
+        assert_eq!(settings.dns.as_ref().map(shown).as_deref(), Some("127.0.0.1:8600"));
         let dns_servers: Vec<_> = settings.dns_servers.iter().map(shown).collect();
         assert_eq!(dns_servers, ["s1:8600", "s2:8600"]);
         assert!(resolve(&["--http-addr", "off"]).unwrap().http.is_none());
@@ -363,10 +324,7 @@ mod tests {
             let error = resolve(&["--lease", &format!("{wrong}s")]).unwrap_err();
             assert_eq!(
                 error,
-                format!(
-                    "--lease: {:?} is not between 3s and 3600s",
-                    Duration::from_secs(wrong)
-                )
+                format!("--lease: {:?} is not between 3s and 3600s", Duration::from_secs(wrong))
             );
         }
     }

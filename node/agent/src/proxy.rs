@@ -17,6 +17,8 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use spine_consul::{AGENT_TOKEN, HOST, PROBE};
+use spine_replica::probe::USER_AGENT;
+use spine_server::limits::BODY_PAUSE_MAX;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
@@ -27,8 +29,6 @@ use super::{
     tokens::TokenKind,
 };
 use crate::limits::{AGENT_KEPT_BYTES_MAX, AGENT_REQUEST_BYTES_MAX};
-use spine_replica::probe::USER_AGENT;
-use spine_server::limits::BODY_PAUSE_MAX;
 
 /// Pause before the servers are asked again for a client that waits.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -188,11 +188,7 @@ impl Proxy {
 
     /// Passes on a request and its response in pieces.
     async fn stream(&self, parts: &Parts, body: Incoming) -> Response<Body> {
-        match self
-            .servers
-            .stream(&self.request(parts, Bytes::new()), Body::new(body))
-            .await
-        {
+        match self.servers.stream(&self.request(parts, Bytes::new()), Body::new(body)).await {
             Ok(answer) => {
                 let (mut parts, body) = answer.into_parts();
                 remove_all(&mut parts.headers, &OF_CONNECTION);
@@ -219,12 +215,7 @@ impl Proxy {
         // Responses are kept and shared, so they come without compression.
         remove_all(
             &mut headers,
-            &[
-                header::ACCEPT_ENCODING,
-                header::AUTHORIZATION,
-                X_CONSUL_TOKEN,
-                AGENT_TOKEN,
-            ],
+            &[header::ACCEPT_ENCODING, header::AUTHORIZATION, X_CONSUL_TOKEN, AGENT_TOKEN],
         );
         let credential = spine_consul::credential_of(&parts.uri, &parts.headers);
         if let Some(mut token) = credential.and_then(|token| HeaderValue::from_str(&token.0).ok()) {
@@ -282,9 +273,7 @@ fn response(outcome: Outcome) -> Response<Body> {
     // Clients try again after this status.
     let mut response = refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string());
     if let NoAnswer::Unknown(_) = error {
-        response
-            .headers_mut()
-            .insert(X_SPINE_OUTCOME, HeaderValue::from_static("unknown"));
+        response.headers_mut().insert(X_SPINE_OUTCOME, HeaderValue::from_static("unknown"));
     }
     response
 }
@@ -303,6 +292,8 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use futures::future::join_all;
+    use spine_replica::world::net::OsNet;
+    use spine_server::definitions::registrar::DefinitionFiles;
     use tokio::sync::watch;
 
     use super::*;
@@ -310,8 +301,6 @@ mod tests {
         host::Presence,
         servers::tests::{MockServer, OK},
     };
-    use spine_replica::world::net::OsNet;
-    use spine_server::definitions::registrar::DefinitionFiles;
 
     #[tokio::test]
     async fn equal_reads_that_wait_share_one_request() {
@@ -325,11 +314,9 @@ mod tests {
             presence: Arc::new(watch::Sender::new(Presence::Registered)),
         };
         let proxy = Arc::new(Proxy::new(servers, Arc::new(control)));
-        for (target, requests) in [
-            ("/v1/kv/a?index=7&wait=5s", 1),
-            ("/v1/kv/a", 20),
-            ("/v1/kv/a?index=7&consistent", 20),
-        ] {
+        for (target, requests) in
+            [("/v1/kv/a?index=7&wait=5s", 1), ("/v1/kv/a", 20), ("/v1/kv/a?index=7&consistent", 20)]
+        {
             let read = Read::of(&target.parse().unwrap(), &HeaderMap::new());
             let reads = (0..20).map(|_| proxy.clone().read(read.clone(), HeaderMap::new()));
             assert!(join_all(reads).await.iter().all(Result::is_ok));

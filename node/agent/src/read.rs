@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, Uri, header};
-use spine_consul::credential_of;
-use spine_consul::limits::WAIT_DEFAULT;
+use spine_consul::{credential_of, limits::WAIT_DEFAULT};
 
 /// Paths whose responses are kept for the time when no server can be reached. Sessions, access control and secrets are left
 /// out: there, an old response does harm.
@@ -62,15 +61,10 @@ impl Read {
         let seen = value("index").and_then(|index| index.parse().ok()).unwrap_or(0);
         let waits = seen > 0 || value("hash").is_some_and(|hash| !hash.is_empty());
         let asked = value("wait").and_then(duration).filter(|wait| !wait.is_zero());
-        let is_kept = KEPT
-            .iter()
-            .any(|kept| path.starts_with(kept) || path == kept.trim_end_matches('/'));
+        let is_kept = KEPT.iter().any(|kept| path.starts_with(kept) || path == kept.trim_end_matches('/'));
         Self {
             question: Question {
-                content: joined(
-                    path,
-                    parameters().filter(|part| !ABOUT_READING.contains(&name(part))),
-                ),
+                content: joined(path, parameters().filter(|part| !ABOUT_READING.contains(&name(part)))),
                 credential: credential_of(uri, headers).map(|credential| credential.0.as_ref().into()),
                 as_text: headers
                     .get(header::ACCEPT)
@@ -93,16 +87,13 @@ impl Read {
     pub(super) fn target_with(&self, wait: Duration) -> String {
         let (path, query) = self.target.split_once('?').unwrap_or((&self.target, ""));
         let wait = format!("wait={}ms", wait.as_millis().max(1));
-        let others = query
-            .split('&')
-            .filter(|part| !part.is_empty() && name(part) != "wait");
+        let others = query.split('&').filter(|part| !part.is_empty() && name(part) != "wait");
         joined(path, others.chain([wait.as_str()]))
     }
 
     /// Time within which a server answers. It adds up to a sixteenth to the time for which a client waits.
     pub(super) fn answered_within(&self) -> Duration {
-        self.wait
-            .map_or(ANSWER_TIME, |wait| wait + wait / 16 + ANSWER_TIME)
+        self.wait.map_or(ANSWER_TIME, |wait| wait + wait / 16 + ANSWER_TIME)
     }
 }
 
@@ -137,10 +128,8 @@ mod tests {
     #[test]
     fn reads_are_equal_if_path_content_and_credential_are() {
         let plain = read("/v1/health/service/web?passing");
-        for same in [
-            "/v1/health/service/web?passing&index=7&wait=5s",
-            "/v1/health/service/web?stale&passing",
-        ] {
+        for same in ["/v1/health/service/web?passing&index=7&wait=5s", "/v1/health/service/web?stale&passing"]
+        {
             assert_eq!(read(same).question, plain.question, "{same}");
         }
         for other in [
@@ -164,12 +153,9 @@ mod tests {
     fn only_waiting_reads_that_may_be_old_are_shared() {
         assert!(read("/v1/kv/a?index=3").is_shared());
         assert!(read("/v1/agent/service/web?hash=abc&wait=10s").is_shared());
-        for alone in [
-            "/v1/kv/a",
-            "/v1/kv/a?index=0",
-            "/v1/kv/a?index=3&consistent",
-            "/v1/session/list?index=3",
-        ] {
+        for alone in
+            ["/v1/kv/a", "/v1/kv/a?index=0", "/v1/kv/a?index=3&consistent", "/v1/session/list?index=3"]
+        {
             assert!(!read(alone).is_shared(), "{alone}");
         }
     }

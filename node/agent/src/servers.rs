@@ -22,12 +22,12 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
+use spine_replica::world::net::{Net, Stream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::options::ServerAddress;
 use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
-use spine_replica::world::net::{Net, Stream};
 
 /// Time for a connection to a server, with its TLS handshake.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -107,10 +107,7 @@ impl Servers {
         first: u64,
     ) -> Self {
         let count = addresses.len().max(1) as u64;
-        let server = |address| Server {
-            address,
-            idle: Mutex::default(),
-        };
+        let server = |address| Server { address, idle: Mutex::default() };
         Self {
             net,
             tls,
@@ -142,8 +139,7 @@ impl Servers {
                     return Ok(answer);
                 }
                 Err(NoAnswer::Unknown(reason)) if !is_read => {
-                    self.preferred
-                        .store((number + 1) % self.list.len(), Ordering::Relaxed);
+                    self.preferred.store((number + 1) % self.list.len(), Ordering::Relaxed);
                     return Err(NoAnswer::Unknown(reason));
                 }
                 Err(NoAnswer::Unknown(reason) | NoAnswer::Unreachable(reason)) => reason,
@@ -168,9 +164,7 @@ impl Servers {
             }
         };
         let silent = || format!("{} did not answer within {:?}", server.address, request.within);
-        timeout(request.within, exchange)
-            .await
-            .unwrap_or_else(|_| Err(NoAnswer::Unknown(silent())))
+        timeout(request.within, exchange).await.unwrap_or_else(|_| Err(NoAnswer::Unknown(silent())))
     }
 
     /// Sends a request with a body that can be read once, and returns the response without reading its body. For
@@ -183,10 +177,7 @@ impl Servers {
         let first = self.preferred.load(Ordering::Relaxed);
         let server = &self.list[first % self.list.len()];
         let mut body = Some(body);
-        match self
-            .attempt(server, request, || body.take().unwrap_or_default())
-            .await
-        {
+        match self.attempt(server, request, || body.take().unwrap_or_default()).await {
             Attempt::Answered(response, _) => Ok(response),
             Attempt::NotSent(reason) => Err(NoAnswer::Unreachable(reason)),
             Attempt::Lost(reason) => Err(NoAnswer::Unknown(reason)),
@@ -297,10 +288,7 @@ async fn handshake(stream: Box<dyn Stream>) -> Result<SendRequest<Body>, String>
 }
 
 fn message(server: &Server, request: &ServerRequest, body: Body) -> Result<Request<Body>, http::Error> {
-    let mut message = Request::builder()
-        .method(request.method.clone())
-        .uri(&request.target)
-        .body(body)?;
+    let mut message = Request::builder().method(request.method.clone()).uri(&request.target).body(body)?;
     *message.headers_mut() = request.headers.clone();
     let host = HeaderValue::from_str(&server.address.at.to_string())?;
     message.headers_mut().insert(header::HOST, host);
@@ -316,21 +304,19 @@ async fn collected(response: Response<Incoming>) -> Result<Answer, String> {
     Ok(Answer {
         status: parts.status,
         headers: parts.headers,
-        body: body
-            .map_err(|error| format!("the response can't be read: {error}"))?
-            .to_bytes(),
+        body: body.map_err(|error| format!("the response can't be read: {error}"))?.to_bytes(),
     })
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use futures::future::join_all;
+    use spine_replica::world::net::OsNet;
+    use spine_server::config::HostPort;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
     use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
-    use spine_replica::world::net::OsNet;
-    use spine_server::config::HostPort;
 
     /// Server that answers every request with the same head and without a body, or ends the connection.
     pub(crate) struct MockServer {
@@ -350,10 +336,7 @@ pub(super) mod tests {
                     tokio::spawn(converse(stream, answer, count.clone()));
                 }
             });
-            Self {
-                address: ServerAddress { tls: false, at },
-                requests,
-            }
+            Self { address: ServerAddress { tls: false, at }, requests }
         }
     }
 
@@ -437,9 +420,6 @@ pub(super) mod tests {
         let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n");
         let servers = servers(vec![server(head.leak()).await]);
         let error = servers.send(&request(Method::GET)).await.unwrap_err();
-        assert!(
-            error.to_string().contains("too large for a host agent"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("too large for a host agent"), "{error}");
     }
 }

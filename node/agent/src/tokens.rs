@@ -48,22 +48,13 @@ struct TokenBody {
 
 impl Tokens {
     pub(super) fn new(settings: &Settings) -> Self {
-        let default = settings
-            .default_token
-            .iter()
-            .map(|token| (TokenKind::Default, token.expose().to_owned()));
-        Self {
-            configured: settings.credential.clone(),
-            by_kind: Mutex::new(default.collect()),
-        }
+        let default =
+            settings.default_token.iter().map(|token| (TokenKind::Default, token.expose().to_owned()));
+        Self { configured: settings.credential.clone(), by_kind: Mutex::new(default.collect()) }
     }
 
     pub(super) fn get(&self, kind: TokenKind) -> Option<String> {
-        self.by_kind
-            .lock()
-            .get(&kind)
-            .filter(|token| !token.is_empty())
-            .cloned()
+        self.by_kind.lock().get(&kind).filter(|token| !token.is_empty()).cloned()
     }
 
     /// Token for the agent's own calls. Without one, it uses the default token, as Consul's agent does.

@@ -7,6 +7,8 @@ mod verify;
 use clap::{Args, Subcommand};
 use spine_client::{Client, proto as v1};
 use spine_core::{Ttl, WallTime};
+use spine_replica::world::clock::{Clock, OsClock};
+use spine_server::config::Span;
 
 use self::record::RecordRow;
 use super::{
@@ -14,8 +16,6 @@ use super::{
     exit::Failure,
     print::{self, Row},
 };
-use spine_replica::world::clock::{Clock, OsClock};
-use spine_server::config::Span;
 
 /// Show who changed what, when, and by whose leave: one record for each change in the modes writes and all
 #[derive(Args, Debug)]
@@ -107,9 +107,7 @@ impl Audit {
             match self.printing.output {
                 Format::Table => rows.extend(found),
                 // Printed page by page, because an export may be long.
-                format => found
-                    .into_iter()
-                    .try_for_each(|row| print_record(streams, format, &row))?,
+                format => found.into_iter().try_for_each(|row| print_record(streams, format, &row))?,
             }
             if !page.more {
                 break;

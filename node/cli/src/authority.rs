@@ -71,13 +71,7 @@ impl Authority {
         match self.command {
             Command::Add(add) => add.run(streams, &self.connection).await,
             Command::List => {
-                let authorities = self
-                    .connection
-                    .client(streams)
-                    .await?
-                    .governance
-                    .authorities()
-                    .await?;
+                let authorities = self.connection.client(streams).await?.governance.authorities().await?;
                 let rows: Vec<_> = authorities.into_iter().map(AuthorityReport::from).collect();
                 Ok(print::rows(streams, self.printing.output, &rows)?)
             }
@@ -115,12 +109,7 @@ impl Add {
         };
         let governance = connection.client(streams).await?.governance;
         if governance.set_authority(request).await? {
-            Ok(writeln!(
-                streams.out,
-                "registered: {} with key {}",
-                self.name,
-                key.id()
-            )?)
+            Ok(writeln!(streams.out, "registered: {} with key {}", self.name, key.id())?)
         } else {
             Err(Failure::GuardFailed(format!(
                 "authority {:?} exists; --replace changes its key and its limits",

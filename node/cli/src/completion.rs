@@ -37,9 +37,7 @@ pub(super) fn print_script(streams: &mut Streams<'_>, shell: Shell, program: &st
 
 /// Prints completions and ends the process, if a shell's script has started it. Call it before any thread starts.
 pub fn answer_shell(program: fn() -> Command) {
-    CompleteEnv::with_factory(|| with_names(program(), program))
-        .var(VARIABLE)
-        .complete();
+    CompleteEnv::with_factory(|| with_names(program(), program)).var(VARIABLE).complete();
 }
 
 /// Makes the arguments of a command and of its subcommands complete from the cluster.
@@ -50,9 +48,7 @@ fn with_names(command: Command, program: fn() -> Command) -> Command {
         })),
         None => argument,
     };
-    command
-        .mut_args(complete)
-        .mut_subcommands(|subcommand| with_names(subcommand, program))
+    command.mut_args(complete).mut_subcommands(|subcommand| with_names(subcommand, program))
 }
 
 /// Kind of name that an argument takes, by its placeholder in the help.
@@ -73,28 +69,17 @@ fn candidates(program: Command, kind: NameKind, typed: &OsStr) -> Option<Vec<Com
     let fetch = async {
         let client = connection.client_for(&connection.addr)?.stale();
         match kind {
-            NameKind::Service => Ok(client
-                .catalog
-                .services()
-                .await?
-                .into_iter()
-                .map(|service| service.name)
-                .collect()),
+            NameKind::Service => {
+                Ok(client.catalog.services().await?.into_iter().map(|service| service.name).collect())
+            }
             NameKind::Key => keys_and_folders(&client, typed).await,
         }
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .ok()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let names = runtime.block_on(async { tokio::time::timeout(WAIT_MAX, fetch).await });
     // A lookup in DNS may still be running.
     runtime.shutdown_background();
-    let fitting = names
-        .ok()?
-        .ok()?
-        .into_iter()
-        .filter(|name| name.starts_with(typed) && is_plain_word(name));
+    let fitting = names.ok()?.ok()?.into_iter().filter(|name| name.starts_with(typed) && is_plain_word(name));
     Some(fitting.map(CompletionCandidate::new).collect())
 }
 
@@ -120,23 +105,13 @@ async fn keys_and_folders(client: &Client, prefix: &str) -> Result<Vec<String>, 
                 ..v1::ListRequest::default()
             })
             .await?;
-        for rest in page
-            .kvs
-            .iter()
-            .filter_map(|kv| str::from_utf8(&kv.key).ok()?.strip_prefix(prefix))
-        {
-            names.push(format!(
-                "{prefix}{}",
-                rest.split_inclusive('/').next().unwrap_or_default()
-            ));
+        for rest in page.kvs.iter().filter_map(|kv| str::from_utf8(&kv.key).ok()?.strip_prefix(prefix)) {
+            names.push(format!("{prefix}{}", rest.split_inclusive('/').next().unwrap_or_default()));
         }
         names.dedup();
         let Some(next) = page.next else { break };
         let folder = names.last().filter(|name| name.ends_with('/') && *name != prefix);
-        from = folder
-            .map(|folder| behind(folder))
-            .unwrap_or_default()
-            .max(next.into());
+        from = folder.map(|folder| behind(folder)).unwrap_or_default().max(next.into());
     }
     Ok(names)
 }

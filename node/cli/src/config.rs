@@ -89,11 +89,7 @@ impl Config {
                     name: entry.name,
                     modify_index: entry.modify_index,
                 });
-                return Ok(print::rows(
-                    streams,
-                    self.printing.output,
-                    &rows.collect::<Vec<_>>(),
-                )?);
+                return Ok(print::rows(streams, self.printing.output, &rows.collect::<Vec<_>>())?);
             }
         };
         match self.printing.output {
@@ -111,11 +107,7 @@ pub(super) fn content(entry: &v1::ConfigEntry) -> Value {
 
 #[expect(clippy::disallowed_methods, reason = "a file of the user's")]
 fn read(file: &Path, streams: &mut Streams<'_>) -> io::Result<String> {
-    let source: &mut dyn Read = if file == Path::new("-") {
-        streams.input
-    } else {
-        &mut File::open(file)?
-    };
+    let source: &mut dyn Read = if file == Path::new("-") { streams.input } else { &mut File::open(file)? };
     let text = io::read_to_string(source.take(BODY_BYTES_MAX as u64 + 1))?;
     if text.len() > BODY_BYTES_MAX {
         return Err(io::Error::other("it is too long for a config entry"));

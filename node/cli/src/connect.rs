@@ -66,10 +66,7 @@ impl Connect {
             ConnectCommand::Envoy(mut sidecar) => {
                 sidecar.envoy.find_binary()?;
                 let (identity, address) = sidecar.register(&client).await?;
-                sidecar
-                    .envoy
-                    .run(identity, address, &connection, &client, streams)
-                    .await
+                sidecar.envoy.run(identity, address, &connection, &client, streams).await
             }
             ConnectCommand::Grpc { id } => {
                 let servers = servers::find(&connection, &client).await?;
@@ -102,10 +99,7 @@ impl Sidecar {
         };
         let sidecar = client.mesh.register_sidecar(request).await?;
         self.envoy.metrics_port = u16::try_from(sidecar.metrics_port).ok().filter(|port| *port != 0);
-        Ok((
-            identity(&sidecar.node, &sidecar.id)?,
-            sidecar.address.parse().unwrap_or(any),
-        ))
+        Ok((identity(&sidecar.node, &sidecar.id)?, sidecar.address.parse().unwrap_or(any)))
     }
 }
 

@@ -16,6 +16,7 @@ use flate2::{Compression, write::GzEncoder};
 use futures::future::join_all;
 use serde_json::json;
 use spine_client::{Error, proto as v1};
+use spine_replica::world::clock::{Clock, OsClock};
 
 use super::{
     BINARY_OUTPUT, Connection, Streams,
@@ -23,7 +24,6 @@ use super::{
     exit::Failure,
     rows::MemberRow,
 };
-use spine_replica::world::clock::{Clock, OsClock};
 
 /// Size limit of a file in the bundle, in bytes. A longer one is cut.
 const PART_BYTES_MAX: usize = 4 << 20;
@@ -53,14 +53,7 @@ impl Debug {
             return Err(Failure::Other(problem));
         }
         let facts = doctor::gather(&self.connection, streams).await?;
-        let responses = join_all(
-            facts
-                .servers
-                .iter()
-                .take(SERVERS_MAX)
-                .map(|server| self.ask(server)),
-        )
-        .await;
+        let responses = join_all(facts.servers.iter().take(SERVERS_MAX).map(|server| self.ask(server))).await;
         let parts = parts(&facts, &responses)?;
         let bytes = pack(&parts)?;
         let messages: &mut dyn Write = if is_output {
@@ -84,11 +77,7 @@ impl Debug {
     async fn ask(&self, server: &ServerFacts) -> Result<v1::DebugResponse, Error> {
         // A server that couldn't be asked before isn't asked again.
         server.answer.as_ref().map_err(Clone::clone)?;
-        self.connection
-            .client_for(&server.member.grpc_address)?
-            .admin
-            .debug()
-            .await
+        self.connection.client_for(&server.member.grpc_address)?.admin.debug().await
     }
 }
 
@@ -105,10 +94,7 @@ impl BundleFile {
             end -= 1;
         }
         text.truncate(end);
-        Self {
-            name: name.into(),
-            text,
-        }
+        Self { name: name.into(), text }
     }
 
     fn json(name: impl Into<String>, value: &impl serde::Serialize) -> Result<Self, Failure> {
@@ -121,10 +107,7 @@ fn parts(
     facts: &ClusterFacts,
     responses: &[Result<v1::DebugResponse, Error>],
 ) -> Result<Vec<BundleFile>, Failure> {
-    let members = facts
-        .servers
-        .iter()
-        .map(|server| MemberRow::from(server.member.clone()));
+    let members = facts.servers.iter().map(|server| MemberRow::from(server.member.clone()));
     let mut parts = vec![
         BundleFile::json(
             "about.json",
@@ -143,10 +126,9 @@ fn parts(
         }
         match response {
             Ok(response) => server_files(&directory, response, &mut parts)?,
-            Err(error) => parts.push(BundleFile::new(
-                format!("{directory}/not-asked.txt"),
-                format!("{error}\n"),
-            )),
+            Err(error) => {
+                parts.push(BundleFile::new(format!("{directory}/not-asked.txt"), format!("{error}\n")))
+            }
         }
     }
     Ok(parts)
@@ -157,23 +139,12 @@ fn server_files(
     response: &v1::DebugResponse,
     parts: &mut Vec<BundleFile>,
 ) -> Result<(), Failure> {
-    let v1::DebugResponse {
-        name: _,
-        metrics,
-        config,
-        log,
-        rows,
-        threads,
-        build,
-    } = response;
+    let v1::DebugResponse { name: _, metrics, config, log, rows, threads, build } = response;
     let mut lines = String::new();
     for line in log {
         let _ = writeln!(lines, "{line}");
     }
-    parts.push(BundleFile::new(
-        format!("{directory}/metrics.txt"),
-        metrics.clone(),
-    ));
+    parts.push(BundleFile::new(format!("{directory}/metrics.txt"), metrics.clone()));
     parts.push(BundleFile::new(format!("{directory}/log.txt"), lines));
     parts.push(BundleFile::json(format!("{directory}/config.json"), config)?);
     let summary = json!({ "rows": rows, "threads": threads, "build": build });
@@ -201,17 +172,10 @@ fn pack(parts: &[BundleFile]) -> io::Result<Vec<u8>> {
 }
 
 /// Creates a new file that only this user can read.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a file of the user's, not of the node's"
-)]
+#[expect(clippy::disallowed_methods, reason = "a file of the user's, not of the node's")]
 fn write_new(file: &Path, bytes: &[u8]) -> io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt;
-    let mut file = fs::File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(file)?;
+    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(file)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
@@ -224,10 +188,8 @@ mod tests {
 
     #[test]
     fn a_bundle_unpacks_to_its_parts() {
-        let parts = [
-            BundleFile::new("a.txt", "one".to_owned()),
-            BundleFile::new("n1/b.txt", "two".to_owned()),
-        ];
+        let parts =
+            [BundleFile::new("a.txt", "one".to_owned()), BundleFile::new("n1/b.txt", "two".to_owned())];
         let bytes = pack(&parts).unwrap();
         let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(&bytes[..]));
         let unpacked = archive.entries().unwrap().map(|entry| {
@@ -238,10 +200,7 @@ mod tests {
         });
         let unpacked: Vec<_> = unpacked.collect();
         let expected = [("spine-debug/a.txt", "one"), ("spine-debug/n1/b.txt", "two")];
-        assert_eq!(
-            unpacked,
-            expected.map(|(name, text)| (name.to_owned(), text.to_owned()))
-        );
+        assert_eq!(unpacked, expected.map(|(name, text)| (name.to_owned(), text.to_owned())));
     }
 
     #[test]

@@ -13,6 +13,10 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 use futures::future::join_all;
 use spine_client::{Client, Error, proto as v1};
+use spine_replica::world::{
+    clock::{Clock, OsClock},
+    net::{Net, OsNet, host_and_port},
+};
 use tokio::time::timeout;
 
 pub(super) use self::judge::{ClusterFacts, ServerFacts, judge};
@@ -24,10 +28,6 @@ use super::{
     Connection, Printing, Streams,
     exit::{Failure, is_not_serving},
     print,
-};
-use spine_replica::world::{
-    clock::{Clock, OsClock},
-    net::{Net, OsNet, host_and_port},
 };
 
 /// Timeout for a connection. A port that takes longer counts as closed.
@@ -56,10 +56,7 @@ impl Doctor {
             None => judge(&gather(&self.connection, streams).await?),
         };
         print::rows(streams, self.printing.output, &findings)?;
-        let failed = findings
-            .iter()
-            .filter(|finding| finding.result == Verdict::Fail)
-            .count();
+        let failed = findings.iter().filter(|finding| finding.result == Verdict::Fail).count();
         match failed {
             0 => Ok(()),
             1 => Err(Failure::Other("1 check failed: see above".to_owned())),
@@ -102,33 +99,20 @@ async fn members(client: &Client) -> Result<v1::ListMembersResponse, Failure> {
 }
 
 async fn server(connection: &Connection, member: v1::Member) -> ServerFacts {
-    let addresses = [
-        ("grpc", &member.grpc_address),
-        ("http", &member.http_address),
-        ("peer", &member.peer_address),
-    ];
+    let addresses =
+        [("grpc", &member.grpc_address), ("http", &member.http_address), ("peer", &member.peer_address)];
     let given = addresses.into_iter().filter(|(_, address)| !address.is_empty());
     let tried = given.map(|(name, address)| async move {
-        AdvertisedAddress {
-            name,
-            address: address.clone(),
-            problem: reach(address).await.err(),
-        }
+        AdvertisedAddress { name, address: address.clone(), problem: reach(address).await.err() }
     });
     let (ports, answer) = tokio::join!(join_all(tried), ask(connection, &member.grpc_address));
-    ServerFacts {
-        member,
-        answer,
-        ports,
-    }
+    ServerFacts { member, answer, ports }
 }
 
 /// Asks a member for its diagnosis, and measures the round trip and its clock.
 async fn ask(connection: &Connection, address: &str) -> Result<Diagnosis, Error> {
     if address.is_empty() {
-        return Err(Error::Unreachable(
-            "it has no address for clients (--grpc-addr off)".into(),
-        ));
+        return Err(Error::Unreachable("it has no address for clients (--grpc-addr off)".into()));
     }
     let client = connection.client_for(address)?;
     // The first call opens the connection. The second one measures the round trip.
@@ -141,9 +125,7 @@ async fn ask(connection: &Connection, address: &str) -> Result<Diagnosis, Error>
     // The server read its clock half a round trip before the response arrived.
     let then = now - i64::try_from((round_trip / 2).as_millis()).unwrap_or(0);
     Ok(Diagnosis {
-        ahead_ms: i64::try_from(answer.wall_ms)
-            .unwrap_or(i64::MAX)
-            .saturating_sub(then),
+        ahead_ms: i64::try_from(answer.wall_ms).unwrap_or(i64::MAX).saturating_sub(then),
         round_trip,
         answer,
     })

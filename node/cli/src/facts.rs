@@ -37,10 +37,7 @@ pub(super) struct Fact {
 impl Fact {
     /// Creates a line.
     pub(super) fn new(what: &str, value: &(impl ToString + ?Sized)) -> Self {
-        Self {
-            what: what.to_owned(),
-            value: value.to_string(),
-        }
+        Self { what: what.to_owned(), value: value.to_string() }
     }
 }
 

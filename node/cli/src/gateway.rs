@@ -76,26 +76,13 @@ impl Gateway {
             for entry in self.jwt_provider()?.into_iter().chain([self.entry()?]) {
                 client.mesh.put_config(entry.to_string()).await?;
             }
-            writeln!(
-                streams.err,
-                "note: stored {KIND} {}; routes: {}",
-                self.name,
-                self.routes.len()
-            )?;
+            writeln!(streams.err, "note: stored {KIND} {}; routes: {}", self.name, self.routes.len())?;
         }
         if self.store_only {
             return Ok(());
         }
         let (name, address) = (self.name, self.listen.ip());
-        self.envoy
-            .run(
-                Identity::Gateway { name, address },
-                address,
-                &self.connection,
-                &client,
-                streams,
-            )
-            .await
+        self.envoy.run(Identity::Gateway { name, address }, address, &self.connection, &client, streams).await
     }
 
     /// True if the gateway has a config entry. That must have a listener on the port.
@@ -105,12 +92,7 @@ impl Gateway {
             return Ok(false);
         };
         let entry: Value = serde_json::from_str(&stored.json).unwrap_or_default();
-        if entry["Listeners"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|listener| listener["Port"] == port)
-        {
+        if entry["Listeners"].as_array().into_iter().flatten().any(|listener| listener["Port"] == port) {
             return Ok(true);
         }
         Err(Failure::Usage(format!(
@@ -119,21 +101,16 @@ impl Gateway {
     }
 
     fn entry(&self) -> Result<Value, Failure> {
-        let routes = self.routes.iter().cloned().map(
-            |RouteOption {
-                 mut fields,
-                 is_public,
-             }| {
-                if !is_public && self.jwt_issuer.is_some() {
-                    fields["JWT"] = json!({"Providers": [{"Name": self.name.as_str()}]});
-                }
-                if !is_public && let Some(authorizer) = &self.authz {
-                    let (service, path) = split_path(authorizer);
-                    fields["ExtAuthz"] = json!({"Service": service, "PathPrefix": path});
-                }
-                fields
-            },
-        );
+        let routes = self.routes.iter().cloned().map(|RouteOption { mut fields, is_public }| {
+            if !is_public && self.jwt_issuer.is_some() {
+                fields["JWT"] = json!({"Providers": [{"Name": self.name.as_str()}]});
+            }
+            if !is_public && let Some(authorizer) = &self.authz {
+                let (service, path) = split_path(authorizer);
+                fields["ExtAuthz"] = json!({"Service": service, "PathPrefix": path});
+            }
+            fields
+        });
         let mut listener =
             json!({"Port": self.listen.port(), "Protocol": "http", "Services": routes.collect::<Value>()});
         for (field, file) in [("CertFile", &self.tls_cert), ("KeyFile", &self.tls_key)] {
@@ -169,12 +146,8 @@ impl Gateway {
 }
 
 fn listen(text: &str) -> Result<SocketAddr, &'static str> {
-    let on_all = text
-        .parse::<u16>()
-        .map(|port| (Ipv4Addr::UNSPECIFIED, port).into());
-    on_all
-        .or_else(|_| text.parse())
-        .map_err(|_| "write a port or an address, such as 8080 or 10.0.0.1:8080")
+    let on_all = text.parse::<u16>().map(|port| (Ipv4Addr::UNSPECIFIED, port).into());
+    on_all.or_else(|_| text.parse()).map_err(|_| "write a port or an address, such as 8080 or 10.0.0.1:8080")
 }
 
 fn route(text: &str) -> Result<RouteOption, String> {
@@ -193,9 +166,7 @@ fn route(text: &str) -> Result<RouteOption, String> {
     let mut is_public = false;
     for option in words {
         let count = |text: &str| {
-            text.parse()
-                .map(NonZeroU32::get)
-                .map_err(|_| format!("{option}: write a whole number above 0"))
+            text.parse().map(NonZeroU32::get).map_err(|_| format!("{option}: write a whole number above 0"))
         };
         match option.split_once('=') {
             Some(("rate", rate)) => fields["RateLimit"]["RequestsPerSecond"] = count(rate)?.into(),
@@ -203,9 +174,7 @@ fn route(text: &str) -> Result<RouteOption, String> {
             Some(("rewrite", path)) => fields["PrefixRewrite"] = path.into(),
             None if option == "public" => is_public = true,
             _ => {
-                return Err(format!(
-                    "{option:?} is not one of rate=N, burst=N, rewrite=/PATH and public"
-                ));
+                return Err(format!("{option:?} is not one of rate=N, burst=N, rewrite=/PATH and public"));
             }
         }
     }

@@ -75,11 +75,7 @@ struct GovernanceReport {
 
 impl Report for GovernanceReport {
     fn facts(&self) -> Vec<Fact> {
-        let dry_run = if self.dry_run {
-            " (dry run: nothing is refused)"
-        } else {
-            ""
-        };
+        let dry_run = if self.dry_run { " (dry run: nothing is refused)" } else { "" };
         let token = if self.bootstrapped {
             "created"
         } else {

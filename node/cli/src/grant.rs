@@ -9,6 +9,7 @@ use std::{fs, io::Read, path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 use spine_core::access::Reason;
 use spine_grant::{Contents, GrantToken, IssueError, NewGrant, PublicKey, SigningKey, limits};
+use spine_replica::world::clock::{Clock, OsClock};
 
 pub(super) use self::restrictions::{Rights, lifetime, time};
 use self::{
@@ -17,7 +18,6 @@ use self::{
     restrictions::Conditions,
 };
 use super::{Printing, Streams, exit::Failure, facts::print_report, governance};
-use spine_replica::world::clock::{Clock, OsClock};
 
 /// Issue, narrow, show, explain and revoke grants
 #[derive(Args, Debug)]
@@ -108,9 +108,7 @@ impl Issue {
     fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let rules = self.rights.rules()?;
         if rules.is_none() {
-            return Err(Failure::Usage(
-                "a grant needs a right, such as --write service:photo".to_owned(),
-            ));
+            return Err(Failure::Usage("a grant needs a right, such as --write service:photo".to_owned()));
         }
         let key = SigningKey::read(&self.authority).map_err(governance::failed)?;
         let now = OsClock.wall();
@@ -130,9 +128,7 @@ impl Narrow {
         let now = OsClock.wall();
         let expires = Contents::read(held.as_str()).map_err(unreadable)?.expires();
         if expires <= now {
-            return Err(Failure::GuardFailed(format!(
-                "the grant expired at {expires}; get a new one"
-            )));
+            return Err(Failure::GuardFailed(format!("the grant expired at {expires}; get a new one")));
         }
         let restrictions = self.conditions.restrictions(self.rights.rules()?, self.ttl, now);
         let token = spine_grant::narrow(held.as_str(), &restrictions).map_err(failed)?;

@@ -23,25 +23,13 @@ const COMMANDS: &[(&[&str], &[&str])] = &[
 
 /// Commands without an equivalent, with advice.
 const HINTS: &[(&str, &str)] = &[
-    (
-        "agent",
-        "start a server with `spine serve`, or one for development with `spine dev`",
-    ),
-    (
-        "server",
-        "start a server with `spine serve`, or one for development with `spine dev`",
-    ),
-    (
-        "txn",
-        "transactions are in the APIs: `PUT /v1/txn`, or `KV.Txn` over gRPC",
-    ),
+    ("agent", "start a server with `spine serve`, or one for development with `spine dev`"),
+    ("server", "start a server with `spine serve`, or one for development with `spine dev`"),
+    ("txn", "transactions are in the APIs: `PUT /v1/txn`, or `KV.Txn` over gRPC"),
     ("acl", "this release has no access control"),
     ("auth", "this release has no access control"),
     ("connect", "this release has no service mesh"),
-    (
-        "elect",
-        "elections are in the client library; `spine lock` runs a command under a lock",
-    ),
+    ("elect", "elections are in the client library; `spine lock` runs a command under a lock"),
 ];
 
 /// Options that may stand before the command. The flag is true if the option has a value.
@@ -108,10 +96,7 @@ fn double_dashes(words: &mut [OsString], known: &BTreeSet<String>) {
 /// Collects the names of all long options of a program and its subcommands.
 fn long_options(program: &clap::Command) -> BTreeSet<String> {
     let own = program.get_arguments().flat_map(|argument| {
-        let names = argument
-            .get_long()
-            .into_iter()
-            .chain(argument.get_all_aliases().into_iter().flatten());
+        let names = argument.get_long().into_iter().chain(argument.get_all_aliases().into_iter().flatten());
         names.map(str::to_owned).collect::<Vec<_>>()
     });
     let inner = program.get_subcommands().flat_map(long_options);
@@ -122,9 +107,7 @@ fn long_options(program: &clap::Command) -> BTreeSet<String> {
 fn shared_options(words: &[OsString]) -> usize {
     let mut at = 0;
     while let Some(word) = words.get(at).and_then(|word| word.to_str()) {
-        let (name, value) = word
-            .split_once('=')
-            .map_or((word, false), |(name, _)| (name, true));
+        let (name, value) = word.split_once('=').map_or((word, false), |(name, _)| (name, true));
         match SHARED.iter().find(|(option, _)| *option == name) {
             Some((_, has_value)) => at += if *has_value && !value { 2 } else { 1 },
             None => break,
@@ -181,11 +164,7 @@ mod tests {
                 let words = ["spine"].into_iter().chain(text.split_whitespace());
                 words.map(OsString::from).collect()
             };
-            assert_eq!(
-                understood(&Program::command(), line(typed)),
-                line(spine),
-                "{typed}"
-            );
+            assert_eq!(understood(&Program::command(), line(typed)), line(spine), "{typed}");
         }
     }
 }

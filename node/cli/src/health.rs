@@ -53,10 +53,7 @@ impl Report for HoldReport {
             seconds => format!("{seconds} s"),
         };
         let held = if self.held {
-            format!(
-                "{} instances, for {} s; end it: spine health release",
-                self.suspects, self.held_seconds
-            )
+            format!("{} instances, for {} s; end it: spine health release", self.suspects, self.held_seconds)
         } else {
             "no".to_owned()
         };
@@ -95,9 +92,5 @@ impl Health {
 }
 
 fn limit(text: &str) -> Result<Duration, String> {
-    if text == "off" {
-        Ok(Duration::ZERO)
-    } else {
-        super::duration(text).map_err(|error| error.to_string())
-    }
+    if text == "off" { Ok(Duration::ZERO) } else { super::duration(text).map_err(|error| error.to_string()) }
 }

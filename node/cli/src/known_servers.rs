@@ -1,10 +1,7 @@
 //! Cache of the servers of recently used clusters. If a command can't reach any of the servers that it was given, it
 //! uses other servers of the same cluster.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "these are the user's files, not the node's"
-)]
+#![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
 use std::{
     fs, io,
@@ -34,25 +31,16 @@ pub(super) struct KnownServers {
 impl KnownServers {
     pub(super) fn new(directory: &Path, addresses: &str) -> Self {
         let plain = |c: char| {
-            if c.is_ascii_alphanumeric() || c == '.' {
-                c
-            } else {
-                '_'
-            }
+            if c.is_ascii_alphanumeric() || c == '.' { c } else { '_' }
         };
         let name: String = addresses.chars().take(NAME_CHARS_MAX).map(plain).collect();
-        Self {
-            directory: directory.to_owned(),
-            file: directory.join(name + ".servers"),
-        }
+        Self { directory: directory.to_owned(), file: directory.join(name + ".servers") }
     }
 
     /// Addresses of the cluster's other servers, if any are known.
     pub(super) fn others(&self) -> Option<String> {
         age(&self.file).filter(|age| *age < AGE_MAX)?;
-        fs::read_to_string(&self.file)
-            .ok()
-            .filter(|others| !others.is_empty())
+        fs::read_to_string(&self.file).ok().filter(|others| !others.is_empty())
     }
 
     /// Refreshes the cache if it is old. Errors are ignored, because no command depends on it.
@@ -87,12 +75,8 @@ impl KnownServers {
 /// Returns true if one of the client's servers accepts a connection.
 pub(super) async fn can_connect(client: &Client) -> bool {
     let servers = client.servers();
-    let connecting = servers
-        .iter()
-        .map(|address| Box::pin(TcpStream::connect(address)));
-    timeout(TIMEOUT, select_ok(connecting))
-        .await
-        .is_ok_and(|first| first.is_ok())
+    let connecting = servers.iter().map(|address| Box::pin(TcpStream::connect(address)));
+    timeout(TIMEOUT, select_ok(connecting)).await.is_ok_and(|first| first.is_ok())
 }
 
 fn age(file: &Path) -> Option<Duration> {

@@ -146,20 +146,11 @@ impl Kv {
         let client = self.connection.client(streams).await?;
         let format = self.printing.output;
         match self.command {
-            KvCommand::Get {
-                key,
-                prefix,
-                keys_only,
-                ..
-            } if prefix || keys_only => list(&client, streams, format, key, keys_only).await,
+            KvCommand::Get { key, prefix, keys_only, .. } if prefix || keys_only => {
+                list(&client, streams, format, key, keys_only).await
+            }
             KvCommand::Get { key, revision, .. } => get(&client, streams, format, &key, revision).await,
-            KvCommand::Put {
-                key,
-                value,
-                file,
-                flags,
-                condition,
-            } => {
+            KvCommand::Put { key, value, file, flags, condition } => {
                 let value = value_to_put(streams, value, file.as_deref())?;
                 let guard = if condition.absent {
                     Some(Guard::Absent)
@@ -176,23 +167,13 @@ impl Kv {
                 };
                 put(&client, streams, format, request).await
             }
-            KvCommand::Delete {
-                key,
-                prefix: true,
-                yes,
-                ..
-            } => {
+            KvCommand::Delete { key, prefix: true, yes, .. } => {
                 if key.is_empty() && !yes && streams.terminal && !confirm(streams)? {
                     return Err(Failure::Other("nothing was deleted".into()));
                 }
                 delete_prefix(&client, streams, format, key).await
             }
-            KvCommand::Delete {
-                key,
-                prefix: false,
-                condition,
-                ..
-            } => {
+            KvCommand::Delete { key, prefix: false, condition, .. } => {
                 let guard = guard(condition.index, condition.revision);
                 delete(&client, streams, format, key, guard).await
             }
@@ -255,9 +236,7 @@ async fn get(
 ) -> Result<(), Failure> {
     let answer = client.kv.get_at(key.to_owned(), revision).await?;
     let Some(kv) = answer.kv else {
-        return Err(Failure::NotFound(format!(
-            "there is no key {key:?}; store it with spine kv put"
-        )));
+        return Err(Failure::NotFound(format!("there is no key {key:?}; store it with spine kv put")));
     };
     match format {
         Format::Json | Format::Yaml => print::data(streams, format, &KeyRow::from(kv))?,
@@ -283,9 +262,7 @@ async fn put(
         PutOutcome::Unchanged => "unchanged",
         PutOutcome::GuardFailed => return Err(guard_failed()),
         PutOutcome::Unspecified => {
-            return Err(Failure::Other(
-                "the server's response has no outcome; upgrade spine".into(),
-            ));
+            return Err(Failure::Other("the server's response has no outcome; upgrade spine".into()));
         }
     };
     let v1::PutResponse { index, revision, .. } = answer;
@@ -321,9 +298,7 @@ async fn delete(
         return Err(guard_failed());
     }
     if answer.deleted == 0 {
-        return Err(Failure::NotFound(format!(
-            "there is no key {key:?}; nothing was deleted"
-        )));
+        return Err(Failure::NotFound(format!("there is no key {key:?}; nothing was deleted")));
     }
     deleted(streams, format, &answer)
 }
@@ -339,12 +314,7 @@ async fn delete_prefix(
 }
 
 fn deleted(streams: &mut Streams<'_>, format: Format, answer: &v1::DeleteResponse) -> Result<(), Failure> {
-    let v1::DeleteResponse {
-        index,
-        deleted,
-        revision,
-        ..
-    } = answer;
+    let v1::DeleteResponse { index, deleted, revision, .. } = answer;
     match format {
         Format::Json | Format::Yaml => {
             print::data(
@@ -387,12 +357,6 @@ async fn list(
         let rows: Vec<_> = names.into_iter().map(KeyName::from).collect();
         return Ok(print::rows(streams, format, &rows)?);
     }
-    let rows: Vec<_> = client
-        .kv
-        .list(range)
-        .await?
-        .into_iter()
-        .map(KeyRow::from)
-        .collect();
+    let rows: Vec<_> = client.kv.list(range).await?.into_iter().map(KeyRow::from).collect();
     Ok(print::rows(streams, format, &rows)?)
 }

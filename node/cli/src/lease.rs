@@ -71,10 +71,7 @@ impl Lease {
                     })
                     .await?;
                 print_result(streams, format, &GrantedLease::from(granted), |granted| {
-                    format!(
-                        "lease {} lives {} ms after each renewal",
-                        granted.id, granted.ttl_ms
-                    )
+                    format!("lease {} lives {} ms after each renewal", granted.id, granted.ttl_ms)
                 })
             }
             LeaseCommand::Renew { id } => {
@@ -86,9 +83,7 @@ impl Lease {
             }
             LeaseCommand::Get { id } => {
                 let found = leases.get(id).await?;
-                let lease = found
-                    .lease
-                    .ok_or_else(|| Failure::NotFound(format!("no lease {id}")))?;
+                let lease = found.lease.ok_or_else(|| Failure::NotFound(format!("no lease {id}")))?;
                 let details = LeaseDetails {
                     lease: LeaseRow::from(lease),
                     remaining_ms: found.remaining_ms,
@@ -107,11 +102,8 @@ impl Lease {
             }
             LeaseCommand::Revoke { id } => {
                 let revoked = leases.revoke(id).await?;
-                let revoked = RevokedLease {
-                    id: id.to_string(),
-                    deleted: revoked.deleted,
-                    index: revoked.index,
-                };
+                let revoked =
+                    RevokedLease { id: id.to_string(), deleted: revoked.deleted, index: revoked.index };
                 print_result(streams, format, &revoked, |revoked| {
                     format!("lease {} ended, {} keys with it", revoked.id, revoked.deleted)
                 })
@@ -153,10 +145,7 @@ struct GrantedLease {
 
 impl From<v1::LeaseGrantResponse> for GrantedLease {
     fn from(granted: v1::LeaseGrantResponse) -> Self {
-        Self {
-            id: shown(&granted.id),
-            ttl_ms: granted.ttl_ms,
-        }
+        Self { id: shown(&granted.id), ttl_ms: granted.ttl_ms }
     }
 }
 

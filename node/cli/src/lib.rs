@@ -57,10 +57,10 @@ use clap::{
 use futures::{FutureExt, future::BoxFuture};
 use indicatif::ProgressDrawTarget;
 use spine_client::{Client, Error, TlsFiles};
+use spine_server::config::{Malformed, Span};
 
 pub use self::exit::Exit;
 use self::{exit::Failure, known_servers::KnownServers};
-use spine_server::config::{Malformed, Span};
 
 /// Default address of the native API on this machine.
 const ADDR_DEFAULT: &str = "127.0.0.1:8502";
@@ -151,13 +151,7 @@ pub struct Connection {
     #[arg(long, env = "SPINE_TOKEN", hide_env_values = true, global = true)]
     token: Option<String>,
     /// File that holds the credential. It is read again while a command runs
-    #[arg(
-        long,
-        env = "SPINE_TOKEN_FILE",
-        global = true,
-        value_name = "FILE",
-        conflicts_with = "token"
-    )]
+    #[arg(long, env = "SPINE_TOKEN_FILE", global = true, value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
     tls: ConnectionTls,
@@ -173,22 +167,10 @@ pub struct Connection {
 #[derive(Args, Clone, Debug)]
 struct ConnectionTls {
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
-    #[arg(
-        long,
-        alias = "cacert",
-        env = "SPINE_CA_FILE",
-        global = true,
-        value_name = "FILE"
-    )]
+    #[arg(long, alias = "cacert", env = "SPINE_CA_FILE", global = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// File with a certificate that the servers may ask for
-    #[arg(
-        long,
-        alias = "cert",
-        env = "SPINE_CLIENT_CERT",
-        global = true,
-        value_name = "FILE"
-    )]
+    #[arg(long, alias = "cert", env = "SPINE_CLIENT_CERT", global = true, value_name = "FILE")]
     client_cert: Option<PathBuf>,
     /// File with the private key of that certificate
     #[arg(long, env = "SPINE_CLIENT_KEY", global = true, value_name = "FILE")]
@@ -212,11 +194,7 @@ impl ConnectionTls {
 impl Connection {
     /// The same connection with another credential.
     fn with_token(self, token: &str) -> Self {
-        Self {
-            token: Some(token.to_owned()),
-            token_file: None,
-            ..self
-        }
+        Self { token: Some(token.to_owned()), token_file: None, ..self }
     }
 
     /// Creates a client for the given servers. If none of them can be reached, it uses other known servers of their
@@ -228,10 +206,7 @@ impl Connection {
             if known_servers::can_connect(&client).await {
                 known.learn(&client).await;
             } else if let Some(others) = known.others() {
-                let line = format!(
-                    "can't reach {}; using other servers of the cluster: {others}",
-                    self.addr
-                );
+                let line = format!("can't reach {}; using other servers of the cluster: {others}", self.addr);
                 writeln!(streams.err, "note: {line}")?;
                 client = self.client_for(&others)?;
             }
@@ -247,10 +222,7 @@ impl Connection {
 
     /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost one didn't answer.
     fn lasting_client(&self) -> Result<Client, Error> {
-        self.builder_for(&self.addr)?
-            .follow_members(true)
-            .exactly_once(true)
-            .build()
+        self.builder_for(&self.addr)?.follow_members(true).exactly_once(true).build()
     }
 
     fn builder_for(&self, addresses: &str) -> Result<spine_client::Builder, Error> {
@@ -386,11 +358,7 @@ const SHOWN_BYTES_MAX: usize = 100;
 /// Removes long words from an error about the command line. A grant may stand in the place of something else, and errors
 /// of scripts end up in logs.
 pub fn without_credentials(mut error: clap::Error) -> clap::Error {
-    for kind in [
-        ContextKind::InvalidArg,
-        ContextKind::InvalidValue,
-        ContextKind::InvalidSubcommand,
-    ] {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
         if let Some(ContextValue::String(word)) = error.get(kind)
             && word.len() > SHOWN_BYTES_MAX
         {

@@ -182,9 +182,7 @@ fn signal_group(child: &Child, signal: Signal) {
 
 /// Exit code that a shell would return for this status.
 fn status_code(status: ExitStatus) -> u8 {
-    let code = status
-        .code()
-        .or_else(|| status.signal().map(|signal| 128 + signal));
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
@@ -194,10 +192,6 @@ fn number(signal: Signal) -> u8 {
 
 /// Error for a command that couldn't be started.
 pub(super) fn start_error(program: &OsString, error: &io::Error) -> Failure {
-    let code = if error.kind() == io::ErrorKind::NotFound {
-        127
-    } else {
-        126
-    };
+    let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
     Failure::NotRun(format!("{}: {error}", program.display()), code)
 }

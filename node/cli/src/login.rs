@@ -46,11 +46,7 @@ impl Login {
         };
         write_secret(out, &token.secret)
             .map_err(|error| Failure::Usage(format!("can't write {}: {error}", out.display())))?;
-        Ok(writeln!(
-            streams.out,
-            "logged in: the token is in {}",
-            out.display()
-        )?)
+        Ok(writeln!(streams.out, "logged in: the token is in {}", out.display())?)
     }
 }
 
@@ -68,12 +64,7 @@ fn write_secret(path: &Path, secret: &str) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let new = path.with_file_name(name);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&new)?;
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
     file.set_permissions(fs::Permissions::from_mode(0o600))?;
     writeln!(file, "{secret}")?;
     fs::rename(&new, path)

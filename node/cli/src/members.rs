@@ -41,10 +41,8 @@ impl Members {
             None => {
                 let v1::ListMembersResponse { members, rules, .. } = client.members.overview().await?;
                 let has_leader = members.iter().any(|member| member.leader);
-                let mut rows: Vec<_> = members
-                    .into_iter()
-                    .map(|member| MemberRow::within(member, rules))
-                    .collect();
+                let mut rows: Vec<_> =
+                    members.into_iter().map(|member| MemberRow::within(member, rules)).collect();
                 if !has_leader {
                     rows.iter_mut().for_each(MemberRow::forget_status);
                     writeln!(
@@ -91,13 +89,8 @@ pub struct Leave {
 
 impl Leave {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let name = self
-            .connection
-            .client_for(&self.connection.addr)?
-            .members
-            .leave()
-            .await
-            .map_err(failure)?;
+        let name =
+            self.connection.client_for(&self.connection.addr)?.members.leave().await.map_err(failure)?;
         Ok(writeln!(streams.out, "{name} has left the cluster, and ends")?)
     }
 }

@@ -10,6 +10,10 @@ use serde::Serialize;
 use spine_client::{Client, proto as v1};
 use spine_core::mirror::Side;
 use spine_mirror::{Finding, OldRegistry, Settings};
+use spine_server::{
+    config::{LogFormat, LogLevel},
+    telemetry,
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::old::{OldKind, OldOptions};
@@ -19,10 +23,6 @@ use super::{
     facts::{Fact, Report, print_report},
     print::{self, Row},
     progress,
-};
-use spine_server::{
-    config::{LogFormat, LogLevel},
-    telemetry,
 };
 
 /// Copy keys and services between Spine and the registry that it replaces, so that clients can move one by one.
@@ -132,31 +132,13 @@ impl Mirror {
                 Ok(print::line(streams, &[format!("confirmed: {summary}")])?)
             }
             MirrorCommand::Compare { kind, url, old } => {
-                compare(
-                    connection.client(streams).await?,
-                    old.open(kind, url)?,
-                    format,
-                    streams,
-                )
-                .await
+                compare(connection.client(streams).await?, old.open(kind, url)?, format, streams).await
             }
-            MirrorCommand::End {
-                kind,
-                url,
-                force,
-                old,
-            } => {
+            MirrorCommand::End { kind, url, force, old } => {
                 let old = kind.map(|kind| old.open(kind, url)).transpose()?;
-                let end = if force {
-                    spine_mirror::force_end
-                } else {
-                    spine_mirror::end
-                };
+                let end = if force { spine_mirror::force_end } else { spine_mirror::end };
                 let removed = end(connection.lasting_client()?, old).await?;
-                Ok(writeln!(
-                    streams.out,
-                    "Spine owns all keys; copies of instances removed: {removed}"
-                )?)
+                Ok(writeln!(streams.out, "Spine owns all keys; copies of instances removed: {removed}")?)
             }
         }
     }
@@ -199,11 +181,7 @@ async fn cut_over(
         KeyOwner::Spine => Side::Spine,
         KeyOwner::Old => Side::Old,
     });
-    let change_owner = if force {
-        spine_mirror::force_cutover
-    } else {
-        spine_mirror::cut_over
-    };
+    let change_owner = if force { spine_mirror::force_cutover } else { spine_mirror::cut_over };
     let outcome = progress::during(
         streams,
         "waiting for the mirror; the cutover goes on if you interrupt this",
@@ -214,18 +192,14 @@ async fn cut_over(
         print::line(streams, &[note])?;
     }
     match outcome.owner {
-        Some(Side::Spine) => writeln!(
-            streams.out,
-            "Spine owns {prefix:?} now, and the old registry gets copies"
-        )?,
-        Some(Side::Old) => writeln!(
-            streams.out,
-            "the old registry owns {prefix:?} now, and Spine gets copies"
-        )?,
+        Some(Side::Spine) => {
+            writeln!(streams.out, "Spine owns {prefix:?} now, and the old registry gets copies")?
+        }
+        Some(Side::Old) => {
+            writeln!(streams.out, "the old registry owns {prefix:?} now, and Spine gets copies")?
+        }
         None => {
-            return Err(Failure::GuardFailed(format!(
-                "{prefix:?} keeps its owner: see above"
-            )));
+            return Err(Failure::GuardFailed(format!("{prefix:?} keeps its owner: see above")));
         }
     }
     Ok(())
@@ -303,11 +277,7 @@ impl HeldPlan {
     }
 
     pub(super) fn describe(&self) -> String {
-        let Self {
-            plan,
-            summary,
-            confirmed,
-        } = self;
+        let Self { plan, summary, confirmed } = self;
         if *confirmed {
             format!("{summary}; confirmed, and waiting for the mirror")
         } else {
@@ -324,15 +294,9 @@ impl MirrorReport {
             matches!(row.subject, Some(v1::mirror_safeguard::Subject::Cluster(_)))
         };
         Self {
-            old_cluster: status
-                .safeguards
-                .iter()
-                .find(is_cluster)
-                .map(|row| row.summary.clone()),
+            old_cluster: status.safeguards.iter().find(is_cluster).map(|row| row.summary.clone()),
             held: HeldPlan::all(&status),
-            owners: owners
-                .map(|row| (prefix(row), if row.spine { "spine" } else { "old" }))
-                .collect(),
+            owners: owners.map(|row| (prefix(row), if row.spine { "spine" } else { "old" })).collect(),
             cutover: status.cutover.as_ref().map(prefix),
             origin: status.origin,
             running: status.running,
@@ -350,23 +314,14 @@ impl Report for MirrorReport {
             Fact::new("copies", &age_of_copies(self.age_ms)),
         ];
         facts.extend(
-            self.owners
-                .iter()
-                .map(|(prefix, owner)| Fact::new(&format!("owner of {prefix:?}"), owner)),
+            self.owners.iter().map(|(prefix, owner)| Fact::new(&format!("owner of {prefix:?}"), owner)),
         );
-        facts.extend(
-            self.cutover
-                .iter()
-                .map(|prefix| Fact::new("cutover under way", &format!("{prefix:?}"))),
-        );
+        facts
+            .extend(self.cutover.iter().map(|prefix| Fact::new("cutover under way", &format!("{prefix:?}"))));
         facts.extend(self.old_cluster.iter().map(|name| Fact::new("old cluster", name)));
         facts.extend(self.held.iter().map(|held| Fact::new("held", &held.describe())));
         // Nobody updates the report of a stopped mirror.
-        let name = if self.running {
-            "problem"
-        } else {
-            "problem before it stopped"
-        };
+        let name = if self.running { "problem" } else { "problem before it stopped" };
         facts.extend(self.problems.iter().map(|problem| Fact::new(name, problem)));
         facts
     }
@@ -375,10 +330,9 @@ impl Report for MirrorReport {
 /// Describes the time since the copies were reported as up to date.
 pub(super) fn age_of_copies(age_ms: Option<u64>) -> String {
     match age_ms {
-        Some(age) => format!(
-            "up to date {} ago",
-            humantime::format_duration(Duration::from_secs(age / 1_000))
-        ),
+        Some(age) => {
+            format!("up to date {} ago", humantime::format_duration(Duration::from_secs(age / 1_000)))
+        }
         None => "not complete yet".to_owned(),
     }
 }

@@ -32,9 +32,7 @@ pub(super) fn rows<R: Row>(streams: &mut Streams<'_>, format: Format, rows: &[R]
         Format::Json | Format::Yaml => data(streams, format, &rows),
         Format::Table => {
             let header = R::HEADER.iter().map(ToString::to_string).collect();
-            let cells = rows
-                .iter()
-                .map(|row| row.cells().iter().map(|cell| sanitize(cell)).collect());
+            let cells = rows.iter().map(|row| row.cells().iter().map(|cell| sanitize(cell)).collect());
             let lines: Vec<Vec<String>> = std::iter::once(header).chain(cells).collect();
             let mut widths = widths(&lines);
             if R::is_cut() {
@@ -129,11 +127,7 @@ fn cut(cell: &str, room: usize) -> Cow<'_, str> {
 fn sanitize(cell: &str) -> String {
     let is_mark = |c| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let shown = |c: char| if c.is_control() || is_mark(c) { '·' } else { c };
-    if cell.is_empty() {
-        "-".to_owned()
-    } else {
-        cell.chars().map(shown).collect()
-    }
+    if cell.is_empty() { "-".to_owned() } else { cell.chars().map(shown).collect() }
 }
 
 #[cfg(test)]

@@ -40,12 +40,8 @@ impl ByteProgress {
 
 /// Bar for a known number of steps. Like the others, it is drawn only on a terminal, until it is dropped.
 pub(super) fn steps(streams: &Streams<'_>, what: &'static str, count: usize) -> ProgressBar {
-    styled(
-        streams,
-        Some(count as u64),
-        "{prefix} [{wide_bar}] {human_pos} of {human_len} ({eta} left)",
-    )
-    .with_prefix(what)
+    styled(streams, Some(count as u64), "{prefix} [{wide_bar}] {human_pos} of {human_len} ({eta} left)")
+        .with_prefix(what)
 }
 
 /// Line that shows for how long some work of unknown size has run.

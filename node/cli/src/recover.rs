@@ -9,12 +9,6 @@ use std::{
 
 use clap::Args;
 use serde::Serialize;
-
-use super::{
-    Printing, Streams,
-    exit::Failure,
-    facts::{Fact, Report, print_report},
-};
 use spine_replica::{
     World,
     peer::Links,
@@ -29,6 +23,12 @@ use spine_replica::{
     },
 };
 use spine_storage::log::{LogError, LogOptions};
+
+use super::{
+    Printing, Streams,
+    exit::Failure,
+    facts::{Fact, Report, print_report},
+};
 
 /// Attempts to reach each of the other servers, so that a slow one isn't mistaken for a stopped one.
 const ATTEMPTS: u32 = 4;
@@ -68,10 +68,7 @@ impl Recover {
         let loss = assess(&me, &compared).map_err(|error| Failure::GuardFailed(error.to_string()))?;
         ensure_no_server_runs(&world, &me).await?;
         let Some(accepted) = self.accept_loss else {
-            let preview = RecoveryPreview {
-                survivor: &me,
-                may_be_lost: loss_texts(&me, &loss),
-            };
+            let preview = RecoveryPreview { survivor: &me, may_be_lost: loss_texts(&me, &loss) };
             print_report(streams, self.printing.output, &preview)?;
             return Err(Failure::GuardFailed(format!(
                 "nothing was changed: to give cluster {} up and go on with what {} has, say --accept-loss {}",
@@ -112,10 +109,7 @@ fn inspect(world: &World, directory: &Path) -> Result<InspectedServer, Failure> 
 /// Checks that the server can open the files that this command writes into its data directory.
 pub(super) fn check_owner(directory: &Path) -> Result<(), Failure> {
     let Some(directory_is) = fs::metadata(directory).ok().filter(fs::Metadata::is_dir) else {
-        return Err(Failure::NotFound(format!(
-            "{} is not a directory",
-            directory.display()
-        )));
+        return Err(Failure::NotFound(format!("{} is not a directory", directory.display())));
     };
     let (owner, user) = (directory_is.uid(), rustix::process::geteuid().as_raw());
     if owner != user {
@@ -176,10 +170,7 @@ async fn ensure_no_server_runs(world: &World, me: &Survivor) -> Result<(), Failu
     for (address, answer) in futures::future::join_all(asked).await {
         match answer {
             Ok(other)
-                if other
-                    .bootstrap
-                    .as_ref()
-                    .is_some_and(|bootstrap| bootstrap.cluster == me.cluster) =>
+                if other.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.cluster == me.cluster) =>
             {
                 return Err(Failure::GuardFailed(format!(
                     "{} of the same cluster runs and answers at {address}: if most voters can be started again, start them, \
@@ -204,9 +195,7 @@ impl Report for Survivor {
     fn facts(&self) -> Vec<Fact> {
         let or_none =
             |number: Option<u64>| number.map_or_else(|| "none".to_owned(), |number| number.to_string());
-        let last = self
-            .last
-            .map_or_else(|| "none".to_owned(), |last| last.to_string());
+        let last = self.last.map_or_else(|| "none".to_owned(), |last| last.to_string());
         let mut facts = vec![
             Fact::new("server", &self.server),
             Fact::new("cluster", &self.cluster),
@@ -218,10 +207,7 @@ impl Report for Survivor {
             Fact::new("checkpoint", &or_none(self.checkpoint)),
             Fact::new("index", &self.index),
             Fact::new("revision", &self.revision),
-            Fact::new(
-                "last write",
-                self.last_write.as_deref().unwrap_or("not in the log"),
-            ),
+            Fact::new("last write", self.last_write.as_deref().unwrap_or("not in the log")),
         ];
         facts.extend(self.members.iter().map(|member| {
             let role = if member.votes { "voter" } else { "learner" };
@@ -230,10 +216,7 @@ impl Report for Survivor {
                 Some(committed) => format!(", had committed {committed}"),
                 None => String::new(),
             };
-            Fact::new(
-                role,
-                &format!("{} at {}{said}", member.server, member.peer_address),
-            )
+            Fact::new(role, &format!("{} at {}{said}", member.server, member.peer_address))
         }));
         facts
     }
@@ -265,9 +248,7 @@ fn loss_texts(me: &Survivor, loss: &ExpectedLoss) -> Vec<String> {
         me.server
     ));
     if let Some((other, entries)) = &loss.missing {
-        loss_texts.push(format!(
-            "of these, {other} had reported {entries} more committed entries"
-        ));
+        loss_texts.push(format!("of these, {other} had reported {entries} more committed entries"));
     }
     if !loss.unseen.is_empty() {
         loss_texts.push(format!(
@@ -310,10 +291,7 @@ impl Report for RecoveryReport {
         ];
         facts.extend(self.may_be_lost.iter().map(|text| Fact::new("may be lost", text)));
         facts.extend([
-            Fact::new(
-                "as it was",
-                &format!("{}; remove it when all is well", self.before),
-            ),
+            Fact::new("as it was", &format!("{}; remove it when all is well", self.before)),
             Fact::new("next", &format!("start {} as before", self.server)),
             Fact::new(
                 "other servers",

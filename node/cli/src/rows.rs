@@ -105,10 +105,7 @@ pub(super) struct KeyName {
 
 impl From<v1::KeyValue> for KeyName {
     fn from(kv: v1::KeyValue) -> Self {
-        Self {
-            key: Key::from(&kv.key[..]),
-            modify_index: kv.modify_index,
-        }
+        Self { key: Key::from(&kv.key[..]), modify_index: kv.modify_index }
     }
 }
 
@@ -184,10 +181,7 @@ impl From<v1::Member> for MemberRow {
 impl MemberRow {
     /// Creates the row of a member, in a cluster that uses `rules`.
     pub(super) fn within(member: v1::Member, rules: u32) -> Self {
-        Self {
-            rules: Some(rules),
-            ..member.into()
-        }
+        Self { rules: Some(rules), ..member.into() }
     }
 
     /// Marks the status as unknown, because no leader has checked it recently.
@@ -197,17 +191,13 @@ impl MemberRow {
 
     /// Creates the row for an event, which doesn't contain the leader.
     pub(super) fn of_event(member: v1::Member) -> Self {
-        Self {
-            leader: None,
-            ..member.into()
-        }
+        Self { leader: None, ..member.into() }
     }
 }
 
 impl Row for MemberRow {
-    const HEADER: &'static [&'static str] = &[
-        "NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "PEER", "VERSION", "RULES",
-    ];
+    const HEADER: &'static [&'static str] =
+        &["NAME", "LEADER", "VOTE", "STATUS", "GRPC", "HTTP", "PEER", "VERSION", "RULES"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -244,20 +234,8 @@ pub(super) struct ServiceRow {
 
 impl From<v1::ServiceSummary> for ServiceRow {
     fn from(summary: v1::ServiceSummary) -> Self {
-        let v1::ServiceSummary {
-            name,
-            tags,
-            passing,
-            warning,
-            critical,
-        } = summary;
-        Self {
-            name,
-            passing,
-            warning,
-            critical,
-            tags,
-        }
+        let v1::ServiceSummary { name, tags, passing, warning, critical } = summary;
+        Self { name, passing, warning, critical, tags }
     }
 }
 
@@ -402,11 +380,7 @@ impl EndpointRow {
         let decisive = worst.find(|_| self.status != "passing");
         decisive.map_or_else(String::new, |check| {
             let output = check.output.lines().next().unwrap_or_default();
-            if output.is_empty() {
-                check.name.clone()
-            } else {
-                output.to_owned()
-            }
+            if output.is_empty() { check.name.clone() } else { output.to_owned() }
         })
     }
 }
@@ -443,24 +417,8 @@ pub(super) struct TargetRow {
 impl From<v1::ResolvedTarget> for TargetRow {
     fn from(target: v1::ResolvedTarget) -> Self {
         let status = status(target.status());
-        let v1::ResolvedTarget {
-            node,
-            id,
-            address,
-            port,
-            weight,
-            version,
-            ..
-        } = target;
-        Self {
-            address,
-            port,
-            weight,
-            status,
-            version,
-            node,
-            id,
-        }
+        let v1::ResolvedTarget { node, id, address, port, weight, version, .. } = target;
+        Self { address, port, weight, status, version, node, id }
     }
 }
 

@@ -36,9 +36,7 @@ impl Seal {
             SealCommand::Status => {
                 let status = secrets.seal_status().await?;
                 let members = status.members.into_iter().map(SealRow::of_member);
-                let rows: Vec<_> = members
-                    .chain(status.sealed.into_iter().map(SealRow::of_key))
-                    .collect();
+                let rows: Vec<_> = members.chain(status.sealed.into_iter().map(SealRow::of_key)).collect();
                 Ok(print::rows(streams, self.printing.output, &rows)?)
             }
             SealCommand::Rotate => {
@@ -78,11 +76,7 @@ impl SealRow {
             (false, true) => Some("none"),
             (false, false) => None,
         };
-        Self {
-            what: format!("server {}", member.name),
-            keys: member.key_ids,
-            note,
-        }
+        Self { what: format!("server {}", member.name), keys: member.key_ids, note }
     }
 
     fn of_key(key: v1::SealedKey) -> Self {

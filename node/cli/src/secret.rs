@@ -1,9 +1,6 @@
 //! `spine secret`: reads and writes encrypted values for services.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "these are the user's files, not the node's"
-)]
+#![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
 use std::{
     fs::File,
@@ -94,12 +91,7 @@ impl Secret {
         match self.command {
             SecretCommand::Put(put) => {
                 let value = put.value(streams)?;
-                let Put {
-                    name,
-                    absent,
-                    version,
-                    ..
-                } = put;
+                let Put { name, absent, version, .. } = put;
                 let version = match version.or(absent.then_some(0)) {
                     None => secrets.put(&name, value).await?,
                     Some(expected) => {
@@ -125,12 +117,7 @@ impl Secret {
             }
             SecretCommand::Rotate { name } => {
                 let version = secrets.rotate(&name).await?;
-                stored(
-                    streams,
-                    format,
-                    &name,
-                    version.ok_or_else(|| missing(&name, None))?,
-                )
+                stored(streams, format, &name, version.ok_or_else(|| missing(&name, None))?)
             }
             SecretCommand::Delete { name } => {
                 if !secrets.delete(&name).await? {
@@ -155,9 +142,7 @@ impl Put {
             value = self.value.clone().into_bytes();
         }
         if value.is_empty() {
-            return Err(Failure::Usage(
-                "the value is empty: nothing was written".to_owned(),
-            ));
+            return Err(Failure::Usage("the value is empty: nothing was written".to_owned()));
         }
         Ok(value)
     }

@@ -133,9 +133,7 @@ struct Check {
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text
-        .split_once('=')
-        .ok_or_else(|| format!("{text:?} is not KEY=VALUE"))?;
+    let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not KEY=VALUE"))?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -153,9 +151,7 @@ impl Service {
                 let rows: Vec<_> = services.into_iter().map(ServiceRow::from).collect();
                 Ok(print::rows(streams, format, &rows)?)
             }
-            ServiceCommand::List {
-                service: Some(service),
-            } => {
+            ServiceCommand::List { service: Some(service) } => {
                 let endpoints = client.catalog.instances(&service).await?;
                 if endpoints.is_empty() {
                     return Err(unregistered(&service));
@@ -163,12 +159,7 @@ impl Service {
                 let rows: Vec<_> = endpoints.into_iter().map(EndpointRow::from).collect();
                 Ok(print::rows(streams, format, &rows)?)
             }
-            ServiceCommand::Resolve {
-                service,
-                version,
-                tags,
-                include_warning,
-            } => {
+            ServiceCommand::Resolve { service, version, tags, include_warning } => {
                 let request = v1::ResolveRequest {
                     service,
                     version,
@@ -222,11 +213,7 @@ async fn register(
             )?;
         }
         Format::Table => {
-            let word = if changed {
-                "registered"
-            } else {
-                "was registered already"
-            };
+            let word = if changed { "registered" } else { "was registered already" };
             writeln!(streams.out, "{id} {word} on {node}")?;
         }
     }
@@ -234,33 +221,16 @@ async fn register(
 }
 
 fn registration(arguments: Register) -> Registration {
-    let Register {
-        service,
-        address,
-        port,
-        id,
-        node,
-        version,
-        weight,
-        tags,
-        meta,
-        check,
-    } = arguments;
-    let mut registration = Registration::new(&service, &address, port)
-        .node(&node)
-        .weight(weight);
+    let Register { service, address, port, id, node, version, weight, tags, meta, check } = arguments;
+    let mut registration = Registration::new(&service, &address, port).node(&node).weight(weight);
     if let Some(id) = id.or_else(|| address.is_empty().then(|| service.clone())) {
         registration = registration.id(&id);
     }
     if let Some(version) = version {
         registration = registration.version(&version);
     }
-    registration = tags
-        .iter()
-        .fold(registration, |registration, tag| registration.tag(tag));
-    registration = meta.iter().fold(registration, |registration, (key, value)| {
-        registration.meta(key, value)
-    });
+    registration = tags.iter().fold(registration, |registration, tag| registration.tag(tag));
+    registration = meta.iter().fold(registration, |registration, (key, value)| registration.meta(key, value));
     match check_definition(check) {
         Some(check) => registration.check(check),
         None => registration,
@@ -269,18 +239,8 @@ fn registration(arguments: Register) -> Registration {
 
 fn check_definition(check: Check) -> Option<v1::CheckDefinition> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let pace = Some(v1::Pace {
-        interval_ms: millis(check.interval),
-        timeout_ms: 0,
-    });
-    let Check {
-        ttl,
-        http,
-        tcp,
-        grpc,
-        deregister_after,
-        ..
-    } = check;
+    let pace = Some(v1::Pace { interval_ms: millis(check.interval), timeout_ms: 0 });
+    let Check { ttl, http, tcp, grpc, deregister_after, .. } = check;
     let ttl = ttl.map(|ttl| Kind::TtlMs(millis(ttl)));
     let http = http.map(|url| {
         let has_scheme = url.contains("://");
@@ -290,20 +250,8 @@ fn check_definition(check: Check) -> Option<v1::CheckDefinition> {
             ..v1::HttpProbe::default()
         })
     });
-    let tcp = tcp.map(|address| {
-        Kind::Tcp(v1::TcpProbe {
-            address,
-            pace,
-            ..v1::TcpProbe::default()
-        })
-    });
-    let grpc = grpc.map(|address| {
-        Kind::Grpc(v1::GrpcProbe {
-            address,
-            pace,
-            ..v1::GrpcProbe::default()
-        })
-    });
+    let tcp = tcp.map(|address| Kind::Tcp(v1::TcpProbe { address, pace, ..v1::TcpProbe::default() }));
+    let grpc = grpc.map(|address| Kind::Grpc(v1::GrpcProbe { address, pace, ..v1::GrpcProbe::default() }));
     Some(v1::CheckDefinition {
         kind: Some(ttl.or(http).or(tcp).or(grpc)?),
         deregister_after_ms: deregister_after.map_or(0, millis),
@@ -338,9 +286,7 @@ async fn resolve(
 ) -> Result<(), Failure> {
     let service = request.service.clone();
     let is_narrowed = !request.version.is_empty() || !request.tags.is_empty();
-    let v1::ResolveResponse {
-        targets, registered, ..
-    } = client.catalog.resolve_with(request).await?;
+    let v1::ResolveResponse { targets, registered, .. } = client.catalog.resolve_with(request).await?;
     match (targets.len(), registered) {
         (0, 0) if is_narrowed && !client.catalog.instances(&service).await?.is_empty() => {
             Err(Failure::NotFound(format!(

@@ -1,9 +1,6 @@
 //! `spine snapshot`: saves the state of a cluster in a file, and starts a new cluster from it.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "these are the user's files, not the node's"
-)]
+#![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
 use std::{
     fs::File,
@@ -16,14 +13,6 @@ use clap::{Args, Subcommand, value_parser};
 use serde::Serialize;
 use spine_client::{SnapshotStream, proto::save_snapshot_response::Part};
 use spine_core::WallTime;
-
-use super::{
-    BINARY_OUTPUT, Connection, Printing, Streams,
-    exit::Failure,
-    facts::{Fact, Report, print_report},
-    grant,
-    progress::ByteProgress,
-};
 use spine_replica::{
     World,
     raft::{checkpoint::Step, recovery::NUMBERS_SKIPPED},
@@ -32,6 +21,14 @@ use spine_server::backup::{
     self, LoadedSnapshot, RestoreError, SnapshotReadError,
     draft::Draft,
     file::{Head, Totals, Writer},
+};
+
+use super::{
+    BINARY_OUTPUT, Connection, Printing, Streams,
+    exit::Failure,
+    facts::{Fact, Report, print_report},
+    grant,
+    progress::ByteProgress,
 };
 
 /// File name that stands for the standard output.
@@ -93,22 +90,12 @@ impl Snapshot {
             SnapshotCommand::Save { file } => {
                 let report = save(&self.connection, &file, streams).await?;
                 if file == Path::new(OUTPUT) {
-                    let SaveReport {
-                        index, bytes, sha256, ..
-                    } = report;
-                    return Ok(writeln!(
-                        streams.err,
-                        "{bytes} bytes, up to index {index}; sha256 {sha256}"
-                    )?);
+                    let SaveReport { index, bytes, sha256, .. } = report;
+                    return Ok(writeln!(streams.err, "{bytes} bytes, up to index {index}; sha256 {sha256}")?);
                 }
                 print_report(streams, self.printing.output, &report)
             }
-            SnapshotCommand::Restore {
-                file,
-                data_dir,
-                skip_numbers,
-                refuse_grants_before,
-            } => {
+            SnapshotCommand::Restore { file, data_dir, skip_numbers, refuse_grants_before } => {
                 let report = restore(&file, (skip_numbers, refuse_grants_before), &data_dir, streams)?;
                 print_report(streams, self.printing.output, &report)
             }
@@ -158,10 +145,7 @@ async fn save(
         return Err(Failure::Other(BINARY_OUTPUT.into()));
     }
     if !is_output && file.exists() {
-        let text = format!(
-            "{} is there already: name another file, or remove it",
-            file.display()
-        );
+        let text = format!("{} is there already: name another file, or remove it", file.display());
         return Err(Failure::GuardFailed(text));
     }
     let mut snapshot = connection.client(streams).await?.admin.save_snapshot().await?;
@@ -253,10 +237,7 @@ impl Report for RestoreReport {
             Fact::new("revision", &self.revision),
             Fact::new(
                 "next",
-                &format!(
-                    "spine serve --data-dir {} …, without --initial-cluster",
-                    self.data_dir
-                ),
+                &format!("spine serve --data-dir {} …, without --initial-cluster", self.data_dir),
             ),
         ]
     }
@@ -287,11 +268,7 @@ fn restore(
         other => Failure::Other(other.to_string()),
     })?;
     if loaded.state.has_credentials() {
-        writeln!(
-            streams.err,
-            "warning: {}",
-            missing_revocations(refuse_grants_before)
-        )?;
+        writeln!(streams.err, "warning: {}", missing_revocations(refuse_grants_before))?;
     }
     Ok(RestoreReport {
         data_dir: directory.display().to_string(),
@@ -345,12 +322,7 @@ struct TableRows {
 
 impl InspectReport {
     fn of(file: &Path, loaded: &LoadedSnapshot) -> Self {
-        let LoadedSnapshot {
-            head,
-            header,
-            totals,
-            state,
-        } = loaded;
+        let LoadedSnapshot { head, header, totals, state } = loaded;
         let rows = state.counts().into_iter();
         Self {
             file: file.display().to_string(),
@@ -384,10 +356,7 @@ impl Report for InspectReport {
             Fact::new("index", &self.index),
             Fact::new("revision", &self.revision),
             Fact::new("compacted", &self.compacted_revision),
-            Fact::new(
-                "cluster time",
-                &humantime::format_duration(Duration::from_millis(self.time_ms)),
-            ),
+            Fact::new("cluster time", &humantime::format_duration(Duration::from_millis(self.time_ms))),
         ];
         facts.extend(self.rows.iter().map(|count| Fact::new(count.table, &count.rows)));
         facts.extend([

@@ -79,16 +79,10 @@ impl Split {
     }
 
     fn check_shares(&self) -> Result<(), Failure> {
-        let hundredths: f64 = self
-            .shares
-            .iter()
-            .map(|share| (share.percent * 100.0).round())
-            .sum();
+        let hundredths: f64 = self.shares.iter().map(|share| (share.percent * 100.0).round()).sum();
         if !self.shares.is_empty() && (hundredths - 10_000.0).abs() >= 1.0 {
             let sum = hundredths / 100.0;
-            return Err(Failure::Usage(format!(
-                "the shares add up to {sum}; they must add up to 100"
-            )));
+            return Err(Failure::Usage(format!("the shares add up to {sum}; they must add up to 100")));
         }
         Ok(())
     }
@@ -107,12 +101,8 @@ impl Split {
         let mut splitter = EditedEntry::read(mesh, SPLITTER, &self.service).await?;
         let splits = self.shares.iter().map(|share| {
             // A share keeps its other fields, such as changes of headers.
-            let before = splitter
-                .splits()
-                .find(|split| Share::of(split).version == share.version);
-            let mut split = before
-                .cloned()
-                .unwrap_or_else(|| json!({"ServiceSubset": share.version}));
+            let before = splitter.splits().find(|split| Share::of(split).version == share.version);
+            let mut split = before.cloned().unwrap_or_else(|| json!({"ServiceSubset": share.version}));
             split["Weight"] = share.percent.into();
             split
         });
@@ -128,9 +118,7 @@ impl Split {
             return own.store(mesh).await.map(drop);
         }
         let global = EditedEntry::read(mesh, "proxy-defaults", "global").await?;
-        let protocol = own.content["Protocol"]
-            .as_str()
-            .or(global.content["Config"]["protocol"].as_str());
+        let protocol = own.content["Protocol"].as_str().or(global.content["Config"]["protocol"].as_str());
         if matches!(protocol, None | Some("" | "tcp")) {
             return Err(Failure::GuardFailed(format!(
                 "the protocol of {:?} is tcp, which has no requests to split; add --protocol with http, http2 or grpc",
@@ -168,9 +156,7 @@ impl EditedEntry {
     async fn read(mesh: &Mesh, kind: &str, name: &str) -> Result<Self, Failure> {
         let found = mesh.get_config(kind, name).await?;
         Ok(Self {
-            content: found
-                .as_ref()
-                .map_or_else(|| json!({"Kind": kind, "Name": name}), content),
+            content: found.as_ref().map_or_else(|| json!({"Kind": kind, "Name": name}), content),
             modify_index: found.map_or(0, |entry| entry.modify_index),
         })
     }
@@ -180,9 +166,7 @@ impl EditedEntry {
     }
 
     async fn store(self, mesh: &Mesh) -> Result<u64, Failure> {
-        let index = mesh
-            .put_config_if(self.content.to_string(), self.modify_index)
-            .await?;
+        let index = mesh.put_config_if(self.content.to_string(), self.modify_index).await?;
         let kind = &self.content["Kind"];
         index.ok_or_else(|| {
             Failure::GuardFailed(format!("somebody else has just changed the {kind}; try again"))
@@ -198,22 +182,14 @@ fn subset(version: &str) -> Value {
 }
 
 fn share(text: &str) -> Result<Share, &'static str> {
-    let (version, percent) = text
-        .split_once('=')
-        .ok_or("write a share as VERSION=PERCENT, such as v2=20")?;
+    let (version, percent) = text.split_once('=').ok_or("write a share as VERSION=PERCENT, such as v2=20")?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+-".contains(c);
     if matches!(version, "" | "v") || !version.chars().all(is_plain) {
         return Err("a version consists of letters, digits and . _ + -");
     }
-    let percent = percent
-        .trim_end_matches('%')
-        .parse()
-        .ok()
-        .filter(|percent| (0.0..=100.0).contains(percent));
-    Ok(Share {
-        version: version.into(),
-        percent: percent.ok_or("a share is a number from 0 to 100")?,
-    })
+    let percent =
+        percent.trim_end_matches('%').parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
+    Ok(Share { version: version.into(), percent: percent.ok_or("a share is a number from 0 to 100")? })
 }
 
 impl Share {

@@ -10,12 +10,6 @@ use std::{
 use clap::{Args, Subcommand};
 use rustls::pki_types::ServerName;
 use serde::Serialize;
-
-use super::{
-    Printing, Streams,
-    exit::Failure,
-    print::{self, Row},
-};
 use spine_replica::{
     tls::server_name,
     world::clock::{Clock, OsClock},
@@ -23,6 +17,12 @@ use spine_replica::{
 use spine_server::{
     config::defaults,
     tls_authority::{Authority, IssuedCertificate},
+};
+
+use super::{
+    Printing, Streams,
+    exit::Failure,
+    print::{self, Row},
 };
 
 /// Addresses that a certificate of a server has besides its own, so that programs on its machine can use it.
@@ -124,15 +124,11 @@ impl Init {
                     ))
                 })?;
             }
-            let issued = authority
-                .server(&name, &hosts, self.days)
-                .map_err(|error| failed(&error))?;
+            let issued = authority.server(&name, &hosts, self.days).map_err(|error| failed(&error))?;
             files.extend(self.pair(&file, &content, issued));
         }
         for client in self.clients(is_new) {
-            let issued = authority
-                .client(&client, self.days)
-                .map_err(|error| failed(&error))?;
+            let issued = authority.client(&client, self.days).map_err(|error| failed(&error))?;
             files.extend(self.pair(&client, &format!("client {client}"), issued));
         }
         if files.is_empty() {
@@ -204,16 +200,9 @@ fn failed(error: &rcgen::Error) -> Failure {
     Failure::Other(format!("can't make a certificate: {error}"))
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a file of the user's, not of the node's"
-)]
+#[expect(clippy::disallowed_methods, reason = "a file of the user's, not of the node's")]
 fn write_new(path: &str, text: &str, mode: u32) -> io::Result<()> {
-    let mut file = fs::File::options()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path)?;
+    let mut file = fs::File::options().write(true).create_new(true).mode(mode).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }

@@ -27,12 +27,8 @@ pub(super) async fn export(
     streams: &mut Streams<'_>,
     prefix: String,
 ) -> Result<(), Failure> {
-    let found = progress::during(
-        streams,
-        "reading keys",
-        client.kv.list(KeyRange::Prefix(prefix.into())),
-    )
-    .await?;
+    let found =
+        progress::during(streams, "reading keys", client.kv.list(KeyRange::Prefix(prefix.into()))).await?;
     let exported = found.into_iter().map(|kv| {
         let key = String::from_utf8(kv.key.to_vec()).map_err(|error| {
             let key = String::from_utf8_lossy(error.as_bytes()).into_owned();
@@ -40,11 +36,7 @@ pub(super) async fn export(
                 "the key {key:?} is not text, and this format can't contain it; use spine snapshot save"
             ))
         })?;
-        Ok(ExportedKey {
-            key,
-            flags: kv.flags,
-            value: BASE64_STANDARD.encode(&kv.value),
-        })
+        Ok(ExportedKey { key, flags: kv.flags, value: BASE64_STANDARD.encode(&kv.value) })
     });
     let exported: Vec<_> = exported.collect::<Result<_, Failure>>()?;
     // Indented with tabs, like Consul's output.

@@ -44,10 +44,7 @@ impl Upgrade {
             }
             UpgradeCommand::Finalize => {
                 let rules = client.admin.finalize_upgrade().await?;
-                Ok(writeln!(
-                    streams.out,
-                    "the upgrade is final: rules {rules} are in force"
-                )?)
+                Ok(writeln!(streams.out, "the upgrade is final: rules {rules} are in force")?)
             }
         }
     }
@@ -124,15 +121,10 @@ mod tests {
         };
         let upgrade = |status: &v1::UpgradeStatusResponse| lines(status.clone()).remove(2);
         assert!(upgrade(&open).starts_with("upgrade: final in 6days 1m, or by `spine upgrade finalize`"));
-        let asked = v1::UpgradeStatusResponse {
-            final_in_ms: None,
-            ..open.clone()
-        };
+        let asked = v1::UpgradeStatusResponse { final_in_ms: None, ..open.clone() };
         assert!(upgrade(&asked).starts_with("upgrade: waits for `spine upgrade finalize`"));
-        let held = v1::UpgradeStatusResponse {
-            held_by: vec!["n2 runs 0.3.0: upgrade it".to_owned()],
-            ..asked
-        };
+        let held =
+            v1::UpgradeStatusResponse { held_by: vec!["n2 runs 0.3.0: upgrade it".to_owned()], ..asked };
         assert_eq!(
             lines(held),
             [
@@ -142,11 +134,7 @@ mod tests {
                 "waits for: n2 runs 0.3.0: upgrade it"
             ]
         );
-        let done = v1::UpgradeStatusResponse {
-            rules: 3,
-            final_in_ms: None,
-            ..open
-        };
+        let done = v1::UpgradeStatusResponse { rules: 3, final_in_ms: None, ..open };
         assert_eq!(lines(done), ["rules in force: 3", "upgrade: final"]);
     }
 }

@@ -55,11 +55,7 @@ impl Watch {
     fn topics(&self) -> Vec<Topic> {
         let mut topics: Vec<_> = self.keys.iter().cloned().map(Topic::key).collect();
         topics.extend(self.key.iter().map(|key| {
-            if key.ends_with('/') {
-                Topic::prefix(key.clone())
-            } else {
-                Topic::key(key.clone())
-            }
+            if key.ends_with('/') { Topic::prefix(key.clone()) } else { Topic::key(key.clone()) }
         }));
         topics.extend(self.prefixes.iter().cloned().map(Topic::prefix));
         topics.extend(self.services.iter().cloned().map(Topic::Service));
@@ -82,12 +78,8 @@ impl Watch {
         let mut left = self.count.unwrap_or(u64::MAX);
         let mut watch = request.start().await?;
         while left > 0 {
-            for event in watch
-                .next()
-                .await?
-                .events
-                .into_iter()
-                .take(usize::try_from(left).unwrap_or(usize::MAX))
+            for event in
+                watch.next().await?.events.into_iter().take(usize::try_from(left).unwrap_or(usize::MAX))
             {
                 left -= 1;
                 let Some(line) = line(event)? else { continue };
@@ -108,10 +100,7 @@ fn line(event: v1::Event) -> io::Result<Option<Vec<u8>>> {
     let Some(change) = event.change else {
         return Ok(None);
     };
-    let line = EventLine {
-        index: event.index,
-        what: change.into(),
-    };
+    let line = EventLine { index: event.index, what: change.into() };
     let mut line = serde_json::to_vec(&line)?;
     line.push(b'\n');
     Ok(Some(line))
@@ -219,14 +208,10 @@ impl<R> RowAfter<R> {
 impl From<Change> for PrintedChange {
     fn from(change: Change) -> Self {
         match change {
-            Change::Key(change) => Self::Key {
-                key: Key::from(&change.key[..]),
-                after: RowAfter::of(change.after),
-            },
-            Change::Node(change) => Self::Node {
-                name: change.name,
-                after: RowAfter::of(change.after),
-            },
+            Change::Key(change) => {
+                Self::Key { key: Key::from(&change.key[..]), after: RowAfter::of(change.after) }
+            }
+            Change::Node(change) => Self::Node { name: change.name, after: RowAfter::of(change.after) },
             Change::Instance(change) => Self::Instance {
                 node: change.node,
                 id: change.id,
@@ -239,27 +224,16 @@ impl From<Change> for PrintedChange {
                 service: change.service,
                 after: RowAfter::of(change.after),
             },
-            Change::Member(change) => Self::Member {
-                name: change.name,
-                after: RowAfter::of(change.after.map(MemberRow::of_event)),
-            },
-            Change::Lease(change) => Self::Lease {
-                id: hex::encode(&change.id),
-                began: change.began,
-            },
-            Change::CaRoots(change) => Self::CaRoots {
-                active_root: change.active_root,
-            },
-            Change::Hold(change) => Self::Hold {
-                service: change.service,
-                begins: change.begins,
-            },
+            Change::Member(change) => {
+                Self::Member { name: change.name, after: RowAfter::of(change.after.map(MemberRow::of_event)) }
+            }
+            Change::Lease(change) => Self::Lease { id: hex::encode(&change.id), began: change.began },
+            Change::CaRoots(change) => Self::CaRoots { active_root: change.active_root },
+            Change::Hold(change) => Self::Hold { service: change.service, begins: change.begins },
             Change::Secret(change) => Self::Secret { name: change.name },
-            Change::Stored(change) => Self::Stored {
-                kind: change.kind,
-                name: change.name,
-                removed: change.removed,
-            },
+            Change::Stored(change) => {
+                Self::Stored { kind: change.kind, name: change.name, removed: change.removed }
+            }
             Change::Governance(change) => Self::Governance {
                 table: change.table,
                 id: str::from_utf8(&change.id).map_or_else(|_| hex::encode(&change.id), str::to_owned),

@@ -26,9 +26,7 @@ fn main() {
     println!("new keys: {:.2} us", measure(&mut state, &keys, false));
     for round in 1..ROUNDS {
         // Each round has another order.
-        let keys: Vec<_> = (0..KEYS)
-            .map(|n| key(scatter(n + u64::from(round)) % KEYS))
-            .collect();
+        let keys: Vec<_> = (0..KEYS).map(|n| key(scatter(n + u64::from(round)) % KEYS)).collect();
         println!("old keys: {:.2} us", measure(&mut state, &keys, false));
     }
     let keys: Vec<_> = (0..KEYS).map(|n| key(scatter(n) % KEYS)).collect();
@@ -43,10 +41,7 @@ fn govern(state: &mut State) {
     let mut settings = AccessSettings::default();
     settings.mode = Mode::Writes;
     let change = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));
-    let commands = [
-        Command::RulesRaise(RULES_KNOWN),
-        Command::Governance(Box::new(change)),
-    ];
+    let commands = [Command::RulesRaise(RULES_KNOWN), Command::Governance(Box::new(change))];
     state.apply(&Entry {
         time: Time(0),
         wall: WallTime(0),
@@ -82,11 +77,7 @@ fn entry(keys: &[Bytes]) -> Entry {
             repeat: Repeat::Write,
         }))
     };
-    Entry {
-        time: Time(0),
-        wall: WallTime(0),
-        requests: keys.iter().map(put).collect(),
-    }
+    Entry { time: Time(0), wall: WallTime(0), requests: keys.iter().map(put).collect() }
 }
 
 fn key(number: u64) -> Bytes {

@@ -22,12 +22,7 @@ fn main() {
     for rules in [2, RULES_KNOWN] {
         println!("rules {rules}: milliseconds, best of {RUNS} runs");
         println!("   keys  leased    deletion  publication  behind it  entries");
-        for (keys, leased) in [
-            (10_000, false),
-            (50_000, false),
-            (100_000, false),
-            (100_000, true),
-        ] {
+        for (keys, leased) in [(10_000, false), (50_000, false), (100_000, false), (100_000, true)] {
             let runs: Vec<_> = (0..RUNS).map(|_| measure(rules, keys, leased)).collect();
             let best = runs.iter().min_by_key(|run| run.deletion).expect("some runs");
             println!(
@@ -83,12 +78,7 @@ fn measure(rules: u32, keys: u64, leased: bool) -> Run {
         behind = behind.max(spent().saturating_sub(begin));
         entries += 1;
     }
-    Run {
-        deletion,
-        publication,
-        behind,
-        entries,
-    }
+    Run { deletion, publication, behind, entries }
 }
 
 /// Creates a state with this number of keys to delete, and as many others.
@@ -97,16 +87,12 @@ fn filled(rules: u32, keys: u64, leased: bool) -> State {
     state.apply(&entry([Command::RulesRaise(rules)]));
     for first in (0..keys).step_by(usize::try_from(ENTRY_REQUESTS).expect("it is small")) {
         let numbers = first..keys.min(first + ENTRY_REQUESTS);
-        let grants = numbers.clone().filter(|_| leased).map(|number| {
-            Command::LeaseGrant(LeaseGrant {
-                id: lease(number),
-                ttl: Ttl::seconds(60),
-            })
-        });
-        state.apply(&entry(grants));
-        let gone = numbers
+        let grants = numbers
             .clone()
-            .map(|number| put("gone/", number, leased.then(|| lease(number))));
+            .filter(|_| leased)
+            .map(|number| Command::LeaseGrant(LeaseGrant { id: lease(number), ttl: Ttl::seconds(60) }));
+        state.apply(&entry(grants));
+        let gone = numbers.clone().map(|number| put("gone/", number, leased.then(|| lease(number))));
         state.apply(&entry(gone));
         state.apply(&entry(numbers.map(|number| put("kept/", number, None))));
     }

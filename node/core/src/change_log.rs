@@ -142,9 +142,7 @@ impl ChangeLog {
     /// Events of one row, the oldest first, as far as the log goes back. It scans all events. Spine itself only reads
     /// by topic; this is for programs that embed the core and want the history of one row.
     pub fn of_row(&self, row: &RowId) -> impl Iterator<Item = Event> {
-        self.events()
-            .map(|(_, event)| event)
-            .filter(move |event| event.change.row() == *row)
+        self.events().map(|(_, event)| event).filter(move |event| event.change.row() == *row)
     }
 
     /// All events with their positions: the index of the request, and the number of the event within it.
@@ -166,8 +164,7 @@ impl ChangeLog {
             }
             if through.since(before).is_kept(quota) {
                 let events = Arc::new(events.to_vec());
-                self.requests
-                    .insert(first.index, LoggedRequest { events, through });
+                self.requests.insert(first.index, LoggedRequest { events, through });
             } else {
                 // The request is larger than the whole log, so its events and all before them are dropped.
                 self.drop_through(first.index, before);
@@ -180,11 +177,7 @@ impl ChangeLog {
     pub(crate) fn load(&mut self, (index, _): (Index, u32), event: Event) {
         let mut through = self.through();
         through.add(&event);
-        let mut events = self
-            .requests
-            .remove(&index)
-            .map(|request| request.events)
-            .unwrap_or_default();
+        let mut events = self.requests.remove(&index).map(|request| request.events).unwrap_or_default();
         Arc::make_mut(&mut events).push(event);
         self.requests.insert(index, LoggedRequest { events, through });
     }
@@ -195,10 +188,8 @@ impl ChangeLog {
         let behind = |count: usize| match count.checked_sub(1) {
             None => (self.dropped, self.behind),
             Some(rank) => {
-                let (index, last) = self
-                    .requests
-                    .nth(rank)
-                    .expect("`count` is at most the number of requests");
+                let (index, last) =
+                    self.requests.nth(rank).expect("`count` is at most the number of requests");
                 (*index, last.through)
             }
         };
@@ -264,10 +255,7 @@ mod tests {
             index: Index(index),
             change: Change::Key(
                 Bytes::from(format!("{index}/{number}")),
-                Delta {
-                    before: None,
-                    after: None,
-                },
+                Delta { before: None, after: None },
             ),
         };
         (0..events).map(event).collect()
@@ -282,8 +270,7 @@ mod tests {
 
     impl Naive {
         fn append(&mut self, events: Vec<Event>, quota: u64) {
-            self.requests
-                .extend(Some(events).filter(|events| !events.is_empty()));
+            self.requests.extend(Some(events).filter(|events| !events.is_empty()));
             while self.len() > limits::LOG_EVENTS_MAX || self.bytes() > bytes_max(quota) {
                 self.dropped = self.requests.remove(0)[0].index;
             }
@@ -303,31 +290,20 @@ mod tests {
         let (mut log, mut naive) = (ChangeLog::default(), Naive::default());
         // In unit tests the limit is 12 events. A quota that is a fraction of the default leaves room for about as many
         // bytes.
-        let plays = (1..400_u64).map(|index| {
-            (
-                index,
-                index * index % 15,
-                [1, 1, 1, 20, 40][(index / 7 % 5) as usize],
-            )
-        });
+        let plays = (1..400_u64)
+            .map(|index| (index, index * index % 15, [1, 1, 1, 20, 40][(index / 7 % 5) as usize]));
         for (index, events, fraction) in plays {
             let events = request(index, usize::try_from(events).expect("it is small"));
             let quota = limits::STATE_BYTES_MAX / fraction;
             log.append(&events, quota);
             naive.append(events, quota);
-            let restored = log
-                .events()
-                .fold(ChangeLog::default(), |mut restored, (position, event)| {
-                    restored.load(position, event);
-                    restored
-                });
+            let restored = log.events().fold(ChangeLog::default(), |mut restored, (position, event)| {
+                restored.load(position, event);
+                restored
+            });
             for kept in [&log, &restored] {
                 assert_eq!((kept.len(), kept.bytes()), (naive.len(), naive.bytes()));
-                assert!(
-                    kept.events()
-                        .map(|(_, event)| event)
-                        .eq(naive.requests.iter().flatten().cloned())
-                );
+                assert!(kept.events().map(|(_, event)| event).eq(naive.requests.iter().flatten().cloned()));
             }
             assert_eq!(log.dropped, naive.dropped);
         }

@@ -42,11 +42,7 @@ fn options() -> impl Options {
 
 /// Encodes an entry in the format that belongs to the rules in force.
 pub fn encode_entry(entry: &Entry, rules: u32) -> Vec<u8> {
-    let format = if rules < ENTRIES_HOLD_AUTHORIZATIONS {
-        REQUEST_FORMAT
-    } else {
-        ENTRY_FORMAT
-    };
+    let format = if rules < ENTRIES_HOLD_AUTHORIZATIONS { REQUEST_FORMAT } else { ENTRY_FORMAT };
     let mut bytes = format.to_le_bytes().to_vec();
     let encoded = if format == REQUEST_FORMAT {
         options().serialize_into(&mut bytes, &EncodedEntry::format_1(entry))
@@ -69,18 +65,13 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, DecodeError> {
         REQUEST_FORMAT => Ok(decode_row::<Entry1>(body)?.into()),
         ENTRY_FORMAT => decode_row::<Entry2>(body)?.try_into(),
         0 => Err(DecodeError::Malformed("format 0 does not exist".into())),
-        found => Err(DecodeError::Newer {
-            found,
-            known: ENTRY_FORMAT,
-        }),
+        found => Err(DecodeError::Newer { found, known: ENTRY_FORMAT }),
     }
 }
 
 /// Encodes a row, or any other part of the state.
 pub fn encode_row<T: Serialize>(row: &T) -> Vec<u8> {
-    options()
-        .serialize(row)
-        .expect("a row within its bounds can be encoded")
+    options().serialize(row).expect("a row within its bounds can be encoded")
 }
 
 /// Encodes a row as [`encode_row`] does, without measuring it first. The result has unused capacity, and isn't meant to be kept.
@@ -96,9 +87,7 @@ pub(crate) fn encode_transient<T: Serialize>(row: &T) -> Vec<u8> {
 /// # Errors
 /// The bytes are malformed.
 pub fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    options()
-        .deserialize(bytes)
-        .map_err(|error| DecodeError::Malformed(error.to_string()))
+    options().deserialize(bytes).map_err(|error| DecodeError::Malformed(error.to_string()))
 }
 
 /// Size of the bytes that [`encode_row`] returns.

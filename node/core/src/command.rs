@@ -18,6 +18,16 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::row::Repeatable;
+pub use self::{
+    autopilot::{Autopilot, AutopilotUpdate, StoredAutopilot},
+    catalog_txn::{CatalogKey, CatalogOp, CatalogRow, CatalogTxn},
+    details::{CheckDetails, Locality, NodeDetails, Registration, ServiceDetails, ServicePort},
+    governance::{AccessBootstrap, GovernanceChange, GovernanceRowId, GovernanceUpdate, GrantRevocation},
+    operation::Operation,
+    restore::{KeysRestore, RestoredKey},
+    secret::{EncryptedValue, NewDataKey, ResealedKey, SecretDelete, SecretPut, SecretUpdate},
+};
 use crate::{
     access::Authorization,
     audit::AuditRetention,
@@ -30,17 +40,6 @@ use crate::{
     mesh::CaUpdate,
     mirror::MirrorUpdate,
     time::{Time, Ttl, WallTime},
-};
-
-pub(crate) use self::row::Repeatable;
-pub use self::{
-    autopilot::{Autopilot, AutopilotUpdate, StoredAutopilot},
-    catalog_txn::{CatalogKey, CatalogOp, CatalogRow, CatalogTxn},
-    details::{CheckDetails, Locality, NodeDetails, Registration, ServiceDetails, ServicePort},
-    governance::{AccessBootstrap, GovernanceChange, GovernanceRowId, GovernanceUpdate, GrantRevocation},
-    operation::Operation,
-    restore::{KeysRestore, RestoredKey},
-    secret::{EncryptedValue, NewDataKey, ResealedKey, SecretDelete, SecretPut, SecretUpdate},
 };
 pub use crate::{
     kv::{Compare, Locking, Operand, ReadKeys, Relation, Txn, TxnOp},
@@ -74,11 +73,7 @@ pub struct Request {
 impl Request {
     /// Request from the cluster itself.
     pub fn internal(command: Command) -> Self {
-        Self {
-            authorization: Authorization::internal(),
-            id: None,
-            command,
-        }
+        Self { authorization: Authorization::internal(), id: None, command }
     }
 }
 
@@ -354,10 +349,7 @@ pub struct Weights {
 
 impl Default for Weights {
     fn default() -> Self {
-        Self {
-            passing: 1,
-            warning: 1,
-        }
+        Self { passing: 1, warning: 1 }
     }
 }
 
@@ -510,9 +502,7 @@ impl Status {
 
     /// Parses the name of a status.
     pub fn parse(word: &str) -> Option<Self> {
-        [Self::Passing, Self::Warning, Self::Critical]
-            .into_iter()
-            .find(|status| status.as_str() == word)
+        [Self::Passing, Self::Warning, Self::Critical].into_iter().find(|status| status.as_str() == word)
     }
 }
 

@@ -121,10 +121,7 @@ impl Deadlines {
             let position = (*queued, key.clone());
             self.queue.remove(&position);
             let key = position.1;
-            let row = *self
-                .rows
-                .get(&key)
-                .expect("each position in the queue is of a row");
+            let row = *self.rows.get(&key).expect("each position in the queue is of a row");
             if row.at == row.queued {
                 self.rows.remove(&key);
                 return Some((row.at, key));

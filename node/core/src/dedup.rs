@@ -99,18 +99,12 @@ impl Sessions {
 
     /// Looks up the outcome of a request's first application. `None` if the request is new.
     pub(crate) fn recall(&self, request: &RequestId) -> Result<Option<Applied>, Rejection> {
-        let session = self
-            .rows
-            .get(&request.session)
-            .ok_or(Rejection::UnknownSession(request.session))?;
+        let session = self.rows.get(&request.session).ok_or(Rejection::UnknownSession(request.session))?;
         if request.sequence == 0 {
             return Err(Rejection::invalid("sequence numbers begin at 1"));
         }
         if request.sequence <= session.answered_up_to {
-            return Err(Rejection::AnsweredBefore {
-                session: request.session,
-                sequence: request.sequence,
-            });
+            return Err(Rejection::AnsweredBefore { session: request.session, sequence: request.sequence });
         }
         if let Some(applied) = self.outcomes.get(&(request.session, request.sequence)) {
             return Ok(Some(applied.clone()));
@@ -191,8 +185,5 @@ fn outcome_to_keep(applied: &Applied, needs: &[Need]) -> Option<Applied> {
         return Some(applied.clone());
     }
     applied.result.as_ref().ok()?;
-    Some(Applied {
-        index: applied.index,
-        result: Ok(Outcome::AlreadyApplied),
-    })
+    Some(Applied { index: applied.index, result: Ok(Outcome::AlreadyApplied) })
 }

@@ -74,6 +74,5 @@ where
 }
 
 fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(row: &mut A) -> Result<T, A::Error> {
-    row.next_element()?
-        .ok_or_else(|| A::Error::custom("the row ends early"))
+    row.next_element()?.ok_or_else(|| A::Error::custom("the row ends early"))
 }

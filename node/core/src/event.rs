@@ -242,11 +242,7 @@ impl Change {
             Self::Instance(key, delta) => instance_topics(key, delta),
             Self::Check(key, None, _) => vec![Topic::Checks, Topic::Node(key.node.clone())],
             Self::Check(key, Some(service), _) => {
-                vec![
-                    Topic::Checks,
-                    Topic::Service(service.clone()),
-                    Topic::NodeServices(key.node.clone()),
-                ]
+                vec![Topic::Checks, Topic::Service(service.clone()), Topic::NodeServices(key.node.clone())]
             }
             Self::Lease(..) => vec![Topic::Leases],
             Self::Member(..) | Self::MemberStatus(..) => vec![Topic::Members],
@@ -254,11 +250,9 @@ impl Change {
             Self::Governance(_) => vec![Topic::Governance],
             Self::Secret(_) => vec![Topic::Secrets],
             Self::Stored(StoredItem::Query { .. }, _) => vec![Topic::PreparedQueries],
-            Self::Stored(StoredItem::ConfigEntry(key), _) => vec![
-                Topic::ConfigEntries,
-                Topic::ConfigKind(key.kind),
-                Topic::ConfigEntry(key.clone()),
-            ],
+            Self::Stored(StoredItem::ConfigEntry(key), _) => {
+                vec![Topic::ConfigEntries, Topic::ConfigKind(key.kind), Topic::ConfigEntry(key.clone())]
+            }
             Self::Stored(StoredItem::Event(_), _) => vec![Topic::UserEvents],
             Self::Hold(service, _) => vec![Topic::Instances, Topic::Service(service.clone())],
         }
@@ -266,11 +260,7 @@ impl Change {
 
     /// Changed key.
     pub fn key(&self) -> Option<&Key> {
-        if let Self::Key(key, _) = self {
-            Some(key)
-        } else {
-            None
-        }
+        if let Self::Key(key, _) = self { Some(key) } else { None }
     }
 
     /// True if the change touches `topic`. For [`Topic::Endpoints`] a change of any node counts, because the service

@@ -158,12 +158,7 @@ name! {
 
 /// Checks that a name is neither empty nor too long, and has no control characters.
 pub(crate) fn check_name(what: &str, text: &str) -> Result<(), NameError> {
-    let refuse = |problem: String| {
-        Err(NameError {
-            what: what.into(),
-            problem: problem.into(),
-        })
-    };
+    let refuse = |problem: String| Err(NameError { what: what.into(), problem: problem.into() });
     if text.is_empty() {
         return refuse("must not be empty".into());
     }

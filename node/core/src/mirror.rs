@@ -106,10 +106,7 @@ impl Ownership {
 
     /// True if clients may write a key on this side.
     pub fn is_writable(&self, side: Side, key: &[u8]) -> bool {
-        let is_moving = self
-            .cutover
-            .as_ref()
-            .is_some_and(|cutover| key.starts_with(&cutover.prefix));
+        let is_moving = self.cutover.as_ref().is_some_and(|cutover| key.starts_with(&cutover.prefix));
         !is_moving && self.owner(key).is_none_or(|owner| owner == side)
     }
 
@@ -117,9 +114,7 @@ impl Ownership {
     pub(crate) fn protected_in(&self, range: &KeyRange) -> Option<Key> {
         // The owner changes only where a prefix begins or ends.
         let prefixes = self.owners.keys().cloned().map(KeyRange::prefix);
-        let borders = prefixes
-            .flat_map(|prefix| [Some(prefix.start), prefix.end])
-            .flatten();
+        let borders = prefixes.flat_map(|prefix| [Some(prefix.start), prefix.end]).flatten();
         let mut keys = std::iter::once(range.start.clone()).chain(borders);
         keys.find(|key| range.contains(key) && !self.is_writable(Side::Spine, key))
     }
@@ -263,9 +258,6 @@ impl MirrorUpdate {
 
     /// True if the request changes who holds the lock or may write, or confirms deletions, which the audit trail records.
     pub(crate) fn changes_ownership(&self) -> bool {
-        !matches!(
-            self,
-            Self::Copy { .. } | Self::Report { .. } | Self::Remember { .. }
-        )
+        !matches!(self, Self::Copy { .. } | Self::Report { .. } | Self::Remember { .. })
     }
 }

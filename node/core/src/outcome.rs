@@ -416,36 +416,27 @@ impl Rejection {
     /// Row of the error table for this kind of rejection.
     pub fn row(&self) -> RejectionRow {
         let (code, meaning, remedy, retry) = match self {
-            Self::Invalid(_) => (
-                "invalid",
-                "a field has a value that it can't have",
-                "correct the field named",
-                false,
-            ),
+            Self::Invalid(_) => {
+                ("invalid", "a field has a value that it can't have", "correct the field named", false)
+            }
             Self::Name(_) => (
                 "invalid_name",
                 "a name is empty, too long or has control characters",
                 "choose another name",
                 false,
             ),
-            Self::TooLarge { .. } => (
-                "too_large",
-                "a part of the request is larger than allowed",
-                "make it smaller",
-                false,
-            ),
+            Self::TooLarge { .. } => {
+                ("too_large", "a part of the request is larger than allowed", "make it smaller", false)
+            }
             Self::TooMany { .. } => (
                 "too_many",
                 "a limit on a number of items is reached",
                 "remove what is no longer needed",
                 true,
             ),
-            Self::UnknownNode(_) => (
-                "unknown_node",
-                "there is no such node",
-                "register the node first",
-                false,
-            ),
+            Self::UnknownNode(_) => {
+                ("unknown_node", "there is no such node", "register the node first", false)
+            }
             Self::UnknownInstance(_) => (
                 "unknown_instance",
                 "there is no such instance",
@@ -506,12 +497,9 @@ impl Rejection {
                 "ask for a revision that was seen",
                 true,
             ),
-            Self::QuotaExceeded { .. } => (
-                "quota_exceeded",
-                "the state has reached its quota",
-                "deletes are always allowed",
-                true,
-            ),
+            Self::QuotaExceeded { .. } => {
+                ("quota_exceeded", "the state has reached its quota", "deletes are always allowed", true)
+            }
             Self::UnknownSession(_) => (
                 "unknown_session",
                 "the request session is not open",
@@ -567,12 +555,9 @@ impl Rejection {
                 "write it there, or move its prefix here with `spine mirror cutover`",
                 false,
             ),
-            Self::Etcd(_) => (
-                "etcd",
-                "a condition of etcd's API isn't met",
-                "correct what the message names",
-                false,
-            ),
+            Self::Etcd(_) => {
+                ("etcd", "a condition of etcd's API isn't met", "correct what the message names", false)
+            }
             Self::MirrorConflict(_) => (
                 "mirror_conflict",
                 "the request doesn't fit the record of the mirror",
@@ -580,12 +565,7 @@ impl Rejection {
                 false,
             ),
         };
-        RejectionRow {
-            code,
-            meaning,
-            remedy,
-            retry,
-        }
+        RejectionRow { code, meaning, remedy, retry }
     }
 
     pub(crate) fn invalid(text: impl Into<Arc<str>>) -> Self {
@@ -593,19 +573,13 @@ impl Rejection {
     }
 
     pub(crate) fn too_many(what: &str, limit: usize) -> Self {
-        Self::TooMany {
-            what: what.into(),
-            limit: limit as u64,
-        }
+        Self::TooMany { what: what.into(), limit: limit as u64 }
     }
 }
 
 /// Text that names the servers with an older release, and says how to finish the upgrade.
 fn upgrade_advice(older: &[(NodeName, Arc<str>)]) -> String {
-    let runs: Vec<_> = older
-        .iter()
-        .map(|(name, version)| format!("{name} runs {version}"))
-        .collect();
+    let runs: Vec<_> = older.iter().map(|(name, version)| format!("{name} runs {version}")).collect();
     match &runs[..] {
         [] => "until the upgrade is final: run `spine upgrade finalize`, or wait (`spine upgrade status` says how long)"
             .to_owned(),

@@ -141,27 +141,13 @@ pub struct Answer<T> {
 
 impl<T> Answer<T> {
     fn new(state: &State, interest: Interest, value: T) -> Self {
-        let index = interest
-            .iter()
-            .map(|topic| state.newest(topic))
-            .max()
-            .unwrap_or_default();
-        Self {
-            value,
-            index: index.max(Index(1)),
-            interest,
-            is_restricted: false,
-        }
+        let index = interest.iter().map(|topic| state.newest(topic)).max().unwrap_or_default();
+        Self { value, index: index.max(Index(1)), interest, is_restricted: false }
     }
 
     /// Replaces the value of the answer.
     pub fn with<U>(self, value: U) -> Answer<U> {
-        Answer {
-            value,
-            index: self.index,
-            interest: self.interest,
-            is_restricted: self.is_restricted,
-        }
+        Answer { value, index: self.index, interest: self.interest, is_restricted: self.is_restricted }
     }
 }
 
@@ -230,13 +216,10 @@ impl Query for NodeServices {
     type Value = Option<NodeWithInstances>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let found = state
-            .catalog()
-            .find_node(&self.node)
-            .map(|node| NodeWithInstances {
-                node: node.clone(),
-                instances: state.catalog().on_node(&node.name).cloned().collect(),
-            });
+        let found = state.catalog().find_node(&self.node).map(|node| NodeWithInstances {
+            node: node.clone(),
+            instances: state.catalog().on_node(&node.name).cloned().collect(),
+        });
         self.head(state).with(found)
     }
 
@@ -245,10 +228,7 @@ impl Query for NodeServices {
             // Any new node may have this name or id.
             return Answer::new(state, vec![Topic::Nodes], ());
         };
-        let mut interest = vec![
-            Topic::Node(node.name.clone()),
-            Topic::NodeServices(node.name.clone()),
-        ];
+        let mut interest = vec![Topic::Node(node.name.clone()), Topic::NodeServices(node.name.clone())];
         if *self.node != *node.name.as_str() {
             // The node was found by its id. A node with this text as its name would take precedence.
             interest.extend(NodeName::parse(&self.node).ok().map(Topic::Node));
@@ -264,9 +244,7 @@ impl Query for NodeServices {
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         let found = found.filter(|found| reader.sees(reader.may_read_node(&found.node.name)));
         Ok(found.map(|mut found| {
-            found
-                .instances
-                .retain(|instance| reader.sees(reader.may_read_service(&instance.service.name)));
+            found.instances.retain(|instance| reader.sees(reader.may_read_service(&instance.service.name)));
             found
         }))
     }
@@ -333,11 +311,7 @@ impl Endpoint {
     /// Network address of the instance, or of its node if the instance has none.
     pub fn address(&self) -> &str {
         let own = &self.instance.service.address;
-        if own.is_empty() {
-            &self.node.definition.address
-        } else {
-            own
-        }
+        if own.is_empty() { &self.node.definition.address } else { own }
     }
 
     /// Removes the endpoints that a reader may not see.
@@ -347,21 +321,10 @@ impl Endpoint {
     }
 
     pub(crate) fn of(state: &State, instance: &Arc<Instance>) -> Self {
-        let node = state
-            .catalog()
-            .node(&instance.node)
-            .expect("an instance's node has a row");
+        let node = state.catalog().node(&instance.node).expect("an instance's node has a row");
         let own = state.health().of(&instance.node, Some(&instance.service.id));
-        let checks = own
-            .chain(state.health().of(&instance.node, None))
-            .cloned()
-            .collect();
-        Self {
-            node: node.clone(),
-            instance: instance.clone(),
-            checks,
-            held: false,
-        }
+        let checks = own.chain(state.health().of(&instance.node, None)).cloned().collect();
+        Self { node: node.clone(), instance: instance.clone(), checks, held: false }
     }
 }
 
@@ -446,8 +409,7 @@ impl Query for AllEndpoints {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let services = ServicesAfter::all().ask(state);
-        self.head(state)
-            .with(services.value.into_iter().flatten().collect())
+        self.head(state).with(services.value.into_iter().flatten().collect())
     }
 
     fn head(&self, state: &State) -> Answer<()> {
@@ -478,10 +440,7 @@ pub struct ServicesAfter {
 
 impl ServicesAfter {
     fn all() -> Self {
-        Self {
-            after: None,
-            limit: usize::MAX,
-        }
+        Self { after: None, limit: usize::MAX }
     }
 }
 
@@ -529,14 +488,8 @@ impl Query for InstanceHealth {
     type Value = Option<Endpoint>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let endpoint = state
-            .catalog()
-            .instance(&self.0)
-            .map(|instance| Endpoint::of(state, instance));
-        let interest = vec![
-            Topic::NodeServices(self.0.node.clone()),
-            Topic::Node(self.0.node.clone()),
-        ];
+        let endpoint = state.catalog().instance(&self.0).map(|instance| Endpoint::of(state, instance));
+        let interest = vec![Topic::NodeServices(self.0.node.clone()), Topic::Node(self.0.node.clone())];
         Answer::new(state, interest, endpoint)
     }
 

@@ -45,10 +45,7 @@ pub enum RegexError {
     )]
     TooLong,
     /// The expression exceeds [`limits::REGEX_GROUPS_MAX`].
-    #[error(
-        "the regular expression has more than {} capture groups; use (?:...)",
-        limits::REGEX_GROUPS_MAX
-    )]
+    #[error("the regular expression has more than {} capture groups; use (?:...)", limits::REGEX_GROUPS_MAX)]
     TooManyGroups,
     /// The expression exceeds [`limits::REGEX_CLASSES_MAX`].
     #[error(
@@ -87,9 +84,7 @@ pub fn check_for_proxy(pattern: &str) -> Result<(), RegexError> {
     check_tree(pattern, false)?;
     let mut builder = regex::bytes::RegexBuilder::new(pattern);
     let built = builder.unicode(false).size_limit(PROXY_COMPILED_BYTES).build();
-    built
-        .map(drop)
-        .map_err(|error| RegexError::Syntax(error.to_string()))
+    built.map(drop).map_err(|error| RegexError::Syntax(error.to_string()))
 }
 
 fn check_tree(pattern: &str, has_unicode: bool) -> Result<(), RegexError> {
@@ -98,13 +93,7 @@ fn check_tree(pattern: &str, has_unicode: bool) -> Result<(), RegexError> {
     }
     let tree = ast::parse::Parser::new().parse(pattern);
     let tree = tree.map_err(|error| RegexError::Syntax(error.to_string()))?;
-    let mut cost = TreeCost {
-        pattern,
-        has_unicode,
-        ignores_case: false,
-        classes: 0,
-        folded: 0,
-    };
+    let mut cost = TreeCost { pattern, has_unicode, ignores_case: false, classes: 0, folded: 0 };
     cost.expression(&tree).map(drop)
 }
 
@@ -215,10 +204,7 @@ impl TreeCost<'_> {
                 parts = self.expression(&repetition.ast)?.saturating_mul(times as usize);
             }
             Ast::Group(group) => {
-                if group
-                    .capture_index()
-                    .is_some_and(|index| index as usize > limits::REGEX_GROUPS_MAX)
-                {
+                if group.capture_index().is_some_and(|index| index as usize > limits::REGEX_GROUPS_MAX) {
                     return Err(RegexError::TooManyGroups);
                 }
                 let outside = self.ignores_case;

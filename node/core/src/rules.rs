@@ -124,9 +124,7 @@ impl State {
         Err(Rejection::RulesTooLow {
             needed,
             current: self.rules(),
-            older: older
-                .map(|member| (member.name.clone(), member.version.clone()))
-                .collect(),
+            older: older.map(|member| (member.name.clone(), member.version.clone())).collect(),
         })
     }
 

@@ -58,9 +58,7 @@ impl Secret {
 
 impl Stamped for Secret {
     fn index(&self) -> Index {
-        self.versions
-            .last()
-            .map_or(self.create_index, |version| version.index)
+        self.versions.last().map_or(self.create_index, |version| version.index)
     }
 }
 
@@ -134,18 +132,10 @@ impl Secrets {
             return Err(Rejection::too_many("secrets", limits::SECRETS_MAX));
         }
         let mut secret = before.map_or_else(
-            || Secret {
-                versions: Vec::new(),
-                create_index: index,
-            },
+            || Secret { versions: Vec::new(), create_index: index },
             |secret| Secret::clone(secret),
         );
-        secret.versions.push(SecretVersion {
-            number: put.version,
-            value: put.value.clone(),
-            written,
-            index,
-        });
+        secret.versions.push(SecretVersion { number: put.version, value: put.value.clone(), written, index });
         let excess = secret.versions.len().saturating_sub(limits::SECRET_VERSIONS_MAX);
         secret.versions.drain(..excess);
         self.rows.put(put.name.clone(), secret.into());
@@ -154,10 +144,7 @@ impl Secrets {
 
     /// Deletes a secret.
     pub(crate) fn delete(&mut self, delete: &SecretDelete) -> SecretDone {
-        let newest = self
-            .rows
-            .get(&delete.name)
-            .map_or(0, |secret| secret.newest().number);
+        let newest = self.rows.get(&delete.name).map_or(0, |secret| secret.newest().number);
         if delete.version.is_some_and(|version| version != newest) {
             return SecretDone::VersionConflict { newest };
         }
@@ -180,10 +167,7 @@ impl Secrets {
                 limits::DATA_KEYS_MAX,
             ));
         }
-        let row = DataKey {
-            sealed: key.sealed.clone(),
-            create_index: index,
-        };
+        let row = DataKey { sealed: key.sealed.clone(), create_index: index };
         self.data_keys.put(key.id.clone(), row.into());
         Ok(SecretDone::KeyStored)
     }
@@ -200,10 +184,7 @@ impl Secrets {
         let Some(row) = self.data_keys.get(&key.id).filter(|row| row.sealed == key.before) else {
             return SecretDone::KeyConflict;
         };
-        let row = DataKey {
-            sealed: key.after.clone(),
-            create_index: row.create_index,
-        };
+        let row = DataKey { sealed: key.after.clone(), create_index: row.create_index };
         self.data_keys.put(key.id.clone(), row.into());
         SecretDone::KeyStored
     }

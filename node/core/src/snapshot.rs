@@ -56,10 +56,7 @@ impl Header {
     /// [`RestoreError::Newer`].
     pub fn check_known(&self) -> Result<(), RestoreError> {
         if self.format > SNAPSHOT_FORMAT || self.rules > RULES_KNOWN {
-            return Err(RestoreError::Newer {
-                format: self.format,
-                rules: self.rules,
-            });
+            return Err(RestoreError::Newer { format: self.format, rules: self.rules });
         }
         Ok(())
     }
@@ -155,11 +152,7 @@ impl RowReader {
 
     /// Checks that the last chunk ended with a complete row.
     fn finish(&self) -> Result<(), RestoreError> {
-        if self.partial.is_empty() {
-            Ok(())
-        } else {
-            Err(RestoreError::Truncated)
-        }
+        if self.partial.is_empty() { Ok(()) } else { Err(RestoreError::Truncated) }
     }
 }
 
@@ -177,11 +170,7 @@ impl Restore {
     /// [`RestoreError::Newer`].
     pub fn new(header: Header) -> Result<Self, RestoreError> {
         header.check_known()?;
-        Ok(Self {
-            header,
-            state: State::new(),
-            rows: RowReader::default(),
-        })
+        Ok(Self { header, state: State::new(), rows: RowReader::default() })
     }
 
     /// Adds the next chunk.
@@ -219,11 +208,7 @@ impl Proof {
     /// [`RestoreError::Newer`].
     pub fn new(header: Header) -> Result<Self, RestoreError> {
         header.check_known()?;
-        Ok(Self {
-            header,
-            computed: HeaderBuilder::default(),
-            rows: RowReader::default(),
-        })
+        Ok(Self { header, computed: HeaderBuilder::default(), rows: RowReader::default() })
     }
 
     /// Adds the next chunk.
@@ -240,10 +225,6 @@ impl Proof {
     /// [`RestoreError::Truncated`], [`RestoreError::DigestDiffers`].
     pub fn finish(self) -> Result<(), RestoreError> {
         self.rows.finish()?;
-        if self.computed.header() == Some(self.header) {
-            Ok(())
-        } else {
-            Err(RestoreError::DigestDiffers)
-        }
+        if self.computed.header() == Some(self.header) { Ok(()) } else { Err(RestoreError::DigestDiffers) }
     }
 }

@@ -39,9 +39,8 @@ use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use self::late::LateScalars;
-use self::session::Recalled;
 pub use self::{hold::Hold, restoration::Restoration};
+use self::{late::LateScalars, session::Recalled};
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
     access::{Governance, Need, Needs, SecretHash, UserLogin},
@@ -189,11 +188,7 @@ impl State {
         }
         // An entry without requests keeps nobody waiting, so it drops as many versions as a full one.
         let is_idle = entry.requests.is_empty() && self.rules >= ETCD_RULES;
-        let changes = if is_idle {
-            limits::ENTRY_REQUESTS_MAX
-        } else {
-            batch.events.len()
-        };
+        let changes = if is_idle { limits::ENTRY_REQUESTS_MAX } else { batch.events.len() };
         let archived = self.kv.archive(self.sweep_budget(changes));
         self.kv.sweep(self.sweep_budget(changes + archived));
         self.prune_audit(entry.requests.len());
@@ -204,11 +199,7 @@ impl State {
     /// makes, so that the sweep keeps up with any load. A rewritten key leaves two rows to drop: its old version and
     /// its entry in `revisions`.
     fn sweep_budget(&self, changes: usize) -> usize {
-        let pace = if self.rules < SWEEP_FOLLOWS_WRITES {
-            0
-        } else {
-            2 * changes
-        };
+        let pace = if self.rules < SWEEP_FOLLOWS_WRITES { 0 } else { 2 * changes };
         (limits::COMPACT_VERSIONS_PER_ENTRY + pace).min(limits::COMPACT_VERSIONS_MAX)
     }
 
@@ -231,10 +222,7 @@ impl State {
         }
         self.replace_copies(&mut w);
         self.follow_members(&w.events);
-        let applied = Applied {
-            index: self.index,
-            result,
-        };
+        let applied = Applied { index: self.index, result };
         // The request may be a pulse that ended its own session.
         let remembers = |id: &&RequestId| admitted && self.sessions.rows.contains(&id.session);
         if let Some(id) = request.id.as_ref().filter(remembers) {
@@ -260,10 +248,7 @@ impl State {
         command.check()?;
         self.admits(command)?;
         self.check_authorization(&request.authorization, || {
-            needs.map_or_else(
-                || Needs::at_apply(author, self).command(command).into(),
-                Cow::Borrowed,
-            )
+            needs.map_or_else(|| Needs::at_apply(author, self).command(command).into(), Cow::Borrowed)
         })?;
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
@@ -351,21 +336,12 @@ impl State {
     /// Converts a topic to the form in which its index is stored. Before rules 3, names were compared with regard to
     /// case.
     fn topic_key(&self, topic: Topic) -> Topic {
-        if self.rules < CLIENT_COMMANDS_INTERPRETED {
-            topic
-        } else {
-            topic.folded()
-        }
+        if self.rules < CLIENT_COMMANDS_INTERPRETED { topic } else { topic.folded() }
     }
 
     /// Moves the topics of removed nodes and services to the removed topics, of which a bounded number is kept.
     fn bury_topics(&mut self, change: &Change) {
-        if let Change::Instance(
-            _,
-            Delta {
-                before: Some(before), ..
-            },
-        ) = change
+        if let Change::Instance(_, Delta { before: Some(before), .. }) = change
             && let Some(service) = before.proxied_service()
             && self.catalog.proxies_of(&service).next().is_none()
         {
@@ -377,12 +353,9 @@ impl State {
                     self.touched.bury(&self.topic_key(topic));
                 }
             }
-            Change::Instance(
-                _,
-                Delta {
-                    before: Some(before), ..
-                },
-            ) if !self.has_service(&before.service.name) => {
+            Change::Instance(_, Delta { before: Some(before), .. })
+                if !self.has_service(&before.service.name) =>
+            {
                 let topic = Topic::Service(before.service.name.clone());
                 self.touched.bury(&self.topic_key(topic));
             }

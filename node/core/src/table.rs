@@ -20,11 +20,7 @@ pub struct Table<K, V> {
 
 impl<K, V> Default for Table<K, V> {
     fn default() -> Self {
-        Self {
-            rows: Tree::new(),
-            digest: 0,
-            bytes: 0,
-        }
+        Self { rows: Tree::new(), digest: 0, bytes: 0 }
     }
 }
 
@@ -146,11 +142,7 @@ pub struct Graves<K> {
 
 impl<K> Default for Graves<K> {
     fn default() -> Self {
-        Self {
-            by_key: Tree::new(),
-            by_age: Tree::new(),
-            floor: Index(0),
-        }
+        Self { by_key: Tree::new(), by_age: Tree::new(), floor: Index(0) }
     }
 }
 

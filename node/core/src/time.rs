@@ -39,11 +39,7 @@ impl fmt::Display for WallTime {
         let day = day - (365 * year + year / 4 - year / 100);
         let month = (5 * day + 2) / 153;
         let day = day - (153 * month + 2) / 5 + 1;
-        let (month, carry) = if month < 10 {
-            (month + 3, 0)
-        } else {
-            (month - 9, 1)
-        };
+        let (month, carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
         write!(
             f,
             "{:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z",

@@ -36,23 +36,14 @@ impl Touched {
     /// Merges topics whose names differ only in case. From rules 3 on, names are compared without regard to case.
     pub(crate) fn fold(&mut self) {
         let spelled = |topic: &Topic| topic.folded() != *topic;
-        let live: Vec<_> = self
-            .live
-            .iter()
-            .map(|(topic, index)| (topic.clone(), *index))
-            .collect();
+        let live: Vec<_> = self.live.iter().map(|(topic, index)| (topic.clone(), *index)).collect();
         for (topic, index) in live.into_iter().filter(|(topic, _)| spelled(topic)) {
             self.live.remove(&topic);
             let folded = topic.folded();
             let index = index.max(self.newest(&folded));
             self.touch(folded, index);
         }
-        let gone: Vec<_> = self
-            .gone
-            .by_key
-            .iter()
-            .map(|(topic, index)| (topic.clone(), *index))
-            .collect();
+        let gone: Vec<_> = self.gone.by_key.iter().map(|(topic, index)| (topic.clone(), *index)).collect();
         for (topic, index) in gone.into_iter().filter(|(topic, _)| spelled(topic)) {
             self.gone.raise(&topic);
             let folded = topic.folded();
@@ -75,7 +66,6 @@ impl Touched {
     /// Index of the last change of `topic`.
     pub fn newest(&self, topic: &Topic) -> Index {
         let live = self.live.get(topic).copied();
-        live.or_else(|| self.gone.by_key.get(topic).copied())
-            .unwrap_or(self.gone.floor)
+        live.or_else(|| self.gone.by_key.get(topic).copied()).unwrap_or(self.gone.floor)
     }
 }

@@ -17,14 +17,17 @@ mod node;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Borrow;
-use std::fmt;
-use std::ops::{Bound, Range, RangeBounds};
-use std::sync::Arc;
+use std::{
+    borrow::Borrow,
+    fmt,
+    ops::{Bound, Range, RangeBounds},
+    sync::Arc,
+};
 
-use crate::id::Index;
 pub use iter::Iter;
 use node::{Summary, TreeNode};
+
+use crate::id::Index;
 
 /// Value with the [`Index`] of its last change, as a [`Tree`] needs it.
 ///
@@ -58,10 +61,7 @@ pub struct Tree<K, V> {
 impl<K, V> Tree<K, V> {
     /// Creates an empty tree.
     pub fn new() -> Self {
-        Self {
-            root: Arc::new(TreeNode::empty()),
-            summary: Summary::default(),
-        }
+        Self { root: Arc::new(TreeNode::empty()), summary: Summary::default() }
     }
 
     /// Number of entries. O(1).
@@ -216,10 +216,7 @@ impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
         let taken = Arc::make_mut(&mut self.root).take_ranks(ranks);
         self.summary = self.root.summarize();
         self.lower_root();
-        let mut taken = Self {
-            summary: taken.summarize(),
-            root: Arc::new(taken),
-        };
+        let mut taken = Self { summary: taken.summarize(), root: Arc::new(taken) };
         taken.lower_root();
         taken
     }
@@ -233,10 +230,7 @@ impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
 
 impl<K, V> Clone for Tree<K, V> {
     fn clone(&self) -> Self {
-        Self {
-            root: Arc::clone(&self.root),
-            summary: self.summary,
-        }
+        Self { root: Arc::clone(&self.root), summary: self.summary }
     }
 }
 

@@ -58,17 +58,12 @@ impl Command {
             }
             Self::CheckUpdate(update) => check_update(update),
             Self::LeaseGrant(LeaseGrant { ttl, .. }) => check_ttl("lease TTL", *ttl),
-            Self::Renew(renewals) if renewals.len() > limits::ENTRY_RENEWALS_MAX => Err(Rejection::too_many(
-                "renewals in one entry",
-                limits::ENTRY_RENEWALS_MAX,
-            )),
+            Self::Renew(renewals) if renewals.len() > limits::ENTRY_RENEWALS_MAX => {
+                Err(Rejection::too_many("renewals in one entry", limits::ENTRY_RENEWALS_MAX))
+            }
             Self::MemberUp(member) => {
                 member.name.check()?;
-                check_size(
-                    "member",
-                    codec::encoded_len(member),
-                    limits::REGISTRATION_BYTES_MAX,
-                )
+                check_size("member", codec::encoded_len(member), limits::REGISTRATION_BYTES_MAX)
             }
             Self::MemberAddresses(addresses) => {
                 addresses.member.name.check()?;
@@ -114,21 +109,13 @@ impl Command {
 
 fn check_size(what: &str, size: u64, limit: usize) -> Result<(), Rejection> {
     if size > limit as u64 {
-        return Err(Rejection::TooLarge {
-            what: what.into(),
-            size,
-            limit: limit as u64,
-        });
+        return Err(Rejection::TooLarge { what: what.into(), size, limit: limit as u64 });
     }
     Ok(())
 }
 
 fn check_count(what: &str, count: usize, limit: usize) -> Result<(), Rejection> {
-    if count > limit {
-        Err(Rejection::too_many(what, limit))
-    } else {
-        Ok(())
-    }
+    if count > limit { Err(Rejection::too_many(what, limit)) } else { Ok(()) }
 }
 
 fn check_ttl(what: &str, ttl: Ttl) -> Result<(), Rejection> {
@@ -156,11 +143,7 @@ fn check_keys_restore(KeysRestore { range, keys }: &KeysRestore) -> Result<(), R
     check_count("keys of one restore step", keys.len(), limits::RESTORED_KEYS_MAX)?;
     for restored in keys {
         check_key(&restored.key)?;
-        check_size(
-            "value",
-            restored.value.len() as u64,
-            limits::LARGE_VALUE_BYTES_MAX,
-        )?;
+        check_size("value", restored.value.len() as u64, limits::LARGE_VALUE_BYTES_MAX)?;
         if !range.contains(&restored.key) {
             return Err(Rejection::invalid("a restored key lies outside of its interval"));
         }
@@ -177,11 +160,7 @@ fn check_mirror(update: &MirrorUpdate) -> Result<(), Rejection> {
     for prefix in prefixes {
         check_size("prefix", prefix.len() as u64, limits::NAME_BYTES_MAX)?;
     }
-    check_size(
-        "request of the mirror",
-        codec::encoded_len(update),
-        limits::MIRROR_UPDATE_BYTES_MAX,
-    )
+    check_size("request of the mirror", codec::encoded_len(update), limits::MIRROR_UPDATE_BYTES_MAX)
 }
 
 fn check_autopilot(settings: &Autopilot) -> Result<(), Rejection> {
@@ -247,11 +226,7 @@ fn check_governance(update: &GovernanceUpdate) -> Result<(), Rejection> {
         return Err(Rejection::invalid("a guarded change is of one row"));
     }
     if let GovernanceChange::RevokeGrants(GrantRevocation { ids, .. }) = change {
-        check_count(
-            "revocation IDs in one request",
-            ids.len(),
-            limits::GRANT_BLOCKS_MAX,
-        )?;
+        check_count("revocation IDs in one request", ids.len(), limits::GRANT_BLOCKS_MAX)?;
     }
     Ok(())
 }
@@ -319,11 +294,7 @@ fn check_op(op: &TxnOp) -> Result<(), Rejection> {
 }
 
 fn check_catalog_txn(txn: &CatalogTxn) -> Result<(), Rejection> {
-    check_count(
-        "operations of one transaction",
-        txn.ops.len(),
-        limits::TXN_OPS_MAX,
-    )?;
+    check_count("operations of one transaction", txn.ops.len(), limits::TXN_OPS_MAX)?;
     check_size("transaction", codec::encoded_len(txn), limits::TXN_BYTES_MAX)?;
     txn.ops.iter().try_for_each(|op| match op {
         CatalogOp::Keys(op) => check_op(op),
@@ -360,14 +331,7 @@ fn check_lease(open: &LeaseOpen) -> Result<(), Rejection> {
     if let Some(ttl) = open.ttl {
         check_ttl("lease TTL", ttl)?;
     }
-    let LeaseTerms {
-        name,
-        node,
-        node_checks,
-        service_checks,
-        lock_delay,
-        ..
-    } = &open.terms;
+    let LeaseTerms { name, node, node_checks, service_checks, lock_delay, .. } = &open.terms;
     check_size("lease name", name.len() as u64, limits::NAME_BYTES_MAX)?;
     if *lock_delay > limits::LOCK_DELAY_MAX {
         return Err(Rejection::invalid(format!(
@@ -380,30 +344,19 @@ fn check_lease(open: &LeaseOpen) -> Result<(), Rejection> {
     match node {
         Some(node) => node.check()?,
         None if open.ttl.is_none() => {
-            return Err(Rejection::invalid(
-                "a lease needs a TTL or a node that it ends with",
-            ));
+            return Err(Rejection::invalid("a lease needs a TTL or a node that it ends with"));
         }
         None if checks > 0 => return Err(Rejection::invalid("the checks of a lease are those of its node")),
         None => {}
     }
-    node_checks
-        .iter()
-        .chain(service_checks)
-        .try_for_each(|check| Ok(check.check()?))
+    node_checks.iter().chain(service_checks).try_for_each(|check| Ok(check.check()?))
 }
 
 fn check_registration(registration: &Registration) -> Result<(), Rejection> {
-    check_size(
-        "registration",
-        codec::encoded_len(registration),
-        limits::REGISTRATION_BYTES_MAX,
-    )?;
+    check_size("registration", codec::encoded_len(registration), limits::REGISTRATION_BYTES_MAX)?;
     let names_a_check = |id: &CheckId| registration.register.checks.iter().any(|check| check.id == *id);
     if let Some(id) = registration.checks.keys().find(|id| !names_a_check(id)) {
-        return Err(Rejection::invalid(format!(
-            "details of check {id:?}, which is not in the registration"
-        )));
+        return Err(Rejection::invalid(format!("details of check {id:?}, which is not in the registration")));
     }
     if let Some(proxy) = &registration.service.proxy {
         proxy.check(registration.register.service.as_ref())?;
@@ -412,11 +365,7 @@ fn check_registration(registration: &Registration) -> Result<(), Rejection> {
 }
 
 fn check_register(register: &Register) -> Result<(), Rejection> {
-    check_size(
-        "registration",
-        codec::encoded_len(register),
-        limits::REGISTRATION_BYTES_MAX,
-    )?;
+    check_size("registration", codec::encoded_len(register), limits::REGISTRATION_BYTES_MAX)?;
     register.node.check()?;
     if let Some(node) = &register.node_update {
         check_size("node ID", node.id.len() as u64, limits::NAME_BYTES_MAX)?;
@@ -428,11 +377,7 @@ fn check_register(register: &Register) -> Result<(), Rejection> {
     if let Some(ttl) = register.heartbeat {
         check_ttl("heartbeat", ttl)?;
     }
-    check_count(
-        "checks in one registration",
-        register.checks.len(),
-        limits::CHECKS_PER_REGISTRATION_MAX,
-    )?;
+    check_count("checks in one registration", register.checks.len(), limits::CHECKS_PER_REGISTRATION_MAX)?;
     register.checks.iter().try_for_each(check_definition)
 }
 

@@ -49,9 +49,7 @@ impl EntryWork {
 
 /// Refusal of a request whose work exceeds a limit. A retry doesn't help, so it is no [`Rejection::TooMany`].
 pub(crate) fn too_much(limit: u64, advice: &str) -> Rejection {
-    Rejection::invalid(format!(
-        "the request needs more work than the limit of {limit} steps; {advice}"
-    ))
+    Rejection::invalid(format!("the request needs more work than the limit of {limit} steps; {advice}"))
 }
 
 /// Counter of the rows that this thread really visits. Tests hold it for work that must stay cheap.

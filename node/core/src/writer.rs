@@ -21,20 +21,10 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(index: Index, time: Time, wall: WallTime) -> Self {
-        Self {
-            index,
-            time,
-            wall,
-            events: Vec::new(),
-            archives_later: false,
-            extends_backlog: false,
-        }
+        Self { index, time, wall, events: Vec::new(), archives_later: false, extends_backlog: false }
     }
 
     pub(crate) fn emit(&mut self, change: Change) {
-        self.events.push(Event {
-            index: self.index,
-            change,
-        });
+        self.events.push(Event { index: self.index, change });
     }
 }

@@ -20,9 +20,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = PathBuf::from(env::var("OUT_DIR")?).join("envoy.bin");
     std::fs::write(descriptors, definitions.encode_to_vec())?;
     // With sorted maps, equal messages have equal bytes. Versions of resources rely on that.
-    tonic_prost_build::configure()
-        .bytes(".")
-        .btree_map(".")
-        .compile_fds(definitions)?;
+    tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(definitions)?;
     Ok(())
 }

@@ -112,11 +112,8 @@ impl GrantCache {
         governance: &Governance,
     ) -> Result<Arc<Grant>, Reason> {
         let judged = signed.judge(governance).map(Arc::new);
-        let cached = CachedGrant {
-            signed,
-            version: governance.grant_rules_version(),
-            judged: judged.clone(),
-        };
+        let cached =
+            CachedGrant { signed, version: governance.grant_rules_version(), judged: judged.clone() };
         self.generations.lock().insert(hash, bytes, cached);
         judged
     }

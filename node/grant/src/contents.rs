@@ -93,12 +93,7 @@ impl Contents {
         if blocks[0].restrictions.expires.is_none() {
             return Err(Reason::Malformed);
         }
-        Ok(Self {
-            key_id: envelope.key_id(),
-            subject,
-            issued,
-            blocks,
-        })
+        Ok(Self { key_id: envelope.key_id(), subject, issued, blocks })
     }
 
     /// Rules that the holder has after all narrowings.
@@ -120,10 +115,7 @@ impl Contents {
 
     /// Time from which the grant is valid.
     pub fn valid_from(&self) -> WallTime {
-        let starts = self
-            .blocks
-            .iter()
-            .filter_map(|block| block.restrictions.not_before);
+        let starts = self.blocks.iter().filter_map(|block| block.restrictions.not_before);
         starts.fold(self.issued, WallTime::max)
     }
 
@@ -136,9 +128,7 @@ impl Contents {
     /// Conditions for each request, of all blocks together.
     pub fn caveats(&self) -> Caveats {
         let blocks = self.blocks.iter();
-        blocks.fold(Caveats::default(), |caveats, block| {
-            caveats.narrowed(&block.restrictions.caveats)
-        })
+        blocks.fold(Caveats::default(), |caveats, block| caveats.narrowed(&block.restrictions.caveats))
     }
 }
 

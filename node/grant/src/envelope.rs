@@ -47,8 +47,7 @@ impl Envelope {
 
     /// Checks the signatures of all blocks. The first one must be signed with `key`.
     pub(crate) fn is_signed_by(&self, key: PublicKey) -> bool {
-        key.decoded()
-            .is_some_and(|key| SerializedBiscuit::from_slice(&self.bytes, key).is_ok())
+        key.decoded().is_some_and(|key| SerializedBiscuit::from_slice(&self.bytes, key).is_ok())
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {

@@ -100,11 +100,7 @@ impl BlockFacts {
                 };
                 self.rules.push(Rule {
                     resource: Resource::parse(text(resource)?)?,
-                    names: if kind == "right" {
-                        NamePattern::Exact(name)
-                    } else {
-                        NamePattern::Prefix(name)
-                    },
+                    names: if kind == "right" { NamePattern::Exact(name) } else { NamePattern::Prefix(name) },
                     access: Access::parse(text(access)?)?,
                 });
                 Some(())
@@ -120,11 +116,7 @@ impl BlockFacts {
 
     /// Converts the facts to restrictions. `None` if they have more rules than a rule set can hold.
     pub(crate) fn restrictions(self) -> Option<Restrictions> {
-        let rules = if self.rules.is_empty() {
-            None
-        } else {
-            Some(RuleSet::new(self.rules).ok()?)
-        };
+        let rules = if self.rules.is_empty() { None } else { Some(RuleSet::new(self.rules).ok()?) };
         let networks = |ranges: Vec<IpNet>| (!ranges.is_empty()).then(|| Networks::new(ranges));
         Some(Restrictions {
             rules,
@@ -153,16 +145,8 @@ fn time(seconds: u64) -> Option<WallTime> {
 /// # Errors
 /// A list is empty, or a rule has an interval of names. Without facts the list would allow everything.
 pub(crate) fn block(restrictions: &Restrictions) -> Result<BlockBuilder, IssueError> {
-    let Restrictions {
-        rules,
-        not_before,
-        expires,
-        caveats: Caveats {
-            addresses,
-            sources,
-            dialects,
-        },
-    } = restrictions;
+    let Restrictions { rules, not_before, expires, caveats: Caveats { addresses, sources, dialects } } =
+        restrictions;
     let mut facts = Vec::new();
     if let Some(rules) = rules {
         let rules = rules.rules().iter().map(right).collect::<Result<Vec<_>, _>>()?;
@@ -178,26 +162,15 @@ pub(crate) fn block(restrictions: &Restrictions) -> Result<BlockBuilder, IssueEr
         }
     }
     if let Some(dialects) = dialects {
-        let names = dialects
-            .iter()
-            .map(|dialect| Term::Str(dialect.as_str().to_owned()));
-        facts.extend(filled(
-            "dialects",
-            names.map(|name| fact("dialect", vec![name])).collect(),
-        )?);
+        let names = dialects.iter().map(|dialect| Term::Str(dialect.as_str().to_owned()));
+        facts.extend(filled("dialects", names.map(|name| fact("dialect", vec![name])).collect())?);
     }
-    Ok(BlockBuilder {
-        facts,
-        ..BlockBuilder::default()
-    })
+    Ok(BlockBuilder { facts, ..BlockBuilder::default() })
 }
 
 /// Facts of the first block that others don't have.
 pub(crate) fn origin(subject: &str, issued: WallTime) -> [Fact; 2] {
-    [
-        fact("subject", vec![Term::Str(subject.to_owned())]),
-        fact("issued", vec![date(issued)]),
-    ]
+    [fact("subject", vec![Term::Str(subject.to_owned())]), fact("issued", vec![date(issued)])]
 }
 
 fn right(rule: &Rule) -> Result<Fact, IssueError> {

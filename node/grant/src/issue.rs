@@ -32,10 +32,7 @@ pub struct NewGrant {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
     /// The subject is empty, too long, or has control characters.
-    #[error(
-        "the subject must have 1 to {} bytes and no control characters",
-        limits::GRANT_SUBJECT_BYTES_MAX
-    )]
+    #[error("the subject must have 1 to {} bytes and no control characters", limits::GRANT_SUBJECT_BYTES_MAX)]
     Subject,
     /// The grant has no rules or never expires.
     #[error("a grant needs {0}")]
@@ -81,10 +78,7 @@ pub fn issue(grant: &NewGrant, key: &SigningKey) -> Result<GrantToken, IssueErro
     }
     let mut block = facts::block(&grant.restrictions)?;
     block.facts.extend(facts::origin(&grant.subject, grant.issued));
-    let signed = BiscuitBuilder::new()
-        .merge(block)
-        .root_key_id(key.public().id().0)
-        .build(key.pair());
+    let signed = BiscuitBuilder::new().merge(block).root_key_id(key.public().id().0).build(key.pair());
     checked(signed.and_then(|signed| signed.to_vec()))
 }
 

@@ -64,10 +64,7 @@ impl SigningKey {
     pub fn read(path: &Path) -> Result<Self, KeyFileError> {
         let (text, mode) = read(path)?;
         if mode & 0o077 != 0 {
-            return Err(KeyFileError::Accessible {
-                path: path.to_owned(),
-                mode,
-            });
+            return Err(KeyFileError::Accessible { path: path.to_owned(), mode });
         }
         Self::from_pem(&text).map_err(|MalformedKey| KeyFileError::Malformed {
             path: path.to_owned(),
@@ -82,10 +79,8 @@ impl SigningKey {
         if let Some(path) = [&key, &public].into_iter().find(|path| path.exists()) {
             return Err(KeyFileError::Exists { path: path.clone() });
         }
-        fs::create_dir_all(directory).map_err(|source| KeyFileError::Unwritable {
-            path: directory.to_owned(),
-            source,
-        })?;
+        fs::create_dir_all(directory)
+            .map_err(|source| KeyFileError::Unwritable { path: directory.to_owned(), source })?;
         let valid = "a valid key has a PEM text";
         write_new(&key, &self.pair().private().to_pem().expect(valid), 0o600)?;
         write_new(&public, &self.pair().public().to_pem().expect(valid), 0o644)
@@ -104,10 +99,7 @@ impl PublicKey {
 }
 
 /// Reads a file. Returns its text and its mode.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a file of the user's, not of the node's"
-)]
+#[expect(clippy::disallowed_methods, reason = "a file of the user's, not of the node's")]
 fn read(path: &Path) -> Result<(String, u32), KeyFileError> {
     let reading = || {
         let file = File::open(path)?;
@@ -116,28 +108,15 @@ fn read(path: &Path) -> Result<(String, u32), KeyFileError> {
         file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
         Ok((text, mode))
     };
-    reading().map_err(|source| KeyFileError::Unreadable {
-        path: path.to_owned(),
-        source,
-    })
+    reading().map_err(|source| KeyFileError::Unreadable { path: path.to_owned(), source })
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a file of the user's, not of the node's"
-)]
+#[expect(clippy::disallowed_methods, reason = "a file of the user's, not of the node's")]
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), KeyFileError> {
     let writing = || {
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(path)?;
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()
     };
-    writing().map_err(|source| KeyFileError::Unwritable {
-        path: path.to_owned(),
-        source,
-    })
+    writing().map_err(|source| KeyFileError::Unwritable { path: path.to_owned(), source })
 }

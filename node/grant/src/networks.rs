@@ -34,11 +34,7 @@ impl Networks {
         // Of two ranges, either one lies in the other, or they have no address in common.
         let common = self.0.iter().flat_map(|one| {
             other.0.iter().filter_map(move |two| {
-                if one.contains(two) {
-                    Some(*two)
-                } else {
-                    two.contains(one).then_some(*one)
-                }
+                if one.contains(two) { Some(*two) } else { two.contains(one).then_some(*one) }
             })
         });
         Self::new(common)
@@ -63,10 +59,7 @@ mod tests {
 
     #[test]
     fn ranges_are_normalized() {
-        assert_eq!(
-            networks("10.1.2.3/8 10.0.0.0/16 ::1/128").to_string(),
-            "10.0.0.0/8, ::1/128"
-        );
+        assert_eq!(networks("10.1.2.3/8 10.0.0.0/16 ::1/128").to_string(), "10.0.0.0/8, ::1/128");
     }
 
     #[test]
@@ -87,24 +80,12 @@ mod tests {
     fn narrowed_sets_have_what_both_have() {
         for (one, two, expected) in [
             ("10.0.0.0/8 192.168.0.0/16", "10.1.0.0/16 0.0.0.0/1", "10.0.0.0/8"),
-            (
-                "10.0.0.0/8 192.168.0.0/16",
-                "10.1.0.0/16 192.0.0.0/8",
-                "10.1.0.0/16 192.168.0.0/16",
-            ),
+            ("10.0.0.0/8 192.168.0.0/16", "10.1.0.0/16 192.0.0.0/8", "10.1.0.0/16 192.168.0.0/16"),
             ("10.0.0.0/8", "11.0.0.0/8 ::/0", ""),
         ] {
             let expected = networks(expected);
-            assert_eq!(
-                networks(one).narrowed(&networks(two)),
-                expected,
-                "{one} and {two}"
-            );
-            assert_eq!(
-                networks(two).narrowed(&networks(one)),
-                expected,
-                "{two} and {one}"
-            );
+            assert_eq!(networks(one).narrowed(&networks(two)), expected, "{one} and {two}");
+            assert_eq!(networks(two).narrowed(&networks(one)), expected, "{two} and {one}");
         }
     }
 }

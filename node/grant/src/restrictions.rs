@@ -42,31 +42,21 @@ impl Caveats {
 
     /// True if a request may come from this address.
     pub fn allow_source(&self, address: IpAddr) -> bool {
-        self.sources
-            .as_ref()
-            .is_none_or(|ranges| ranges.contains(address))
+        self.sources.as_ref().is_none_or(|ranges| ranges.contains(address))
     }
 
     /// True if a request may come through this API.
     pub fn allow_dialect(&self, dialect: Dialect) -> bool {
-        self.dialects
-            .as_ref()
-            .is_none_or(|dialects| dialects.contains(&dialect))
+        self.dialects.as_ref().is_none_or(|dialects| dialects.contains(&dialect))
     }
 
     /// Conditions that are met if both these and the others are met.
     #[must_use]
     pub fn narrowed(&self, other: &Self) -> Self {
         Self {
-            addresses: narrowed(
-                self.addresses.as_ref(),
-                other.addresses.as_ref(),
-                Networks::narrowed,
-            ),
+            addresses: narrowed(self.addresses.as_ref(), other.addresses.as_ref(), Networks::narrowed),
             sources: narrowed(self.sources.as_ref(), other.sources.as_ref(), Networks::narrowed),
-            dialects: narrowed(self.dialects.as_ref(), other.dialects.as_ref(), |one, other| {
-                one & other
-            }),
+            dialects: narrowed(self.dialects.as_ref(), other.dialects.as_ref(), |one, other| one & other),
         }
     }
 }
@@ -95,12 +85,9 @@ mod tests {
             sources: Some(ranges("192.168.0.0/16")),
             dialects: Some([Dialect::Consul].into()),
         };
-        for (address, expected) in [
-            ("10.0.0.1", true),
-            ("11.0.0.1", false),
-            ("photo.example", false),
-            ("", false),
-        ] {
+        for (address, expected) in
+            [("10.0.0.1", true), ("11.0.0.1", false), ("photo.example", false), ("", false)]
+        {
             assert_eq!(caveats.allow_instance_at(address), expected, "{address}");
         }
         assert!(caveats.allow_source("192.168.1.1".parse().unwrap()));

@@ -48,9 +48,8 @@ impl SignedGrant {
         // Several keys can have the same id, because it is short.
         let mut named = authorities(governance, key_id).peekable();
         named.peek().ok_or(Reason::UnknownAuthority)?;
-        let (authority, _) = named
-            .find(|(_, key)| envelope.is_signed_by(*key))
-            .ok_or(Reason::BadSignature)?;
+        let (authority, _) =
+            named.find(|(_, key)| envelope.is_signed_by(*key)).ok_or(Reason::BadSignature)?;
         let contents = Contents::of(&envelope)?;
         Ok(Self {
             signer: authority.key.clone(),

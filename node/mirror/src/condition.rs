@@ -54,22 +54,12 @@ impl Condition {
         if !progress.is_synced {
             tracing::info!("{}: the copies are up to date", self.subject);
         }
-        *progress = Progress {
-            is_synced: true,
-            failures: 0,
-            notes,
-            updated: Instant::now(),
-        };
+        *progress = Progress { is_synced: true, failures: 0, notes, updated: Instant::now() };
     }
 
     /// Records that the copies are up to date, apart from held deletions and what the notes say.
     pub(crate) fn holding(&self, notes: Vec<String>) {
-        *self.progress.lock() = Progress {
-            is_synced: false,
-            failures: 0,
-            notes,
-            updated: Instant::now(),
-        };
+        *self.progress.lock() = Progress { is_synced: false, failures: 0, notes, updated: Instant::now() };
     }
 
     /// Records that a comparison goes on, and that earlier problems are over.
@@ -103,9 +93,7 @@ impl Progress {
 
 /// True if each copier has told its condition since a time.
 pub(crate) fn are_updated_since(conditions: &[&Condition], time: Instant) -> bool {
-    conditions
-        .iter()
-        .all(|condition| condition.progress.lock().updated >= time)
+    conditions.iter().all(|condition| condition.progress.lock().updated >= time)
 }
 
 /// Report on all copiers. A silent one is behind, and its notes are left out, because they may not hold any more.
@@ -123,10 +111,7 @@ pub(crate) fn report(conditions: &[&Condition], now: Instant) -> v1::MirrorRepor
             notes.extend(progress.notes.iter().map(|note| format!("{subject}: {note}")));
         }
     }
-    v1::MirrorReport {
-        synced,
-        notes: bounded(notes),
-    }
+    v1::MirrorReport { synced, notes: bounded(notes) }
 }
 
 /// Cuts notes to the size of one request.

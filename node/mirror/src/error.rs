@@ -36,38 +36,17 @@ const ADVICE: [(&str, &str); 9] = [
         "user name is empty",
         "etcd has authentication enabled, so set ETCDCTL_USER or --old-user to NAME:PASSWORD",
     ),
-    (
-        "invalid user id or password",
-        "check the name and the password in ETCDCTL_USER or --old-user",
-    ),
-    (
-        "authentication is not enabled",
-        "unset ETCDCTL_USER, and leave out --old-user",
-    ),
-    (
-        "commonname of client",
-        "use a client certificate without a common name, and set ETCDCTL_USER",
-    ),
+    ("invalid user id or password", "check the name and the password in ETCDCTL_USER or --old-user"),
+    ("authentication is not enabled", "unset ETCDCTL_USER, and leave out --old-user"),
+    ("commonname of client", "use a client certificate without a common name, and set ETCDCTL_USER"),
     (
         "etcdserver: permission denied",
         "give the user in ETCDCTL_USER or --old-user the right to read and write the mirrored keys",
     ),
-    (
-        "database space exceeded",
-        "compact and defragment etcd, then run `etcdctl alarm disarm`",
-    ),
-    (
-        "acl not found",
-        "set CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE to a token that exists",
-    ),
-    (
-        "permission denied",
-        "give the token in CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE that right",
-    ),
-    (
-        "http request to an https server",
-        "begin its address with https://",
-    ),
+    ("database space exceeded", "compact and defragment etcd, then run `etcdctl alarm disarm`"),
+    ("acl not found", "set CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE to a token that exists"),
+    ("permission denied", "give the token in CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE that right"),
+    ("http request to an https server", "begin its address with https://"),
 ];
 
 /// Describes a refusal, and says what to do about it.
@@ -95,8 +74,6 @@ impl From<reqwest::Error> for Error {
 
 impl From<serde_json::Error> for Error {
     fn from(error: serde_json::Error) -> Self {
-        Self::Unusable(format!(
-            "its answer isn't the expected JSON ({error}); check its kind and URL"
-        ))
+        Self::Unusable(format!("its answer isn't the expected JSON ({error}); check its kind and URL"))
     }
 }

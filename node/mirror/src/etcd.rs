@@ -37,11 +37,7 @@ impl Etcd {
             Some((name, password)) => Ok(json!({"name": name, "password": password})),
             None => Err(Error::Usage("the user of etcd must be NAME:PASSWORD".into())),
         });
-        Ok(Self {
-            http,
-            login: login.transpose()?,
-            token: Mutex::default(),
-        })
+        Ok(Self { http, login: login.transpose()?, token: Mutex::default() })
     }
 
     /// Sends a request. Tokens expire, and so a refused request is sent once more with a new one.
@@ -66,10 +62,7 @@ impl Etcd {
 
     async fn send(&self, path: &str, body: &Value, token: Option<String>) -> Result<Response> {
         // Without this header, a member that is cut off keeps its watches open.
-        let mut request = self
-            .http
-            .request(Method::POST, path)
-            .header("grpc-metadata-hasleader", "true");
+        let mut request = self.http.request(Method::POST, path).header("grpc-metadata-hasleader", "true");
         if let Some(token) = token {
             request = request.header("authorization", token);
         }
@@ -88,19 +81,15 @@ impl Etcd {
     async fn switch_role(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
         let (name, mut wanted) = (rule_name(prefix), interval(prefix));
         let role = self.call("/v3/auth/role/get", &json!({"role": name})).await?;
-        let is_same = |present: &&Value| {
-            ["key", "range_end"]
-                .iter()
-                .all(|part| present[part] == wanted[part])
-        };
+        let is_same =
+            |present: &&Value| ["key", "range_end"].iter().all(|part| present[part] == wanted[part]);
         let Some(present) = role["perm"].as_array().into_iter().flatten().find(is_same) else {
             return Ok(false);
         };
         let access = if is_allowed { "READWRITE" } else { "READ" };
         if present["permType"].as_str().unwrap_or("READ") != access {
             wanted["permType"] = access.into();
-            self.call("/v3/auth/role/grant", &json!({"name": name, "perm": wanted}))
-                .await?;
+            self.call("/v3/auth/role/grant", &json!({"name": name, "perm": wanted})).await?;
         }
         Ok(true)
     }
@@ -115,11 +104,7 @@ impl KeyStore for Etcd {
         loop {
             let page = self.range(&request).await?;
             let position = *revision.get_or_insert(page.header.revision);
-            let next = page
-                .kvs
-                .last()
-                .filter(|_| page.more)
-                .map(|last| [&last.key[..], b"\0"].concat());
+            let next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], b"\0"].concat());
             keys.extend(page.kvs.into_iter().map(KeyWire::decode));
             let Some(next) = next else {
                 return Ok(Listing { keys, position });
@@ -152,17 +137,8 @@ impl KeyStore for Etcd {
     }
 
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
-        let watch = Watch {
-            etcd: self,
-            prefix,
-            position,
-            response: None,
-            buffer: Vec::new(),
-        };
-        stream::try_unfold(watch, |mut watch| async move {
-            Ok(Some((watch.next().await?, watch)))
-        })
-        .boxed()
+        let watch = Watch { etcd: self, prefix, position, response: None, buffer: Vec::new() };
+        stream::try_unfold(watch, |mut watch| async move { Ok(Some((watch.next().await?, watch))) }).boxed()
     }
 
     fn objection(&self, _key: &Key, content: &Content) -> Option<&'static str> {
@@ -186,10 +162,7 @@ impl OldKeyStore for Etcd {
     async fn identity(&self) -> Result<Identity> {
         let answer = self.call("/v3/kv/txn", &json!({})).await?;
         let id = answer["header"]["cluster_id"].as_str().map(str::to_owned);
-        Ok(Identity {
-            id: id.into_iter().collect(),
-            ..Identity::default()
-        })
+        Ok(Identity { id: id.into_iter().collect(), ..Identity::default() })
     }
 
     async fn position(&self, prefix: &Key) -> Result<u64> {
@@ -246,11 +219,7 @@ impl Watch<'_> {
                 let mut request = interval(self.prefix);
                 request["start_revision"] = (self.position + 1).into();
                 self.buffer.clear();
-                self.response = Some(
-                    self.etcd
-                        .post("/v3/watch", &json!({"create_request": request}))
-                        .await?,
-                );
+                self.response = Some(self.etcd.post("/v3/watch", &json!({"create_request": request})).await?);
                 continue;
             };
             let Ok(chunk) = timeout(WATCH_TIME, response.chunk()).await else {
@@ -276,9 +245,7 @@ impl Watch<'_> {
                     let reason = reason.filter(|reason| !reason.is_empty());
                     return Err(Error::Unusable(format!(
                         "it has cancelled the watch: {}",
-                        reason
-                            .as_deref()
-                            .unwrap_or("it has compacted its history or lost its leader")
+                        reason.as_deref().unwrap_or("it has compacted its history or lost its leader")
                     )));
                 }
             };
@@ -327,10 +294,7 @@ struct KeyWire {
 
 impl KeyWire {
     fn decode(self) -> (Key, Entry) {
-        (
-            self.key,
-            Entry::new(self.value, 0, self.lease.is_some_and(|id| id != "0")),
-        )
+        (self.key, Entry::new(self.value, 0, self.lease.is_some_and(|id| id != "0")))
     }
 }
 
@@ -356,7 +320,5 @@ struct EventWire {
 
 /// Decodes a number of 64 bits, which the gateway sends as text.
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    String::deserialize(deserializer)?
-        .parse()
-        .map_err(serde::de::Error::custom)
+    String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
 }

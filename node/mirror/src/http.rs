@@ -55,10 +55,7 @@ impl Http {
         if let Some(identity) = &tls.identity {
             client = client.identity(Identity::from_pem(identity).map_err(unusable)?);
         }
-        Ok(Self {
-            client: client.build()?,
-            base,
-        })
+        Ok(Self { client: client.build()?, base })
     }
 
     pub(crate) fn base(&self) -> &str {
@@ -73,9 +70,7 @@ impl Http {
 /// Completes `HOST`, `HOST:PORT` or a URL. An error doesn't repeat the address, which may hold a password.
 fn base_url(address: &str, default_port: u16, has_tls: bool) -> Result<String> {
     let scheme = if has_tls { "https" } else { "http" };
-    let has_port = address
-        .rsplit_once(':')
-        .is_some_and(|(_, port)| !port.ends_with(']'));
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
     let complete = if address.contains("://") {
         address.to_owned()
     } else if has_port {
@@ -117,18 +112,12 @@ pub(crate) fn message(body: &str) -> String {
         None => body,
     };
     let printable = |c: char| if c.is_control() { ' ' } else { c };
-    text.trim()
-        .chars()
-        .take(REFUSAL_CHARS_MAX)
-        .map(printable)
-        .collect()
+    text.trim().chars().take(REFUSAL_CHARS_MAX).map(printable).collect()
 }
 
 /// Decodes the body of a successful response.
 pub(crate) async fn json<T: DeserializeOwned>(response: Response) -> Result<T> {
-    Ok(serde_json::from_slice(
-        &successful(response).await?.bytes().await?,
-    )?)
+    Ok(serde_json::from_slice(&successful(response).await?.bytes().await?)?)
 }
 
 pub(crate) fn to_base64(bytes: &[u8]) -> String {
@@ -138,10 +127,7 @@ pub(crate) fn to_base64(bytes: &[u8]) -> String {
 /// Decodes a field in base64. `null` is empty.
 pub(crate) fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     let text = Option::<String>::deserialize(deserializer)?.unwrap_or_default();
-    BASE64_STANDARD
-        .decode(text)
-        .map(Bytes::from)
-        .map_err(serde::de::Error::custom)
+    BASE64_STANDARD.decode(text).map(Bytes::from).map_err(serde::de::Error::custom)
 }
 
 #[cfg(test)]
@@ -168,11 +154,7 @@ mod tests {
                 "409 Conflict: Permission denied; give the token in CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE that right",
             ),
             (404, "<html>\n</html>", "404 Not Found; check its kind and URL"),
-            (
-                401,
-                "one\ntwo\n",
-                "401 Unauthorized: one two; check the mirror's credential for it",
-            ),
+            (401, "one\ntwo\n", "401 Unauthorized: one two; check the mirror's credential for it"),
         ] {
             let error = Error::Refused {
                 status: reqwest::StatusCode::from_u16(status).unwrap(),
@@ -197,19 +179,8 @@ mod tests {
 
     #[test]
     fn credentials_in_an_address_are_refused_and_not_shown() {
-        for given in [
-            "http://me:hunter2@a",
-            "a:1?token=hunter2",
-            "unix:///hunter2",
-            "a:1,b:2",
-            "",
-        ] {
-            assert!(
-                !base_url(given, 8500, false)
-                    .unwrap_err()
-                    .to_string()
-                    .contains("hunter2")
-            );
+        for given in ["http://me:hunter2@a", "a:1?token=hunter2", "unix:///hunter2", "a:1,b:2", ""] {
+            assert!(!base_url(given, 8500, false).unwrap_err().to_string().contains("hunter2"));
         }
     }
 }

@@ -31,10 +31,7 @@ impl Identity {
         let differs = |one: &BTreeSet<String>, other: &BTreeSet<String>| {
             (!one.is_empty() && !other.is_empty()).then(|| one.is_disjoint(other))
         };
-        match [
-            differs(&self.id, &other.id),
-            differs(&self.servers, &other.servers),
-        ] {
+        match [differs(&self.id, &other.id), differs(&self.servers, &other.servers)] {
             [None, None] => differs(&self.addresses, &other.addresses) == Some(true),
             strong => strong.contains(&Some(true)),
         }
@@ -64,10 +61,7 @@ impl KnownCluster {
                     self.identity.name()
                 )));
             }
-            *self = Self {
-                epoch: self.epoch + 1,
-                ..Self::default()
-            };
+            *self = Self { epoch: self.epoch + 1, ..Self::default() };
         }
         let known = &mut self.identity;
         for (known, found) in [
@@ -96,9 +90,7 @@ mod tests {
 
     /// Reads `ID|SERVERS|ADDRESSES`. Each letter is one value.
     fn identity(text: &str) -> Identity {
-        let mut marks = text
-            .split('|')
-            .map(|mark| mark.chars().map(String::from).collect());
+        let mut marks = text.split('|').map(|mark| mark.chars().map(String::from).collect());
         Identity {
             id: marks.next().unwrap(),
             servers: marks.next().unwrap(),
@@ -118,9 +110,7 @@ mod tests {
             (&["a||1", "||2"], false),
         ] {
             let mut known = KnownCluster::default();
-            let met = history
-                .iter()
-                .try_for_each(|text| known.meet(identity(text), None));
+            let met = history.iter().try_for_each(|text| known.meet(identity(text), None));
             assert_eq!((met.is_ok(), known.epoch), (is_same, 0), "{history:?}");
         }
     }
@@ -129,10 +119,7 @@ mod tests {
     fn another_cluster_or_an_older_state_is_a_break() {
         let (mut known, other) = (KnownCluster::default(), identity("b||"));
         known.meet(identity("a||"), None).unwrap();
-        assert_eq!(
-            [5, 5, 9, 8].map(|at| known.reach(at)),
-            [false, false, false, true]
-        );
+        assert_eq!([5, 5, 9, 8].map(|at| known.reach(at)), [false, false, false, true]);
         assert!(known.meet(other.clone(), Some(&identity("c||").name())).is_err());
         known.meet(other.clone(), Some(&other.name())).unwrap();
         assert_eq!((known.reach(1), known.epoch), (false, 2));

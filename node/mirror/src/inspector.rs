@@ -123,10 +123,7 @@ impl<'a> Inspector<'a> {
     }
 
     fn begin(&self) -> Check {
-        Check {
-            number: self.begun.fetch_add(1, Ordering::Relaxed),
-            time: self.spine.now(),
-        }
+        Check { number: self.begun.fetch_add(1, Ordering::Relaxed), time: self.spine.now() }
     }
 
     fn suffices(&self, last: Option<Check>, age: Age, begun_before: u64) -> bool {
@@ -138,8 +135,6 @@ impl<'a> Inspector<'a> {
 
 impl Findings<'_> {
     async fn save(&mut self) -> Result<()> {
-        self.slot
-            .save(&self.cluster, None, self.cluster.identity.name())
-            .await
+        self.slot.save(&self.cluster, None, self.cluster.identity.name()).await
     }
 }

@@ -76,13 +76,7 @@ impl OldRegistry {
         let http = Http::new(url, 8500, tls)?;
         let origin = format!("consul {}", http.base());
         let consul = Arc::new(Consul { http, token });
-        Ok(Self {
-            origin,
-            keys: consul.clone(),
-            catalog: Some(consul),
-            accepted: None,
-            export_dir: None,
-        })
+        Ok(Self { origin, keys: consul.clone(), catalog: Some(consul), accepted: None, export_dir: None })
     }
 
     /// Creates a client of etcd's JSON gateway. `user` is `NAME:PASSWORD`.
@@ -102,18 +96,12 @@ impl OldRegistry {
 
     /// Leaves out the services, so that only keys are copied and compared.
     pub fn without_services(self) -> Self {
-        Self {
-            catalog: None,
-            ..self
-        }
+        Self { catalog: None, ..self }
     }
 
     /// Accepts the cluster with this name in the place of the one from which the copies are.
     pub fn accepting(self, cluster: Option<String>) -> Self {
-        Self {
-            accepted: cluster,
-            ..self
-        }
+        Self { accepted: cluster, ..self }
     }
 
     /// Sets the directory for exports of the keys. `None`: the current one, or else the temporary one.

@@ -74,10 +74,7 @@ fn change_owner(
     let waiting = async move {
         let spine = Spine::without_lock(client);
         let other = spine.record().await?.ownership.owner(&prefix).map(Side::other);
-        let cutover = Cutover {
-            prefix,
-            to: to.or(other).unwrap_or(Side::Spine),
-        };
+        let cutover = Cutover { prefix, to: to.or(other).unwrap_or(Side::Spine) };
         spine.begin_cutover(&cutover, force).await?;
         let unknown = |why: &str| {
             let text = format!(
@@ -87,20 +84,13 @@ fn change_owner(
         };
         loop {
             sleep(POLL_INTERVAL).await;
-            let status = spine
-                .status()
-                .await
-                .map_err(|error| unknown(&error.to_string()))?;
+            let status = spine.status().await.map_err(|error| unknown(&error.to_string()))?;
             let ownership = spine::ownership(&status);
             if ownership.cutover.as_ref() != Some(&cutover) {
-                let mut within = ownership
-                    .owners
-                    .iter()
-                    .filter(|(prefix, _)| prefix.starts_with(&cutover.prefix));
+                let mut within =
+                    ownership.owners.iter().filter(|(prefix, _)| prefix.starts_with(&cutover.prefix));
                 return Ok(CutoverOutcome {
-                    owner: within
-                        .all(|(_, owner)| *owner == cutover.to)
-                        .then_some(cutover.to),
+                    owner: within.all(|(_, owner)| *owner == cutover.to).then_some(cutover.to),
                     notes: status.cutover_notes,
                 });
             }
@@ -125,11 +115,7 @@ pub fn confirm(client: Client, plan: String) -> BoxFuture<'static, Result<String
                 "no plan {plan:?} is held; it may have changed: see `spine mirror status`"
             )));
         };
-        let request = v1::MirrorSafeguard {
-            subject: held.subject,
-            plan,
-            ..Default::default()
-        };
+        let request = v1::MirrorSafeguard { subject: held.subject, plan, ..Default::default() };
         spine.update(Update::Confirm(request)).await?;
         Ok(held.summary)
     };
@@ -189,25 +175,17 @@ impl Comparison {
     async fn add_keys(&mut self, old: &dyn KeyStore, spine: &Spine, ownership: &Ownership) -> Result<()> {
         for root in ownership.roots() {
             let (old, spine) = tokio::try_join!(old.list(&root), spine.list(&root))?;
-            let known = KnownKeys(Pair {
-                old: old.keys,
-                spine: spine.keys,
-            });
+            let known = KnownKeys(Pair { old: old.keys, spine: spine.keys });
             for key in known.names(&root) {
                 self.keys += 1;
-                let finding = |state| Finding {
-                    kind: "key",
-                    name: String::from_utf8_lossy(&key).into(),
-                    state,
-                };
+                let finding =
+                    |state| Finding { kind: "key", name: String::from_utf8_lossy(&key).into(), state };
                 match known.judge(ownership, &key) {
                     Verdict::Equal => {}
-                    Verdict::Held => self
-                        .not_copied
-                        .push(finding("not copied: locked or leased".into())),
-                    Verdict::Outdated(side, content) => self
-                        .differences
-                        .push(finding(difference(side, content.is_some()))),
+                    Verdict::Held => self.not_copied.push(finding("not copied: locked or leased".into())),
+                    Verdict::Outdated(side, content) => {
+                        self.differences.push(finding(difference(side, content.is_some())))
+                    }
                 }
             }
         }
@@ -219,16 +197,11 @@ impl Comparison {
         for services in services.chunks(READS_AT_ONCE) {
             let all = try_join_all(services.iter().map(|service| catalogs.instances(service))).await?;
             for (found, side) in all.iter().flat_map(|found| SIDES.map(|side| (found, side))) {
-                self.instances += found[side]
-                    .iter()
-                    .filter(|instance| instance.is_original())
-                    .count();
+                self.instances += found[side].iter().filter(|instance| instance.is_original()).count();
                 let plan = plan::plan(side, found);
-                for (copies, has_original) in [
-                    (plan.register, true),
-                    (plan.replaced, false),
-                    (plan.vanished, false),
-                ] {
+                for (copies, has_original) in
+                    [(plan.register, true), (plan.replaced, false), (plan.vanished, false)]
+                {
                     self.differences.extend(copies.iter().map(|copy| Finding {
                         kind: "instance",
                         name: format!("{}/{}", copy.node, copy.service.id),
@@ -242,11 +215,7 @@ impl Comparison {
 }
 
 fn difference(side: Side, has_original: bool) -> String {
-    let state = if has_original {
-        "missing or outdated"
-    } else {
-        "left over"
-    };
+    let state = if has_original { "missing or outdated" } else { "left over" };
     format!("{state} in {}", pair::name(side))
 }
 
@@ -323,14 +292,8 @@ fn unfinished_work(status: &v1::MirrorStatus) -> Vec<String> {
 
 /// Problems in the last report. A late write is none: it was undone, or is held.
 fn reported_problems(status: &v1::MirrorStatus) -> Vec<String> {
-    let notes = status
-        .notes
-        .iter()
-        .filter(|note| !note.contains(&format!(": {LATE_WRITES}: ")));
-    let incomplete = status
-        .age_ms
-        .is_none()
-        .then(|| "the first copy isn't complete".to_owned());
+    let notes = status.notes.iter().filter(|note| !note.contains(&format!(": {LATE_WRITES}: ")));
+    let incomplete = status.age_ms.is_none().then(|| "the first copy isn't complete".to_owned());
     notes.cloned().chain(incomplete).collect()
 }
 
@@ -339,9 +302,7 @@ async fn remove_copies(catalog: &dyn Catalog, side: Side) -> Result<usize> {
     for service in catalog.services().await? {
         for instance in catalog.instances(&service).await? {
             if instance.is_copy_on(side) {
-                catalog
-                    .deregister(&instance.node, Some(&instance.service.id))
-                    .await?;
+                catalog.deregister(&instance.node, Some(&instance.service.id)).await?;
                 removed += 1;
             } else {
                 used.insert(instance.node);

@@ -50,12 +50,7 @@ pub(crate) struct Slot<'a> {
 
 impl<'a> Slot<'a> {
     pub(crate) fn new(store: &'a dyn RecordStore, subject: Subject) -> Self {
-        Self {
-            store,
-            subject,
-            wanted: Safeguard::default(),
-            is_stored: false,
-        }
+        Self { store, subject, wanted: Safeguard::default(), is_stored: false }
     }
 
     /// Stores the safeguard, unless Spine has it already.
@@ -83,10 +78,7 @@ impl<'a> Slot<'a> {
     /// Note about a plan that Spine can't store, and so can't show.
     pub(crate) fn unstored_plan(&self) -> Option<String> {
         (self.wanted.plan.is_some() && !self.is_stored).then(|| {
-            format!(
-                "held: {}; to confirm that, run `spine upgrade finalize` first",
-                self.wanted.summary
-            )
+            format!("held: {}; to confirm that, run `spine upgrade finalize` first", self.wanted.summary)
         })
     }
 }

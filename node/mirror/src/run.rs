@@ -86,16 +86,12 @@ async fn keep_running(
     let before = before.as_ref().map(spine::record).unwrap_or_default();
     let start = v1::MirrorStart {
         origin: old.origin.clone(),
-        prefixes: settings
-            .prefixes
-            .clone()
-            .unwrap_or_else(|| is_first.then(Key::new).into_iter().collect()),
+        prefixes: settings.prefixes.clone().unwrap_or_else(|| is_first.then(Key::new).into_iter().collect()),
         overwrite: settings.overwrite,
     };
     // A wrong address or credential must show before Spine begins to refuse writes.
     let roots = [before.ownership.roots(), start.prefixes.clone()].concat();
-    old.check(&Spine::without_lock(client.clone()), &roots, &before)
-        .await?;
+    old.check(&Spine::without_lock(client.clone()), &roots, &before).await?;
     let condition = Condition::new("lock".to_owned());
     loop {
         let error = match take_lock(client, &start).await {
@@ -141,16 +137,10 @@ async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error 
     };
     let roots = record.ownership.roots();
     let inspector = &Inspector::new(&*old.keys, spine, &record, old.accepted.as_deref());
-    let stores = Stores {
-        old: &*old.keys,
-        spine,
-        inspector,
-        exports: &ExportDirectory(old.export_dir.clone()),
-    };
-    let of_keys: Vec<_> = roots
-        .iter()
-        .map(|root| Condition::new(format!("keys under {}", quoted(root))))
-        .collect();
+    let stores =
+        Stores { old: &*old.keys, spine, inspector, exports: &ExportDirectory(old.export_dir.clone()) };
+    let of_keys: Vec<_> =
+        roots.iter().map(|root| Condition::new(format!("keys under {}", quoted(root)))).collect();
     let of_services = Condition::new("services".to_owned());
     let requests = watch::Sender::new(());
     let (mut copiers, mut conditions) = (Vec::new(), Vec::new());

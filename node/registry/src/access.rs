@@ -102,11 +102,7 @@ impl Sender<'_> {
 
 impl<'a> From<&'a Context> for Sender<'a> {
     fn from(cx: &'a Context) -> Self {
-        Self {
-            credential: cx.credential.as_ref(),
-            dialect: cx.dialect,
-            peer: cx.peer.as_ref(),
-        }
+        Self { credential: cx.credential.as_ref(), dialect: cx.dialect, peer: cx.peer.as_ref() }
     }
 }
 
@@ -206,9 +202,8 @@ impl AccessControl {
 
     /// Does the same in the background, for a request that can't wait. It is refused if the keys aren't there yet.
     pub fn begin_to_prepare(&self, state: &Arc<State>, credential: &str) {
-        let Some(identities) = self
-            .identities()
-            .filter(|identities| identities.needs_keys(state.governance(), credential))
+        let Some(identities) =
+            self.identities().filter(|identities| identities.needs_keys(state.governance(), credential))
         else {
             return;
         };
@@ -273,11 +268,8 @@ impl AccessControl {
         id: Option<RequestId>,
     ) -> Result<Authorization, Rejection> {
         let governance = state.governance();
-        let authorization = |author, ranges| Authorization {
-            author,
-            ranges,
-            governance_revision: governance.revision(),
-        };
+        let authorization =
+            |author, ranges| Authorization { author, ranges, governance_revision: governance.revision() };
         if sender.dialect.is_cluster() {
             let mut author = sender.unnamed_author();
             if let Write::Command(Command::Governance(update)) = write
@@ -303,11 +295,8 @@ impl AccessControl {
         if let Ok(holder) = &holder
             && !holder.may_register_at(|| write.addresses(state))
         {
-            let refusal = Refusal {
-                reason: Reason::WrongAddress,
-                principal: holder.principal.id.clone(),
-                need: None,
-            };
+            let refusal =
+                Refusal { reason: Reason::WrongAddress, principal: holder.principal.id.clone(), need: None };
             self.refuse(refusal, sender.dialect, governance.settings().content.dry_run)?;
         }
         let ranges = principal.map_or_else(
@@ -331,11 +320,7 @@ impl AccessControl {
 
     /// Decides whether a credential would allow an access if everything needed a right. Nothing is counted or logged.
     pub(crate) fn explain(&self, state: &State, sender: Sender<'_>, need: &Need) -> Decision {
-        self.explain_for(
-            state.governance(),
-            principal(&self.holders.find(state, sender)),
-            need,
-        )
+        self.explain_for(state.governance(), principal(&self.holders.find(state, sender)), need)
     }
 
     /// Decides the same for a principal.
@@ -390,11 +375,7 @@ impl AccessControl {
     /// Reports a refusal. In a dry run it is no error.
     fn refuse(&self, refusal: Refusal, dialect: Dialect, is_dry_run: bool) -> Result<(), Rejection> {
         self.observer.refused(&refusal, dialect, is_dry_run);
-        if is_dry_run {
-            Ok(())
-        } else {
-            Err(Rejection::Forbidden(refusal.into()))
-        }
+        if is_dry_run { Ok(()) } else { Err(Rejection::Forbidden(refusal.into())) }
     }
 }
 
@@ -456,23 +437,15 @@ impl ReadRights<'_> {
             self.refuse_without_rows(query, state)?;
         }
         let reader = Reader::new(self.mode, rules);
-        let Answer {
-            value,
-            index,
-            interest,
-            ..
-        } = query.ask(state);
+        let Answer { value, index, interest, .. } = query.ask(state);
         let restricted = query.restrict(value, &reader);
         if let Err(need) = &restricted {
             self.judge(state, std::slice::from_ref(need))?;
         }
         let answer = match restricted {
-            Ok(value) if !(reader.has_hidden() && self.is_dry_run) => Answer {
-                value,
-                index,
-                interest,
-                is_restricted: reader.has_hidden(),
-            },
+            Ok(value) if !(reader.has_hidden() && self.is_dry_run) => {
+                Answer { value, index, interest, is_restricted: reader.has_hidden() }
+            }
             // Nothing is left out in a dry run.
             Ok(_) | Err(_) => query.ask(state),
         };
@@ -492,11 +465,7 @@ impl ReadRights<'_> {
 
     /// Checks the sender's credential before a read without a value. A dry run reports a refusal only when the value is read.
     pub(crate) fn check(&self, state: &State) -> Result<(), Error> {
-        if self.is_dry_run {
-            Ok(())
-        } else {
-            self.check_credential(state)
-        }
+        if self.is_dry_run { Ok(()) } else { self.check_credential(state) }
     }
 
     /// Identity of the rights.
@@ -506,9 +475,7 @@ impl ReadRights<'_> {
             rules: principal.map(|principal| RulesAddress(Arc::downgrade(&principal.rules))),
             is_anonymous: principal.is_some_and(Principal::is_anonymous),
             settings: state.governance().settings().modify_index,
-            reported: principal
-                .filter(|_| self.is_dry_run)
-                .map(|principal| principal.credentials.clone()),
+            reported: principal.filter(|_| self.is_dry_run).map(|principal| principal.credentials.clone()),
         }
     }
 

@@ -56,12 +56,7 @@ impl WorkQueue {
 
     /// Another queue for the same threads, with a limit of its own.
     pub fn beside(&self, limit: usize) -> Self {
-        Self {
-            what: self.what,
-            places: Semaphore::new(limit),
-            limit,
-            threads: self.threads.clone(),
-        }
+        Self { what: self.what, places: Semaphore::new(limit), limit, threads: self.threads.clone() }
     }
 
     /// Runs `work` on another thread, once it is its turn.
@@ -72,10 +67,10 @@ impl WorkQueue {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let _place = self.places.try_acquire().map_err(|_| Error::Overloaded {
-            what: self.what.into(),
-            limit: self.limit as u64,
-        })?;
+        let _place = self
+            .places
+            .try_acquire()
+            .map_err(|_| Error::Overloaded { what: self.what.into(), limit: self.limit as u64 })?;
         Ok(run_in_turn(self.threads.clone().acquire_owned().await, work).await)
     }
 }
@@ -102,10 +97,8 @@ pub async fn config_entry<T: Send + 'static>(
     decode: fn(&[u8]) -> T,
 ) -> Result<T, Error> {
     // The leader authorizes the decoded entry. This check only keeps strangers from causing work.
-    let need = config_key(&json).map_or_else(
-        || Need::unnamed(Access::Write, Resource::Mesh),
-        |key| key.write_need(),
-    );
+    let need = config_key(&json)
+        .map_or_else(|| Need::unnamed(Access::Write, Resource::Mesh), |key| key.write_need());
     precheck(registry, cx, &Demand::Right(need)).await?;
     run(move || decode(&json)).await
 }
@@ -113,13 +106,8 @@ pub async fn config_entry<T: Send + 'static>(
 fn config_key(json: &[u8]) -> Option<ConfigKey> {
     let fields: Map<String, Value> = serde_json::from_slice(json).ok()?;
     let text = |wanted| {
-        let mut named = fields
-            .iter()
-            .filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        let mut named = fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
         named.find_map(|(_, value)| value.as_str())
     };
-    Some(ConfigKey::new(
-        ConfigKind::parse(text("Kind")?)?,
-        text("Name").unwrap_or_default(),
-    ))
+    Some(ConfigKey::new(ConfigKind::parse(text("Kind")?)?, text("Name").unwrap_or_default()))
 }

@@ -22,13 +22,7 @@ impl LeaseIdGenerator {
     /// Generates an id in the form of a random UUID, which Consul clients use.
     pub fn lease_id(&self, status: &NodeStatus) -> LeaseId {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
-        let made_of = (
-            &*status.cluster_id,
-            status.node_id,
-            status.term,
-            status.index.0,
-            number,
-        );
+        let made_of = (&*status.cluster_id, status.node_id, status.term, status.index.0, number);
         let hash = xxh3_128(&spine_core::codec::encode_row(&made_of));
         let uuid = uuid::Builder::from_random_bytes(hash.to_be_bytes()).into_uuid();
         LeaseId(uuid.as_u128())

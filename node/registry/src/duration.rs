@@ -35,17 +35,12 @@ impl GoDuration {
     /// Parses exactly what Go's `time.ParseDuration` accepts: a sign, then numbers with a unit each, such as
     /// `1h15m30.918s`. A number without a unit is an error, except for a plain `0`.
     pub fn parse(text: &str) -> Result<Self, InvalidDuration> {
-        parse_nanos(text)
-            .map(Self)
-            .ok_or_else(|| InvalidDuration(text.to_owned()))
+        parse_nanos(text).map(Self).ok_or_else(|| InvalidDuration(text.to_owned()))
     }
 
     /// Converts the duration to milliseconds, rounded up; `None` if it is zero or negative.
     pub fn ttl(self) -> Option<Ttl> {
-        u64::try_from(self.0)
-            .ok()
-            .filter(|&nanos| nanos > 0)
-            .map(|nanos| Ttl(nanos.div_ceil(1_000_000)))
+        u64::try_from(self.0).ok().filter(|&nanos| nanos > 0).map(|nanos| Ttl(nanos.div_ceil(1_000_000)))
     }
 }
 
@@ -74,11 +69,7 @@ fn parse_nanos(text: &str) -> Option<i64> {
         total = total.checked_add(nanos).filter(|&sum| sum <= BOUND)?;
         rest = behind;
     }
-    if negative {
-        0_i64.checked_sub_unsigned(total)
-    } else {
-        i64::try_from(total).ok()
-    }
+    if negative { 0_i64.checked_sub_unsigned(total) } else { i64::try_from(total).ok() }
 }
 
 /// Parses one number with its unit, and returns the remaining text.
@@ -91,15 +82,11 @@ fn parse_term(text: &str) -> Option<(u64, &str)> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
-    let unit_end = rest
-        .find(|c: char| c == '.' || c.is_ascii_digit())
-        .unwrap_or(rest.len());
+    let unit_end = rest.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(rest.len());
     let (name, rest) = rest.split_at(unit_end);
     let unit = UNITS.iter().find(|(unit, _)| *unit == name)?.1;
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let nanos = whole
-        .checked_mul(unit)?
-        .checked_add(fraction_of(unit, fraction))?;
+    let nanos = whole.checked_mul(unit)?.checked_add(fraction_of(unit, fraction))?;
     (nanos <= BOUND).then_some((nanos, rest))
 }
 
@@ -118,10 +105,7 @@ fn fraction_of(unit: u64, fraction: &str) -> u64 {
     let (mut number, mut scale) = (0_u64, 1.0_f64);
     for digit in fraction.bytes() {
         // Further digits are too small to matter.
-        let Some(next) = number
-            .checked_mul(10)
-            .and_then(|n| n.checked_add(u64::from(digit - b'0')))
-        else {
+        let Some(next) = number.checked_mul(10).and_then(|n| n.checked_add(u64::from(digit - b'0'))) else {
             break;
         };
         if next > BOUND {
@@ -191,10 +175,7 @@ impl Visitor<'_> for GoDurationVisitor {
     }
 
     /// Accepts a number with an exponent, such as `1e10`.
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "a fraction of a nanosecond is cut off, as for Go"
-    )]
+    #[expect(clippy::cast_possible_truncation, reason = "a fraction of a nanosecond is cut off, as for Go")]
     fn visit_f64<E: de::Error>(self, nanos: f64) -> Result<GoDuration, E> {
         Ok(GoDuration(nanos as i64))
     }
@@ -298,18 +279,9 @@ mod tests {
 
     #[test]
     fn a_number_is_nanoseconds() {
-        assert_eq!(
-            serde_json::from_str::<GoDuration>("15000000000").unwrap(),
-            GoDuration(15_000_000_000)
-        );
-        assert_eq!(
-            serde_json::from_str::<GoDuration>("\"15s\"").unwrap(),
-            GoDuration(15_000_000_000)
-        );
-        assert_eq!(
-            serde_json::from_str::<GoDuration>("1e10").unwrap(),
-            GoDuration(10_000_000_000)
-        );
+        assert_eq!(serde_json::from_str::<GoDuration>("15000000000").unwrap(), GoDuration(15_000_000_000));
+        assert_eq!(serde_json::from_str::<GoDuration>("\"15s\"").unwrap(), GoDuration(15_000_000_000));
+        assert_eq!(serde_json::from_str::<GoDuration>("1e10").unwrap(), GoDuration(10_000_000_000));
         assert!(serde_json::from_str::<GoDuration>("\"15\"").is_err());
         assert!(serde_json::from_str::<GoDuration>("[]").is_err());
     }

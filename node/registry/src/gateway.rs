@@ -144,9 +144,7 @@ impl OtherFields {
             }
         }
         let set = self.0.iter().find(|(_, value)| is_set(value));
-        set.map_or(Ok(()), |(name, _)| {
-            Err(format!("the field {name:.64} is not supported"))
-        })
+        set.map_or(Ok(()), |(name, _)| Err(format!("the field {name:.64} is not supported")))
     }
 }
 
@@ -166,13 +164,9 @@ impl Gateway {
         for listener in &self.listeners {
             let port = listener.port;
             if port == 0 || !ports.insert(port) {
-                return Err(format!(
-                    "each listener needs a Port of its own, which {port} is not"
-                ));
+                return Err(format!("each listener needs a Port of its own, which {port} is not"));
             }
-            listener
-                .check()
-                .map_err(|problem| format!("listener on port {port}: {problem}"))?;
+            listener.check().map_err(|problem| format!("listener on port {port}: {problem}"))?;
         }
         Ok(())
     }
@@ -234,9 +228,7 @@ impl GatewayRoute {
 
     /// Text that replaces [`path`](Self::path) in the requests to the service, in the same form.
     pub fn rewritten_path(&self) -> &str {
-        self.prefix_rewrite
-            .as_ref()
-            .map_or(self.path(), |path| path.trim_end_matches('/'))
+        self.prefix_rewrite.as_ref().map_or(self.path(), |path| path.trim_end_matches('/'))
     }
 
     fn needs_http(&self) -> bool {
@@ -252,15 +244,10 @@ impl GatewayRoute {
         if let Some(host) = self.hosts.iter().find(|host| !is_host(without_port(host))) {
             return Err(format!("host {host:?} must be a DNS name, *.NAME or *"));
         }
-        let paths = [
-            Some(&self.path_prefix),
-            self.prefix_rewrite.as_ref(),
-            authorizer.map(|it| &it.path_prefix),
-        ];
+        let paths =
+            [Some(&self.path_prefix), self.prefix_rewrite.as_ref(), authorizer.map(|it| &it.path_prefix)];
         if let Some(path) = paths.into_iter().flatten().find(|path| !is_path(path)) {
-            return Err(format!(
-                "path {path:?} must begin with /, and have no space, ?, #, *, // or /../"
-            ));
+            return Err(format!("path {path:?} must begin with /, and have no space, ?, #, *, // or /../"));
         }
         if self.jwt.as_ref().is_some_and(|jwt| jwt.providers.is_empty()) {
             return Err("JWT needs at least one of Providers".into());
@@ -275,19 +262,14 @@ fn without_port(host: &str) -> &str {
 
 fn is_host(host: &str) -> bool {
     let is_label = |label: &str| {
-        !label.is_empty()
-            && label
-                .bytes()
-                .all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
+        !label.is_empty() && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
     };
     host == "*" || host.strip_prefix("*.").unwrap_or(host).split('.').all(is_label)
 }
 
 /// True for a path that a normalized request can have. A route for another one would protect nothing.
 fn is_path(path: &str) -> bool {
-    let is_plain = path
-        .bytes()
-        .all(|c| c.is_ascii_graphic() && !b"?#*\\".contains(&c));
+    let is_plain = path.bytes().all(|c| c.is_ascii_graphic() && !b"?#*\\".contains(&c));
     let is_normal = !path.contains("//") && !path.split('/').any(|segment| matches!(segment, "." | ".."));
     path.is_empty() || path.starts_with('/') && is_plain && is_normal
 }
@@ -306,10 +288,6 @@ mod tests {
             Gateway::deserialize(entry).unwrap().check()
         };
         assert_eq!(check(limits::GATEWAY_ROUTES_MAX), Ok(()));
-        assert!(
-            check(limits::GATEWAY_ROUTES_MAX + 1)
-                .unwrap_err()
-                .contains("use several gateways")
-        );
+        assert!(check(limits::GATEWAY_ROUTES_MAX + 1).unwrap_err().contains("use several gateways"));
     }
 }

@@ -109,11 +109,7 @@ pub fn slow_reader(pause: Duration) -> Status {
 
 /// Status of a credential that isn't accepted, with a more exact text than that of its reason.
 pub fn of_refusal(reason: Reason, text: String) -> Status {
-    let refusal = Refusal {
-        reason,
-        principal: "".into(),
-        need: None,
-    };
+    let refusal = Refusal { reason, principal: "".into(), need: None };
     let mut status = Status::new(code_of_refusal(&refusal), text);
     add_metadata(status.metadata_mut(), &refusal.row(), NOT_APPLIED);
     status
@@ -190,24 +186,11 @@ fn row(error: &Error) -> RejectionRow {
             "retry later, or at another server",
             true,
         ),
-        Error::ShuttingDown => (
-            "shutting_down",
-            "the server is stopping",
-            "retry at another server",
-            true,
-        ),
-        Error::Unsupported(_) => (
-            "unsupported",
-            "this release can't do that",
-            "see the documentation of this release",
-            false,
-        ),
-        Error::NoMember(_) => (
-            "no_member",
-            "no server has this name",
-            "look at the list of members",
-            false,
-        ),
+        Error::ShuttingDown => ("shutting_down", "the server is stopping", "retry at another server", true),
+        Error::Unsupported(_) => {
+            ("unsupported", "this release can't do that", "see the documentation of this release", false)
+        }
+        Error::NoMember(_) => ("no_member", "no server has this name", "look at the list of members", false),
         Error::Unsafe(_) => ("unsafe", "the cluster could not go on", "", false),
         Error::NoSealKey(_) => (
             "no_seal_key",
@@ -216,12 +199,7 @@ fn row(error: &Error) -> RejectionRow {
             false,
         ),
     };
-    RejectionRow {
-        code,
-        meaning,
-        remedy,
-        retry,
-    }
+    RejectionRow { code, meaning, remedy, retry }
 }
 
 fn code(error: &Error) -> Code {

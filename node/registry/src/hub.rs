@@ -63,9 +63,7 @@ impl Mark {
     /// Sets the mark and returns true if it was not set yet. Only the first one counts, because the waiter
     /// reads all changes from there.
     fn touch(&self, index: Index) -> bool {
-        self.first
-            .compare_exchange(0, index.0.max(1), Ordering::AcqRel, Ordering::Acquire)
-            .is_ok()
+        self.first.compare_exchange(0, index.0.max(1), Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
@@ -78,10 +76,7 @@ pub struct Woken {
 
 impl Woken {
     fn after(before: &State) -> Self {
-        Self {
-            marks: Vec::new(),
-            revision_before: before.revision(),
-        }
+        Self { marks: Vec::new(), revision_before: before.revision() }
     }
 
     /// Returns true if there are no waiters to wake.
@@ -91,8 +86,7 @@ impl Woken {
 
     fn touch(&mut self, mark: &Arc<Mark>, index: Index) {
         if mark.touch(index) {
-            mark.revision_before
-                .store(self.revision_before.0, Ordering::Relaxed);
+            mark.revision_before.store(self.revision_before.0, Ordering::Relaxed);
             self.marks.push(mark.clone());
         }
     }
@@ -114,11 +108,7 @@ impl Hub {
 
     /// Creates a hub with another limit on the number of waiters.
     pub fn with_bound(state: State, waiting_max: usize) -> Self {
-        Self {
-            newest: RwLock::new(Arc::new(state)),
-            waiters: Mutex::default(),
-            waiting_max,
-        }
+        Self { newest: RwLock::new(Arc::new(state)), waiters: Mutex::default(), waiting_max }
     }
 
     /// Newest published state.
@@ -183,12 +173,7 @@ impl Hub {
         }
         let mark = Arc::<Mark>::default();
         let id = waiters.add(interest, &mark);
-        Ok(Ticket {
-            hub: self,
-            id,
-            interest: interest.to_vec(),
-            mark,
-        })
+        Ok(Ticket { hub: self, id, interest: interest.to_vec(), mark })
     }
 
     /// Number of waiters.
@@ -212,10 +197,7 @@ impl Waiters {
     fn all(&self) -> impl Iterator<Item = &Arc<Mark>> {
         let by_topic = self.by_topic.values().flat_map(BTreeMap::values);
         let by_service = self.by_service.values().flat_map(BTreeMap::values);
-        by_topic
-            .chain(by_service)
-            .chain(self.by_range.values())
-            .chain(self.without_topic.values())
+        by_topic.chain(by_service).chain(self.by_range.values()).chain(self.without_topic.values())
     }
 
     fn add(&mut self, interest: &[Topic], mark: &Arc<Mark>) -> u64 {
@@ -286,8 +268,7 @@ impl Waiters {
         }
         for event in events {
             if let Change::KeysDeleted(keys) = &event.change {
-                self.by_range
-                    .containing_any(keys, |mark| woken.touch(mark, first));
+                self.by_range.containing_any(keys, |mark| woken.touch(mark, first));
             } else if let Some(key) = event.change.key() {
                 self.by_range.containing(key, |_, mark| woken.touch(mark, first));
             }
@@ -377,10 +358,7 @@ mod tests {
         let held = hub.enroll(&[Topic::Nodes]).expect("room");
         let also_held = hub.enroll(&[Topic::Keys(KeyRange::all())]).expect("room");
         let refused = hub.enroll(&[Topic::Nodes]).map(drop);
-        let overloaded = Error::Overloaded {
-            what: "waiting requests".into(),
-            limit: 2,
-        };
+        let overloaded = Error::Overloaded { what: "waiting requests".into(), limit: 2 };
         assert_eq!(refused, Err(overloaded));
         drop(held);
         assert!(hub.enroll(&[Topic::Nodes]).is_ok());
@@ -405,16 +383,8 @@ mod tests {
         let flag = Arc::new(WakeFlag::default());
         let waker = flag.clone().into();
         let mut touched = pin!(ticket.touched());
-        assert!(
-            touched
-                .as_mut()
-                .poll(&mut Context::from_waker(&waker))
-                .is_pending()
-        );
-        let event = Event {
-            index: Index(1),
-            change: Change::Lease(LeaseId(1), true),
-        };
+        assert!(touched.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        let event = Event { index: Index(1), change: Change::Lease(LeaseId(1), true) };
         let woken = hub.publish(State::new(), &[event]);
         assert!(!flag.0.load(Ordering::Relaxed));
         drop(woken);
@@ -455,17 +425,11 @@ mod tests {
         state.apply(&entry((0..400).map(put).collect()));
         let hub = Hub::new(state.clone());
         let wait = |range| hub.enroll(&[Topic::Keys(range)]).expect("room");
-        let to = |start: &'static str, end: &'static str| KeyRange {
-            start: start.into(),
-            end: Some(end.into()),
-        };
-        let touched = [
-            KeyRange::one(key(10)),
-            KeyRange::prefix("k/3".into()),
-            KeyRange::all(),
-            to("a", "k/0100"),
-        ]
-        .map(wait);
+        let to =
+            |start: &'static str, end: &'static str| KeyRange { start: start.into(), end: Some(end.into()) };
+        let touched =
+            [KeyRange::one(key(10)), KeyRange::prefix("k/3".into()), KeyRange::all(), to("a", "k/0100")]
+                .map(wait);
         let quiet = [
             KeyRange::one(key(0)),
             KeyRange::one("k/010/".into()),
@@ -473,10 +437,7 @@ mod tests {
             to("a", "k/010"),
         ]
         .map(wait);
-        let range = KeyRange {
-            start: key(10),
-            end: None,
-        };
+        let range = KeyRange { start: key(10), end: None };
         let guard = Guard::Always;
         let batch = state.apply(&entry(vec![Command::Delete(Delete { range, guard })]));
         assert!(matches!(batch.events[0].change, Change::KeysDeleted(_)));

@@ -121,11 +121,7 @@ impl Local {
             requests: vec![request],
         });
         self.hub.publish(state.clone(), &batch.events);
-        batch
-            .applied
-            .into_iter()
-            .next()
-            .expect("one request has one outcome")
+        batch.applied.into_iter().next().expect("one request has one outcome")
     }
 
     /// The members in the state, of which only this server answers. All others are silent.
@@ -149,19 +145,11 @@ impl Local {
                 since: Some(state.liveness_of(&member.name).wall),
             }
         };
-        ServersReport {
-            term: 1,
-            members_index: 1,
-            servers: state.members().map(server).collect(),
-        }
+        ServersReport { term: 1, members_index: 1, servers: state.members().map(server).collect() }
     }
 
     fn check_leader(&self) -> Result<(), Error> {
-        if *self.led.borrow() {
-            Ok(())
-        } else {
-            Err(Error::NoLeader)
-        }
+        if *self.led.borrow() { Ok(()) } else { Err(Error::NoLeader) }
     }
 }
 
@@ -174,8 +162,7 @@ impl Registry for Local {
         state.admits(&command)?;
         self.access.prepare(&state, cx.credential.as_ref()).await;
         let authorization =
-            self.access
-                .authorize_numbered(&state, cx.into(), Write::Command(&command), cx.request)?;
+            self.access.authorize_numbered(&state, cx.into(), Write::Command(&command), cx.request)?;
         if let Some(id) = cx.request.filter(|_| !cx.dialect.is_cluster()) {
             state.check_clients_session(id.session)?;
         }
@@ -189,11 +176,7 @@ impl Registry for Local {
             });
         }
         state.check_work(&command)?;
-        let applied = self.apply(Request {
-            authorization,
-            id: cx.request,
-            ..Request::internal(command)
-        });
+        let applied = self.apply(Request { authorization, id: cx.request, ..Request::internal(command) });
         self.end_due();
         Ok(applied)
     }
@@ -201,13 +184,8 @@ impl Registry for Local {
     async fn renew(&self, cx: &Context, renewal: Renewal) -> Result<Renewed, Error> {
         self.check_leader()?;
         let state = self.hub.newest();
-        let authorization = self
-            .access
-            .authorize(&state, cx.into(), Write::Renewal(&renewal))?;
-        let request = RenewalRequest {
-            authorization,
-            renewal,
-        };
+        let authorization = self.access.authorize(&state, cx.into(), Write::Renewal(&renewal))?;
+        let request = RenewalRequest { authorization, renewal };
         let applied = self.apply(Request::internal(Command::Renew(vec![request])));
         match applied.result? {
             Outcome::Renewed(mut renewed) => Ok(renewed.pop().expect("one renewal has one outcome")),
@@ -219,9 +197,7 @@ impl Registry for Local {
         if cx.consistency == Consistency::Linearizable {
             self.check_leader()?;
         }
-        self.access
-            .prepare(&self.hub.newest(), cx.credential.as_ref())
-            .await;
+        self.access.prepare(&self.hub.newest(), cx.credential.as_ref()).await;
         Ok(self.hub.newest())
     }
 
@@ -277,12 +253,12 @@ impl Registry for Local {
         let need = command.need(cx.dialect, &self.name);
         self.access.require(&self.hub.newest(), cx.into(), &[need])?;
         match command {
-            AdminCommand::Checkpoint => Err(Error::Unsupported(
-                "a registry in memory has no checkpoint".into(),
-            )),
-            AdminCommand::UpgradeStatus | AdminCommand::FinalizeUpgrade => Err(Error::Unsupported(
-                "a registry in memory is never upgraded".into(),
-            )),
+            AdminCommand::Checkpoint => {
+                Err(Error::Unsupported("a registry in memory has no checkpoint".into()))
+            }
+            AdminCommand::UpgradeStatus | AdminCommand::FinalizeUpgrade => {
+                Err(Error::Unsupported("a registry in memory is never upgraded".into()))
+            }
             AdminCommand::ReportServers => {
                 if cx.consistency == Consistency::Linearizable {
                     self.check_leader()?;

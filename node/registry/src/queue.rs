@@ -75,19 +75,13 @@ impl Queue {
                 limit: limits::LOCK_NAME_BYTES_MAX as u64,
             }));
         }
-        Ok(Self {
-            prefix: [name, b"/"].concat().into(),
-            includes_deeper: false,
-        })
+        Ok(Self { prefix: [name, b"/"].concat().into(), includes_deeper: false })
     }
 
     /// Returns the same queue, with all keys below its name as places, however many slashes they have.
     #[must_use]
     pub fn with_deeper_keys(self) -> Self {
-        Self {
-            includes_deeper: true,
-            ..self
-        }
+        Self { includes_deeper: true, ..self }
     }
 
     /// Key of a lease's place.
@@ -101,11 +95,7 @@ impl Queue {
     }
 
     fn places_up_to(&self, places_max: usize) -> KeyQueue {
-        KeyQueue {
-            prefix: self.prefix.clone(),
-            places_max,
-            includes_deeper: self.includes_deeper,
-        }
+        KeyQueue { prefix: self.prefix.clone(), places_max, includes_deeper: self.includes_deeper }
     }
 
     /// Takes a place for a lease. If the lease has one already, its row is written again, with `value` if one
@@ -150,9 +140,7 @@ impl Queue {
                     let (key, row) = rows.remove(0);
                     Ok(Some(QueuePlace { key, row }))
                 }
-                other => Err(Error::Unknown(
-                    format!("the registry answered with {other:?}").into(),
-                )),
+                other => Err(Error::Unknown(format!("the registry answered with {other:?}").into())),
             },
             other => Err(Error::unexpected(&other)),
         }
@@ -171,11 +159,8 @@ impl Queue {
         (place, lease): (&QueuePlace, LeaseId),
         until: Instant,
     ) -> Result<Option<QueuePosition>, Error> {
-        let query = PlaceInQueue {
-            queue: self.places(),
-            key: place.key.clone(),
-            created: place.row.create_revision,
-        };
+        let query =
+            PlaceInQueue { queue: self.places(), key: place.key.clone(), created: place.row.create_revision };
         let position = |view: &View| -> Result<Option<QueuePosition>, Error> {
             let position = view.ask(&query)?.value?;
             if position.is_none() && view.ask(&OneLease(lease))?.value.is_none() {
@@ -189,9 +174,7 @@ impl Queue {
             let of = |key: &Key| Topic::Keys(KeyRange::one(key.clone()));
             Ok(before.map(|before| vec![of(&before), of(&place.key)]))
         };
-        let reached = registry
-            .view_when(registry.newest_view(cx), until, &is_behind)
-            .await?;
+        let reached = registry.view_when(registry.newest_view(cx), until, &is_behind).await?;
         let view = reached.unwrap_or_else(|| registry.newest_view(cx));
         match position(&view)? {
             // This server may lag behind, and a command that it has not applied yet may have ended the lease.
@@ -211,10 +194,7 @@ impl Queue {
         which: PlaceSelector,
     ) -> Result<(u64, bool), Error> {
         let key = KeyRange::one(self.key(lease));
-        let delete = |guard| Delete {
-            range: key.clone(),
-            guard,
-        };
+        let delete = |guard| Delete { range: key.clone(), guard };
         let command = match which {
             PlaceSelector::Any => Command::Delete(delete(Guard::Always)),
             PlaceSelector::Touched(revision) => Command::Delete(delete(Guard::ModRevision(revision))),
@@ -252,11 +232,7 @@ pub enum PlaceSelector {
 impl PlaceSelector {
     /// Selector for a client's request: a fencing number, or 0 for any place.
     pub fn fenced(fence: u64) -> Self {
-        if fence == 0 {
-            Self::Any
-        } else {
-            Self::Made(Revision(fence))
-        }
+        if fence == 0 { Self::Any } else { Self::Made(Revision(fence)) }
     }
 }
 
@@ -272,12 +248,7 @@ fn touch(key: &Key, lease: LeaseId, value: Option<&Bytes>, seen: Option<&KvRow>)
         guard: Guard::Always,
         repeat: Repeat::Write,
     };
-    let read = ReadKeys {
-        range: KeyRange::one(key.clone()),
-        revision: None,
-        limit: None,
-        required: false,
-    };
+    let read = ReadKeys { range: KeyRange::one(key.clone()), revision: None, limit: None, required: false };
     Txn {
         when: vec![Compare {
             range: KeyRange::one(key.clone()),
@@ -317,14 +288,7 @@ impl PlaceAttempt {
         let entering = tokio::spawn(async move {
             let place = queue.enter(&registry, &cx, lease, value).await?;
             let is_made = place.row.create_revision == place.row.mod_revision;
-            Ok(Self {
-                registry,
-                cx,
-                queue,
-                lease,
-                place,
-                leaves: is_made && !keep,
-            })
+            Ok(Self { registry, cx, queue, lease, place, leaves: is_made && !keep })
         });
         match entering.await {
             Ok(entered) => entered,
@@ -350,10 +314,8 @@ impl PlaceAttempt {
             }
             // Another attempt has entered since and might release the place.
             let claim = touch(&self.place.key, self.lease, None, Some(seen));
-            if let Some(place) = self
-                .queue
-                .write(&self.registry, &self.cx.with_default_deadline(), claim)
-                .await?
+            if let Some(place) =
+                self.queue.write(&self.registry, &self.cx.with_default_deadline(), claim).await?
             {
                 self.place = place.clone();
                 return Ok(Some(QueuePosition { place, ..position }));
@@ -375,11 +337,8 @@ impl PlaceAttempt {
 
     /// Starts the release in a task. There is at most one for each call that waited.
     fn leaving(&self) -> JoinHandle<()> {
-        let (registry, cx, queue) = (
-            self.registry.clone(),
-            self.cx.with_default_deadline(),
-            self.queue.clone(),
-        );
+        let (registry, cx, queue) =
+            (self.registry.clone(), self.cx.with_default_deadline(), self.queue.clone());
         let (lease, touched) = (self.lease, PlaceSelector::Touched(self.place.row.mod_revision));
         tokio::spawn(async move {
             // If it fails, the place ends with the lease.

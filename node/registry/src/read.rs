@@ -194,11 +194,7 @@ impl<R: Registry + ?Sized> Read for R {
             hub: self.hub(),
             access: self.access(),
             cx: cx.clone(),
-            rest: EventsFrom {
-                from: from.next(),
-                interest,
-                limit: limits::WATCH_BATCH_EVENTS,
-            },
+            rest: EventsFrom { from: from.next(), interest, limit: limits::WATCH_BATCH_EVENTS },
         }
     }
 

@@ -113,10 +113,7 @@ impl Context {
     /// old one.
     #[must_use]
     pub fn with_default_deadline(&self) -> Self {
-        Self {
-            deadline: Instant::now() + crate::limits::REQUEST_DEADLINE,
-            ..self.clone()
-        }
+        Self { deadline: Instant::now() + crate::limits::REQUEST_DEADLINE, ..self.clone() }
     }
 
     /// Earlier name of [`with_default_deadline`](Self::with_default_deadline).
@@ -143,10 +140,7 @@ impl Credential {
     pub fn login(&self, dialect: Dialect) -> Option<UserLogin> {
         let text = self.0.strip_prefix('\n').filter(|_| dialect == Dialect::Etcd)?;
         let (verified_at, user) = text.split_once('\n')?;
-        Some(UserLogin {
-            user: user.into(),
-            verified_at: verified_at.parse().ok(),
-        })
+        Some(UserLogin { user: user.into(), verified_at: verified_at.parse().ok() })
     }
 }
 

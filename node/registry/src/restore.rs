@@ -28,11 +28,7 @@ pub async fn restore(registry: &dyn Registry, cx: &Context, saved: Arc<State>) -
     let present = registry.view(&cx.with_default_deadline()).await?;
     let compared = tokio::task::spawn_blocking(move || present.restoration(&saved));
     let restoration = compared.await.map_err(|_| Error::ShuttingDown)??;
-    for commands in restoration
-        .steps
-        .iter()
-        .flat_map(|step| step.chunks(COMMANDS_AT_ONCE))
-    {
+    for commands in restoration.steps.iter().flat_map(|step| step.chunks(COMMANDS_AT_ONCE)) {
         try_join_all(commands.iter().map(|command| execute(registry, cx, command))).await?;
     }
     Ok(())
@@ -42,10 +38,7 @@ pub async fn restore(registry: &dyn Registry, cx: &Context, saved: Arc<State>) -
 async fn execute(registry: &dyn Registry, cx: &Context, command: &Command) -> Result<(), Error> {
     let until = Instant::now() + limits::RESTORE_RETRIES_TIME_MAX;
     loop {
-        match registry
-            .propose(&cx.with_default_deadline(), command.clone())
-            .await
-        {
+        match registry.propose(&cx.with_default_deadline(), command.clone()).await {
             Ok(applied) => {
                 applied.result?;
                 return Ok(());

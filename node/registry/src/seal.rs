@@ -83,14 +83,8 @@ impl fmt::Debug for SecretKey {
 
 impl From<[u8; KEY_BYTES]> for SecretKey {
     fn from(key: [u8; KEY_BYTES]) -> Self {
-        let hash = Sha256::new()
-            .chain_update(b"spine key id\0")
-            .chain_update(key)
-            .finalize();
-        Self {
-            id: KeyId(hex(&hash[..ID_BYTES]).into()),
-            key: key.into(),
-        }
+        let hash = Sha256::new().chain_update(b"spine key id\0").chain_update(key).finalize();
+        Self { id: KeyId(hex(&hash[..ID_BYTES]).into()), key: key.into() }
     }
 }
 
@@ -108,10 +102,7 @@ impl SecretKey {
     /// Encrypts `plain`. Returns the nonce and the ciphertext.
     fn encrypt(&self, bits: &RandomBits, plain: &[u8], meaning: &[u8]) -> Vec<u8> {
         let nonce = random_bytes::<NONCE_BYTES>(bits);
-        let payload = Payload {
-            msg: plain,
-            aad: meaning,
-        };
+        let payload = Payload { msg: plain, aad: meaning };
         let encrypted = XChaCha20Poly1305::new(&self.key).encrypt(&nonce.into(), payload);
         let encrypted = encrypted.expect("only a text of 256 GiB is too long");
         [&nonce[..], &encrypted].concat()
@@ -120,10 +111,7 @@ impl SecretKey {
     /// Decrypts a nonce and a ciphertext. `None` if this isn't the key, or if something was changed.
     fn decrypt(&self, encrypted: &[u8], meaning: &[u8]) -> Option<Vec<u8>> {
         let (nonce, encrypted) = encrypted.split_first_chunk::<NONCE_BYTES>()?;
-        let payload = Payload {
-            msg: encrypted,
-            aad: meaning,
-        };
+        let payload = Payload { msg: encrypted, aad: meaning };
         let nonce = nonce.into();
         XChaCha20Poly1305::new(&self.key).decrypt(nonce, payload).ok()
     }
@@ -202,10 +190,7 @@ impl fmt::Debug for SealKeys {
 impl SealKeys {
     /// Creates the sealing keys of a server, the newest first.
     pub fn new(keys: Vec<SecretKey>, bits: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self {
-            keys,
-            bits: Box::new(bits),
-        }
+        Self { keys, bits: Box::new(bits) }
     }
 
     /// Creates one random sealing key, for a server whose data end with its process.
@@ -241,20 +226,14 @@ impl SealKeys {
         let known = || members.iter().filter_map(|member| member.keys.as_ref());
         let is_common = |key: &&SecretKey| known().all(|keys| keys.is_empty() || keys.contains(&key.id));
         let mut common = self.keys.iter().filter(is_common);
-        let chosen = if known().count() == members.len() {
-            common.next()
-        } else {
-            common.next_back()
-        };
+        let chosen = if known().count() == members.len() { common.next() } else { common.next_back() };
         chosen.map_or_else(|| self.newest(), Ok)
     }
 
     /// Seals a key. `by` is one of these sealing keys.
     pub fn seal(&self, by: &SecretKey, what: Sealed<'_>, plain: &[u8]) -> Vec<u8> {
         let id = by.id.as_str().as_bytes();
-        let id = id
-            .chunks(2)
-            .filter_map(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
+        let id = id.chunks(2).filter_map(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
         let mut sealed = vec![WITH_KEY_ID];
         sealed.extend(id);
         sealed.extend(by.encrypt(&*self.bits, plain, &what.meaning()));
@@ -273,16 +252,11 @@ impl SealKeys {
     /// # Errors
     /// [`UnsealError`].
     pub fn open(&self, what: Sealed<'_>, sealed: &[u8]) -> Result<Vec<u8>, UnsealError> {
-        let wrong = || UnsealError::WrongKey {
-            what: what.to_string(),
-        };
+        let wrong = || UnsealError::WrongKey { what: what.to_string() };
         match (sealed.split_first(), sealing_key(sealed)) {
             (Some((&WITH_KEY_ID, rest)), Some(id)) => {
                 let key = self.keys.iter().find(|key| key.id == id);
-                let key = key.ok_or_else(|| UnsealError::MissingKey {
-                    what: what.to_string(),
-                    key: id,
-                })?;
+                let key = key.ok_or_else(|| UnsealError::MissingKey { what: what.to_string(), key: id })?;
                 key.decrypt(&rest[ID_BYTES..], &what.meaning()).ok_or_else(wrong)
             }
             (Some((&WITHOUT_KEY_ID, encrypted)), _) => {
@@ -308,9 +282,7 @@ impl SealKeys {
     pub(crate) fn data_key(&self, id: &str, sealed: &[u8]) -> Result<SecretKey, UnsealError> {
         let what = Sealed::DataKey(id);
         let key = <[u8; KEY_BYTES]>::try_from(self.open(what, sealed)?);
-        let wrong = |_| UnsealError::WrongKey {
-            what: what.to_string(),
-        };
+        let wrong = |_| UnsealError::WrongKey { what: what.to_string() };
         key.map(SecretKey::from).map_err(wrong)
     }
 
@@ -318,9 +290,7 @@ impl SealKeys {
     pub(crate) fn encrypt(&self, by: &SecretKey, name: &str, version: u64, plain: &[u8]) -> EncryptedValue {
         EncryptedValue {
             data_key: by.id.0.clone(),
-            bytes: by
-                .encrypt(&*self.bits, plain, &secret_meaning(name, version))
-                .into(),
+            bytes: by.encrypt(&*self.bits, plain, &secret_meaning(name, version)).into(),
         }
     }
 
@@ -380,17 +350,12 @@ mod tests {
         let count = AtomicU64::new(1);
         let keys = keys.iter().map(|byte| SecretKey::from([*byte; KEY_BYTES]));
         SealKeys::new(keys.collect(), move || {
-            count
-                .fetch_add(1, Ordering::Relaxed)
-                .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            count.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         })
     }
 
     fn member(keys: Option<&SealKeys>) -> MemberSealKeys {
-        MemberSealKeys {
-            name: "s".into(),
-            keys: keys.map(|keys| keys.ids().cloned().collect()),
-        }
+        MemberSealKeys { name: "s".into(), keys: keys.map(|keys| keys.ids().cloned().collect()) }
     }
 
     #[test]
@@ -403,10 +368,7 @@ mod tests {
         let missing = keys(&[8]).open(Sealed::CaKey("r"), &sealed).unwrap_err();
         assert!(matches!(missing, UnsealError::MissingKey { .. }), "{missing}");
         for what in [Sealed::CaKey("s"), Sealed::DataKey("r")] {
-            assert!(matches!(
-                old.open(what, &sealed),
-                Err(UnsealError::WrongKey { .. })
-            ));
+            assert!(matches!(old.open(what, &sealed), Err(UnsealError::WrongKey { .. })));
         }
         for cut in 0..sealed.len() {
             assert!(old.open(Sealed::CaKey("r"), &sealed[..cut]).is_err());
@@ -421,10 +383,7 @@ mod tests {
         let old = keys(&[7]);
         let sealed = old.seal_for_0_3(old.newest().unwrap(), "r", b"private");
         assert_eq!((sealed[0], sealing_key(&sealed)), (1, None));
-        assert_eq!(
-            keys(&[8, 7]).open(Sealed::CaKey("r"), &sealed).unwrap(),
-            b"private"
-        );
+        assert_eq!(keys(&[8, 7]).open(Sealed::CaKey("r"), &sealed).unwrap(), b"private");
         assert!(keys(&[8]).open(Sealed::CaKey("r"), &sealed).is_err());
         assert!(old.open(Sealed::DataKey("r"), &sealed).is_err());
     }
@@ -450,15 +409,8 @@ mod tests {
         let common = |members: &[MemberSealKeys]| both.common(members).unwrap().id().clone();
         assert_eq!(common(&[]), *newest);
         assert_eq!(common(&[member(Some(&both))]), *newest);
-        assert_eq!(
-            common(&[member(Some(&both)), member(Some(&old))]),
-            *old.ids().next().unwrap()
-        );
-        assert_eq!(
-            common(&[member(Some(&old)), member(Some(&new))]),
-            *newest,
-            "there is none"
-        );
+        assert_eq!(common(&[member(Some(&both)), member(Some(&old))]), *old.ids().next().unwrap());
+        assert_eq!(common(&[member(Some(&old)), member(Some(&new))]), *newest, "there is none");
         assert_eq!(common(&[member(Some(&SealKeys::none()))]), *newest);
         let oldest = both.ids().last().unwrap();
         assert_eq!(common(&[member(Some(&both)), member(None)]), *oldest);

@@ -49,9 +49,7 @@ pub struct Plain {
 
 impl fmt::Debug for Plain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Plain")
-            .field("version", &self.version)
-            .finish_non_exhaustive()
+        f.debug_struct("Plain").field("version", &self.version).finish_non_exhaustive()
     }
 }
 
@@ -89,11 +87,7 @@ pub async fn write(
         }
         let key = data_key(registry, &own).await?;
         let version = expected.unwrap_or(newest).saturating_add(1);
-        let put = SecretPut {
-            name: name.into(),
-            version,
-            value: keys.encrypt(&key, name, version, plain),
-        };
+        let put = SecretPut { name: name.into(), version, value: keys.encrypt(&key, name, version, plain) };
         let (newest, is_outdated) = match propose(registry, cx, SecretUpdate::Put(put)).await? {
             SecretDone::Put { version } => return Ok(Written::Version(version)),
             SecretDone::VersionConflict { newest } => (newest, expected.is_some()),
@@ -104,10 +98,7 @@ pub async fn write(
             return Ok(Written::Conflict(newest));
         }
     }
-    Err(Error::Overloaded {
-        what: "writers of this secret".into(),
-        limit: WRITE_ATTEMPTS as u64,
-    })
+    Err(Error::Overloaded { what: "writers of this secret".into(), limit: WRITE_ATTEMPTS as u64 })
 }
 
 fn check_size(plain: &[u8]) -> Result<(), Error> {
@@ -141,19 +132,12 @@ pub async fn read(
     let id = &version.value.data_key;
     let damaged =
         || Error::NoSealKey(format!("version {} of {name:?} can't be decrypted", version.number).into());
-    let (_, sealed) = found
-        .data_keys
-        .iter()
-        .find(|(key, _)| key == id)
-        .ok_or_else(damaged)?;
+    let (_, sealed) = found.data_keys.iter().find(|(key, _)| key == id).ok_or_else(damaged)?;
     let keys = registry.seal_keys();
     keys.newest()?;
     let key = keys.data_key(id, &sealed.sealed)?;
     let value = seal::decrypt(&key, name, version.number, &version.value).ok_or_else(damaged)?;
-    Ok(Some(Plain {
-        value,
-        version: version.clone(),
-    }))
+    Ok(Some(Plain { value, version: version.clone() }))
 }
 
 /// Deletes a secret with all its versions. With `expected`, only if that is the newest version. Returns false if there is
@@ -167,10 +151,7 @@ pub async fn delete(
     name: &str,
     expected: Option<u64>,
 ) -> Result<Result<bool, u64>, Error> {
-    let delete = SecretDelete {
-        name: name.into(),
-        version: expected,
-    };
+    let delete = SecretDelete { name: name.into(), version: expected };
     Ok(match propose(registry, cx, SecretUpdate::Delete(delete)).await? {
         SecretDone::VersionConflict { newest } => Err(newest),
         done => Ok(done.is_written()),
@@ -200,22 +181,12 @@ async fn add_data_key(
     after: Option<Arc<str>>,
 ) -> Result<(), Error> {
     let (key, sealed) = registry.seal_keys().new_data_key(by);
-    let key = NewDataKey {
-        id: key.id().as_str().into(),
-        sealed: sealed.into(),
-        after,
-    };
-    propose(registry, own, SecretUpdate::AddDataKey(key))
-        .await
-        .map(drop)
+    let key = NewDataKey { id: key.id().as_str().into(), sealed: sealed.into(), after };
+    propose(registry, own, SecretUpdate::AddDataKey(key)).await.map(drop)
 }
 
 async fn propose(registry: &dyn Registry, cx: &Context, update: SecretUpdate) -> Result<SecretDone, Error> {
-    match registry
-        .propose(cx, Command::Secret(Box::new(update)))
-        .await?
-        .result?
-    {
+    match registry.propose(cx, Command::Secret(Box::new(update))).await?.result? {
         Outcome::Secret(done) => Ok(done),
         other => Err(Error::unexpected(&other)),
     }
@@ -223,10 +194,7 @@ async fn propose(registry: &dyn Registry, cx: &Context, update: SecretUpdate) ->
 
 /// Context of this server's own requests, with the deadline of a client's.
 fn own_context(cx: &Context) -> Context {
-    Context {
-        deadline: cx.deadline,
-        ..Context::new(Dialect::Internal)
-    }
+    Context { deadline: cx.deadline, ..Context::new(Dialect::Internal) }
 }
 
 /// Sealing keys of the cluster.
@@ -259,10 +227,7 @@ pub async fn seal_status(registry: &dyn Registry, cx: &Context) -> Result<SealSt
 }
 
 fn each(keys: &SealedKeysView) -> impl Iterator<Item = (Sealed<'_>, &[u8])> {
-    let roots = keys
-        .ca_roots
-        .iter()
-        .map(|(id, sealed)| (Sealed::CaKey(id), &sealed[..]));
+    let roots = keys.ca_roots.iter().map(|(id, sealed)| (Sealed::CaKey(id), &sealed[..]));
     let data_keys = keys.data_keys.iter();
     roots.chain(data_keys.map(|(id, sealed)| (Sealed::DataKey(id), &sealed[..])))
 }
@@ -286,11 +251,8 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
         each(&sealed).filter(|(_, sealed)| seal::sealing_key(sealed).as_ref() != Some(by.id()))
     {
         let after = keys.seal(by, what, &keys.open(what, before)?);
-        let key = |id: &str| ResealedKey {
-            id: id.into(),
-            before: before.to_vec().into(),
-            after: after.into(),
-        };
+        let key =
+            |id: &str| ResealedKey { id: id.into(), before: before.to_vec().into(), after: after.into() };
         updates.push(match what {
             Sealed::CaKey(id) => SecretUpdate::ResealCaRoot(key(id)),
             Sealed::DataKey(id) => SecretUpdate::ResealDataKey(key(id)),
@@ -300,10 +262,7 @@ pub async fn rotate_seal(registry: &dyn Registry, cx: &Context) -> Result<(KeyId
     // The updates are this server's own, so they don't name the operator.
     let record = Command::Operation(spine_core::Operation::RotateSeal);
     if count > 0 && record.rules() <= view.rules() {
-        let cx = Context {
-            request: None,
-            ..cx.clone()
-        };
+        let cx = Context { request: None, ..cx.clone() };
         registry.propose(&cx, record).await?.result?;
     }
     for update in updates {

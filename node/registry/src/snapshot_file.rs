@@ -107,9 +107,7 @@ fn checksum(kind: u8, number: u64, body: &[u8]) -> u32 {
 }
 
 fn etcd_padding(file_bytes: u64) -> Vec<u8> {
-    (file_bytes..file_bytes.next_multiple_of(ETCD_BLOCK_BYTES))
-        .map(|_| 0)
-        .collect()
+    (file_bytes..file_bytes.next_multiple_of(ETCD_BLOCK_BYTES)).map(|_| 0).collect()
 }
 
 /// Writes a snapshot file.
@@ -130,12 +128,7 @@ impl<W: Write> Writer<W> {
             out,
             sha256: Sha256::new(),
             frames: 0,
-            totals: Totals {
-                chunks: 0,
-                state_bytes: 0,
-                file_bytes: 0,
-                sha256: [0; 32],
-            },
+            totals: Totals { chunks: 0, state_bytes: 0, file_bytes: 0, sha256: [0; 32] },
         };
         let mut beginning = MAGIC.to_vec();
         beginning.put_u32_le(FORMAT);
@@ -186,10 +179,7 @@ impl<W: Write> Writer<W> {
 
     fn frame(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {
         if body.len() > BODY_BYTES_MAX {
-            return Err(io::Error::other(format!(
-                "a part of {} bytes is too long",
-                body.len()
-            )));
+            return Err(io::Error::other(format!("a part of {} bytes is too long", body.len())));
         }
         let mut header = Vec::with_capacity(FRAME_HEADER_BYTES);
         header.put_u8(kind as u8);
@@ -311,10 +301,7 @@ impl<R: Read> Reader<R> {
         let mut trailer = etcd_padding(self.offset);
         trailer.extend(self.sha256.clone().chain_update(&trailer).finalize());
         let mut rest = Vec::new();
-        self.input
-            .by_ref()
-            .take(trailer.len() as u64 + 1)
-            .read_to_end(&mut rest)?;
+        self.input.by_ref().take(trailer.len() as u64 + 1).read_to_end(&mut rest)?;
         if !rest.is_empty() && rest != trailer {
             return Err(self.damaged("there is data after its end"));
         }
@@ -369,10 +356,7 @@ impl<R: Read> Reader<R> {
     }
 
     fn damaged(&self, what: &'static str) -> FileError {
-        FileError::Damaged {
-            offset: self.offset,
-            what,
-        }
+        FileError::Damaged { offset: self.offset, what }
     }
 }
 
@@ -418,12 +402,7 @@ pub fn read(input: impl Read, progress: &mut dyn FnMut(u64)) -> Result<LoadedSna
         }
         progress(reader.offset());
     };
-    Ok(LoadedSnapshot {
-        head: reader.head().clone(),
-        header,
-        totals,
-        state: restore.finish()?,
-    })
+    Ok(LoadedSnapshot { head: reader.head().clone(), header, totals, state: restore.finish()? })
 }
 
 #[cfg(test)]
@@ -529,10 +508,7 @@ mod tests {
             vec![second],
             vec![],
         ] {
-            assert!(
-                matches!(read(&build(&parts)), Err(FileError::Damaged { .. })),
-                "{parts:?}"
-            );
+            assert!(matches!(read(&build(&parts)), Err(FileError::Damaged { .. })), "{parts:?}");
         }
     }
 

@@ -29,12 +29,7 @@ pub struct View {
 
 impl View {
     pub(crate) fn new(state: Arc<State>, cx: &Context, access: &Arc<AccessControl>) -> Self {
-        Self {
-            state,
-            cx: cx.clone(),
-            access: access.clone(),
-            waits_beyond: None,
-        }
+        Self { state, cx: cx.clone(), access: access.clone(), waits_beyond: None }
     }
 
     /// Marks the first view of a query that waits for an index above `floor`.
@@ -90,14 +85,7 @@ impl View {
     /// # Errors
     /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden).
     pub fn require_credential(&self) -> Result<(), Error> {
-        if self
-            .state
-            .governance()
-            .settings()
-            .content
-            .mode
-            .restricts(Secrecy::Governed)
-        {
+        if self.state.governance().settings().content.mode.restricts(Secrecy::Governed) {
             self.access.require(&self.state, (&self.cx).into(), &[])?;
         }
         Ok(())

@@ -32,6 +32,7 @@ use std::{
 use parking_lot::Mutex;
 use spine_core::Time;
 use spine_registry::seal::{KeyId, MemberSealKeys, SealKeys};
+use spine_storage::log::{Flush, LogObserver};
 
 pub use self::flushes::{Flushes, Pace, WINDOW};
 use self::root_key::{RootKeyFile, RootKeyRequest};
@@ -40,7 +41,6 @@ use crate::{
     raft::{ApplyProgress, Timing},
     world::clock::Clock,
 };
-use spine_storage::log::{Flush, LogObserver};
 
 /// Condition of this server and of the other members, as far as this server knows it.
 #[derive(Debug)]
@@ -141,10 +141,7 @@ impl Condition {
         let peers = self.peers.lock();
         let members = members.map(|(id, name)| {
             let answering = peers.get(&id).filter(|seen| seen.failure.is_none());
-            MemberSealKeys {
-                name: name.into(),
-                keys: answering.and_then(|seen| seen.seal_keys.clone()),
-            }
+            MemberSealKeys { name: name.into(), keys: answering.and_then(|seen| seen.seal_keys.clone()) }
         });
         members.collect()
     }
@@ -175,9 +172,7 @@ impl Condition {
             return Some("a write to the disk does not finish".to_owned());
         }
         let seconds = self.apply_stuck_for()?.as_secs();
-        Some(format!(
-            "the apply loop has been stuck on one log entry for {seconds} s"
-        ))
+        Some(format!("the apply loop has been stuck on one log entry for {seconds} s"))
     }
 
     /// The other members, each with its node id and the age of its last response.
@@ -205,9 +200,7 @@ impl Condition {
         let peers = self.peers.lock();
         // A member that has not answered yet may run any release.
         let answer = |id| peers.get(&id).and_then(|seen| seen.answer);
-        members
-            .map(|id| answer(id).map_or(Timing::default().heartbeat(), |answer| answer.heartbeat))
-            .min()
+        members.map(|id| answer(id).map_or(Timing::default().heartbeat(), |answer| answer.heartbeat)).min()
     }
 
     /// Records the release data of this server.
@@ -251,11 +244,7 @@ pub(crate) struct FlushTimer {
 
 impl FlushTimer {
     pub(crate) fn new(condition: Arc<Condition>, metrics: Arc<dyn NodeMetrics>) -> Self {
-        Self {
-            condition,
-            metrics,
-            began: Mutex::default(),
-        }
+        Self { condition, metrics, began: Mutex::default() }
     }
 }
 

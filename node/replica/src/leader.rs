@@ -238,18 +238,12 @@ impl Duties {
 
     /// Number of pulses for the next entry of them: see [`TIME_PER_PULSE`].
     fn pulses_per_entry(&self, view: View<'_>) -> usize {
-        let is_unfinished = |time| {
-            view.state
-                .next_deadline()
-                .is_some_and(|deadline| deadline <= time)
-        };
+        let is_unfinished = |time| view.state.next_deadline().is_some_and(|deadline| deadline <= time);
         match self.pulsed {
             Some((at, time)) if is_unfinished(time) => {
                 let took = view.now.saturating_sub(at);
                 let count = took.as_millis().div_ceil(TIME_PER_PULSE.as_millis());
-                usize::try_from(count)
-                    .unwrap_or(usize::MAX)
-                    .clamp(1, view.state.pulse_row_cost())
+                usize::try_from(count).unwrap_or(usize::MAX).clamp(1, view.state.pulse_row_cost())
             }
             _ => 1,
         }
@@ -262,9 +256,7 @@ impl Duties {
             return false;
         };
         // What the last pulse had to leave doesn't wait.
-        let soon = self
-            .pulsed
-            .is_some_and(|(at, time)| view.now < at + PULSE_EVERY && deadline > time);
+        let soon = self.pulsed.is_some_and(|(at, time)| view.now < at + PULSE_EVERY && deadline > time);
         if deadline > view.time || soon || view.lags {
             return false;
         }
@@ -310,10 +302,7 @@ fn removed_member(view: View<'_>) -> Option<MemberName> {
         .members()
         .filter(|member| !view.members.contains_key(&member.id))
         .filter(|member| view.members.values().all(|name| *name != member.name.as_str()));
-    gone.next().map(|member| MemberName {
-        name: member.name.clone(),
-        id: member.id,
-    })
+    gone.next().map(|member| MemberName { name: member.name.clone(), id: member.id })
 }
 
 #[cfg(test)]
@@ -335,10 +324,7 @@ mod tests {
     }
 
     fn with_lease() -> State {
-        applied([Command::LeaseGrant(LeaseGrant {
-            id: LeaseId(7),
-            ttl: Ttl::seconds(10),
-        })])
+        applied([Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(10) })])
     }
 
     fn view(state: &State, time: u64) -> View<'_> {
@@ -357,14 +343,8 @@ mod tests {
     }
 
     fn duties() -> Duties {
-        let history = HistoryKept {
-            revisions: 100,
-            ..HistoryKept::default()
-        };
-        let policy = Policy {
-            history,
-            ..Policy::default()
-        };
+        let history = HistoryKept { revisions: 100, ..HistoryKept::default() };
+        let policy = Policy { history, ..Policy::default() };
         Duties::new(1, policy, Duration::ZERO)
     }
 
@@ -374,16 +354,10 @@ mod tests {
         let mut duties = duties();
         duties.entry_made(Duration::from_secs(9));
         assert_eq!(duties.due(view(&state, 9_999)), None);
-        assert_eq!(
-            duties.due(view(&state, 10_000)),
-            Some(Duty::Propose(Command::Pulse))
-        );
+        assert_eq!(duties.due(view(&state, 10_000)), Some(Duty::Propose(Command::Pulse)));
         assert_eq!(duties.due(view(&state, 10_051)), None);
         duties.done();
-        assert_eq!(
-            duties.due(view(&state, 10_052)),
-            Some(Duty::Propose(Command::Pulse))
-        );
+        assert_eq!(duties.due(view(&state, 10_052)), Some(Duty::Propose(Command::Pulse)));
     }
 
     #[test]
@@ -391,18 +365,12 @@ mod tests {
         let state = with_lease();
         let mut duties = duties();
         duties.entry_made(Duration::from_secs(10));
-        let waiting = View {
-            renewal_batches: 2,
-            ..view(&state, 11_000)
-        };
+        let waiting = View { renewal_batches: 2, ..view(&state, 11_000) };
         assert_eq!(duties.due(waiting), None);
         duties.renewals_applied();
         assert_eq!(duties.due(waiting), None);
         duties.renewals_applied();
-        let lagging = View {
-            lags: true,
-            ..waiting
-        };
+        let lagging = View { lags: true, ..waiting };
         assert_eq!(duties.due(lagging), None);
         // Renewals that came later delay nothing, even if they never stop coming.
         assert_eq!(duties.due(waiting), Some(Duty::Propose(Command::Pulse)));
@@ -415,25 +383,16 @@ mod tests {
         duties.entry_made(Duration::from_secs(10));
         assert!(duties.due(view(&state, 10_000)).is_some());
         duties.done();
-        let state = applied([Command::LeaseGrant(LeaseGrant {
-            id: LeaseId(8),
-            ttl: Ttl(10_001),
-        })]);
+        let state = applied([Command::LeaseGrant(LeaseGrant { id: LeaseId(8), ttl: Ttl(10_001) })]);
         assert_eq!(duties.due(view(&state, 10_049)), None);
-        assert_eq!(
-            duties.due(view(&state, 10_050)),
-            Some(Duty::Propose(Command::Pulse))
-        );
+        assert_eq!(duties.due(view(&state, 10_050)), Some(Duty::Propose(Command::Pulse)));
     }
 
     #[test]
     fn what_a_pulse_had_to_leave_ends_without_a_pause() {
         let (state, mut duties) = (with_lease(), duties());
         for time in [10_000, 10_001] {
-            assert_eq!(
-                duties.due(view(&state, time)),
-                Some(Duty::Propose(Command::Pulse))
-            );
+            assert_eq!(duties.due(view(&state, time)), Some(Duty::Propose(Command::Pulse)));
             duties.done();
         }
     }
@@ -503,16 +462,9 @@ mod tests {
         let few = applied((0..99).map(put));
         assert_eq!(duties.due(view(&few, 60_000)), None);
         let many = applied((0..150).map(put));
-        assert_eq!(
-            duties.due(view(&many, 60_001)),
-            None,
-            "not before a minute is over"
-        );
+        assert_eq!(duties.due(view(&many, 60_001)), None, "not before a minute is over");
         let due = duties.due(view(&many, 120_000));
-        assert_eq!(
-            due,
-            Some(Duty::Propose(Command::Compact(Revision(many.revision().0 - 100))))
-        );
+        assert_eq!(due, Some(Duty::Propose(Command::Compact(Revision(many.revision().0 - 100)))));
     }
 
     #[test]
@@ -533,11 +485,7 @@ mod tests {
         let floor = state.revision();
         let mut duties = duties();
         assert_eq!(duties.due(view(&state, 1_000)), None);
-        let entry = |requests| Entry {
-            time: Time(0),
-            wall: WallTime(0),
-            requests,
-        };
+        let entry = |requests| Entry { time: Time(0), wall: WallTime(0), requests };
         state.apply(&entry(vec![Request::internal(Command::Compact(floor))]));
         duties.entry_made(Duration::from_secs(1));
         assert_eq!(duties.due(view(&state, 1_049)), None);
@@ -558,31 +506,18 @@ mod tests {
         let state = applied([Command::MemberUp(member())]);
         let mut duties = duties();
         let named = |members: &[(u64, &str)]| -> BTreeMap<_, _> {
-            members
-                .iter()
-                .map(|(id, name)| (*id, (*name).to_owned()))
-                .collect()
+            members.iter().map(|(id, name)| (*id, (*name).to_owned())).collect()
         };
         // The members are unknown, or it is one, or another server of its name has replaced it and is not announced
         // yet.
-        for members in [
-            named(&[]),
-            named(&[(1, "n1"), (2, "n2")]),
-            named(&[(1, "n1"), (3, "n2")]),
-        ] {
+        for members in [named(&[]), named(&[(1, "n1"), (2, "n2")]), named(&[(1, "n1"), (3, "n2")])] {
             let members = &members;
             let view = view(&state, 50);
             assert_eq!(duties.due(View { members, ..view }), None);
         }
         let members = &named(&[(1, "n1")]);
-        let due = duties.due(View {
-            members,
-            ..view(&state, 100)
-        });
-        let gone = MemberName {
-            name: member().name,
-            id: 2,
-        };
+        let due = duties.due(View { members, ..view(&state, 100) });
+        let gone = MemberName { name: member().name, id: 2 };
         assert_eq!(due, Some(Duty::Propose(Command::MemberRemove(gone))));
     }
 
@@ -602,19 +537,13 @@ mod tests {
 
     #[test]
     fn a_failed_server_is_reported_before_a_pulse() {
-        let grant = LeaseGrant {
-            id: LeaseId(7),
-            ttl: Ttl::seconds(2),
-        };
+        let grant = LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(2) };
         let state = applied([Command::MemberUp(member()), Command::LeaseGrant(grant)]);
         let mut duties = duties();
         for time in (0..=1_000).step_by(100) {
             assert_eq!(duties.due(view(&state, time)), None);
         }
-        let due = duties.due(View {
-            time: Time(2_000),
-            ..view(&state, 1_100)
-        });
+        let due = duties.due(View { time: Time(2_000), ..view(&state, 1_100) });
         assert!(matches!(due, Some(Duty::Propose(Command::MemberStatus(report))) if report.id == 2));
         duties.done();
     }

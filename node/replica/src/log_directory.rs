@@ -3,17 +3,17 @@
 //! `log/` contains the log in segments, `log-sled/` the log in sled. A directory has only one of the two and keeps it.
 //! With the other engine, the log would be missing. The server would take that for a first start, and could vote twice.
 
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
+use spine_storage::{
+    files::Files,
+    log::{LogEngine, LogError, LogHooks, LogOptions, LogStore},
+    segment::SegmentLogDirectory,
+    sled_log::{self, SledLogDirectory},
+};
 
 use crate::world::World;
-use spine_storage::files::Files;
-use spine_storage::log::{LogEngine, LogError, LogHooks, LogOptions, LogStore};
-use spine_storage::segment::SegmentLogDirectory;
-use spine_storage::sled_log::{self, SledLogDirectory};
 
 /// Log of a data directory, which may not exist yet.
 #[derive(Clone, Debug)]
@@ -36,11 +36,7 @@ impl LogDirectory {
                 options: options.clone(),
                 hooks: hooks.clone(),
             },
-            sled: SledLogDirectory {
-                dir: directory.join("log-sled"),
-                options,
-                hooks,
-            },
+            sled: SledLogDirectory { dir: directory.join("log-sled"), options, hooks },
         }
     }
 
@@ -101,11 +97,7 @@ impl LogDirectory {
             LogEngine::Segment => &self.segments.dir,
             LogEngine::Sled => &self.sled.dir,
         };
-        Err(LogError::OtherEngine {
-            dir: dir.display().to_string(),
-            found,
-            asked: self.engine,
-        })
+        Err(LogError::OtherEngine { dir: dir.display().to_string(), found, asked: self.engine })
     }
 
     /// Opens the log and starts it.

@@ -11,9 +11,6 @@ pub struct Malformed {
 impl Malformed {
     /// `wanted` names the expected form, such as `HOST:PORT`.
     pub fn new(given: &str, wanted: &'static str) -> Self {
-        Self {
-            given: given.to_owned(),
-            wanted,
-        }
+        Self { given: given.to_owned(), wanted }
     }
 }

@@ -8,6 +8,10 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time
 use futures::{FutureExt, future::BoxFuture};
 use spine_core::{Addresses, Member, NodeName, RULES_KNOWN, limits};
 use spine_registry::{Registry, hub::Hub};
+use spine_storage::{
+    lock::DirLock,
+    log::{LogOptions, LogStore},
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
@@ -50,10 +54,6 @@ use crate::{
     },
     tasks::{NodeFailure, Task},
     world::{World, home::RaftRuntime, net::Listener},
-};
-use spine_storage::{
-    lock::DirLock,
-    log::{LogOptions, LogStore},
 };
 
 /// States received from other nodes that may wait to be made durable. They arrive one at a time.
@@ -155,10 +155,7 @@ impl NodeSettings {
 
     /// Name and peer address of this node.
     pub(crate) fn peer(&self) -> Peer {
-        Peer {
-            name: self.name.to_string(),
-            address: self.peer_address.to_string(),
-        }
+        Peer { name: self.name.to_string(), address: self.peer_address.to_string() }
     }
 
     /// Member that this node replaces, if it joined in order to replace one.
@@ -166,10 +163,7 @@ impl NodeSettings {
         let name = self.peers.as_ref()?.replace.as_deref()?;
         let replaced = Replaced::of(opened.joined.as_ref(), name);
         if replaced.is_none() {
-            tracing::warn!(
-                name,
-                "no member had this name when this server joined: none is replaced"
-            );
+            tracing::warn!(name, "no member had this name when this server joined: none is replaced");
         }
         replaced
     }
@@ -200,10 +194,7 @@ impl NodeSettings {
         condition: &Arc<Condition>,
     ) -> Option<ReleaseStartRecorder> {
         let since = opened.boots.release_since();
-        condition.runs_release(ReleaseRun {
-            since,
-            hold: self.rules_hold.duration(),
-        });
+        condition.runs_release(ReleaseRun { since, hold: self.rules_hold.duration() });
         since.is_none().then(|| ReleaseStartRecorder {
             condition: condition.clone(),
             boots: opened.boots.clone(),
@@ -352,10 +343,8 @@ impl Node {
             let recording = recorder.run(node.shared.registry.clone());
             node.fatal.spawn("recording the release", recording)
         });
-        let requiring = transition.map(|transition| {
-            node.fatal
-                .spawn("going over to TLS between servers", transition.run())
-        });
+        let requiring = transition
+            .map(|transition| node.fatal.spawn("going over to TLS between servers", transition.run()));
         let once = replacing.into_iter().chain(recording).chain(requiring);
         node.tasks.once.extend(once);
         Ok(node)
@@ -601,10 +590,7 @@ impl Node {
             tracing::warn!("requests in progress were not answered in time");
         }
         let _ = self.stop_keeping.send(());
-        if timeout(LAST_CHECKPOINT_WITHIN, self.keeping.finished())
-            .await
-            .is_err()
-        {
+        if timeout(LAST_CHECKPOINT_WITHIN, self.keeping.finished()).await.is_err() {
             tracing::warn!(
                 "the last checkpoint was not written in time; nothing is lost, because the log holds the same"
             );
@@ -639,12 +625,7 @@ async fn close(
     let home = raft_runtime.home();
     raft_runtime.end().await;
     let closed = home.blocking(move || log.close()).await;
-    closed
-        .map_err(|error| StartError::Io {
-            what: "closing the log",
-            source: error,
-        })?
-        .map_err(Into::into)
+    closed.map_err(|error| StartError::Io { what: "closing the log", source: error })?.map_err(Into::into)
 }
 
 /// Newest rules that all founders of this node's cluster know. 0: unknown, or the node joined the cluster later.

@@ -52,11 +52,7 @@ impl Prefaced {
     /// Waits for the first byte from the other side. The connection still returns it. No preface is awaited.
     pub async fn begun(mut stream: Box<dyn Stream>) -> io::Result<Self> {
         let first = Some(stream.read_u8().await?);
-        Ok(Self {
-            stream,
-            first,
-            awaited: None,
-        })
+        Ok(Self { stream, first, awaited: None })
     }
 
     /// Returns true if the connection has [begun](Self::begun) with a `GET` of HTTP/1.
@@ -94,12 +90,8 @@ impl AsyncRead for Prefaced {
             }
             return read;
         }
-        let late = || {
-            io::Error::new(
-                io::ErrorKind::TimedOut,
-                "the client did not send the HTTP/2 preface in time",
-            )
-        };
+        let late =
+            || io::Error::new(io::ErrorKind::TimedOut, "the client did not send the HTTP/2 preface in time");
         awaited.timer.as_mut().poll(cx).map(|()| Err(late()))
     }
 }

@@ -194,11 +194,8 @@ impl NodeRegistry {
                 rng,
             },
         };
-        let (barrier, rounds) = ReadBarrier::start(ReadRounds {
-            node,
-            consensus: consensus.clone(),
-            leader_client,
-        });
+        let (barrier, rounds) =
+            ReadBarrier::start(ReadRounds { node, consensus: consensus.clone(), leader_client });
         let (tell_ready, ready) = watch::channel(false);
         let caught_up = Arc::new(AtomicBool::new(false));
         condition.watch_apply(consensus.apply_progress());
@@ -276,10 +273,7 @@ impl NodeRegistry {
 
     async fn submit_renewal(&self, cx: &Context, renewal: Renewal) -> Result<(Index, Renewed), Error> {
         let requester = self.screened(cx, Write::Renewal(&renewal))?;
-        let request = RenewalRequest {
-            authorization: requester.author().into(),
-            renewal,
-        };
+        let request = RenewalRequest { authorization: requester.author().into(), renewal };
         self.submit_own(request, requester, cx.deadline).await
     }
 
@@ -324,13 +318,10 @@ impl NodeRegistry {
     /// Reserves a request's share of the limit for requests in progress.
     fn reserve_share(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
         let shares = u32::try_from(bytes / SUBMIT_SHARE_BYTES + 1).unwrap_or(u32::MAX);
-        self.shares
-            .clone()
-            .try_acquire_many_owned(shares)
-            .map_err(|_| Error::Overloaded {
-                what: "requests in progress".into(),
-                limit: SUBMIT_SHARES as u64,
-            })
+        self.shares.clone().try_acquire_many_owned(shares).map_err(|_| Error::Overloaded {
+            what: "requests in progress".into(),
+            limit: SUBMIT_SHARES as u64,
+        })
     }
 
     /// Submits a command as a renewal if it only repeats what is registered already. Returns `None` if it is no
@@ -341,10 +332,7 @@ impl NodeRegistry {
         };
         let (index, renewed) = self.submit_renewal(cx, renewal).await?;
         Ok(match renewed {
-            Renewed::Until(_) => Some(Applied {
-                index,
-                result: Ok(Outcome::Renewed(vec![renewed])),
-            }),
+            Renewed::Until(_) => Some(Applied { index, result: Ok(Outcome::Renewed(vec![renewed])) }),
             // The whole command is sent then.
             Renewed::NotARenewal | Renewed::StaleAuthorization(_) => None,
         })
@@ -383,12 +371,7 @@ impl NodeRegistry {
 
     fn count(&self, cx: &Context, command: &'static str, began: Duration, ended: Ended) {
         let took = self.clock.monotonic().saturating_sub(began);
-        self.metrics.request(Counted {
-            dialect: cx.dialect,
-            command,
-            ended,
-            took,
-        });
+        self.metrics.request(Counted { dialect: cx.dialect, command, ended, took });
     }
 }
 
@@ -405,12 +388,8 @@ impl<A> PendingAnswer<A> {
             Ok(Ok(answer)) => answer,
             // The request was not proposed, and won't be.
             _ if stage.withdraw() => Err(Error::NoLeader),
-            Ok(Err(_)) => Err(Error::Unknown(
-                "the node stopped before the write was committed".into(),
-            )),
-            Err(_) => Err(Error::Unknown(
-                "the write was not committed before the deadline".into(),
-            )),
+            Ok(Err(_)) => Err(Error::Unknown("the node stopped before the write was committed".into())),
+            Err(_) => Err(Error::Unknown("the write was not committed before the deadline".into())),
         }
     }
 }
@@ -478,11 +457,8 @@ impl Registry for NodeRegistry {
             Consistency::Linearizable => {
                 let late = |what: &str| Error::Deadline(what.into());
                 let began = Instant::now();
-                let index = timeout_at(cx.deadline, self.read_index())
-                    .await
-                    .unwrap_or(Err(Error::NoLeader));
-                self.metrics
-                    .raft(RaftEvent::ReadIndex(index.is_ok().then(|| began.elapsed())));
+                let index = timeout_at(cx.deadline, self.read_index()).await.unwrap_or(Err(Error::NoLeader));
+                self.metrics.raft(RaftEvent::ReadIndex(index.is_ok().then(|| began.elapsed())));
                 let index = index?;
                 let mut applied = self.consensus.applied();
                 let reached =
@@ -512,18 +488,10 @@ impl Registry for NodeRegistry {
         let last_contact = match &leader {
             Some(leader) if leader.id == self.settings.identity.node => Some(Duration::ZERO),
             // A leader without a majority has no followers, and another server may lead since.
-            _ => self
-                .consensus
-                .majority_heard()
-                .or_else(|| self.consensus.leader_heard()),
+            _ => self.consensus.majority_heard().or_else(|| self.consensus.leader_heard()),
         };
         let state = self.hub.newest();
-        let applied = self
-            .consensus
-            .applied()
-            .borrow()
-            .position
-            .map_or(0, |position| position.index);
+        let applied = self.consensus.applied().borrow().position.map_or(0, |position| position.index);
         NodeStatus {
             name: self.settings.name.clone(),
             node_id: self.settings.identity.node,
@@ -598,9 +566,7 @@ impl Registry for NodeRegistry {
                 Ok(AdminOutcome::Removed { id })
             }
             AdminCommand::Leave => {
-                self.members
-                    .leave(self.settings.name.as_str(), cx.deadline)
-                    .await?;
+                self.members.leave(self.settings.name.as_str(), cx.deadline).await?;
                 Ok(AdminOutcome::Left)
             }
             AdminCommand::Transfer { name } => {

@@ -89,11 +89,7 @@ impl NodeFailure {
     /// Waits for the reason.
     pub(crate) async fn reason(&self) -> Arc<str> {
         let mut told = self.0.subscribe();
-        let reason = told
-            .wait_for(Option::is_some)
-            .await
-            .expect("the sender is here")
-            .clone();
+        let reason = told.wait_for(Option::is_some).await.expect("the sender is here").clone();
         reason.expect("waited for").reason
     }
 

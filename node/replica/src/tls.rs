@@ -23,8 +23,10 @@ use rustls::{
 };
 
 use self::pem::{is_encrypted, with_line_ends};
-use crate::Malformed;
-use crate::owner_only::{self, ReadableByOthers};
+use crate::{
+    Malformed,
+    owner_only::{self, ReadableByOthers},
+};
 
 const CERTIFICATE: &str = "certificate";
 const PRIVATE_KEY: &str = "private key";
@@ -153,10 +155,7 @@ pub struct Trust {
 impl Trust {
     /// Reads both files. The second one may also hold a single list in DER form.
     pub fn read(authorities: &PemFile, revocations: Option<PemFile>) -> Result<Self, TlsError> {
-        let mut trust = Self {
-            roots: authorities.authorities()?,
-            revoked: Vec::new(),
-        };
+        let mut trust = Self { roots: authorities.authorities()?, revoked: Vec::new() };
         let Some(file) = revocations else { return Ok(trust) };
         let bytes = file.bytes()?;
         let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).collect::<Result<_, _>>();
@@ -178,12 +177,8 @@ impl Trust {
     /// Verifier for the side that accepts.
     pub(crate) fn servers(&self) -> Arc<WebPkiServerVerifier> {
         let builder = WebPkiServerVerifier::builder_with_provider(self.roots.clone(), provider());
-        let builder = builder
-            .with_crls(self.revoked.clone())
-            .allow_unknown_revocation_status();
-        builder
-            .build()
-            .expect("CAs and lists were checked when they were read")
+        let builder = builder.with_crls(self.revoked.clone()).allow_unknown_revocation_status();
+        builder.build().expect("CAs and lists were checked when they were read")
     }
 }
 
@@ -236,10 +231,7 @@ impl PemFile {
     pub fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = self.text()?;
         if is_encrypted(&text) {
-            return Err(TlsError::Encrypted {
-                option: self.option,
-                path: self.path.clone(),
-            });
+            return Err(TlsError::Encrypted { option: self.option, path: self.path.clone() });
         }
         let mended = with_line_ends(&text);
         PrivateKeyDer::from_pem_slice(mended.as_bytes()).map_err(|error| match error {
@@ -254,10 +246,7 @@ impl PemFile {
     /// [`TlsError::Exposed`], and the same as for [`private_key`](Self::private_key).
     pub(crate) fn guarded_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let key = self.private_key()?;
-        self.check_readers().map_err(|file| TlsError::Exposed {
-            option: self.option,
-            file,
-        })?;
+        self.check_readers().map_err(|file| TlsError::Exposed { option: self.option, file })?;
         Ok(key)
     }
 

@@ -41,13 +41,7 @@ impl SpanContext {
     pub(crate) fn of_next_write() -> Option<(Self, Self)> {
         let next = |(request, writes): &(Self, Cell<u64>)| {
             writes.update(|count| count + 1);
-            (
-                *request,
-                Self {
-                    span: request.span.wrapping_add(writes.get()),
-                    ..*request
-                },
-            )
+            (*request, Self { span: request.span.wrapping_add(writes.get()), ..*request })
         };
         REQUEST.try_with(next).ok()
     }
@@ -80,14 +74,7 @@ pub struct TracedWrite {
 impl TracedWrite {
     pub(crate) fn begin(parent: SpanContext, span: Option<u64>, command: &Command) -> Self {
         let now = Instant::now();
-        Self {
-            parent,
-            span,
-            command: command.name(),
-            is_leader: false,
-            during: now..now,
-            index: None,
-        }
+        Self { parent, span, command: command.name(), is_leader: false, during: now..now, index: None }
     }
 }
 
@@ -111,16 +98,8 @@ mod tests {
         let context = SpanContext { trace: 10, span: 11 };
         let header = context.to_string();
         assert_eq!(SpanContext::parse(&header), Some((context, true)));
-        assert_eq!(
-            SpanContext::parse(&header.replace("-01", "-00")),
-            Some((context, false))
-        );
-        for wrong in [
-            "",
-            "00-a-b-01",
-            &header.replace('a', "0"),
-            &header.replace('b', "x"),
-        ] {
+        assert_eq!(SpanContext::parse(&header.replace("-01", "-00")), Some((context, false)));
+        for wrong in ["", "00-a-b-01", &header.replace('a', "0"), &header.replace('b', "x")] {
             assert_eq!(SpanContext::parse(wrong), None, "{wrong}");
         }
     }

@@ -26,7 +26,6 @@ use std::{
 
 use spine_core::{Index, Revision, State};
 pub use spine_registry::snapshot_file::{self as file, LoadedSnapshot, SnapshotReadError, read};
-
 use spine_replica::{
     raft::checkpoint::{Checkpoints, Progress},
     startup::{
@@ -121,10 +120,7 @@ pub fn restore(
     world
         .files
         .create_dir(directory)
-        .map_err(|source| RestoreError::Directory {
-            directory: directory.to_owned(),
-            source,
-        })?;
+        .map_err(|source| RestoreError::Directory { directory: directory.to_owned(), source })?;
     let _lock = world.locks.lock(directory).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => RestoreError::InUse(directory.to_owned()),
         _ => RestoreError::io("locking the data directory")(error),
@@ -136,18 +132,11 @@ pub fn restore(
         // it.
         let _ = clear_away(world, directory);
     })?;
-    Ok(Restored {
-        identity,
-        index: state.index(),
-        revision: state.revision(),
-    })
+    Ok(Restored { identity, index: state.index(), revision: state.revision() })
 }
 
 fn check_empty(world: &World, directory: &Path) -> Result<(), RestoreError> {
-    let names = world
-        .files
-        .names(directory)
-        .map_err(RestoreError::io("listing the data directory"))?;
+    let names = world.files.names(directory).map_err(RestoreError::io("listing the data directory"))?;
     let is_marked = names.iter().any(|name| name == RESTORING);
     let counts = |name: &OsString| {
         let own = is_marked && (name == RESTORING || name == CHECKPOINT);
@@ -167,10 +156,7 @@ fn write(
 ) -> Result<Identity, RestoreError> {
     mark(world, directory).map_err(RestoreError::io("marking the data directory"))?;
     let path = directory.join(CHECKPOINT);
-    world
-        .files
-        .remove_all(&path)
-        .map_err(RestoreError::io("removing the files of an earlier attempt"))?;
+    world.files.remove_all(&path).map_err(RestoreError::io("removing the files of an earlier attempt"))?;
     let identity = Identity::random(&*world.rng);
     let checkpoints = Checkpoints::new((world.engine)(&path)?);
     data_directory::write_first_checkpoint(state, identity, &checkpoints, progress)?;

@@ -13,7 +13,6 @@ use spine_registry::{
     mesh::ca::first_root,
     seal::{Sealed, UnsealError},
 };
-
 use spine_replica::world::World;
 
 /// Time that a follower waits for the root before it checks again which server leads.
@@ -71,10 +70,7 @@ pub async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), C
             let root = new_root(registry, world)?;
             propose_root(registry, &cx, Command::CaRootInitial(root)).await?;
         } else {
-            let blocking = Blocking {
-                floor: answer.index,
-                until: cx.deadline - WAIT_SPARE,
-            };
+            let blocking = Blocking { floor: answer.index, until: cx.deadline - WAIT_SPARE };
             // The result doesn't matter, because the loop reads the roots again.
             let _ = registry.read(&cx, &CaRoots, Some(blocking)).await;
         }
@@ -168,9 +164,9 @@ mod tests {
     use rcgen::KeyPair;
     use spine_core::{NodeName, WallTime};
     use spine_registry::{local::Local, seal::SealKeys};
+    use spine_replica::world::rng::{OsRng, Rng};
 
     use super::*;
-    use spine_replica::world::rng::{OsRng, Rng};
 
     const NOW: WallTime = WallTime(1_800_000_000_000);
     const CLUSTER: &str = "11111111-2222-3333-4444-555555555555";
@@ -211,9 +207,7 @@ mod tests {
         // The proposal of a leader that doesn't know the root yet is ignored.
         let late = first_root("another", NOW, |_, _| None).unwrap();
         let cx = Context::new(Dialect::Internal);
-        propose_root(&*local, &cx, Command::CaRootInitial(late))
-            .await
-            .unwrap();
+        propose_root(&*local, &cx, Command::CaRootInitial(late)).await.unwrap();
         assert_eq!(local.hub().newest().ca_roots(), made);
     }
 
@@ -245,12 +239,7 @@ mod tests {
         let local = local(keys(&[7]));
         let cx = Context::new(Dialect::Internal);
         let old = CaRoot::clone(&before[0].root);
-        local
-            .propose(&cx, Command::CaRootSet(old))
-            .await
-            .unwrap()
-            .result
-            .unwrap();
+        local.propose(&cx, Command::CaRootSet(old)).await.unwrap().result.unwrap();
         replace_root(local.clone(), world).await;
         let roots = local.hub().newest().ca_roots();
         let active = roots.iter().find(|root| root.active).unwrap();

@@ -20,8 +20,7 @@ use std::{
 };
 
 use spine_core::{Command, NodeName, Ttl, limits::STATE_BYTES_MAX};
-
-use crate::unquoted::{toml_error, without_values};
+pub use spine_replica::Malformed;
 use spine_replica::{
     leader::{HISTORY_BYTES_MIN, HistoryKept, Quota, REVISIONS_MIN, RulesHold},
     peer::PeerTlsSettings,
@@ -39,7 +38,7 @@ pub use self::{
     options::{Founder, HostPort, Listen, LogFormat, LogLevel, Options, OrAlways, OrOff, Span},
     tls::{ClientAuth, ClientCertificates, GrpcTls, Https, PortTls},
 };
-pub use spine_replica::Malformed;
+use crate::unquoted::{toml_error, without_values};
 
 /// Default values of options.
 pub mod defaults {
@@ -281,24 +280,14 @@ impl Config {
                 "--advertise-grpc-addr",
             )?,
             dns,
-            peer: peer(
-                &name,
-                &founders,
-                &join,
-                options.peer_addr,
-                options.advertise_peer_addr.as_ref(),
-            )?,
+            peer: peer(&name, &founders, &join, options.peer_addr, options.advertise_peer_addr.as_ref())?,
             peer_tls,
             timing: timing(options.peer_round_trip)?,
             founders,
             join,
             replace,
             default_service_ttl: service_ttl(mode, options.default_service_ttl)?,
-            history: history(
-                options.history_revisions,
-                options.history_age,
-                options.history_bytes,
-            )?,
+            history: history(options.history_revisions, options.history_age, options.history_bytes)?,
             rules_hold: rules_hold(options.rules_hold),
             quota: quota(options.state_quota_bytes)?,
             backups,
@@ -325,9 +314,7 @@ impl Config {
 }
 
 fn otlp_endpoint(text: &str) -> Result<url::Url, ConfigError> {
-    let url = url::Url::parse(text)
-        .ok()
-        .filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url::Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     url.ok_or_else(|| invalid("--otlp-endpoint", "expected a URL such as http://localhost:4318"))
 }
 
@@ -363,10 +350,7 @@ fn seal_keys(
     old: Option<PathBuf>,
 ) -> Result<Vec<PathBuf>, ConfigError> {
     if newest.is_none() && ca_key.is_none() && old.is_some() {
-        return Err(invalid(
-            "--old-seal-key",
-            "needs --seal-key, the key that replaces it",
-        ));
+        return Err(invalid("--old-seal-key", "needs --seal-key, the key that replaces it"));
     }
     Ok([newest, ca_key, old].into_iter().flatten().collect())
 }
@@ -380,10 +364,8 @@ fn at_home(path: &Path) -> PathBuf {
 }
 
 fn read_file(path: &Path) -> Result<Options, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Unreadable {
-        path: path.to_owned(),
-        source,
-    })?;
+    let text = std::fs::read_to_string(path)
+        .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     toml::from_str(&text).map_err(|problem| ConfigError::File {
         path: path.to_owned(),
         problem: Box::new(toml_error(&text, &problem)),
@@ -400,22 +382,14 @@ fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {
 /// Path of an unreadable file as an error may show it. The value may be the token or the key itself, so it is `...` unless its
 /// first directory exists, or it has an extension such as `.pem`.
 pub(crate) fn shown_path(path: &Path) -> &Path {
-    let has_extension = path
-        .extension()
-        .is_some_and(|extension| extension.len() <= "token".len());
-    let is_path = has_extension
-        || path
-            .ancestors()
-            .any(|start| start.parent().is_some() && start.exists());
+    let has_extension = path.extension().is_some_and(|extension| extension.len() <= "token".len());
+    let is_path = has_extension || path.ancestors().any(|start| start.parent().is_some() && start.exists());
     if is_path { path } else { Path::new("...") }
 }
 
 /// Error in an option. `problem` must have given texts in double quotes, by which [`Config::resolve`] finds and removes them.
 fn invalid(option: &'static str, problem: impl Into<String>) -> ConfigError {
-    ConfigError::Invalid {
-        option,
-        problem: problem.into(),
-    }
+    ConfigError::Invalid { option, problem: problem.into() }
 }
 
 fn name(options: &Options) -> Result<NodeName, ConfigError> {
@@ -424,10 +398,7 @@ fn name(options: &Options) -> Result<NodeName, ConfigError> {
     // The name is part of URLs, and later of DNS names and certificates.
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if !name.chars().all(plain) {
-        return Err(invalid(
-            "--name",
-            format!("{name:?} holds more than letters, digits, '-', '_' and '.'"),
-        ));
+        return Err(invalid("--name", format!("{name:?} holds more than letters, digits, '-', '_' and '.'")));
     }
     NodeName::parse(&name).map_err(|error| invalid("--name", error.to_string()))
 }
@@ -436,20 +407,14 @@ fn datacenter(options: &Options) -> Result<String, ConfigError> {
     let name = options.datacenter.as_deref().unwrap_or(defaults::DATACENTER);
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
     if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
-        return Err(invalid(
-            "--datacenter",
-            format!("{name:?} is not 1 to 64 of a-z, 0-9, '-' and '_'"),
-        ));
+        return Err(invalid("--datacenter", format!("{name:?} is not 1 to 64 of a-z, 0-9, '-' and '_'")));
     }
     Ok(name.to_owned())
 }
 
 fn data_dir(mode: Mode, options: &Options) -> Result<Option<PathBuf>, ConfigError> {
     match (mode, &options.data_dir) {
-        (Mode::Serve, None) => Err(invalid(
-            "--data-dir",
-            "spine serve needs a directory for its data",
-        )),
+        (Mode::Serve, None) => Err(invalid("--data-dir", "spine serve needs a directory for its data")),
         (Mode::Dev | Mode::Serve, given) => Ok(given.clone()),
     }
 }
@@ -462,10 +427,9 @@ fn endpoint(
 ) -> Result<Option<Endpoint>, ConfigError> {
     let listen = listen.unwrap_or_else(|| OrOff::On(HostPort::new(defaults::BIND_HOST, port)));
     match (listen, advertise) {
-        (OrOff::Off, Some(_)) => Err(invalid(
-            advertise_option,
-            "the listener is off, so there is no address to advertise",
-        )),
+        (OrOff::Off, Some(_)) => {
+            Err(invalid(advertise_option, "the listener is off, so there is no address to advertise"))
+        }
         (OrOff::Off, None) => Ok(None),
         (OrOff::On(bind), advertise) => Ok(Some(Endpoint { bind, advertise })),
     }
@@ -482,10 +446,8 @@ fn founders(name: &NodeName, given: Option<&[Founder]>) -> Result<Founders, Conf
     let Some(given) = given else {
         return Ok(Founders::default());
     };
-    let peers = given.iter().map(|founder| Peer {
-        name: founder.name.clone(),
-        address: founder.peer.to_string(),
-    });
+    let peers =
+        given.iter().map(|founder| Peer { name: founder.name.clone(), address: founder.peer.to_string() });
     Founders::new(name.as_str(), peers).map_err(|error| invalid("--initial-cluster", error.to_string()))
 }
 
@@ -548,10 +510,9 @@ fn peer(
             check_reachable(&peer, join)?;
             Ok(Some(peer))
         }
-        (None, _) if advertise.is_some() => Err(invalid(
-            "--advertise-peer-addr",
-            "the listener is off, so there is no address to advertise",
-        )),
+        (None, _) if advertise.is_some() => {
+            Err(invalid("--advertise-peer-addr", "the listener is off, so there is no address to advertise"))
+        }
         (None, _) => Ok(None),
     }
 }
@@ -580,10 +541,9 @@ fn service_ttl(mode: Mode, given: Option<OrOff<Span>>) -> Result<Option<Ttl>, Co
     };
     match ttl {
         // Renewals are at least 2 s apart, so a shorter time to live would always expire.
-        Some(ttl) if ttl < Duration::from_secs(2) => Err(invalid(
-            "--default-service-ttl",
-            format!("{ttl:?} is too short; the least is 2s"),
-        )),
+        Some(ttl) if ttl < Duration::from_secs(2) => {
+            Err(invalid("--default-service-ttl", format!("{ttl:?} is too short; the least is 2s")))
+        }
         ttl => Ok(ttl.map(Ttl::from)),
     }
 }
@@ -613,11 +573,7 @@ fn history(
         );
         return Err(invalid("--history-bytes", problem));
     }
-    Ok(HistoryKept {
-        revisions,
-        age,
-        bytes,
-    })
+    Ok(HistoryKept { revisions, age, bytes })
 }
 
 fn timing(round_trip: Option<Span>) -> Result<Timing, ConfigError> {
@@ -644,8 +600,7 @@ fn quota(given: Option<u64>) -> Result<Quota, ConfigError> {
         return Ok(Quota::default());
     };
     let set = Command::QuotaSet(bytes);
-    set.check()
-        .map_err(|error| invalid("--state-quota-bytes", error.to_string()))?;
+    set.check().map_err(|error| invalid("--state-quota-bytes", error.to_string()))?;
     Ok(Quota(bytes))
 }
 

@@ -10,11 +10,13 @@ use futures::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
 use spine_consul::{Machine, Process};
 use spine_registry::Error;
+use spine_replica::world::clock::Clock;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::limits::LOG_FOLLOWERS_MAX;
-use crate::telemetry::{self, LineFormat};
-use spine_replica::world::clock::Clock;
+use crate::{
+    limits::LOG_FOLLOWERS_MAX,
+    telemetry::{self, LineFormat},
+};
 
 /// Request of a client to read the settings again.
 pub struct ReloadRequest(oneshot::Sender<Result<(), String>>);
@@ -36,11 +38,7 @@ pub(crate) struct ProcessControl {
 
 impl ProcessControl {
     pub(crate) fn new(data_dir: PathBuf, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            data_dir,
-            clock,
-            reloads: Mutex::default(),
-        }
+        Self { data_dir, clock, reloads: Mutex::default() }
     }
 
     /// Requests to read the settings again. Without this call, they are refused.

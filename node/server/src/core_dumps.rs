@@ -9,10 +9,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 /// # Errors
 /// The system refuses one of the settings. The others are made all the same.
 pub fn disable() -> io::Result<()> {
-    let none = Rlimit {
-        current: Some(0),
-        maximum: Some(0),
-    };
+    let none = Rlimit { current: Some(0), maximum: Some(0) };
     let limited = setrlimit(Resource::Core, none);
     // A program that gets each dump from the kernel isn't bound by the limit.
     #[cfg(target_os = "linux")]

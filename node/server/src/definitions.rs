@@ -67,10 +67,7 @@ impl From<HclError> for String {
 
 /// Reads the files of a directory that end in `.json` or `.hcl`, in the order of their names.
 fn read(directory: &Path) -> Result<Definitions, DefinitionError> {
-    let unreadable = |path: &Path, source| DefinitionError::Unreadable {
-        path: path.to_owned(),
-        source,
-    };
+    let unreadable = |path: &Path, source| DefinitionError::Unreadable { path: path.to_owned(), source };
     let entries = fs::read_dir(directory).map_err(|source| unreadable(directory, source))?;
     let paths: io::Result<Vec<_>> = entries.map(|entry| Ok(entry?.path())).collect();
     let mut paths = paths.map_err(|source| unreadable(directory, source))?;
@@ -84,16 +81,10 @@ fn read(directory: &Path) -> Result<Definitions, DefinitionError> {
         }
         let text = fs::read_to_string(&path).map_err(|source| unreadable(&path, source))?;
         let found = parse(&text, is_json).and_then(|content| definitions(&path, content));
-        let found = found.map_err(|problem| DefinitionError::Invalid {
-            path: path.clone(),
-            problem,
-        })?;
+        let found = found.map_err(|problem| DefinitionError::Invalid { path: path.clone(), problem })?;
         for (number, (key, definition)) in (1..).zip(found) {
             if let Some(before) = all.get(&key) {
-                let problem = format!(
-                    "definition {number} has the ID of one in {}",
-                    before.file.display()
-                );
+                let problem = format!("definition {number} has the ID of one in {}", before.file.display());
                 return Err(DefinitionError::Invalid { path, problem });
             }
             all.insert(key, definition);
@@ -126,18 +117,12 @@ fn definitions(file: &Path, content: Value) -> Result<Vec<(DefinitionKey, Defini
             let Value::Object(mut fields) = entry else {
                 return Err(format!("{name} isn't an object or a list of objects"));
             };
-            let id = ["id", "checkid", "name"]
-                .iter()
-                .find_map(|name| text(&fields, name));
+            let id = ["id", "checkid", "name"].iter().find_map(|name| text(&fields, name));
             let id = id.ok_or_else(|| format!("an entry of {name} has no name"))?;
             let token = text(&fields, "token");
             fields.retain(|name, _| folded(name) != "token");
             gather_checks(&mut fields);
-            let definition = Definition {
-                file: file.to_owned(),
-                body: Value::Object(fields),
-                token,
-            };
+            let definition = Definition { file: file.to_owned(), body: Value::Object(fields), token };
             found.push((as_key(id), definition));
         }
     }
@@ -154,18 +139,12 @@ fn listed(value: Value) -> Vec<Value> {
 /// Moves repeated `check` blocks, which are a list, to `checks`. Checks that run a program are left out, because a registration
 /// with one is refused.
 fn gather_checks(fields: &mut Map<String, Value>) {
-    let names: Vec<_> = fields
-        .keys()
-        .filter(|name| matches!(folded(name).as_str(), "check" | "checks"))
-        .cloned()
-        .collect();
+    let names: Vec<_> =
+        fields.keys().filter(|name| matches!(folded(name).as_str(), "check" | "checks")).cloned().collect();
     if names.is_empty() {
         return;
     }
-    let checks = names
-        .iter()
-        .filter_map(|name| fields.remove(name))
-        .flat_map(listed);
+    let checks = names.iter().filter_map(|name| fields.remove(name)).flat_map(listed);
     let (scripts, checks): (Vec<_>, Vec<_>) = checks.partition(runs_program);
     if !scripts.is_empty() {
         tracing::warn!(
@@ -178,9 +157,7 @@ fn gather_checks(fields: &mut Map<String, Value>) {
 
 fn runs_program(check: &Value) -> bool {
     let fields = check.as_object().into_iter().flatten();
-    fields
-        .into_iter()
-        .any(|(name, _)| matches!(folded(name).as_str(), "args" | "scriptargs" | "script"))
+    fields.into_iter().any(|(name, _)| matches!(folded(name).as_str(), "args" | "scriptargs" | "script"))
 }
 
 /// Name of a field without case and underscores, as clients write it in several forms.
@@ -221,39 +198,19 @@ mod tests {
                 "b.json",
                 r#"{"services":[{"name":"red0","token":"t","checks":[{"ttl":"10s"}]},{"name":"red1"}]}"#,
             ),
-            (
-                "c.hcl",
-                "service {\n name = \"api\"\n check { ttl = \"1s\" }\n check { ttl = \"2s\" }\n}",
-            ),
-            (
-                "d.hcl",
-                "check { id = \"mem\" service_id = \"api\" ttl = \"5s\" }\ndatacenter = \"east\"",
-            ),
+            ("c.hcl", "service {\n name = \"api\"\n check { ttl = \"1s\" }\n check { ttl = \"2s\" }\n}"),
+            ("d.hcl", "check { id = \"mem\" service_id = \"api\" ttl = \"5s\" }\ndatacenter = \"east\""),
             ("notes.txt", "not a definition"),
         ])
         .unwrap();
-        let shown: Vec<_> = found
-            .iter()
-            .map(|(key, it)| (key.clone(), it.body.clone(), it.token.clone()))
-            .collect();
+        let shown: Vec<_> =
+            found.iter().map(|(key, it)| (key.clone(), it.body.clone(), it.token.clone())).collect();
         let service = |id: &str| DefinitionKey::Service(id.to_owned());
         let expected = [
-            (
-                service("api"),
-                json!({"name": "api", "Checks": [{"ttl": "1s"}, {"ttl": "2s"}]}),
-                None,
-            ),
-            (
-                service("red0"),
-                json!({"name": "red0", "Checks": [{"ttl": "10s"}]}),
-                Some("t".to_owned()),
-            ),
+            (service("api"), json!({"name": "api", "Checks": [{"ttl": "1s"}, {"ttl": "2s"}]}), None),
+            (service("red0"), json!({"name": "red0", "Checks": [{"ttl": "10s"}]}), Some("t".to_owned())),
             (service("red1"), json!({"name": "red1"}), None),
-            (
-                service("web1"),
-                json!({"id": "web1", "name": "web", "Checks": []}),
-                None,
-            ),
+            (service("web1"), json!({"id": "web1", "name": "web", "Checks": []}), None),
             (
                 DefinitionKey::Check("mem".to_owned()),
                 json!({"id": "mem", "service_id": "api", "ttl": "5s"}),
@@ -275,10 +232,7 @@ mod tests {
                 let broken = format!("{}{wrong}{}", &text[..at], &text[at + 1..]);
                 let found = parse(&broken, is_json).and_then(|content| definitions(Path::new("a"), content));
                 if let Err(error) = found {
-                    assert!(
-                        !error.contains("4f1") && !error.contains("1c9"),
-                        "{broken}: {error}"
-                    );
+                    assert!(!error.contains("4f1") && !error.contains("1c9"), "{broken}: {error}");
                     errors += 1;
                 }
             }
@@ -289,24 +243,12 @@ mod tests {
     #[test]
     fn errors_name_the_file() {
         let cases: [(&[(&str, &str)], &str); 5] = [
-            (
-                &[("a.json", "{")],
-                "DIR/a.json: EOF while parsing an object at line 1 column 1",
-            ),
+            (&[("a.json", "{")], "DIR/a.json: EOF while parsing an object at line 1 column 1"),
             (&[("a.json", "[]")], "DIR/a.json: the file isn't a JSON object"),
+            (&[("a.hcl", "service { port = 1 }")], "DIR/a.hcl: an entry of service has no name"),
+            (&[("a.hcl", "\nservice = 1")], "DIR/a.hcl: service isn't an object or a list of objects"),
             (
-                &[("a.hcl", "service { port = 1 }")],
-                "DIR/a.hcl: an entry of service has no name",
-            ),
-            (
-                &[("a.hcl", "\nservice = 1")],
-                "DIR/a.hcl: service isn't an object or a list of objects",
-            ),
-            (
-                &[
-                    ("a.hcl", "service { name = \"a\" }"),
-                    ("b.hcl", "service { name = \"a\" }"),
-                ],
+                &[("a.hcl", "service { name = \"a\" }"), ("b.hcl", "service { name = \"a\" }")],
                 "DIR/b.hcl: definition 1 has the ID of one in DIR/a.hcl",
             ),
         ];

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, fs, io, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use rustix::fs::{StatVfs, statvfs};
-
 use spine_replica::world::clock::Clock;
 
 /// The file system of a directory.
@@ -23,12 +22,7 @@ impl Disk {
     /// # Errors
     /// The directory can't be accessed.
     pub fn of(directory: &Path) -> io::Result<Self> {
-        let StatVfs {
-            f_frsize,
-            f_blocks,
-            f_bavail,
-            ..
-        } = statvfs(directory)?;
+        let StatVfs { f_frsize, f_blocks, f_bavail, .. } = statvfs(directory)?;
         Ok(Self {
             kind: kind(directory)?,
             total_bytes: f_frsize.saturating_mul(f_blocks),
@@ -130,17 +124,15 @@ fn thread(stat: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use spine_replica::world::clock::OsClock;
+
+    use super::*;
 
     #[test]
     fn file_system_and_flushes_are_measured() {
         let place = tempfile::tempdir().unwrap();
         let disk = Disk::of(place.path()).unwrap();
-        assert!(
-            disk.total_bytes >= disk.available_bytes && !disk.kind.is_empty(),
-            "{disk:?}"
-        );
+        assert!(disk.total_bytes >= disk.available_bytes && !disk.kind.is_empty(), "{disk:?}");
         let took = time_flushes(place.path(), &OsClock, 3).unwrap();
         assert_eq!(took.len(), 3);
         assert_eq!(fs::read_dir(place.path()).unwrap().count(), 0, "nothing is left");
@@ -150,10 +142,7 @@ mod tests {
     #[test]
     fn threads_are_read_by_name_and_state() {
         assert_eq!(thread("12 (raft-n1) S 1 2"), Some("raft-n1: waiting".to_owned()));
-        assert_eq!(
-            thread("12 (log (a) b) D 1 2"),
-            Some("log (a) b: waiting for the disk".to_owned())
-        );
+        assert_eq!(thread("12 (log (a) b) D 1 2"), Some("log (a) b: waiting for the disk".to_owned()));
         assert_eq!(thread(""), None);
         let (open, limit) = open_files().unwrap();
         assert!(open <= limit && !threads().is_empty());

@@ -6,12 +6,12 @@ use std::{
 };
 
 use spine_registry::seal::{KEY_BYTES, SealKeys, SecretKey};
-
-use crate::config::Config;
 use spine_replica::{
     owner_only::{self, ReadableByOthers},
     world::rng::Rng,
 };
+
+use crate::config::Config;
 
 /// Error in the file of a sealing key.
 #[derive(Debug, thiserror::Error)]
@@ -56,26 +56,21 @@ pub fn read_keys(paths: &[PathBuf], rng: Arc<dyn Rng>) -> Result<SealKeys, SealK
 
 /// Reads a key from its file. Only the file's owner may have access.
 fn read_key(path: &Path) -> Result<SecretKey, SealKeyError> {
-    let unreadable = |source| SealKeyError::Unreadable {
-        path: path.to_owned(),
-        source,
-    };
+    let unreadable = |source| SealKeyError::Unreadable { path: path.to_owned(), source };
     owner_only::check(path).map_err(unreadable)??;
     let bytes = std::fs::read(path).map_err(unreadable)?;
     let length = bytes.len();
     let key = <[u8; KEY_BYTES]>::try_from(bytes);
-    key.map(SecretKey::from).map_err(|_| SealKeyError::Length {
-        path: path.to_owned(),
-        length,
-    })
+    key.map(SecretKey::from).map_err(|_| SealKeyError::Length { path: path.to_owned(), length })
 }
 
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt};
 
-    use super::*;
     use spine_replica::world::rng::OsRng;
+
+    use super::*;
 
     fn read(bytes: &[u8], mode: u32) -> Result<SealKeys, SealKeyError> {
         let directory = tempfile::tempdir().unwrap();
@@ -90,14 +85,7 @@ mod tests {
         assert!(read(&[7; 32], 0o600).is_ok());
         assert!(read(&[7; 32], 0o400).is_ok());
         let open = read(&[7; 32], 0o640).unwrap_err();
-        assert!(
-            open.to_string()
-                .contains("may be read by others (mode 640): chmod 600 it"),
-            "{open}"
-        );
-        assert!(matches!(
-            read(&[7; 31], 0o600),
-            Err(SealKeyError::Length { length: 31, .. })
-        ));
+        assert!(open.to_string().contains("may be read by others (mode 640): chmod 600 it"), "{open}");
+        assert!(matches!(read(&[7; 31], 0o600), Err(SealKeyError::Length { length: 31, .. })));
     }
 }

@@ -41,14 +41,19 @@ use std::{
 use futures::{FutureExt, future::BoxFuture};
 use spine_core::{State, access::AccessSettings};
 use spine_registry::Registry;
+pub use spine_replica::tls::TlsError;
+use spine_replica::{
+    Node, World,
+    leader::ConfiguredGovernance,
+    probe::{Guard, NetProber, Probes},
+    startup::{StartError, WaitStatus},
+};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinHandle,
 };
 
 pub use self::socket::SocketError;
-pub use spine_replica::tls::TlsError;
-
 use self::{
     clients::ClientConnections,
     dns::{ConnectionLimits, ReadyDns},
@@ -60,7 +65,6 @@ use self::{
     tls::Acceptor,
     unsent::UnsentResponses,
 };
-use crate::limits::UNSENT_BYTES_MAX;
 use crate::{
     Exit,
     backup::schedule::Schedule,
@@ -68,18 +72,13 @@ use crate::{
     config::{Config, Endpoint, HostPort, PortTls, shown_path},
     control::{ProcessControl, ReloadRequest},
     definitions::{DefinitionError, registrar::DefinitionFiles},
+    limits::UNSENT_BYTES_MAX,
     seal::{self, SealKeyError},
     telemetry::{
         metrics::Metrics,
         traces::{Collector, Tracer},
     },
     x509,
-};
-use spine_replica::{
-    Node, World,
-    leader::ConfiguredGovernance,
-    probe::{Guard, NetProber, Probes},
-    startup::{StartError, WaitStatus},
 };
 
 /// Interval between two checks of the reason why the node is not ready.
@@ -252,11 +251,7 @@ impl Server {
         let grpc_tls = listeners.grpc.as_ref().and_then(ClientListener::acceptor);
         let etcd_tls = listeners.etcd.as_ref().and_then(ClientListener::acceptor);
         let dns = ReadyDns::default();
-        let ports = Ports {
-            listeners,
-            routers: &routers,
-            dns: &dns,
-        };
+        let ports = Ports { listeners, routers: &routers, dns: &dns };
         let ports = ports.serve(&world, &wait_status, &config, &metrics, &stop);
 
         let node = Node::start_waiting(settings, world.clone(), metrics.clone(), &wait_status).await?;
@@ -396,11 +391,7 @@ impl Server {
     /// Waits until an error stops the node, and returns it.
     pub async fn fatal(&self) -> ServeError {
         let reason = self.node.fatal().await;
-        if self.node.is_refused() {
-            ServeError::Refused(reason)
-        } else {
-            ServeError::Fatal(reason)
-        }
+        if self.node.is_refused() { ServeError::Refused(reason) } else { ServeError::Fatal(reason) }
     }
 
     /// Requests of clients to read the settings again. Without this call, they are refused.
@@ -460,11 +451,7 @@ impl Ports<'_> {
         metrics: &Arc<Metrics>,
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
-        let Self {
-            listeners,
-            routers,
-            dns,
-        } = self;
+        let Self { listeners, routers, dns } = self;
         let (http, grpc) = (routers.http(wait_status), routers.grpc(wait_status));
         let clients = ClientConnections::new(config.client_limits.connections);
         let unsent = Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX));
@@ -475,26 +462,22 @@ impl Ports<'_> {
             ("grpc", listeners.grpc, Protocol::Http2, &grpc),
             ("etcd", listeners.etcd, Protocol::Etcd, &routers.etcd()),
         ];
-        let ports = ports
-            .into_iter()
-            .filter_map(|(name, listener, protocol, router)| {
-                let port = BoundPort {
-                    name,
-                    listener: listener?,
-                    protocol,
-                    router: router.clone(),
-                    connections_max: config.connections_max,
-                    clients: clients.clone(),
-                    unsent: unsent.clone(),
-                    metrics: metrics.clone(),
-                };
-                Some(port.serve(stop.clone()))
-            });
-        let dns = listeners.dns.map(|listener| {
-            let limits = ConnectionLimits {
+        let ports = ports.into_iter().filter_map(|(name, listener, protocol, router)| {
+            let port = BoundPort {
+                name,
+                listener: listener?,
+                protocol,
+                router: router.clone(),
                 connections_max: config.connections_max,
                 clients: clients.clone(),
+                unsent: unsent.clone(),
+                metrics: metrics.clone(),
             };
+            Some(port.serve(stop.clone()))
+        });
+        let dns = listeners.dns.map(|listener| {
+            let limits =
+                ConnectionLimits { connections_max: config.connections_max, clients: clients.clone() };
             let parts = dns::Parts::new(dns.clone(), &config.dns.recursors, world, metrics);
             dns::serve(listener, parts, limits, stop)
         });
@@ -526,37 +509,22 @@ fn start_probes(
     world: &World,
     metrics: Arc<Metrics>,
 ) -> Probes {
-    let own_ports = [
-        locations.http,
-        locations.https,
-        locations.grpc,
-        locations.etcd,
-        locations.dns,
-    ]
-    .into_iter()
-    .flatten()
-    .map(|address| address.port());
+    let own_ports = [locations.http, locations.https, locations.grpc, locations.etcd, locations.dns]
+        .into_iter()
+        .flatten()
+        .map(|address| address.port());
     let guard = Guard::new(config.probe_allow.clone(), own_ports);
     let prober = Arc::new(NetProber::new(world.net.clone(), guard));
     let peer_probes = node.peer_probes();
     peer_probes.answer(node.registry(), prober.clone());
-    Probes::start(
-        node.registry(),
-        prober,
-        Arc::new(peer_probes),
-        world.rng.clone(),
-        metrics,
-    )
+    Probes::start(node.registry(), prober, Arc::new(peer_probes), world.rng.clone(), metrics)
 }
 
 fn data_dir(config: &Config) -> Result<(PathBuf, Option<tempfile::TempDir>), ServeError> {
     if let Some(data_dir) = &config.data_dir {
         return Ok((data_dir.clone(), None));
     }
-    let temporary = tempfile::Builder::new()
-        .prefix("spine-dev-")
-        .tempdir()
-        .map_err(ServeError::Temporary)?;
+    let temporary = tempfile::Builder::new().prefix("spine-dev-").tempdir().map_err(ServeError::Temporary)?;
     Ok((temporary.path().to_owned(), Some(temporary)))
 }
 

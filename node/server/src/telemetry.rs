@@ -59,10 +59,9 @@ struct Filters {
 
 fn filter(level: LogLevel) -> Result<EnvFilter, InvalidFilter> {
     match std::env::var(EnvFilter::DEFAULT_ENV) {
-        Ok(said) if !said.is_empty() => EnvFilter::try_new(&said).map_err(|source| InvalidFilter {
-            said,
-            problem: source.to_string(),
-        }),
+        Ok(said) if !said.is_empty() => {
+            EnvFilter::try_new(&said).map_err(|source| InvalidFilter { said, problem: source.to_string() })
+        }
         _ => Ok(EnvFilter::new(format!("{},{FILTER}", level.name()))),
     }
 }
@@ -81,18 +80,14 @@ static FOLLOWERS: OnceLock<Followers> = OnceLock::new();
 /// Follows this process's log from now on, at a level that doesn't depend on the log's own. `None` if there are too many
 /// clients that do.
 pub fn follow(level: tracing::Level, format: LineFormat) -> Option<LogLines> {
-    FOLLOWERS
-        .get_or_init(Followers::default)
-        .follow(level, format, |level| {
-            let filter = level.map_or_else(
-                || EnvFilter::new("off"),
-                |level| EnvFilter::new(format!("{level},{FILTER}")),
-            );
-            if let Some(filters) = FILTERS.get() {
-                // This fails only if the log has ended.
-                let _ = filters.followed.reload(filter);
-            }
-        })
+    FOLLOWERS.get_or_init(Followers::default).follow(level, format, |level| {
+        let filter =
+            level.map_or_else(|| EnvFilter::new("off"), |level| EnvFilter::new(format!("{level},{FILTER}")));
+        if let Some(filters) = FILTERS.get() {
+            // This fails only if the log has ended.
+            let _ = filters.followed.reload(filter);
+        }
+    })
 }
 
 /// Starts the log. Only the first call in a process has an effect.
@@ -127,21 +122,14 @@ fn text_layer<W>(writer: W, has_colours: bool) -> impl Layer<Registry>
 where
     W: for<'w> MakeWriter<'w> + 'static,
 {
-    fmt::layer()
-        .with_ansi(has_colours)
-        .fmt_fields(EscapedFields)
-        .with_writer(writer)
+    fmt::layer().with_ansi(has_colours).fmt_fields(EscapedFields).with_writer(writer)
 }
 
 fn json_layer<W>(writer: W) -> impl Layer<Registry>
 where
     W: for<'w> MakeWriter<'w> + 'static,
 {
-    fmt::layer()
-        .json()
-        .flatten_event(true)
-        .map_event_format(EscapedJson)
-        .with_writer(writer)
+    fmt::layer().json().flatten_event(true).map_event_format(EscapedJson).with_writer(writer)
 }
 
 /// `RUST_LOG` is not a filter.
@@ -172,10 +160,7 @@ mod tests {
                 assert!(!line.chars().any(|c| is_unsafe(&c)), "{line:?}");
                 assert!(line.matches('ä').count() >= 4, "{line}");
             }
-            assert_eq!(
-                serde_json::from_str::<serde_json::Value>(&json).unwrap()["shown"],
-                sent
-            );
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["shown"], sent);
         }
     }
 }

@@ -56,11 +56,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let id = hex::encode(params.key_identifier(&key));
         params.distinguished_name = name(&format!("Spine development CA {}", &id[..8]));
-        Self {
-            issuer: Issuer::new(params.clone(), key),
-            params,
-            now,
-        }
+        Self { issuer: Issuer::new(params.clone(), key), params, now }
     }
 
     /// Certificate and private key of the authority.
@@ -69,10 +65,7 @@ impl Authority {
     /// The certificate can't be signed.
     pub fn own(&self) -> Result<IssuedCertificate, Error> {
         let key = self.issuer.key();
-        Ok(IssuedCertificate {
-            certificate: self.params.self_signed(key)?.pem(),
-            key: key.serialize_pem(),
-        })
+        Ok(IssuedCertificate { certificate: self.params.self_signed(key)?.pem(), key: key.serialize_pem() })
     }
 
     /// Creates a certificate for a server that clients reach under these host names and addresses. `server_name` makes it
@@ -85,10 +78,8 @@ impl Authority {
         let mut params = CertificateParams::new(names.collect::<Vec<_>>())?;
         params.distinguished_name = name(server_name);
         // Servers connect to each other in both directions.
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(params, days)
     }
 

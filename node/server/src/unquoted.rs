@@ -17,12 +17,7 @@ pub fn without_values(message: &str) -> String {
         }
     }
     // It puts other values in backticks, without escapes.
-    for kind in [
-        "unknown variant `",
-        "integer `",
-        "floating point `",
-        "character `",
-    ] {
+    for kind in ["unknown variant `", "integer `", "floating point `", "character `"] {
         if let Some(at) = result.find(kind) {
             let start = at + kind.len();
             let end = result.rfind("`, expected").or_else(|| result.rfind('`'));
@@ -40,10 +35,7 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> toml::de::Error {
     serde::de::Error::custom(match before {
         Some(before) => {
             let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-            format!(
-                "line {}, column {column}: {message}",
-                before.matches('\n').count() + 1
-            )
+            format!("line {}, column {column}: {message}", before.matches('\n').count() + 1)
         }
         None => message,
     })

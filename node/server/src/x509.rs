@@ -31,22 +31,15 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     };
     // The subject follows the validity.
     let subject = field(&field(certificate, 0)?, 5)?;
-    yasna::parse_der(&subject, |reader| {
-        reader.read_sequence_of(|set| set.read_set_of(&mut read_attribute))
-    })
-    .ok()?;
+    yasna::parse_der(&subject, |reader| reader.read_sequence_of(|set| set.read_set_of(&mut read_attribute)))
+        .ok()?;
     name.filter(|name| !name.is_empty())
 }
 
 /// Encoded field of a DER sequence.
 fn field(sequence: &[u8], position: usize) -> Option<Vec<u8>> {
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "the method alone has fixed lifetimes"
-    )]
-    let fields = yasna::parse_der(sequence, |reader| {
-        reader.collect_sequence_of(|field| field.read_der())
-    });
+    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method alone has fixed lifetimes")]
+    let fields = yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|field| field.read_der()));
     fields.ok()?.into_iter().nth(position)
 }
 

@@ -4,21 +4,20 @@
 //! the queue takes. Prints entries a second, and how long a flush took.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, clippy::disallowed_methods)]
-#![allow(
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss
-)]
+#![allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 
-use std::path::PathBuf;
-use std::sync::mpsc;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, mpsc},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
-use spine_storage::files::OsFiles;
-use spine_storage::log::{Flush, LogEntry, LogHooks, LogObserver, LogStore, Position, Write};
-use spine_storage::segment::{LogOptions, SegmentLog, SegmentLogDirectory};
+use spine_storage::{
+    files::OsFiles,
+    log::{Flush, LogEntry, LogHooks, LogObserver, LogStore, Position, Write},
+    segment::{LogOptions, SegmentLog, SegmentLogDirectory},
+};
 
 const PAYLOAD_BYTES: usize = 300;
 
@@ -50,10 +49,7 @@ impl LogObserver for Stopwatch {
 fn main() {
     let mut arguments = std::env::args().skip(1);
     let scratch = tempfile::tempdir().unwrap();
-    let dir = arguments
-        .next()
-        .map_or_else(|| scratch.path().to_owned(), PathBuf::from)
-        .join("log_bench");
+    let dir = arguments.next().map_or_else(|| scratch.path().to_owned(), PathBuf::from).join("log_bench");
     let time = Duration::from_secs(arguments.next().map_or(5, |seconds| seconds.parse().unwrap()));
     let stopwatch = Arc::new(Stopwatch::default());
     let mut hooks = LogHooks::fatal(|error| panic!("{error}"));
@@ -64,25 +60,15 @@ fn main() {
         options: LogOptions::default(),
         hooks,
     };
-    let log = place
-        .create(Bytes::from_static(b"bench"), 1)
-        .unwrap()
-        .start()
-        .unwrap();
+    let log = place.create(Bytes::from_static(b"bench"), 1).unwrap().start().unwrap();
 
     println!(
         "{:<22} {:>10} {:>8} {:>8} {:>8} {:>9} {:>11}",
         "", "entries/s", "a flush", "p50 ms", "p99 ms", "max ms", "unprepared"
     );
-    report("64 a flush", &log, &stopwatch, time, |log, next| {
-        submit_and_wait(log, next, 64, 1)
-    });
-    report("1 a flush", &log, &stopwatch, time, |log, next| {
-        submit_and_wait(log, next, 1, 1)
-    });
-    report("1000 in flight", &log, &stopwatch, time, |log, next| {
-        submit_and_wait(log, next, 16, 1000)
-    });
+    report("64 a flush", &log, &stopwatch, time, |log, next| submit_and_wait(log, next, 64, 1));
+    report("1 a flush", &log, &stopwatch, time, |log, next| submit_and_wait(log, next, 1, 1));
+    report("1000 in flight", &log, &stopwatch, time, |log, next| submit_and_wait(log, next, 16, 1000));
     log.close().unwrap();
     std::fs::remove_dir_all(dir).unwrap();
 }
@@ -105,10 +91,7 @@ fn report(
     }
     let rate = (next - first) as f64 / start.elapsed().as_secs_f64();
     let flushes = stopwatch.flushes.lock().unwrap();
-    let mut times: Vec<f64> = flushes
-        .iter()
-        .map(|(took, _)| took.as_secs_f64() * 1000.0)
-        .collect();
+    let mut times: Vec<f64> = flushes.iter().map(|(took, _)| took.as_secs_f64() * 1000.0).collect();
     times.sort_by(f64::total_cmp);
     let at = |part: f64| times[((times.len() - 1) as f64 * part) as usize];
     println!(
@@ -127,14 +110,7 @@ fn submit_and_wait(log: &SegmentLog, first: u64, count: u64, rounds: u64) -> u64
     let payload = Bytes::from(vec![b'x'; PAYLOAD_BYTES]);
     let end = first + count * rounds;
     for index in first..end {
-        let entry = LogEntry {
-            position: Position {
-                term: 1,
-                leader: 1,
-                index,
-            },
-            payload: payload.clone(),
-        };
+        let entry = LogEntry { position: Position { term: 1, leader: 1, index }, payload: payload.clone() };
         let sender = sender.clone();
         log.submit(
             Write::Append(vec![entry]),
@@ -154,11 +130,7 @@ fn submit_and_wait(log: &SegmentLog, first: u64, count: u64, rounds: u64) -> u64
 
 fn purge(log: &SegmentLog, next: u64) {
     if next > 2 * ENTRIES_KEPT && next.is_multiple_of(1024) {
-        let up_to = Position {
-            term: 1,
-            leader: 1,
-            index: next - ENTRIES_KEPT,
-        };
+        let up_to = Position { term: 1, leader: 1, index: next - ENTRIES_KEPT };
         log.submit(Write::Purge { up_to }, Box::new(|outcome| outcome.unwrap()));
     }
 }

@@ -34,11 +34,7 @@ pub struct AtomicFile {
 impl AtomicFile {
     /// Creates access to the file `name`, which may not exist yet.
     pub fn new(files: Arc<dyn Files>, directory: &Path, name: &'static str) -> Self {
-        Self {
-            files,
-            directory: directory.to_owned(),
-            name,
-        }
+        Self { files, directory: directory.to_owned(), name }
     }
 
     /// Path of the file.
@@ -65,9 +61,7 @@ impl AtomicFile {
 
     /// Replaces the content. Durable on return.
     pub fn write(&self, content: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(content.len())
-            .ok()
-            .filter(|_| content.len() <= CONTENT_BYTES_MAX);
+        let length = u32::try_from(content.len()).ok().filter(|_| content.len() <= CONTENT_BYTES_MAX);
         let length = length.ok_or_else(|| {
             let text = format!("{} can't hold {} bytes", self.name, content.len());
             io::Error::new(io::ErrorKind::InvalidInput, text)
@@ -82,12 +76,7 @@ impl AtomicFile {
 
     /// Removes the file, if there is one. Durable on return.
     pub fn remove(&self) -> io::Result<()> {
-        if self
-            .files
-            .list(&self.directory)?
-            .iter()
-            .all(|name| name != self.name)
-        {
+        if self.files.list(&self.directory)?.iter().all(|name| name != self.name) {
             return Ok(());
         }
         self.files.remove(&self.path())?;
@@ -140,9 +129,7 @@ mod tests {
             assert_eq!(file.read().unwrap().as_deref(), Some(content));
         }
         // A crash before the rename leaves a temporary file.
-        OsFiles
-            .open(&directory.path().join("note.new"), Open::New)
-            .unwrap();
+        OsFiles.open(&directory.path().join("note.new"), Open::New).unwrap();
         file.write(b"after").unwrap();
         assert_eq!(file.read().unwrap().as_deref(), Some(&b"after"[..]));
         assert!(file.write(&vec![0; CONTENT_BYTES_MAX + 1]).is_err());
@@ -158,17 +145,9 @@ mod tests {
             let mut bad = good.clone();
             bad[place] ^= 1;
             std::fs::write(file.path(), &bad).unwrap();
-            assert_eq!(
-                file.read().unwrap_err().kind(),
-                io::ErrorKind::InvalidData,
-                "{place}"
-            );
+            assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData, "{place}");
             std::fs::write(file.path(), &good[..place]).unwrap();
-            assert_eq!(
-                file.read().unwrap_err().kind(),
-                io::ErrorKind::InvalidData,
-                "{place}"
-            );
+            assert_eq!(file.read().unwrap_err().kind(), io::ErrorKind::InvalidData, "{place}");
         }
     }
 }

@@ -5,9 +5,7 @@
 //! never changes afterwards. Two generations are kept. If the newer one is damaged, the older one and the log after it
 //! replace it. So the caller must not purge its log beyond [`Engine::log_index_kept`].
 
-use std::collections::BTreeSet;
-use std::fmt::Debug;
-use std::sync::Arc;
+use std::{collections::BTreeSet, fmt::Debug, sync::Arc};
 
 use bytes::Bytes;
 
@@ -129,28 +127,19 @@ pub enum CheckpointError {
 impl CheckpointError {
     /// Creates the error for a failed operation `what` of the disk or the database.
     pub(super) fn io<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Self {
-        move |error| Self::Io {
-            what,
-            reason: error.to_string().into(),
-        }
+        move |error| Self::Io { what, reason: error.to_string().into() }
     }
 
     /// Creates the error for a damaged generation.
     pub(super) fn damaged(generation: Generation, what: impl Into<String>) -> Self {
-        Self::Damaged {
-            generation: generation.0,
-            what: what.into(),
-        }
+        Self::Damaged { generation: generation.0, what: what.into() }
     }
 }
 
 /// Checks the limits of a header.
 pub(super) fn check_header(header: &Header) -> Result<(), CheckpointError> {
     if header.meta.len() > META_BYTES_MAX {
-        return Err(CheckpointError::Refused(format!(
-            "meta has {} bytes",
-            header.meta.len()
-        )));
+        return Err(CheckpointError::Refused(format!("meta has {} bytes", header.meta.len())));
     }
     Ok(())
 }
@@ -187,11 +176,7 @@ pub(super) fn newest_good(
     for generation in candidates {
         match load(*generation) {
             Ok(header) => {
-                return Ok(LoadedGeneration {
-                    generation: *generation,
-                    header,
-                    passed_over,
-                });
+                return Ok(LoadedGeneration { generation: *generation, header, passed_over });
             }
             Err(error @ CheckpointError::NoRoom(_)) => return Err(error),
             Err(error) => {

@@ -7,13 +7,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "this is World's file system")]
 
-use std::ffi::OsString;
-use std::fmt::Debug;
-use std::fs;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::Arc;
+use std::{ffi::OsString, fmt::Debug, fs, io, os::unix::fs::FileExt, path::Path, sync::Arc};
 
 /// Requirement of [`Files::open`] on whether the file exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,11 +73,7 @@ pub struct OsFiles;
 
 impl Files for OsFiles {
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        let file = fs::File::options()
-            .read(true)
-            .write(true)
-            .create_new(how == Open::New)
-            .open(path)?;
+        let file = fs::File::options().read(true).write(true).create_new(how == Open::New).open(path)?;
         Ok(Arc::new(OsFile(file)))
     }
 
@@ -132,10 +122,8 @@ impl Files for OsFiles {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let missing: Vec<&Path> = path
-            .ancestors()
-            .take_while(|p| !p.as_os_str().is_empty() && !p.exists())
-            .collect();
+        let missing: Vec<&Path> =
+            path.ancestors().take_while(|p| !p.as_os_str().is_empty() && !p.exists()).collect();
         fs::create_dir_all(path)?;
         for made in missing {
             match made.parent() {

@@ -23,10 +23,7 @@ pub trait DirLocks: Send + Sync + Debug {
 pub struct OsDirLocks;
 
 impl DirLocks for OsDirLocks {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a lock is no data and needn't be durable"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "a lock is no data and needn't be durable")]
     fn lock(&self, directory: &Path) -> io::Result<Box<dyn DirLock>> {
         let mut file = fs::File::options()
             .create(true)

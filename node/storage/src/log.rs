@@ -17,10 +17,7 @@ pub(super) mod reading;
 pub(super) mod record;
 pub(super) mod tail;
 
-use std::fmt::Debug;
-use std::io::ErrorKind;
-use std::ops::Range;
-use std::sync::Arc;
+use std::{fmt::Debug, io::ErrorKind, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
@@ -186,11 +183,7 @@ impl LogHooks {
     pub fn fatal(fatal: impl Fn(&LogError) + Send + Sync + 'static) -> Self {
         struct NoObserver;
         impl LogObserver for NoObserver {}
-        Self {
-            fatal: Arc::new(fatal),
-            observer: Arc::new(NoObserver),
-            held: None,
-        }
+        Self { fatal: Arc::new(fatal), observer: Arc::new(NoObserver), held: None }
     }
 }
 
@@ -280,11 +273,7 @@ impl LogError {
         move |source| {
             let full = matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
             let source = Arc::new(source);
-            if full {
-                Self::Full { what, source }
-            } else {
-                Self::Io { what, source }
-            }
+            if full { Self::Full { what, source } } else { Self::Io { what, source } }
         }
     }
 }

@@ -4,8 +4,10 @@
 //! old ones. After a crash at any step ([`interrupt_after`](MemoryEngine::interrupt_after)), the data that was flushed
 //! before it remains.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -114,8 +116,7 @@ impl EngineState {
 
     fn remove_unfinished(&mut self) {
         let kept = &self.kept;
-        self.generations
-            .retain(|generation, _| kept.iter().any(|kept| kept.generation == *generation));
+        self.generations.retain(|generation, _| kept.iter().any(|kept| kept.generation == *generation));
     }
 
     fn fill(
@@ -138,17 +139,12 @@ impl EngineState {
     }
 
     fn stored(&mut self, generation: Generation) -> &mut StoredGeneration {
-        self.generations
-            .get_mut(&generation)
-            .expect("the caller has put it there")
+        self.generations.get_mut(&generation).expect("the caller has put it there")
     }
 
     fn load(&self, generation: Generation, verify: &mut Verifier<'_>) -> Result<Header, CheckpointError> {
         let damaged = |what: &str| CheckpointError::damaged(generation, what);
-        let stored = self
-            .generations
-            .get(&generation)
-            .ok_or_else(|| damaged("it is gone"))?;
+        let stored = self.generations.get(&generation).ok_or_else(|| damaged("it is gone"))?;
         if stored.complete != Some(stored.chunks.len()) {
             return Err(damaged("chunks are missing"));
         }
@@ -175,34 +171,16 @@ impl Engine for MemoryEngine {
         check_header(header)?;
         let mut state = self.0.lock();
         state.remove_unfinished();
-        let generation = Generation(
-            state
-                .generations
-                .last_key_value()
-                .map_or(0, |(newest, _)| newest.0 + 1),
-        );
-        let stored = StoredGeneration {
-            header: header.clone(),
-            chunks: Vec::new(),
-            flushed: false,
-            complete: None,
-        };
+        let generation = Generation(state.generations.last_key_value().map_or(0, |(newest, _)| newest.0 + 1));
+        let stored =
+            StoredGeneration { header: header.clone(), chunks: Vec::new(), flushed: false, complete: None };
         state.generations.insert(generation, stored);
         state.fill(generation, chunks)?;
         state.load(generation, verify)?;
         state.step()?;
-        let before = state
-            .kept
-            .iter()
-            .find(|kept| !state.bad.contains(&kept.generation))
-            .copied();
-        state.kept = [KeptGeneration {
-            generation,
-            log_index: header.log_index,
-        }]
-        .into_iter()
-        .chain(before)
-        .collect();
+        let before = state.kept.iter().find(|kept| !state.bad.contains(&kept.generation)).copied();
+        state.kept =
+            [KeptGeneration { generation, log_index: header.log_index }].into_iter().chain(before).collect();
         state.step()?;
         state.remove_unfinished();
         Ok(generation)
@@ -225,10 +203,7 @@ impl Engine for MemoryEngine {
 
     fn log_index_kept(&self) -> Result<Option<u64>, CheckpointError> {
         let state = self.0.lock();
-        let good = state
-            .kept
-            .iter()
-            .filter(|kept| !state.bad.contains(&kept.generation));
+        let good = state.kept.iter().filter(|kept| !state.bad.contains(&kept.generation));
         Ok(good.map(|kept| kept.log_index).min())
     }
 }

@@ -20,14 +20,15 @@
 
 pub(super) mod db;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::fmt::{self, Write as _};
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fmt::{self, Write as _},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
@@ -62,10 +63,7 @@ pub struct SledOptions {
 
 impl Default for SledOptions {
     fn default() -> Self {
-        Self {
-            bytes_per_second: 256 * 1024 * 1024,
-            pause: Arc::new(thread::sleep),
-        }
+        Self { bytes_per_second: 256 * 1024 * 1024, pause: Arc::new(thread::sleep) }
     }
 }
 
@@ -90,11 +88,7 @@ impl SledEngine {
     /// Opens the checkpoints in `dir`, and creates the directory if necessary. Removes what a crash left unfinished.
     pub fn open(dir: PathBuf, options: SledOptions) -> Result<Self, CheckpointError> {
         make_dir(&dir).map_err(CheckpointError::io("make the checkpoint directory"))?;
-        let engine = Self {
-            dir,
-            options,
-            bad: Mutex::new(BTreeSet::new()),
-        };
+        let engine = Self { dir, options, bad: Mutex::new(BTreeSet::new()) };
         engine.remove_unfinished()?;
         Ok(engine)
     }
@@ -108,9 +102,7 @@ impl SledEngine {
         match fs::read(self.dir.join(CURRENT)) {
             Ok(text) => Ok(decode_current(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Some(Vec::new())),
-            Err(error) => Err(CheckpointError::io("read the name of the current checkpoint")(
-                error,
-            )),
+            Err(error) => Err(CheckpointError::io("read the name of the current checkpoint")(error)),
         }
     }
 
@@ -174,16 +166,12 @@ impl SledEngine {
     ) -> Result<(), CheckpointError> {
         let db = db::open(dir).map_err(CheckpointError::io("open sled"))?;
         let file = fs::File::open(dir.join("db")).map_err(CheckpointError::io("open sled's file"))?;
-        let mut rate_limit = RateLimit {
-            options: &self.options,
-            unflushed: 0,
-        };
+        let mut rate_limit = RateLimit { options: &self.options, unflushed: 0 };
         let mut totals = ChunkTotals::default();
         let mut previous = None;
         let mut insert = |(key, value): (Vec<u8>, Vec<u8>)| {
             rate_limit.unflushed += (key.len() + value.len()) as u64;
-            db.insert(key, value)
-                .map_err(CheckpointError::io("write to sled"))?;
+            db.insert(key, value).map_err(CheckpointError::io("write to sled"))?;
             rate_limit.keep(&db, &file)
         };
         let mut unwritten = VecDeque::new();
@@ -198,8 +186,7 @@ impl SledEngine {
             previous = Some(chunk.key);
         }
         unwritten.into_iter().try_for_each(insert)?;
-        db.insert(HEADER_KEY, encode_header(header, totals))
-            .map_err(CheckpointError::io("write to sled"))?;
+        db.insert(HEADER_KEY, encode_header(header, totals)).map_err(CheckpointError::io("write to sled"))?;
         db.flush().map_err(CheckpointError::io("flush sled"))?;
         drop(db);
         db::wait_until_closed(&file, &*self.options.pause)
@@ -253,22 +240,14 @@ impl Engine for SledEngine {
         let kept = self.kept()?.unwrap_or_default();
         let generation = Generation(newest.map_or(0, |newest| newest.0 + 1));
         let dir = self.generation_dir(generation);
-        if let Err(error) = self
-            .fill(&dir, header, chunks)
-            .and_then(|()| self.load(generation, verify))
-        {
+        if let Err(error) = self.fill(&dir, header, chunks).and_then(|()| self.load(generation, verify)) {
             // This generation isn't a current one. If it can't be removed now, the next open removes it.
             let _ = Self::remove(&dir);
             return Err(error);
         }
         let before = kept.iter().find(|kept| !bad.contains(&kept.generation)).copied();
-        let kept: Vec<KeptGeneration> = [KeptGeneration {
-            generation,
-            log_index: header.log_index,
-        }]
-        .into_iter()
-        .chain(before)
-        .collect();
+        let kept: Vec<KeptGeneration> =
+            [KeptGeneration { generation, log_index: header.log_index }].into_iter().chain(before).collect();
         self.switch(&kept)?;
         self.remove_unfinished()?;
         Ok(generation)
@@ -314,8 +293,7 @@ impl RateLimit<'_> {
             return Ok(());
         }
         db.flush().map_err(CheckpointError::io("flush sled"))?;
-        file.sync_data()
-            .map_err(CheckpointError::io("flush a checkpoint"))?;
+        file.sync_data().map_err(CheckpointError::io("flush a checkpoint"))?;
         let nanos =
             u128::from(self.unflushed) * 1_000_000_000 / u128::from(self.options.bytes_per_second.max(1));
         (self.options.pause)(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)));
@@ -347,9 +325,8 @@ fn read_back(
     let damaged = |what: &str| CheckpointError::damaged(generation, what);
     let db = db::open(dir).map_err(|error| open_error(generation, &error))?;
     let row = guarded(|| db.get(HEADER_KEY)).map_err(|error| damaged(&error))?;
-    let (header, expected) = row
-        .and_then(|row| decode_header(&row))
-        .ok_or_else(|| damaged("its header can't be read"))?;
+    let (header, expected) =
+        row.and_then(|row| decode_header(&row)).ok_or_else(|| damaged("its header can't be read"))?;
     let mut reader = ChunkReader {
         rows: db.range([CHUNK_PREFIX]..),
         generation,
@@ -395,10 +372,7 @@ impl ChunkReader {
                 Ok(Some(chunk))
             }
             None if self.found == self.expected => Ok(None),
-            None => Err(damaged(format!(
-                "it has {:?} and should have {:?}",
-                self.found, self.expected
-            ))),
+            None => Err(damaged(format!("it has {:?} and should have {:?}", self.found, self.expected))),
         }
     }
 }
@@ -432,10 +406,7 @@ fn decode_chunk(key: &[u8], row: &[u8]) -> Option<Chunk> {
     let mut value = row;
     let checksum = value.try_get_u32_le().ok()?;
     let whole = checksum == crc32c::crc32c_append(crc32c::crc32c(key), value);
-    whole.then(|| Chunk {
-        key: Bytes::copy_from_slice(&key[1..]),
-        value: Bytes::copy_from_slice(value),
-    })
+    whole.then(|| Chunk { key: Bytes::copy_from_slice(&key[1..]), value: Bytes::copy_from_slice(value) })
 }
 
 /// Encodes the header as a row: a CRC-32C over the rest, the log index, number and bytes of the chunks, and the
@@ -459,28 +430,15 @@ fn decode_header(row: &[u8]) -> Option<(Header, ChunkTotals)> {
         return None;
     }
     let log_index = rest.try_get_u64_le().ok()?;
-    let totals = ChunkTotals {
-        chunks: rest.try_get_u64_le().ok()?,
-        bytes: rest.try_get_u64_le().ok()?,
-    };
-    Some((
-        Header {
-            log_index,
-            meta: Bytes::copy_from_slice(rest),
-        },
-        totals,
-    ))
+    let totals = ChunkTotals { chunks: rest.try_get_u64_le().ok()?, bytes: rest.try_get_u64_le().ok()? };
+    Some((Header { log_index, meta: Bytes::copy_from_slice(rest) }, totals))
 }
 
 /// Encodes the file `current`: a first line with the format, one line for each current generation from new to old, and
 /// a CRC-32C over these lines.
 fn encode_current(kept: &[KeptGeneration]) -> String {
     let mut text = format!("{CURRENT_FORMAT}\n");
-    for KeptGeneration {
-        generation,
-        log_index,
-    } in kept
-    {
+    for KeptGeneration { generation, log_index } in kept {
         let _ = writeln!(text, "{} {log_index}", generation.0);
     }
     let checksum = crc32c::crc32c(text.as_bytes());
@@ -561,14 +519,9 @@ mod tests {
             key: number.to_be_bytes().to_vec().into(),
             value: vec![7; 64 << 10].into(),
         });
-        let header = Header {
-            log_index: 1,
-            meta: Bytes::new(),
-        };
+        let header = Header { log_index: 1, meta: Bytes::new() };
         let generation = engine.write(&header, &mut chunks, &mut |_, _| Ok(())).unwrap();
-        let bytes = fs::metadata(engine.generation_dir(generation).join("db"))
-            .unwrap()
-            .len();
+        let bytes = fs::metadata(engine.generation_dir(generation).join("db")).unwrap().len();
         assert!(bytes < CHUNKS * (64 << 10) * 3 / 2, "{bytes}");
     }
 }

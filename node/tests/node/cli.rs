@@ -59,10 +59,7 @@ fn scripts_say_what_is_printed() {
 fn a_script_with_another_output_fails() {
     let output =
         goldenscript::generate(&mut Script::default(), "spine 'kv put a 1'\n---\nwrong\n").expect("it runs");
-    assert!(
-        output.contains("written at index 2") && !output.contains("wrong"),
-        "{output}"
-    );
+    assert!(output.contains("written at index 2") && !output.contains("wrong"), "{output}");
 }
 
 #[test]
@@ -77,19 +74,11 @@ fn every_command_is_well_formed_and_completes() {
 
 #[test]
 fn a_command_asks_another_server_when_the_one_it_names_is_gone() {
-    let script = Script {
-        known: true,
-        ..Script::default()
-    };
+    let script = Script { known: true, ..Script::default() };
     let (other, _) = script.runtime.block_on(listen(&script.registry));
     for (number, address) in [(1, &script.address), (2, &other)] {
-        let Change::MemberUp(member) = up(number) else {
-            unreachable!("it is one")
-        };
-        let change = Change::MemberUp(Member {
-            grpc_address: address.as_str().into(),
-            ..member
-        });
+        let Change::MemberUp(member) = up(number) else { unreachable!("it is one") };
+        let change = Change::MemberUp(Member { grpc_address: address.as_str().into(), ..member });
         let cx = Call::new(Dialect::Internal);
         let proposing = script.registry.propose(&cx, change);
         script.runtime.block_on(proposing).expect("applied");
@@ -128,10 +117,7 @@ fn the_port_of_the_http_api_is_told_from_a_server_that_is_gone() {
         let (exit, _, err) = script.spine(words.map(ToString::to_string).collect());
         assert_eq!(exit, Exit::Usage, "{err}");
         let wanted = format!("error: localhost:{port} speaks HTTP and no gRPC");
-        assert!(
-            err.starts_with(&wanted) && err.contains("localhost:8502"),
-            "{err}"
-        );
+        assert!(err.starts_with(&wanted) && err.contains("localhost:8502"), "{err}");
     }
 }
 
@@ -143,18 +129,8 @@ fn a_grant_in_the_wrong_place_is_not_shown() {
     let run = |line: &[&str]| script.spine(line.iter().map(ToString::to_string).collect());
     assert_eq!(run(&["governance", "init", "--out", &keys]).0, Exit::Ok);
     let key = format!("{keys}/root.key");
-    let issue = [
-        "grant",
-        "issue",
-        "--authority",
-        &key,
-        "--subject",
-        "x",
-        "--write",
-        "service:x",
-        "--ttl",
-        "1h",
-    ];
+    let issue =
+        ["grant", "issue", "--authority", &key, "--subject", "x", "--write", "service:x", "--ttl", "1h"];
     let (exit, grant, _) = run(&issue);
     assert_eq!(exit, Exit::Ok);
     let grant = grant.trim_end();
@@ -172,39 +148,24 @@ fn a_grant_in_the_wrong_place_is_not_shown() {
     ] {
         let (exit, out, err) = run(line);
         assert_ne!(exit, Exit::Ok);
-        assert!(
-            !out.contains(&grant[..20]) && !err.contains(&grant[..20]),
-            "{err}"
-        );
+        assert!(!out.contains(&grant[..20]) && !err.contains(&grant[..20]), "{err}");
     }
 }
 
 #[test]
 fn a_terminal_is_told_how_many_keys_are_imported() {
-    let script = Script {
-        screen: Some(Screen::default()),
-        ..Script::default()
-    };
-    let (exit, out, err) = script.spine(
-        ["kv", "import", r#"[{"key": "a"}, {"key": "b"}]"#]
-            .map(str::to_owned)
-            .into(),
-    );
+    let script = Script { screen: Some(Screen::default()), ..Script::default() };
+    let (exit, out, err) =
+        script.spine(["kv", "import", r#"[{"key": "a"}, {"key": "b"}]"#].map(str::to_owned).into());
     assert_eq!((exit, &*out, &*err), (Exit::Ok, "2 keys imported\n", ""));
     let drawn = script.screen.as_ref().expect("it was given").drawn();
-    assert!(
-        drawn.contains("importing [") && drawn.contains("1 of 2"),
-        "{drawn}"
-    );
+    assert!(drawn.contains("importing [") && drawn.contains("1 of 2"), "{drawn}");
 }
 
 /// A progress bar appears on the terminal, and is cleared at the end. It is never part of the output or the errors.
 #[test]
 fn a_terminal_is_told_how_far_a_snapshot_is() {
-    let mut script = Script {
-        input: vec![b'x'; 200_000],
-        ..Script::default()
-    };
+    let mut script = Script { input: vec![b'x'; 200_000], ..Script::default() };
     for number in 0..10 {
         let put = ["kv", "put", &format!("k{number}"), "-"].map(str::to_owned);
         assert_eq!(script.spine(put.into()).0, Exit::Ok);
@@ -225,9 +186,7 @@ fn a_terminal_is_told_how_far_a_snapshot_is() {
         let drawn = screen.drawn();
         let mut rest = drawn.as_str();
         for bar in wanted {
-            let at = rest
-                .find(bar)
-                .unwrap_or_else(|| panic!("{bar} is missing:\n{drawn}"));
+            let at = rest.find(bar).unwrap_or_else(|| panic!("{bar} is missing:\n{drawn}"));
             rest = &rest[at..];
             assert!(rest.contains(" MiB ("), "how much there is:\n{drawn}");
         }
@@ -255,11 +214,7 @@ fn a_bar_is_drawn_on_a_terminal_alone() {
     assert!(!run.stdout.is_empty() && !run.stdout.contains(&b'\x1b'));
     assert_eq!(std::fs::read_to_string(&said).expect("a file"), "");
 
-    let line = format!(
-        "{spine} snapshot inspect {} -o json > {}",
-        file.display(),
-        answer.display()
-    );
+    let line = format!("{spine} snapshot inspect {} -o json > {}", file.display(), answer.display());
     let run = process::Command::new("script")
         .args(["--quiet", "--return", "--command", &line, "/dev/null"])
         .env("TERM", "xterm")
@@ -270,10 +225,7 @@ fn a_bar_is_drawn_on_a_terminal_alone() {
     let seen = String::from_utf8_lossy(&run.stdout);
     assert!(run.status.success() && seen.contains("reading ["), "{seen}");
     let answer = std::fs::read_to_string(&answer).expect("a file");
-    assert!(
-        serde_json::from_str::<serde_json::Value>(&answer).is_ok(),
-        "{answer}"
-    );
+    assert!(serde_json::from_str::<serde_json::Value>(&answer).is_ok(), "{answer}");
 }
 
 /// Command line of the binary, without the commands that run a server.
@@ -319,10 +271,7 @@ impl Default for Script {
         let registry = Local::new(NodeName::parse("n1").expect("a name")).with_seal_keys(seal_keys());
         let registry = Arc::new(registry);
         let (address, server) = runtime.block_on(async {
-            registry
-                .propose(&Call::new(Dialect::Internal), up(1))
-                .await
-                .expect("applied");
+            registry.propose(&Call::new(Dialect::Internal), up(1)).await.expect("applied");
             listen(&registry).await
         });
         Self {
@@ -343,23 +292,17 @@ impl Default for Script {
 /// Sealing key, with random numbers that repeat in each run.
 fn seal_keys() -> SealKeys {
     let drawn = AtomicU64::new(1);
-    SealKeys::new(vec![[7; 32].into()], move || {
-        drawn.fetch_add(1, Ordering::Relaxed)
-    })
+    SealKeys::new(vec![[7; 32].into()], move || drawn.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Serves the native API. Returns the address, and a handle that stops the server.
 async fn listen(registry: &Arc<Local>) -> (String, AbortHandle) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let settings = Settings {
-        config_decoder: Some(spine_api::consul::decode_config_entry),
-        ..Settings::default()
-    };
+    let settings =
+        Settings { config_decoder: Some(spine_api::consul::decode_config_entry), ..Settings::default() };
     let routes = services(registry.clone(), settings);
-    let serving = Server::builder()
-        .add_routes(routes)
-        .serve_with_incoming(TcpListenerStream::new(listener));
+    let serving = Server::builder().add_routes(routes).serve_with_incoming(TcpListenerStream::new(listener));
     (address, tokio::spawn(serving).abort_handle())
 }
 
@@ -436,9 +379,7 @@ impl Runner for Script {
             }
             ("read", [file]) => Ok(std::fs::read_to_string(file)?),
             ("held", [lock]) => {
-                let client = self
-                    .runtime
-                    .block_on(async { spine_client::Client::connect(&self.address) })?;
+                let client = self.runtime.block_on(async { spine_client::Client::connect(&self.address) })?;
                 let is_held = || {
                     let holder = self.runtime.block_on(client.lock(lock.clone()).holder());
                     holder.is_ok_and(|holder| holder.holder.is_some())
@@ -470,9 +411,7 @@ impl Script {
         }
         for change in [server, Change::RulesRaise(RULES_KNOWN)] {
             let cx = Call::new(Dialect::Internal);
-            self.runtime
-                .block_on(self.registry.propose(&cx, change))?
-                .result?;
+            self.runtime.block_on(self.registry.propose(&cx, change))?.result?;
         }
         Ok(())
     }
@@ -481,11 +420,7 @@ impl Script {
 /// Changes one bit in a byte of a file. A negative position counts from the end.
 fn flip(file: &str, position: isize) -> std::io::Result<()> {
     let mut bytes = std::fs::read(file)?;
-    let at = if position < 0 {
-        bytes.len().saturating_add_signed(position)
-    } else {
-        position.unsigned_abs()
-    };
+    let at = if position < 0 { bytes.len().saturating_add_signed(position) } else { position.unsigned_abs() };
     bytes[at] ^= 1;
     std::fs::write(file, bytes)
 }
@@ -513,11 +448,7 @@ fn words_of(command: &Command) -> Vec<String> {
         other => other.to_string(),
     });
     let first = values.next().unwrap_or_default();
-    first
-        .split_whitespace()
-        .map(ToOwned::to_owned)
-        .chain(values)
-        .collect()
+    first.split_whitespace().map(ToOwned::to_owned).chain(values).collect()
 }
 
 impl Script {
@@ -548,10 +479,7 @@ impl Script {
         async move {
             let (named, connects) = command_of(&words);
             let at = connects && !words.iter().any(|word| word == "--addr");
-            let place = at
-                .then(|| vec!["--addr".to_owned(), address])
-                .into_iter()
-                .flatten();
+            let place = at.then(|| vec!["--addr".to_owned(), address]).into_iter().flatten();
             // The option follows the command's name, because `lock` passes everything after `--` to the program that it runs.
             let (name, rest) = words.split_at(named);
             let line = ["spine".to_owned()].into_iter().chain(name.to_vec());
@@ -565,11 +493,7 @@ impl Script {
                 }
             };
             let (mut out, mut err) = (Vec::new(), Vec::new());
-            let target = || {
-                screen
-                    .as_ref()
-                    .map_or_else(ProgressDrawTarget::hidden, Screen::target)
-            };
+            let target = || screen.as_ref().map_or_else(ProgressDrawTarget::hidden, Screen::target);
             let mut streams = Streams {
                 out: &mut out,
                 err: &mut err,
@@ -580,14 +504,8 @@ impl Script {
                 progress: &target,
             };
             let running = cli::run(program.command, Program::command(), &mut streams);
-            let exit = tokio::time::timeout(PATIENCE, running)
-                .await
-                .expect("no command goes on for ever");
-            (
-                exit,
-                String::from_utf8_lossy(&out).into_owned(),
-                String::from_utf8_lossy(&err).into_owned(),
-            )
+            let exit = tokio::time::timeout(PATIENCE, running).await.expect("no command goes on for ever");
+            (exit, String::from_utf8_lossy(&out).into_owned(), String::from_utf8_lossy(&err).into_owned())
         }
     }
 
@@ -635,11 +553,7 @@ fn masked(shown: &str) -> String {
 fn without_times(shown: &str) -> String {
     const FORM: &str = "0000-00-00T00:00:00Z";
     let fits = |(c, form): (u8, u8)| {
-        if form == b'0' {
-            c.is_ascii_digit()
-        } else {
-            c == form
-        }
+        if form == b'0' { c.is_ascii_digit() } else { c == form }
     };
     let is_time = |text: &&str| text.bytes().zip(FORM.bytes()).all(fits);
     let mut out = shown.to_owned();

@@ -50,17 +50,10 @@ const CONFIGURATION: &str = "GET /v1/operator/raft/configuration";
 /// Number of the leader among [`NAMES`], as a server reports it.
 fn leader(server: &ServerProcess) -> usize {
     let leads = |server: &Value| server["Leader"] == true;
-    let has_leader = |_, answer: &Value| {
-        answer["Servers"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(leads))
-    };
+    let has_leader =
+        |_, answer: &Value| answer["Servers"].as_array().is_some_and(|all| all.iter().any(leads));
     let answer = until(server, CONFIGURATION, has_leader);
-    let leader = answer["Servers"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|server| leads(server));
+    let leader = answer["Servers"].as_array().unwrap().iter().find(|server| leads(server));
     let name = leader.unwrap()["Node"].as_str().unwrap();
     NAMES.iter().position(|known| *known == name).unwrap()
 }
@@ -82,21 +75,13 @@ fn any_server_answers_operators() {
     };
     until(&servers[follower], CONFIGURATION, is_complete);
     let is_healthy = |status, answer: &Value| status == 200 && answer["Healthy"] == true;
-    let health = until(
-        &servers[follower],
-        "GET /v1/operator/autopilot/health",
-        is_healthy,
-    );
+    let health = until(&servers[follower], "GET /v1/operator/autopilot/health", is_healthy);
     assert_eq!(health["FailureTolerance"], 1, "{health}");
 
     // A follower passes a transfer on to the leader.
     let transfer = "POST /v1/operator/raft/transfer-leader";
     let (status, answer) = ask(&servers[follower], transfer, "");
-    assert_eq!(
-        (status, &answer["Success"]),
-        (200, &Value::Bool(true)),
-        "{answer}"
-    );
+    assert_eq!((status, &answer["Success"]), (200, &Value::Bool(true)), "{answer}");
     assert_ne!(leader(&servers[follower]), first);
 
     // The settings of the autopilot are the same on all servers.
@@ -117,35 +102,19 @@ fn any_server_answers_operators() {
     let is_unhealthy = |status, answer: &Value| status == 429 && answer["FailureTolerance"] == 0;
     let health = until(server, "GET /v1/operator/autopilot/health", is_unhealthy);
     let is_lost = |server: &&Value| server["Name"] == NAMES[lost];
-    let gone = health["Servers"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(is_lost)
-        .unwrap();
+    let gone = health["Servers"].as_array().unwrap().iter().find(is_lost).unwrap();
     assert_eq!(gone["Healthy"], false, "{gone}");
-    let remove = format!(
-        "DELETE /v1/operator/raft/peer?id={}",
-        gone["ID"].as_str().unwrap()
-    );
+    let remove = format!("DELETE /v1/operator/raft/peer?id={}", gone["ID"].as_str().unwrap());
     assert_eq!(ask(server, &remove, "").0, 200);
     let (status, answer) = ask(server, &remove, "");
     assert!(
-        status == 400
-            && answer
-                .to_string()
-                .contains("was not found in the Raft configuration"),
+        status == 400 && answer.to_string().contains("was not found in the Raft configuration"),
         "{answer}"
     );
     let health = until(server, "GET /v1/operator/autopilot/health", is_healthy);
 
     let is_follower = |server: &&Value| server["Leader"] == false;
-    let follower = health["Servers"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(is_follower)
-        .unwrap();
+    let follower = health["Servers"].as_array().unwrap().iter().find(is_follower).unwrap();
     let mut rest = NAMES.iter().filter(|name| **name != NAMES[lost]);
     let number = rest.position(|name| follower["Name"] == *name);
     follow_until_it_leaves(&servers[number.unwrap()], follower["Address"].as_str().unwrap());
@@ -174,12 +143,8 @@ fn follow_until_it_leaves(server: &ServerProcess, peer_address: &str) {
 /// Starts a server for development.
 async fn start() -> Server {
     let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
-    let options = Options {
-        name: Some("n1".into()),
-        http_addr: free(),
-        grpc_addr: free(),
-        ..Options::default()
-    };
+    let options =
+        Options { name: Some("n1".into()), http_addr: free(), grpc_addr: free(), ..Options::default() };
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
     Server::start(config, World::real()).await.unwrap()
 }
@@ -188,12 +153,7 @@ async fn start() -> Server {
 fn begin(address: SocketAddr, line: &str, body: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    write!(
-        stream,
-        "{line} HTTP/1.0\r\ncontent-length: {}\r\n\r\n",
-        body.len()
-    )
-    .unwrap();
+    write!(stream, "{line} HTTP/1.0\r\ncontent-length: {}\r\n\r\n", body.len()).unwrap();
     stream.write_all(body).unwrap();
     stream
 }
@@ -217,11 +177,7 @@ async fn a_snapshot_over_http_brings_back_keys_and_services() {
     let address = server.locations().http.unwrap();
     let ok = async |line: &str, body: &[u8]| {
         let (head, body) = send(address, line, body).await;
-        assert!(
-            head.contains(" 200 "),
-            "{line}: {head} {}",
-            String::from_utf8_lossy(&body)
-        );
+        assert!(head.contains(" 200 "), "{line}: {head} {}", String::from_utf8_lossy(&body));
         (head, body)
     };
     ok("PUT /v1/kv/a", b"1").await;
@@ -229,18 +185,11 @@ async fn a_snapshot_over_http_brings_back_keys_and_services() {
     for key in ["large/1", "large/2"] {
         ok(&format!("PUT /v1/kv/{key}"), &vec![b'x'; 400 << 10]).await;
     }
-    ok(
-        "PUT /v1/agent/service/register",
-        br#"{"Name":"web","Check":{"TTL":"1h"}}"#,
-    )
-    .await;
+    ok("PUT /v1/agent/service/register", br#"{"Name":"web","Check":{"TTL":"1h"}}"#).await;
     let (head, file) = ok("GET /v1/snapshot", b"").await;
     // It is the file of `spine snapshot save`, and the header names its index.
     let saved = backup::read(&file[..], &mut |_| {}).unwrap();
-    assert!(
-        head.contains(&format!("x-consul-index: {}", saved.header.index)),
-        "{head}"
-    );
+    assert!(head.contains(&format!("x-consul-index: {}", saved.header.index)), "{head}");
 
     ok("PUT /v1/kv/a", b"2").await;
     ok("PUT /v1/kv/b", b"2").await;
@@ -263,11 +212,7 @@ async fn a_client_learns_what_is_wrong_with_new_settings() {
     let server = start().await;
     let address = server.locations().http.unwrap();
     let refused = send(address, "PUT /v1/agent/reload", b"").await;
-    assert!(
-        refused.0.contains(" 501 "),
-        "the program doesn't read them again: {}",
-        refused.0
-    );
+    assert!(refused.0.contains(" 501 "), "the program doesn't read them again: {}", refused.0);
     let mut reload_requests = server.reload_requests();
     let reload = tokio::spawn(async move { send(address, "PUT /v1/agent/reload", b"").await });
     let request = reload_requests.recv().await.unwrap();

@@ -44,9 +44,7 @@ fn contents(directory: &Path, found: &mut Vec<(PathBuf, String)>) {
         let mut bytes = fs::read(&path).unwrap();
         if path.extension().is_some_and(|extension| extension == "gz") {
             let packed = std::mem::take(&mut bytes);
-            flate2::read::GzDecoder::new(&packed[..])
-                .read_to_end(&mut bytes)
-                .unwrap();
+            flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut bytes).unwrap();
         }
         let mut written = Vec::new();
         for page in bytes.chunks(ZEROS.len()) {
@@ -63,22 +61,13 @@ static ZEROS: [u8; 4096] = [0; 4096];
 
 /// Writes secrets and credentials through every API and client. Returns those that the test doesn't know beforehand.
 fn write_everything(directory: &Path, servers: &[ServerProcess]) -> Vec<String> {
-    let [a, b, c] = servers else {
-        panic!("three servers")
-    };
+    let [a, b, c] = servers else { panic!("three servers") };
     let management = format!("x-consul-token: {MANAGEMENT}");
     let policy = r#"{"Name": "app", "Rules": "key_prefix \"\" { policy = \"write\" }"}"#;
     let token = format!(r#"{{"SecretID": "{TOKEN}", "Policies": [{{"Name": "app"}}]}}"#);
     assert_eq!(a.http("PUT /v1/acl/policy", &management, policy).0, 200);
-    assert_eq!(
-        b.http(&format!("PUT /v1/acl/token?token={MANAGEMENT}"), "", &token)
-            .0,
-        200
-    );
-    assert_eq!(
-        b.http(&format!("PUT /v1/kv/a?token={TOKEN}"), "", ORDINARY).0,
-        200
-    );
+    assert_eq!(b.http(&format!("PUT /v1/acl/token?token={MANAGEMENT}"), "", &token).0, 200);
+    assert_eq!(b.http(&format!("PUT /v1/kv/a?token={TOKEN}"), "", ORDINARY).0, 200);
     let bearer = format!("authorization: Bearer {TOKEN}");
     assert_eq!(c.http("PUT /v1/kv/b", &bearer, ORDINARY).0, 200);
 
@@ -91,14 +80,8 @@ fn write_everything(directory: &Path, servers: &[ServerProcess]) -> Vec<String> 
         assert_eq!(server.http("PUT /v1/acl/token", &management, &wrong_type).0, 400);
         let no_rules = format!(r#"{{"Name": "b", "Rules": "key \"{rules}"}}"#);
         assert!(server.http("PUT /v1/acl/policy", &management, &no_rules).0 >= 400);
-        assert_eq!(
-            server.http(&format!("PUT /v1/kv/a?token={UNKNOWN}"), "", "x").0,
-            403
-        );
-        assert_eq!(
-            server.http(&format!("GET /v1/nothing?token={UNKNOWN}"), "", "").0,
-            404
-        );
+        assert_eq!(server.http(&format!("PUT /v1/kv/a?token={UNKNOWN}"), "", "x").0, 403);
+        assert_eq!(server.http(&format!("GET /v1/nothing?token={UNKNOWN}"), "", "").0, 404);
         let secret = format!("PUT /v1/spine/secret/app/x?token={TOKEN}");
         assert_eq!(server.http(&secret, "", VALUES[2]).0, 403);
         assert!(!server.spine(directory, UNKNOWN, "secret put app/x", VALUES[3]).0);
@@ -110,28 +93,17 @@ fn write_everything(directory: &Path, servers: &[ServerProcess]) -> Vec<String> 
     let (issued, grant) = a.spine(directory, "", issue, "");
     assert!(issued, "{grant}");
     let grant = grant.trim().to_owned();
-    let stored = a.http(
-        &format!("PUT /v1/spine/secret/app/http?token={grant}"),
-        "",
-        VALUES[0],
-    );
+    let stored = a.http(&format!("PUT /v1/spine/secret/app/http?token={grant}"), "", VALUES[0]);
     assert_eq!(stored.0, 200, "{}", stored.1);
     let (stored, printed) = b.spine(directory, &grant, "secret put app/grpc", VALUES[1]);
     assert!(stored, "{printed}");
     assert_eq!(c.spine(directory, &grant, "secret get app/grpc", "").1, VALUES[1]);
-    let read = b.http(
-        "GET /v1/spine/secret/app/http",
-        &format!("authorization: Bearer {grant}"),
-        "",
-    );
+    let read = b.http("GET /v1/spine/secret/app/http", &format!("authorization: Bearer {grant}"), "");
     assert!(read.1.contains(&BASE64_STANDARD.encode(VALUES[0])), "{}", read.1);
     assert!(c.spine(directory, &grant, "secret rotate app/grpc", "").0);
     let (_, random) = a.spine(directory, &grant, "secret get app/grpc", "");
     assert_eq!(random.len(), 64);
-    for (server, line) in [
-        (a, "snapshot save data/snapshot"),
-        (b, "debug --file data/debug.tar.gz"),
-    ] {
+    for (server, line) in [(a, "snapshot save data/snapshot"), (b, "debug --file data/debug.tar.gz")] {
         let (saved, printed) = server.spine(directory, MANAGEMENT, line, "");
         assert!(saved, "{printed}");
     }
@@ -174,27 +146,16 @@ fn no_disk_and_no_log_has_a_credential_or_a_secret_in_plain_text() {
     contents(&data, &mut found);
     for name in NAMES {
         let mut files = found.iter().filter(|(path, _)| path.starts_with(data.join(name)));
-        assert!(
-            files.any(|(_, text)| text.contains(ORDINARY)),
-            "the search finds nothing of {name}"
-        );
+        assert!(files.any(|(_, text)| text.contains(ORDINARY)), "the search finds nothing of {name}");
     }
-    let mut logs = found
-        .iter()
-        .filter(|(path, _)| path.extension().is_some_and(|extension| extension == "log"));
-    assert!(
-        logs.any(|(_, text)| text.contains("a request is refused")),
-        "the leader logs refusals"
-    );
+    let mut logs =
+        found.iter().filter(|(path, _)| path.extension().is_some_and(|extension| extension == "log"));
+    assert!(logs.any(|(_, text)| text.contains("a request is refused")), "the leader logs refusals");
     assert!(found.iter().any(|(path, _)| path.ends_with("snapshot")));
     for (path, text) in &found {
         for secret in &wanted {
             let encoded = BASE64_STANDARD.encode(secret);
-            let forms = [
-                secret.clone(),
-                encoded.trim_end_matches('=').to_owned(),
-                hex::encode(secret),
-            ];
+            let forms = [secret.clone(), encoded.trim_end_matches('=').to_owned(), hex::encode(secret)];
             for form in forms {
                 assert!(!text.contains(&form), "{} has {form}", path.display());
             }

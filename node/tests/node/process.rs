@@ -24,14 +24,7 @@ impl Server {
     fn start(directory: &Path, words: &[&str], variables: &[(&str, &str)]) -> Self {
         let child = Command::new(env!("CARGO_BIN_EXE_spine"))
             .args(words)
-            .args([
-                "--name",
-                "a",
-                "--http-addr",
-                "127.0.0.1:0",
-                "--grpc-addr",
-                "127.0.0.1:0",
-            ])
+            .args(["--name", "a", "--http-addr", "127.0.0.1:0", "--grpc-addr", "127.0.0.1:0"])
             .current_dir(directory)
             .envs(variables.iter().copied())
             .stdout(Stdio::piped())
@@ -102,17 +95,10 @@ fn the_ca_of_a_development_server_works_without_options() {
     let mut server = Server::start(directory.path(), &["dev"], &[]);
     let mut out = BufReader::new(server.0.stdout.take().unwrap());
     let grpc = line_with(&mut out, "gRPC");
-    let address = grpc
-        .split_whitespace()
-        .find(|word| word.contains("127.0.0.1:"))
-        .unwrap();
+    let address = grpc.split_whitespace().find(|word| word.contains("127.0.0.1:")).unwrap();
     let ca = |words: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
-        let output = command
-            .args(["ca", "--addr", address])
-            .args(words)
-            .output()
-            .unwrap();
+        let output = command.args(["ca", "--addr", address]).args(words).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };

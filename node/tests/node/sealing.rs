@@ -61,22 +61,12 @@ fn a_sealing_key_is_replaced_while_the_cluster_serves() {
         servers = restart(servers, number, both);
         if number < 2 {
             let (rotated, printed) = servers[number].spine(directory, "", "seal rotate", "");
-            assert!(
-                !rotated && printed.contains("don't have the sealing key"),
-                "{printed}"
-            );
+            assert!(!rotated && printed.contains("don't have the sealing key"), "{printed}");
         }
-        until_done(
-            &servers[number],
-            directory,
-            &format!("secret put during{number} x"),
-        );
+        until_done(&servers[number], directory, &format!("secret put during{number} x"));
     }
     let printed = until_done(&servers[0], directory, "seal rotate");
-    assert!(
-        printed.contains(": 2 were sealed again"),
-        "the CA's key and the data key: {printed}"
-    );
+    assert!(printed.contains(": 2 were sealed again"), "the CA's key and the data key: {printed}");
     for number in 0..3 {
         servers = restart(servers, number, "--seal-key new");
         assert_eq!(until_done(&servers[number], directory, "secret get db"), "first");

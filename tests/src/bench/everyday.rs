@@ -60,12 +60,8 @@ impl Plan {
         warm_up: Duration::from_secs(3),
         measured: Duration::from_secs(10),
     };
-    pub(crate) const QUICK: Self = Self {
-        runs: 3,
-        warm_up: Duration::from_secs(1),
-        measured: Duration::from_secs(5),
-        ..Self::WHOLE
-    };
+    pub(crate) const QUICK: Self =
+        Self { runs: 3, warm_up: Duration::from_secs(1), measured: Duration::from_secs(5), ..Self::WHOLE };
     /// Checks on the debug build that everything works. Gives no usable figures.
     pub(crate) const SMOKE: Self = Self {
         runs: 1,
@@ -115,16 +111,10 @@ fn registrations(
     let registered = runtime.block_on(register(server.http, connections, plan))?;
     let spent = server.usage()?.cpu_seconds - before;
     add("registrations/s", registered.rate());
-    add(
-        "of what only reading allows, %",
-        100.0 * registered.rate() / most.rate(),
-    );
+    add("of what only reading allows, %", 100.0 * registered.rate() / most.rate());
     add("registration p50, ms", registered.percentile_ms(50));
     add("registration p99, ms", registered.percentile_ms(99));
-    add(
-        "server CPU per registration, us",
-        spent * 1e6 / registered.count(),
-    );
+    add("server CPU per registration, us", spent * 1e6 / registered.count());
     runtime.block_on(server.terminate())
 }
 
@@ -141,9 +131,7 @@ async fn register(server: SocketAddr, connections: usize, plan: &Plan) -> BenchR
             while Instant::now() < over {
                 let instance = instance(next.fetch_add(1, Ordering::Relaxed));
                 let sent = Instant::now();
-                connection
-                    .must("PUT", "/v1/agent/service/register", &instance)
-                    .await?;
+                connection.must("PUT", "/v1/agent/service/register", &instance).await?;
                 latencies.push(sent.elapsed());
             }
             Ok(latencies)
@@ -173,10 +161,7 @@ fn reports(plan: &Plan, runtime: &Runtime, table: &mut Table) -> BenchResult {
         let spent = (cpu_seconds(&cluster)? - before) / began.elapsed().as_secs_f64();
         let reported = runtime.block_on(reporting)?.map_err(|error| error.to_string())?;
         table.add(format!("{rate} reports/s: made"), reported.rate());
-        table.add(
-            format!("{rate} reports/s: CPU of all servers, % of a core"),
-            spent * 100.0,
-        );
+        table.add(format!("{rate} reports/s: CPU of all servers, % of a core"), spent * 100.0);
         table.add(format!("{rate} reports/s: p50, ms"), reported.percentile_ms(50));
         table.add(format!("{rate} reports/s: p99, ms"), reported.percentile_ms(99));
     }
@@ -193,11 +178,7 @@ struct RenewalLoad {
 
 impl RenewalLoad {
     fn of(plan: &Plan) -> Self {
-        Self {
-            instances: plan.instances,
-            reporters: plan.reporters,
-            time: plan.warm_up + plan.measured,
-        }
+        Self { instances: plan.instances, reporters: plan.reporters, time: plan.warm_up + plan.measured }
     }
 }
 
@@ -213,9 +194,7 @@ async fn fill(servers: &[SocketAddr; SERVERS], plan: &Plan) -> BenchResult {
             }
             for number in (first..instances).step_by(PREPARERS) {
                 let connection = &mut connections[number % SERVERS];
-                connection
-                    .must("PUT", "/v1/agent/service/register", &instance(number))
-                    .await?;
+                connection.must("PUT", "/v1/agent/service/register", &instance(number)).await?;
             }
             Ok::<_, std::io::Error>(())
         });

@@ -59,15 +59,8 @@ impl Plan {
         warm_up: Duration::from_millis(200),
         measured: Duration::from_millis(800),
     };
-    pub(crate) const QUICK: Self = Self {
-        runs: 50,
-        ..Self::WHOLE
-    };
-    pub(crate) const SMOKE: Self = Self {
-        runs: 1,
-        grants: 100,
-        ..Self::WHOLE
-    };
+    pub(crate) const QUICK: Self = Self { runs: 50, ..Self::WHOLE };
+    pub(crate) const SMOKE: Self = Self { runs: 1, grants: 100, ..Self::WHOLE };
 }
 
 /// Measures both modes in turn.
@@ -103,15 +96,9 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
             table.add(format!("{mode}: puts/s"), figures.rate());
             table.add(format!("{mode}: p50, ms"), figures.percentile_ms(50));
             table.add(format!("{mode}: p99, ms"), figures.percentile_ms(99));
-            table.add(
-                format!("{mode}: CPU of all servers per put, us"),
-                cpu_seconds * 1e6 / figures.count(),
-            );
+            table.add(format!("{mode}: CPU of all servers per put, us"), cpu_seconds * 1e6 / figures.count());
         }
-        table.add(
-            "puts/s in `writes`, as a part of those in `open`",
-            rates["writes"] / rates["open"],
-        );
+        table.add("puts/s in `writes`, as a part of those in `open`", rates["writes"] / rates["open"]);
     }
     println!(
         "\n{SERVERS} servers with TLS, {} clients, {} grants, values of {VALUE_BYTES} bytes under new keys\n{table}",
@@ -150,25 +137,13 @@ const ROOT: &str = "5ec2e700-0000-4000-8000-000000000002";
 fn switch(cluster: &Cluster, place: &Path, mode: &str) -> BenchResult {
     let address = format!("https://{}", cluster.grpc(0));
     let ca = place.join("tls/ca.pem");
-    spine(&[
-        "governance",
-        "mode",
-        mode,
-        "--addr",
-        &address,
-        "--ca-file",
-        text(&ca)?,
-        "--token",
-        ROOT,
-    ])
+    spine(&["governance", "mode", mode, "--addr", &address, "--ca-file", text(&ca)?, "--token", ROOT])
 }
 
 /// Values of the metadata `authorization` for this number of different grants.
 fn authorizations(key: &Path, count: usize) -> BenchResult<Vec<MetadataValue<Ascii>>> {
     let key = SigningKey::read(key)?;
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)?
-        .as_millis();
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_millis();
     let now = WallTime(u64::try_from(now)?);
     let rule = Rule {
         resource: Resource::Key,
@@ -181,11 +156,8 @@ fn authorizations(key: &Path, count: usize) -> BenchResult<Vec<MetadataValue<Asc
         ..Restrictions::default()
     };
     let grant = |number| {
-        let grant = NewGrant {
-            subject: format!("client-{number}"),
-            issued: now,
-            restrictions: restrictions.clone(),
-        };
+        let grant =
+            NewGrant { subject: format!("client-{number}"), issued: now, restrictions: restrictions.clone() };
         let token = issue(&grant, &key)?;
         Ok(MetadataValue::try_from(format!("Bearer {}", token.as_str()))?)
     };
@@ -218,13 +190,8 @@ async fn introduce(connections: &[Channel], grants: &[MetadataValue<Ascii>]) -> 
     let began = Instant::now();
     let clients = connections.iter().enumerate().map(|(at, connection)| async move {
         let mut kv = KvClient::new(connection.clone());
-        for grant in grants
-            .iter()
-            .skip(at / SERVERS)
-            .step_by(connections.len() / SERVERS)
-        {
-            kv.put(request(NEXT.fetch_add(1, Ordering::Relaxed), Some(grant)))
-                .await?;
+        for grant in grants.iter().skip(at / SERVERS).step_by(connections.len() / SERVERS) {
+            kv.put(request(NEXT.fetch_add(1, Ordering::Relaxed), Some(grant))).await?;
         }
         Ok::<_, Status>(())
     });
@@ -248,10 +215,7 @@ async fn put(
             let mut latencies = Vec::new();
             while !over.load(Ordering::Relaxed) {
                 let number = NEXT.fetch_add(1, Ordering::Relaxed);
-                let request = request(
-                    number,
-                    grants.as_ref().map(|grants| &grants[number % grants.len()]),
-                );
+                let request = request(number, grants.as_ref().map(|grants| &grants[number % grants.len()]));
                 let sent = Instant::now();
                 kv.put(request).await?;
                 if counts.load(Ordering::Relaxed) {
@@ -280,12 +244,7 @@ fn spine(arguments: &[&str]) -> BenchResult {
     if output.status.success() {
         return Ok(());
     }
-    Err(format!(
-        "spine {}: {}",
-        arguments.join(" "),
-        String::from_utf8_lossy(&output.stderr)
-    )
-    .into())
+    Err(format!("spine {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr)).into())
 }
 
 fn text(path: &Path) -> BenchResult<&str> {

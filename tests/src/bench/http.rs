@@ -32,12 +32,7 @@ impl Connection {
     pub(crate) async fn open(server: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
-        Ok(Self {
-            stream: BufReader::new(stream),
-            server,
-            request: Vec::new(),
-            line: String::new(),
-        })
+        Ok(Self { stream: BufReader::new(stream), server, request: Vec::new(), line: String::new() })
     }
 
     /// Sends a request and reads its response.

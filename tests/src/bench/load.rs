@@ -46,9 +46,7 @@ impl Figures {
 
     pub(crate) fn percentile_ms(&self, percent: usize) -> f64 {
         let place = (self.latencies.len() * percent / 100).min(self.latencies.len().saturating_sub(1));
-        self.latencies
-            .get(place)
-            .map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
+        self.latencies.get(place).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
     }
 }
 
@@ -63,25 +61,16 @@ impl Keys {
     /// Puts every key once.
     pub(crate) async fn load(&self, address: &str) -> BenchResult<Figures> {
         let value = vec![b'v'; self.value_bytes];
-        run(
-            address,
-            self.writers,
-            self.count,
-            Duration::ZERO,
-            move |client, number| {
-                let value = value.clone();
-                async move { client.kv.put(format!("bench/{number:08}"), value).await.map(drop) }
-            },
-        )
+        run(address, self.writers, self.count, Duration::ZERO, move |client, number| {
+            let value = value.clone();
+            async move { client.kv.put(format!("bench/{number:08}"), value).await.map(drop) }
+        })
         .await
     }
 
     /// Number of these keys on the server.
     pub(crate) async fn count(&self, address: &str) -> BenchResult<u64> {
-        Ok(Client::connect(address)?
-            .kv
-            .count(KeyRange::Prefix("bench/".into()))
-            .await?)
+        Ok(Client::connect(address)?.kv.count(KeyRange::Prefix("bench/".into())).await?)
     }
 }
 
@@ -95,20 +84,14 @@ pub(crate) struct Fleet {
 impl Fleet {
     /// Registers every instance.
     pub(crate) async fn register(self, address: &str) -> BenchResult<Figures> {
-        run(
-            address,
-            self.writers,
-            self.size,
-            Duration::ZERO,
-            |client, number| async move {
-                let service = format!("service-{}", number % 100);
-                let registration = Registration::new(&service, "127.0.0.1", 8080)
-                    .id(&format!("instance-{number}"))
-                    .version("v1")
-                    .ttl_check(CHECK_TTL);
-                client.catalog.register(registration).await.map(drop)
-            },
-        )
+        run(address, self.writers, self.size, Duration::ZERO, |client, number| async move {
+            let service = format!("service-{}", number % 100);
+            let registration = Registration::new(&service, "127.0.0.1", 8080)
+                .id(&format!("instance-{number}"))
+                .version("v1")
+                .ttl_check(CHECK_TTL);
+            client.catalog.register(registration).await.map(drop)
+        })
         .await
     }
 
@@ -117,20 +100,10 @@ impl Fleet {
         let beats = self.size * usize::try_from(seconds)? / usize::try_from(period)?;
         let step = Duration::from_secs(seconds).div_f64(f64::from(u32::try_from(beats)?));
         let size = self.size;
-        run(
-            address,
-            self.writers,
-            beats,
-            step,
-            move |client, beat| async move {
-                let check = format!("service:instance-{}", beat % size);
-                client
-                    .health
-                    .report(&check, proto::Status::Passing, "")
-                    .await
-                    .map(drop)
-            },
-        )
+        run(address, self.writers, beats, step, move |client, beat| async move {
+            let check = format!("service:instance-{}", beat % size);
+            client.health.report(&check, proto::Status::Passing, "").await.map(drop)
+        })
         .await
     }
 }
@@ -147,9 +120,7 @@ where
     W: Fn(Client, usize) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = spine_client::Result<()>> + Send,
 {
-    let clients = (0..CONNECTIONS)
-        .map(|_| Client::connect(address))
-        .collect::<Result<Vec<_>, _>>()?;
+    let clients = (0..CONNECTIONS).map(|_| Client::connect(address)).collect::<Result<Vec<_>, _>>()?;
     let next = Arc::new(AtomicUsize::new(0));
     let began = tokio::time::Instant::now();
     let mut tasks = JoinSet::new();

@@ -72,20 +72,10 @@ impl Plan {
         steady_seconds: 30,
     };
     /// At most ten minutes: the same load with fewer runs.
-    const QUICK: Self = Self {
-        runs: 3,
-        steady_seconds: 20,
-        ..Self::WHOLE
-    };
+    const QUICK: Self = Self { runs: 3, steady_seconds: 20, ..Self::WHOLE };
 
     /// Checks on the debug build that everything works, as CI does. Gives no usable figures.
-    const SMOKE: Self = Self {
-        runs: 1,
-        keys: 10_000,
-        instances: 1_000,
-        steady_seconds: 5,
-        ..Self::WHOLE
-    };
+    const SMOKE: Self = Self { runs: 1, keys: 10_000, instances: 1_000, steady_seconds: 5, ..Self::WHOLE };
 }
 
 /// Size of a measurement.
@@ -119,16 +109,8 @@ fn main() -> BenchResult {
     if arguments.next_if_eq(&"--etcd").is_some() {
         return etcd::measure(arguments);
     }
-    let parts_of_it = [
-        "--everyday",
-        "--watchers",
-        "--puts",
-        "--grants",
-        "--scale",
-        "--mesh",
-        "--embedded",
-        "--mirror",
-    ];
+    let parts_of_it =
+        ["--everyday", "--watchers", "--puts", "--grants", "--scale", "--mesh", "--embedded", "--mirror"];
     let what = arguments.next_if(|it| parts_of_it.contains(it));
     let mut size = Size::Whole;
     let mut parts = scale::Part::ALL.to_vec();
@@ -144,9 +126,7 @@ fn main() -> BenchResult {
         }
     }
     let provider = rustls::crypto::ring::default_provider();
-    provider
-        .install_default()
-        .map_err(|_| "a TLS provider is already installed")?;
+    provider.install_default().map_err(|_| "a TLS provider is already installed")?;
     match what {
         Some("--puts") => {
             use puts::PutsPlan;
@@ -215,11 +195,7 @@ async fn measure(plan: &Plan, binary: &std::path::Path, table: &mut Table) -> Be
     let mut server = Server::start(binary, place.path()).await?;
     table.add("first start to ready, ms", server.ready_ms());
 
-    let keys = Keys {
-        count: plan.keys,
-        value_bytes: plan.value_bytes,
-        writers: plan.writers,
-    };
+    let keys = Keys { count: plan.keys, value_bytes: plan.value_bytes, writers: plan.writers };
     let before = server.usage()?;
     let put = keys.load(&server.grpc).await?;
     let after = server.usage()?;
@@ -227,24 +203,16 @@ async fn measure(plan: &Plan, binary: &std::path::Path, table: &mut Table) -> Be
     table.add("puts/s", put.rate());
     table.add("put p50, ms", put.percentile_ms(50));
     table.add("put p99, ms", put.percentile_ms(99));
-    table.add(
-        "server CPU per put, us",
-        (after.cpu_seconds - before.cpu_seconds) * 1e6 / put.count(),
-    );
+    table.add("server CPU per put, us", (after.cpu_seconds - before.cpu_seconds) * 1e6 / put.count());
     table.add("memory after keys, MiB", after.rss_mib);
 
-    let fleet = Fleet {
-        size: plan.instances,
-        writers: plan.writers,
-    };
+    let fleet = Fleet { size: plan.instances, writers: plan.writers };
     let registered = fleet.register(&server.grpc).await?;
     table.add("register instances, s", registered.seconds);
     table.add("registrations/s", registered.rate());
     let before = server.usage()?;
     table.add("memory after instances, MiB", before.rss_mib);
-    let beats = fleet
-        .heartbeat(&server.grpc, plan.heartbeat_seconds, plan.steady_seconds)
-        .await?;
+    let beats = fleet.heartbeat(&server.grpc, plan.heartbeat_seconds, plan.steady_seconds).await?;
     let after = server.usage()?;
     table.add("heartbeats/s", beats.rate());
     table.add("heartbeat p50, ms", beats.percentile_ms(50));

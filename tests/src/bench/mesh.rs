@@ -41,25 +41,11 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) const WHOLE: Self = Self {
-        runs: 5,
-        services: 1_000,
-        proxies: 200,
-        changes: 500,
-        idle: Duration::from_secs(10),
-    };
-    pub(crate) const QUICK: Self = Self {
-        runs: 3,
-        changes: 300,
-        ..Self::WHOLE
-    };
-    pub(crate) const SMOKE: Self = Self {
-        runs: 1,
-        services: 50,
-        proxies: 10,
-        changes: 10,
-        idle: Duration::from_secs(1),
-    };
+    pub(crate) const WHOLE: Self =
+        Self { runs: 5, services: 1_000, proxies: 200, changes: 500, idle: Duration::from_secs(10) };
+    pub(crate) const QUICK: Self = Self { runs: 3, changes: 300, ..Self::WHOLE };
+    pub(crate) const SMOKE: Self =
+        Self { runs: 1, services: 50, proxies: 10, changes: 10, idle: Duration::from_secs(1) };
 
     /// Services that the sidecars of a service call.
     fn upstreams(&self, service: u32) -> impl Iterator<Item = u32> {
@@ -89,9 +75,7 @@ pub(crate) fn measure(plan: &Plan, binary: &Path) -> BenchResult {
         println!("run {number} of {}", plan.runs);
         runtime.block_on(run(plan, binary, &mut table))?;
     }
-    let Plan {
-        services, proxies, ..
-    } = plan;
+    let Plan { services, proxies, .. } = plan;
     let instances = services * INSTANCES_PER_SERVICE;
     println!("\n{services} services, {instances} instances with sidecars, {proxies} connected\n{table}");
     Ok(())
@@ -119,18 +103,12 @@ async fn run(plan: &Plan, binary: &Path, table: &mut Table) -> BenchResult {
         }
     }
     let count = f64::from(plan.proxies);
-    table.add(
-        "all proxies connect at once, ms",
-        began.elapsed().as_secs_f64() * 1e3,
-    );
+    table.add("all proxies connect at once, ms", began.elapsed().as_secs_f64() * 1e3);
     table.add("first configuration of a proxy, bytes", bytes / count);
     let connected = server.usage()?;
     sleep(plan.idle).await;
     let idle = server.usage()?;
-    table.add(
-        "memory for each proxy, KiB",
-        (idle.rss_mib - alone.rss_mib) * 1024.0 / count,
-    );
+    table.add("memory for each proxy, KiB", (idle.rss_mib - alone.rss_mib) * 1024.0 / count);
     table.add(
         "CPU without changes, % of a core",
         (idle.cpu_seconds - connected.cpu_seconds) * 100.0 / plan.idle.as_secs_f64(),
@@ -145,10 +123,7 @@ async fn run(plan: &Plan, binary: &Path, table: &mut Table) -> BenchResult {
 
 async fn fill_catalog(plan: &Plan, server: &Server) -> BenchResult {
     let protocol = r#"{"Kind": "proxy-defaults", "Config": {"protocol": "http"}}"#;
-    Connection::open(server.http)
-        .await?
-        .must("PUT", "/v1/config", protocol)
-        .await?;
+    Connection::open(server.http).await?.must("PUT", "/v1/config", protocol).await?;
     let write = async |writer: u16| -> BenchResult {
         let mut connection = Connection::open(server.http).await?;
         for service in (writer.into()..plan.services).step_by(WRITERS.into()) {
@@ -167,9 +142,7 @@ async fn register(connection: &mut Connection, node: u32, service: Value) -> Ben
     let address = format!("127.1.{}.{}", node / 250, node % 250 + 1);
     let check = json!({"CheckID": service["Service"], "ServiceID": service["Service"], "Status": "passing"});
     let body = json!({"Node": format!("n{node}"), "Address": address, "Service": service, "Check": check});
-    Ok(connection
-        .must("PUT", "/v1/catalog/register", &body.to_string())
-        .await?)
+    Ok(connection.must("PUT", "/v1/catalog/register", &body.to_string()).await?)
 }
 
 /// Moves a sidecar that isn't connected from port to port. Each change waits for the acknowledgements of the one before.
@@ -180,19 +153,13 @@ async fn change_endpoint(
     proxies: &mut Proxies,
     table: &mut Table,
 ) -> BenchResult {
-    let callers = (0..plan.proxies)
-        .filter(|proxy| plan.upstreams(*proxy).any(|called| called == service))
-        .count();
+    let callers =
+        (0..plan.proxies).filter(|proxy| plan.upstreams(*proxy).any(|called| called == service)).count();
     let mut connection = Connection::open(server.http).await?;
     let (before, mut bytes, mut times) = (server.usage()?, 0.0, Vec::new());
     for change in 0..plan.changes {
         let began = Instant::now();
-        register(
-            &mut connection,
-            service + 1,
-            plan.sidecar(service, 30_000 + change),
-        )
-        .await?;
+        register(&mut connection, service + 1, plan.sidecar(service, 30_000 + change)).await?;
         let mut received = 0;
         while received < callers {
             let acknowledgement = proxies.next().await?;
@@ -206,10 +173,7 @@ async fn change_endpoint(
         }
         times.push(began.elapsed().as_secs_f64() * 1e3);
     }
-    let (cpu, changes) = (
-        server.usage()?.cpu_seconds - before.cpu_seconds,
-        f64::from(plan.changes),
-    );
+    let (cpu, changes) = (server.usage()?.cpu_seconds - before.cpu_seconds, f64::from(plan.changes));
     let name = format!("endpoint with {callers} callers");
     table.add(format!("{name}: server CPU, ms"), cpu * 1e3 / changes);
     table.add(format!("{name}: bytes to all"), bytes / changes);
@@ -233,10 +197,7 @@ impl Proxies {
             });
             streams.spawn(proxy::follow(server.grpc.clone(), identity, sender.clone()));
         }
-        Ok(Self {
-            streams,
-            acknowledgements,
-        })
+        Ok(Self { streams, acknowledgements })
     }
 
     async fn next(&mut self) -> BenchResult<Acknowledgement> {

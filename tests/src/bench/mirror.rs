@@ -20,10 +20,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) const WHOLE: Self = Self { runs: 5, nodes: 100 };
-    pub(crate) const QUICK: Self = Self {
-        runs: 3,
-        ..Self::WHOLE
-    };
+    pub(crate) const QUICK: Self = Self { runs: 3, ..Self::WHOLE };
     pub(crate) const SMOKE: Self = Self { runs: 1, nodes: 2 };
 }
 
@@ -50,32 +47,21 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
 
 fn first_copy(old: &SpineProcess, place: &Path, expected: &str, table: &mut Table) -> BenchResult {
     let cluster = Cluster::start(place);
-    let operator = Operator {
-        spine: cluster.grpc(0),
-        old: format!("consul {}", old.http_addr()),
-    };
+    let operator = Operator { spine: cluster.grpc(0), old: format!("consul {}", old.http_addr()) };
     let mirror = operator.start_mirror(&place.join("mirror.log"), "");
     let is_complete = || {
-        ["services", "\"\""].iter().all(|rows| {
-            mirror
-                .output()
-                .contains(&format!("{rows}: the copies are up to date"))
-        })
+        ["services", "\"\""]
+            .iter()
+            .all(|rows| mirror.output().contains(&format!("{rows}: the copies are up to date")))
     };
-    table.add(
-        "first copy, s",
-        wait::until_true("the first copy", 10 * PATIENCE, is_complete).as_secs_f64(),
-    );
+    table.add("first copy, s", wait::until_true("the first copy", 10 * PATIENCE, is_complete).as_secs_f64());
     table.add(
         "greatest memory of the mirror, MiB",
         Usage::of(mirror.id().ok_or("the mirror has ended")?)?.peak_mib,
     );
     let began = Instant::now();
     operator.sees("mirror compare OLD", 0, expected);
-    table.add(
-        "comparison that finds no difference, s",
-        began.elapsed().as_secs_f64(),
-    );
+    table.add("comparison that finds no difference, s", began.elapsed().as_secs_f64());
     Ok(())
 }
 

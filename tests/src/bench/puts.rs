@@ -30,21 +30,12 @@ pub(crate) struct PutsPlan {
 }
 
 impl PutsPlan {
-    pub(crate) const WHOLE: Self = Self {
-        runs: 3,
-        warm_up: Duration::from_secs(10),
-        measured: Duration::from_secs(20),
-    };
-    pub(crate) const QUICK: Self = Self {
-        runs: 3,
-        warm_up: Duration::from_secs(2),
-        measured: Duration::from_secs(8),
-    };
-    pub(crate) const SMOKE: Self = Self {
-        runs: 1,
-        warm_up: Duration::from_millis(500),
-        measured: Duration::from_secs(1),
-    };
+    pub(crate) const WHOLE: Self =
+        Self { runs: 3, warm_up: Duration::from_secs(10), measured: Duration::from_secs(20) };
+    pub(crate) const QUICK: Self =
+        Self { runs: 3, warm_up: Duration::from_secs(2), measured: Duration::from_secs(8) };
+    pub(crate) const SMOKE: Self =
+        Self { runs: 1, warm_up: Duration::from_millis(500), measured: Duration::from_secs(1) };
 }
 
 /// Measures each engine and each number of clients on a new cluster. The engines take turns, so that other load on the

@@ -55,15 +55,8 @@ impl Server {
             .stdout(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let mut server = Self {
-            child,
-            grpc: grpc.to_string(),
-            http,
-            ready: Duration::ZERO,
-        };
-        server
-            .await_ready(&format!("http://{http}/readyz"), began)
-            .await?;
+        let mut server = Self { child, grpc: grpc.to_string(), http, ready: Duration::ZERO };
+        server.await_ready(&format!("http://{http}/readyz"), began).await?;
         Ok(server)
     }
 
@@ -73,12 +66,7 @@ impl Server {
             if let Some(status) = self.child.try_wait()? {
                 return Err(format!("the node ended with {status}").into());
             }
-            if client
-                .get(url)
-                .send()
-                .await
-                .is_ok_and(|answer| answer.status().is_success())
-            {
+            if client.get(url).send().await.is_ok_and(|answer| answer.status().is_success()) {
                 self.ready = began.elapsed();
                 return Ok(());
             }
@@ -121,16 +109,8 @@ impl Usage {
     pub(crate) fn of(id: u32) -> BenchResult<Self> {
         let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
         // The name in parentheses may contain any characters, so the fields are counted after it.
-        let fields: Vec<_> = stat
-            .rsplit(')')
-            .next()
-            .unwrap_or_default()
-            .split_whitespace()
-            .collect();
-        let ticks: u64 = [11, 12]
-            .iter()
-            .filter_map(|&field| fields.get(field)?.parse::<u64>().ok())
-            .sum();
+        let fields: Vec<_> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+        let ticks: u64 = [11, 12].iter().filter_map(|&field| fields.get(field)?.parse::<u64>().ok()).sum();
         let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
         let mib = |name: &str| -> BenchResult<f64> {
             let mut lines = status.lines();
@@ -141,11 +121,7 @@ impl Usage {
         let ticks_per_second = rustix::param::clock_ticks_per_second();
         #[expect(clippy::cast_precision_loss, reason = "ticks of one process")]
         let cpu_seconds = ticks as f64 / ticks_per_second as f64;
-        Ok(Self {
-            cpu_seconds,
-            rss_mib: mib("VmRSS")?,
-            peak_mib: mib("VmHWM")?,
-        })
+        Ok(Self { cpu_seconds, rss_mib: mib("VmRSS")?, peak_mib: mib("VmHWM")? })
     }
 }
 

@@ -44,13 +44,7 @@ impl fmt::Display for Table {
             figures.sort_unstable_by(f64::total_cmp);
             let (least, greatest) = (figures[0], figures[figures.len() - 1]);
             let median = figures[figures.len() / 2];
-            writeln!(
-                f,
-                "| {name} | {} | {} | {} |",
-                short(least),
-                short(median),
-                short(greatest)
-            )?;
+            writeln!(f, "| {name} | {} | {} | {} |", short(least), short(median), short(greatest))?;
         }
         Ok(())
     }
@@ -58,9 +52,5 @@ impl fmt::Display for Table {
 
 /// Figure without decimals if it is an integer or at least 100, otherwise with two.
 fn short(figure: f64) -> String {
-    if figure >= 100.0 || figure.fract() == 0.0 {
-        format!("{figure:.0}")
-    } else {
-        format!("{figure:.2}")
-    }
+    if figure >= 100.0 || figure.fract() == 0.0 { format!("{figure:.0}") } else { format!("{figure:.2}") }
 }

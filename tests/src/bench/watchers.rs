@@ -52,10 +52,7 @@ impl Plan {
         changes: 6,
         change_every: Duration::from_secs(10),
     };
-    pub(crate) const QUICK: Self = Self {
-        changes: 3,
-        ..Self::WHOLE
-    };
+    pub(crate) const QUICK: Self = Self { changes: 3, ..Self::WHOLE };
     /// Checks on the debug build that everything works. Gives no usable figures.
     pub(crate) const SMOKE: Self = Self {
         instances: 500,
@@ -98,11 +95,7 @@ pub(crate) fn measure(plan: &Plan, binary: &Path) -> BenchResult {
         table.add("server CPU until then, ms", spent * 1e3);
         thread::sleep(plan.change_every.saturating_sub(began.elapsed()));
     }
-    add(
-        &mut table,
-        "another registration with all clients",
-        &beside.end()?,
-    );
+    add(&mut table, "another registration with all clients", &beside.end()?);
     table.add("most memory, MiB", server.usage()?.peak_mib);
     println!(
         "\n{} instances of one service on {} nodes, {} clients that watch it, a change every {:?}\n{table}",
@@ -114,10 +107,7 @@ pub(crate) fn measure(plan: &Plan, binary: &Path) -> BenchResult {
 
 fn add(table: &mut Table, name: &str, registrations: &Figures) {
     for (which, percent) in [("p50", 50), ("p99", 99)] {
-        table.add(
-            format!("{name}, {which}, ms"),
-            registrations.percentile_ms(percent),
-        );
+        table.add(format!("{name}, {which}, ms"), registrations.percentile_ms(percent));
     }
 }
 
@@ -133,9 +123,7 @@ fn fill(plan: &Plan, runtime: &Runtime, server: SocketAddr) -> BenchResult {
         let request = request.body(instance(number, number % plan.nodes, 80).to_string());
         async { request.send().await?.error_for_status().map(drop) }
     };
-    let registered = stream::iter(0..plan.instances)
-        .map(register)
-        .buffer_unordered(REGISTERED_AT_ONCE);
+    let registered = stream::iter(0..plan.instances).map(register).buffer_unordered(REGISTERED_AT_ONCE);
     Ok(runtime.block_on(registered.try_collect())?)
 }
 
@@ -161,11 +149,7 @@ impl Writer {
     fn register(&self, path: &str, body: &Value) -> reqwest::Result<Duration> {
         let request = self.client.put(format!("http://{}/v1/{path}", self.server));
         let sent = Instant::now();
-        request
-            .body(body.to_string())
-            .send()?
-            .error_for_status()?
-            .bytes()?;
+        request.body(body.to_string()).send()?.error_for_status()?.bytes()?;
         Ok(sent.elapsed())
     }
 }
@@ -218,11 +202,7 @@ impl Watchers {
         for _ in 0..plan.clients {
             clients.spawn_on(watch(server, sender.clone()), runtime.handle());
         }
-        Self {
-            clients,
-            answers,
-            newest: 0,
-        }
+        Self { clients, answers, newest: 0 }
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a few thousand")]

@@ -2,15 +2,14 @@
 //! module checks that the nodes agree, and that the keys follow from the changes. The result is the true history, which the
 //! clients' observations are checked against.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use spine_proto::v1::{self, kv_client::KvClient, watch_client::WatchClient};
 
-use crate::client::{channel, key_change, prefixed, rows};
-use crate::history::{KeyChange, OpId, Outcome, Row};
+use crate::{
+    client::{channel, key_change, prefixed, rows},
+    history::{KeyChange, OpId, Outcome, Row},
+};
 
 /// Time limit of the whole audit.
 pub(crate) const WITHIN: Duration = Duration::from_secs(30);
@@ -93,11 +92,7 @@ impl KeyHistory {
         let of_key = self.by_key.get(key)?;
         let upto = of_key.partition_point(|(index, _)| *index <= at);
         let (index, value) = of_key[..upto].last()?;
-        Some(Row {
-            key: key.to_owned(),
-            value: (*value)?,
-            index: *index,
-        })
+        Some(Row { key: key.to_owned(), value: (*value)?, index: *index })
     }
 
     /// Rows with a prefix in the state at an index.
@@ -128,14 +123,9 @@ async fn ask(number: usize) -> Option<AuditReport> {
     let mut at = 0;
     let mut kv = KvClient::new(channel.clone());
     while let Some(start) = from {
-        let interval = v1::KeyInterval {
-            start: start.into(),
-            end: None,
-        };
+        let interval = v1::KeyInterval { start: start.into(), end: None };
         let request = v1::ListRequest {
-            range: Some(v1::KeyRange {
-                range: Some(v1::key_range::Range::Interval(interval)),
-            }),
+            range: Some(v1::KeyRange { range: Some(v1::key_range::Range::Interval(interval)) }),
             limit: PAGE,
             ..v1::ListRequest::default()
         };
@@ -148,9 +138,7 @@ async fn ask(number: usize) -> Option<AuditReport> {
         all_rows.extend(rows);
     }
     let request = v1::WatchRequest {
-        topics: vec![v1::Topic {
-            topic: Some(v1::topic::Topic::Keys(prefixed(""))),
-        }],
+        topics: vec![v1::Topic { topic: Some(v1::topic::Topic::Keys(prefixed(""))) }],
         from_index: Some(0),
         progress_interval_ms: 100,
         with_before: true,
@@ -163,10 +151,7 @@ async fn ask(number: usize) -> Option<AuditReport> {
         let response = stream.message().await.ok()??;
         changes.extend(response.events.into_iter().filter_map(key_change));
         if response.index >= at {
-            return Some(AuditReport {
-                changes,
-                rows: all_rows,
-            });
+            return Some(AuditReport { changes, rows: all_rows });
         }
     }
 }

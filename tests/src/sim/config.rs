@@ -98,10 +98,7 @@ mod tests {
     fn config(sets: &[&[u64]]) -> MembershipConfig {
         let sets: Vec<BTreeSet<u64>> = sets.iter().map(|set| set.iter().copied().collect()).collect();
         let ids: BTreeSet<u64> = sets.iter().flatten().copied().collect();
-        MembershipConfig {
-            servers: ids.into_iter().map(|id| (id, proto::Server::default())).collect(),
-            sets,
-        }
+        MembershipConfig { servers: ids.into_iter().map(|id| (id, proto::Server::default())).collect(), sets }
     }
 
     #[test]
@@ -115,10 +112,7 @@ mod tests {
         assert!(!may(&[&[1, 2, 3]], &[&[1, 2, 3], &[1]]));
         assert!(!may(&[&[1, 2], &[1, 2, 3]], &[&[1, 2]]));
         assert!(!may(&[&[1]], &[&[]]));
-        let stranger = MembershipConfig {
-            servers: BTreeMap::new(),
-            ..config(&[&[1]])
-        };
+        let stranger = MembershipConfig { servers: BTreeMap::new(), ..config(&[&[1]]) };
         assert!(stranger.may_follow(&config(&[&[1]])).is_err());
     }
 

@@ -1,8 +1,6 @@
 //! Cost of a simulation: processor time for simulated time.
 
-use std::fmt;
-use std::ops::AddAssign;
-use std::time::Duration;
+use std::{fmt, ops::AddAssign, time::Duration};
 
 /// Simulated time, and the processor time that it took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,10 +15,7 @@ impl Cost {
         let spent = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
         let seconds = u64::try_from(spent.tv_sec).unwrap_or(0);
         let nanoseconds = u32::try_from(spent.tv_nsec).unwrap_or(0);
-        Self {
-            simulated,
-            processor: Duration::new(seconds, nanoseconds),
-        }
+        Self { simulated, processor: Duration::new(seconds, nanoseconds) }
     }
 
     /// Cost at the end of a line that reports one seed.
@@ -28,19 +23,12 @@ impl Cost {
         let (_, cost) = line.rsplit_once("; cost ")?;
         let (simulated, processor) = cost.split_once(" ms in ")?;
         let ms = |text: &str| text.parse().map(Duration::from_millis).ok();
-        Some(Self {
-            simulated: ms(simulated)?,
-            processor: ms(processor.strip_suffix(" ms")?)?,
-        })
+        Some(Self { simulated: ms(simulated)?, processor: ms(processor.strip_suffix(" ms")?)? })
     }
 
     /// Text for the end of a line. [`of_line`](Self::of_line) reads it.
     pub(crate) fn line(self) -> String {
-        format!(
-            "; cost {} ms in {} ms",
-            self.simulated.as_millis(),
-            self.processor.as_millis()
-        )
+        format!("; cost {} ms in {} ms", self.simulated.as_millis(), self.processor.as_millis())
     }
 }
 
@@ -69,10 +57,7 @@ mod tests {
 
     #[test]
     fn a_cost_survives_its_line() {
-        let cost = Cost {
-            simulated: Duration::from_secs(61),
-            processor: Duration::from_millis(1_234),
-        };
+        let cost = Cost { simulated: Duration::from_secs(61), processor: Duration::from_millis(1_234) };
         assert_eq!(Cost::of_line(&format!("seed 1{}", cost.line())), Some(cost));
         assert_eq!(Cost::of_line("seed 1 FAILED"), None);
     }

@@ -1,17 +1,23 @@
 //! Fault injection: draws one fault after another, applies it to the simulation, and ends it again.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    rc::Rc,
+    time::Duration,
+};
 
-use spine_tests::disk::{Faults as DiskFaults, Rng};
-use spine_tests::trace::Trace;
+use spine_tests::{
+    disk::{Faults as DiskFaults, Rng},
+    trace::Trace,
+};
 use turmoil::Sim;
 
-use crate::fleet::Fleet;
-use crate::node::{self, SimServer};
-use crate::plan::Plan;
+use crate::{
+    fleet::Fleet,
+    node::{self, SimServer},
+    plan::Plan,
+};
 
 /// Kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,13 +42,8 @@ impl FaultKind {
     /// Kinds that occur in every simulation.
     pub(crate) const ALWAYS: [Self; 2] = [Self::Crash, Self::Partition];
     /// Kinds that occur in some simulations.
-    pub(crate) const SOMETIMES: [Self; 5] = [
-        Self::Glitch,
-        Self::Stall,
-        Self::SlowDisk,
-        Self::BadDisk,
-        Self::WallClock,
-    ];
+    pub(crate) const SOMETIMES: [Self; 5] =
+        [Self::Glitch, Self::Stall, Self::SlowDisk, Self::BadDisk, Self::WallClock];
 
     fn label(self) -> &'static str {
         match self {
@@ -164,8 +165,7 @@ impl Faults {
         for (until, _) in &mut self.broken {
             *until = now;
         }
-        self.broken
-            .retain(|(_, broken)| !matches!(broken, ActiveFault::Doomed(_)));
+        self.broken.retain(|(_, broken)| !matches!(broken, ActiveFault::Doomed(_)));
         self.mend(sim, fleet, now);
         self.note(now, format_args!("all is mended"));
     }
@@ -250,9 +250,7 @@ impl Faults {
 
     /// Returns whether a node is down.
     pub(crate) fn is_down(&self, number: usize) -> bool {
-        self.broken
-            .iter()
-            .any(|(_, broken)| matches!(broken, ActiveFault::Down(down) if *down == number))
+        self.broken.iter().any(|(_, broken)| matches!(broken, ActiveFault::Down(down) if *down == number))
     }
 
     fn begin(&mut self, sim: &mut Sim<'_>, nodes: &[Rc<SimServer>], kind: FaultKind, now: Duration) {
@@ -346,12 +344,7 @@ impl Faults {
 
     fn cut(&mut self, sim: &mut Sim<'_>, pairs: BTreeSet<(String, String)>, until: Duration) -> bool {
         // turmoil can't combine a partition and a hold on one link.
-        if pairs.is_empty()
-            || self
-                .broken
-                .iter()
-                .any(|(_, broken)| matches!(broken, ActiveFault::Held(..)))
-        {
+        if pairs.is_empty() || self.broken.iter().any(|(_, broken)| matches!(broken, ActiveFault::Held(..))) {
             return false;
         }
         for (from, to) in &pairs {
@@ -386,11 +379,7 @@ impl Faults {
     }
 
     fn slow_down(&mut self, nodes: &[Rc<SimServer>], now: Duration) -> bool {
-        if self
-            .broken
-            .iter()
-            .any(|(_, broken)| matches!(broken, ActiveFault::Slow(_)))
-        {
+        if self.broken.iter().any(|(_, broken)| matches!(broken, ActiveFault::Slow(_))) {
             return false;
         }
         let slow = self.one_of(nodes);
@@ -408,11 +397,7 @@ impl Faults {
             return false;
         }
         let full = self.rng.one_in(3);
-        spoiled.machine().disk().set_faults(DiskFaults {
-            fail_sync: !full,
-            full,
-            ..DiskFaults::default()
-        });
+        spoiled.machine().disk().set_faults(DiskFaults { fail_sync: !full, full, ..DiskFaults::default() });
         self.bad.insert(number);
         true
     }

@@ -1,15 +1,18 @@
 //! All servers of a simulation, those in service, and their addresses.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
-use spine_tests::disk::Rng;
-use spine_tests::trace::Trace;
+use spine_tests::{disk::Rng, trace::Trace};
 use turmoil::Sim;
 
-use crate::node::{self, SimServer};
-use crate::plan::Plan;
+use crate::{
+    node::{self, SimServer},
+    plan::Plan,
+};
 
 /// Addresses that an operator gives to servers and clients.
 #[derive(Debug, Default)]
@@ -93,14 +96,8 @@ impl Fleet {
 
     fn add(&mut self, sim: &mut Sim<'_>, seed: u64, origin: node::Origin) -> Rc<SimServer> {
         let number = self.all.len() + 1;
-        let subject = SimServer::new(
-            number,
-            seed,
-            origin,
-            &self.plan,
-            Rc::clone(&self.book),
-            self.trace.clone(),
-        );
+        let subject =
+            SimServer::new(number, seed, origin, &self.plan, Rc::clone(&self.book), self.trace.clone());
         self.book.set_address(number, subject.peer_address());
         self.book.add_for_clients(number);
         self.all.push(Rc::clone(&subject));
@@ -121,10 +118,7 @@ impl Fleet {
 
     /// Servers in service, by number.
     pub(crate) fn present(&self) -> Vec<Rc<SimServer>> {
-        let present = self
-            .all
-            .iter()
-            .filter(|subject| !self.retired.contains(&subject.number));
+        let present = self.all.iter().filter(|subject| !self.retired.contains(&subject.number));
         present.cloned().collect()
     }
 

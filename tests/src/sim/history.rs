@@ -3,10 +3,12 @@
 //! An operation is *failed* only if it certainly had no effect. An operation that ended without a response is *unknown*: it
 //! may take effect once, now or later.
 
-use std::cell::{Ref, RefCell};
-use std::fmt;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{
+    cell::{Ref, RefCell},
+    fmt,
+    rc::Rc,
+    time::Duration,
+};
 
 use spine_tests::trace::Trace;
 
@@ -94,11 +96,7 @@ impl Op {
             self.action,
             Action::Put { .. } | Action::Delete { .. } | Action::Register | Action::Report
         );
-        writes
-            && matches!(
-                self.outcome,
-                Outcome::Open | Outcome::Unknown | Outcome::Written { .. }
-            )
+        writes && matches!(self.outcome, Outcome::Open | Outcome::Unknown | Outcome::Written { .. })
     }
 
     /// Index of the state that the response stands for, if there was one.
@@ -112,24 +110,13 @@ impl Op {
 
     /// Returns whether the response must include everything that was acknowledged before the operation began.
     pub(crate) fn is_linearizable(&self) -> bool {
-        !matches!(
-            self.action,
-            Action::Get { stale: true, .. } | Action::List { stale: true, .. }
-        )
+        !matches!(self.action, Action::Get { stale: true, .. } | Action::List { stale: true, .. })
     }
 }
 
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            id,
-            client,
-            node,
-            action,
-            invoked,
-            returned,
-            outcome,
-        } = self;
+        let Self { id, client, node, action, invoked, returned, outcome } = self;
         write!(
             f,
             "op {id} of client {client} at n{node}, {}..{} ms: {action:?} -> {outcome:?}",
@@ -175,11 +162,7 @@ struct Inner {
 impl History {
     /// Creates an empty history, which also records to `trace`.
     pub(crate) fn new(trace: Trace) -> Self {
-        Self(Rc::new(RefCell::new(Inner {
-            ops: Vec::new(),
-            streams: Vec::new(),
-            trace,
-        })))
+        Self(Rc::new(RefCell::new(Inner { ops: Vec::new(), streams: Vec::new(), trace })))
     }
 
     /// Records the beginning of an operation.

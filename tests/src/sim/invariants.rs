@@ -3,9 +3,7 @@
 //! The checks read the status and the log of each node, and nothing that clients see. They don't rely on the code under test:
 //! committed entries are compared with those seen before, and states by their digests.
 
-use std::collections::BTreeMap;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use prost::Message;
 use spine_api::{NodeStatus, Role};
@@ -13,8 +11,10 @@ use spine_node::storage::log::LogStore;
 use spine_proto::internal::v1 as proto;
 use spine_tests::trace::Trace;
 
-use crate::config::MembershipConfig;
-use crate::node::{self, SimServer};
+use crate::{
+    config::MembershipConfig,
+    node::{self, SimServer},
+};
 
 /// Largest number of entries that one step compares for one node; the next step continues.
 const COMPARED_MAX: u64 = 4_096;
@@ -93,12 +93,9 @@ impl Invariants {
             check_rising(&before, &status).map_err(wrong)?;
             order(&status, &*log).map_err(wrong)?;
             self.one_leader(subject.number, &status).map_err(wrong)?;
-            self.one_state(subject.number, status.applied, state.digest())
-                .map_err(wrong)?;
+            self.one_state(subject.number, status.applied, state.digest()).map_err(wrong)?;
             let compared = self.one_history(before.compared, &status, &*log).map_err(wrong)?;
-            let config = self
-                .one_electorate(&before, &status, &*log, nodes)
-                .map_err(wrong)?;
+            let config = self.one_electorate(&before, &status, &*log, nodes).map_err(wrong)?;
             let voteless = config.as_ref().filter(|config| !config.votes(status.node_id));
             let voteless = voteless.map(|_| before.voteless.unwrap_or(now));
             if let Some(since) = voteless
@@ -164,9 +161,7 @@ impl Invariants {
 
     fn seen(&self, subject: &SimServer) -> RunObservation {
         let seen = self.observations.get(&subject.number);
-        seen.filter(|seen| seen.run == subject.starts())
-            .cloned()
-            .unwrap_or_default()
+        seen.filter(|seen| seen.run == subject.starts()).cloned().unwrap_or_default()
     }
 
     fn one_leader(&mut self, number: usize, status: &NodeStatus) -> Result<(), String> {
@@ -175,11 +170,7 @@ impl Invariants {
         }
         let own = (number, status.node_id);
         let leader = *self.leaders.entry(status.term).or_insert(own);
-        if leader == own {
-            Ok(())
-        } else {
-            Err(format!("n{} leads term {} too", leader.0, status.term))
-        }
+        if leader == own { Ok(()) } else { Err(format!("n{} leads term {} too", leader.0, status.term)) }
     }
 
     /// Checks a leader: it had a vote, a majority of the voters elected it, and a majority has the entries that it counts as
@@ -210,23 +201,15 @@ impl Invariants {
         let by_id = |id: u64| nodes.iter().find(|subject| subject.node_id() == Some(id));
         let voted = |id: u64| by_id(id).is_none_or(|voter| may_have_elected(voter, status));
         if is_new && !any(&|config| config.has_quorum(voted)) {
-            return Err(format!(
-                "it leads without the votes of a majority of {in_force:?}"
-            ));
+            return Err(format!("it leads without the votes of a majority of {in_force:?}"));
         }
         let has = |id: u64| {
             // The disk of a node that is down isn't read: the node counts as having the entries.
             let log = by_id(id).and_then(|voter| voter.machine().log());
-            log.is_none_or(|log| {
-                log.state()
-                    .last
-                    .is_some_and(|last| last.index >= status.committed)
-            })
+            log.is_none_or(|log| log.state().last.is_some_and(|last| last.index >= status.committed))
         };
         if status.committed > before.committed && !any(&|config| config.has_quorum(has)) {
-            return Err(format!(
-                "it takes for committed what no majority of {in_force:?} has"
-            ));
+            return Err(format!("it takes for committed what no majority of {in_force:?} has"));
         }
         Ok(newest.or_else(|| committed.cloned()))
     }
@@ -236,9 +219,7 @@ impl Invariants {
         if known == digest {
             Ok(())
         } else {
-            Err(format!(
-                "its state at log position {position} differs from that of n{by}"
-            ))
+            Err(format!("its state at log position {position} differs from that of n{by}"))
         }
     }
 
@@ -250,9 +231,8 @@ impl Invariants {
         if from >= to {
             return Ok(from);
         }
-        let entries = log
-            .read(from..to, READ_BYTES)
-            .map_err(|error| format!("its log can't be read: {error}"))?;
+        let entries =
+            log.read(from..to, READ_BYTES).map_err(|error| format!("its log can't be read: {error}"))?;
         let mut next = from;
         for entry in entries {
             let seen = (entry.position.term, crc32c::crc32c(&entry.payload));
@@ -312,8 +292,6 @@ fn order(status: &NodeStatus, log: &dyn LogStore) -> Result<(), String> {
     if rising.is_sorted() {
         Ok(())
     } else {
-        Err(format!(
-            "purged, applied, committed and last are not in order: {rising:?}"
-        ))
+        Err(format!("purged, applied, committed and last are not in order: {rising:?}"))
     }
 }

@@ -13,11 +13,7 @@
 //!
 //! Conditions for repeatable simulations: `node/decisions/0004`.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a program whose output is its result"
-)]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program whose output is its result")]
 
 mod audit;
 mod client;
@@ -43,10 +39,12 @@ use std::process::ExitCode;
 
 use spine_tests::trace::Trace;
 
-use crate::cost::Cost;
-use crate::options::{Options, Seeds};
-use crate::plan::Plan;
-use crate::watchdog::Steps;
+use crate::{
+    cost::Cost,
+    options::{Options, Seeds},
+    plan::Plan,
+    watchdog::Steps,
+};
 
 /// Exit code for a simulation that doesn't count, because too little happened in it.
 const VOID: u8 = 3;

@@ -1,14 +1,12 @@
 //! Simulation of many seeds, each in a process of its own, as many at a time as there are cores.
 
-use std::process::{Command, ExitCode};
-use std::sync::Mutex;
-use std::thread;
+use std::{
+    process::{Command, ExitCode},
+    sync::Mutex,
+    thread,
+};
 
-use crate::VOID;
-use crate::cost::Cost;
-use crate::life::EventCounts;
-use crate::options::Options;
-use crate::world::locked;
+use crate::{VOID, cost::Cost, life::EventCounts, options::Options, world::locked};
 
 /// Totals of all seeds.
 #[derive(Default)]
@@ -72,21 +70,14 @@ pub(crate) fn run(seeds: Vec<u64>, options: &Options) -> ExitCode {
         println!("life: {}", sum.life);
     }
     if options.until_found {
-        println!(
-            "found by the first {} seeds",
-            sum.passed + sum.failed.len() as u64
-        );
+        println!("found by the first {} seeds", sum.passed + sum.failed.len() as u64);
     }
     let as_wanted = if options.until_found {
         !sum.failed.is_empty()
     } else {
         sum.void.is_empty() && sum.failed.is_empty()
     };
-    if as_wanted {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if as_wanted { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 impl SeedTotals {

@@ -1,38 +1,49 @@
 //! A node as a simulated host. It starts on the data of its machine, serves the native API, carries out commands of the
 //! simulation, and shows its state to the checks.
 
-use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::pin::Pin;
-use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::{
+    cell::{Cell, RefCell},
+    convert::Infallible,
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    pin::Pin,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll},
+    time::Duration,
+};
 
-use futures::StreamExt;
-use futures::stream::{self, FuturesUnordered};
+use futures::{
+    StreamExt,
+    stream::{self, FuturesUnordered},
+};
 use spine_api::{AdminCommand, Error, NodeStatus, Registry, native};
 use spine_core::{Dialect, NodeName};
-use spine_node::metrics_sink::NodeMetrics;
-use spine_node::node::{PeerPort, PeerSettings};
-use spine_node::raft::{Peer, roster::Roster};
-use spine_node::storage::segment::LogOptions;
-use spine_node::{Node, NodeSettings};
+use spine_node::{
+    Node, NodeSettings,
+    metrics_sink::NodeMetrics,
+    node::{PeerPort, PeerSettings},
+    raft::{Peer, roster::Roster},
+    storage::segment::LogOptions,
+};
 use spine_tests::trace::Trace;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
-use tonic::transport::Server;
-use tonic::transport::server::Connected;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    runtime::Handle,
+    sync::mpsc,
+};
+use tonic::transport::{Server, server::Connected};
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::fleet::AddressBook;
-use crate::plan::Plan;
-use crate::revocation;
-use crate::world::{Machine, SharedRng};
+use crate::{
+    fleet::AddressBook,
+    plan::Plan,
+    revocation,
+    world::{Machine, SharedRng},
+};
 
 /// Port of the native API.
 pub(crate) const PORT: u16 = 8502;
@@ -273,10 +284,7 @@ impl SimServer {
 
     /// Servers that found the cluster, with their first addresses.
     fn founders(&self) -> Vec<Peer> {
-        let founder = |number| Peer {
-            name: name(number),
-            address: format!("{}:{PEER_PORT}", name(number)),
-        };
+        let founder = |number| Peer { name: name(number), address: format!("{}:{PEER_PORT}", name(number)) };
         (1..=self.founders).map(founder).collect()
     }
 
@@ -284,10 +292,7 @@ impl SimServer {
     pub(crate) async fn live(self: Rc<Self>) -> turmoil::Result {
         self.starts.set(self.starts.get() + 1);
         self.runtime.replace(Some(Handle::current()));
-        self.trace.record(
-            name(self.number),
-            format_args!("begins run {}", self.starts.get()),
-        );
+        self.trace.record(name(self.number), format_args!("begins run {}", self.starts.get()));
         let (settings, world) = (self.settings(), self.machine().world());
         let ended = match Node::start(settings, world, self.installs.clone()).await {
             Ok(node) => self.serve(Rc::new(node)).await,
@@ -299,8 +304,7 @@ impl SimServer {
                 self.stopped.set(true);
             }
             Err(reason) => {
-                self.trace
-                    .record(name(self.number), format_args!("can't go on: {reason}"));
+                self.trace.record(name(self.number), format_args!("can't go on: {reason}"));
                 self.died.replace(Some(reason));
             }
         }
@@ -316,9 +320,8 @@ impl SimServer {
         self.node_id.set(Some(node.identity().node));
         self.node.replace(Some(Rc::clone(&node)));
         let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT));
-        let listener = TcpListener::bind(address)
-            .await
-            .map_err(|error| format!("it can't listen: {error}"))?;
+        let listener =
+            TcpListener::bind(address).await.map_err(|error| format!("it can't listen: {error}"))?;
         let incoming = stream::unfold(listener, |listener| async {
             let accepted = listener.accept().await.map(|(stream, _)| Accepted(stream));
             Some((accepted, listener))
@@ -370,10 +373,9 @@ impl SimServer {
                 let taken = node.hand_over().await;
                 return taken.map(drop).map_err(|error| error.to_string());
             }
-            ServerCommand::Remove { number, forced } => AdminCommand::RemoveMember {
-                name: name(number).into(),
-                forced,
-            },
+            ServerCommand::Remove { number, forced } => {
+                AdminCommand::RemoveMember { name: name(number).into(), forced }
+            }
             ServerCommand::CreateToken { round } => {
                 return revocation::create_token(&*node.registry(), round).await;
             }
@@ -402,8 +404,7 @@ impl SimServer {
             tokio::time::sleep(every * share / 4).await;
             let cx = spine_api::Context::new(Dialect::Internal);
             let written = registry.admin(&cx, AdminCommand::Checkpoint).await;
-            self.trace
-                .record(name(self.number), format_args!("checkpoint: {written:?}"));
+            self.trace.record(name(self.number), format_args!("checkpoint: {written:?}"));
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Command-line options.
 
-use std::ops::Range;
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::{
+    EnvFilter,
+    fmt::{format::Writer, time::FormatTime},
+};
 
 pub(crate) const USAGE: &str = "\
 usage: sim (--seed N | --seeds A..B,N,…) [--life] [--nodes N] [--seconds S | --minutes M] [--until-found] [--trace]

@@ -9,9 +9,11 @@ mod expiry;
 mod keys;
 mod watches;
 
-use crate::audit::KeyHistory;
-use crate::history::{Op, WatchRecord};
-use crate::leaderless::Leaderless;
+use crate::{
+    audit::KeyHistory,
+    history::{Op, WatchRecord},
+    leaderless::Leaderless,
+};
 
 /// Checks all observations of the clients.
 ///

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use spine_tests::disk::Rng;
 
-use crate::client::Workload;
-use crate::faults::FaultKind;
-use crate::life::LifePlan;
+use crate::{client::Workload, faults::FaultKind, life::LifePlan};
 
 /// Plan of a simulation.
 #[derive(Clone, Debug)]
@@ -66,10 +64,7 @@ impl Plan {
             (Workload::Watch, 2),
             (Workload::Team, 3),
         ];
-        let kinds = FaultKind::SOMETIMES
-            .into_iter()
-            .filter(|_| rng.one_in(3))
-            .collect::<Vec<_>>();
+        let kinds = FaultKind::SOMETIMES.into_iter().filter(|_| rng.one_in(3)).collect::<Vec<_>>();
         Self {
             seed,
             nodes: nodes.unwrap_or(drawn),
@@ -80,10 +75,7 @@ impl Plan {
             keys: 1 + rng.below(8),
             pause: ms(&mut rng, 20, 150),
             within: ms(&mut rng, 500, 4_000),
-            clients: works
-                .into_iter()
-                .flat_map(|(work, count)| (0..count).map(move |_| work))
-                .collect(),
+            clients: works.into_iter().flat_map(|(work, count)| (0..count).map(move |_| work)).collect(),
             checkpoint_every: (!rng.one_in(3)).then(|| ms(&mut rng, 500, 8_000)),
             kinds: FaultKind::ALWAYS.into_iter().chain(kinds).collect(),
             fault_pause: ms(&mut rng, 800, 6_000),

@@ -5,20 +5,21 @@
 //! round begins with another token. The team goes on with the revoked one until then. No change that the team makes may come
 //! after the revocation.
 
-use std::cell::Cell;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{cell::Cell, rc::Rc, time::Duration};
 
-use spine_api::access::hash_secret;
-use spine_api::{Context, Registry, registry::Credential};
-use spine_core::access::{Access, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token};
-use spine_core::{Command, Dialect, GovernanceChange, GovernanceUpdate};
+use spine_api::{Context, Registry, access::hash_secret, registry::Credential};
+use spine_core::{
+    Command, Dialect, GovernanceChange, GovernanceUpdate,
+    access::{Access, Mode, NamePattern, Policy, Resource, Rule, RuleSet, Token},
+};
 use spine_node::leader::{ConfiguredGovernance, ManagementToken};
 use spine_tests::disk::Rng;
 
-use crate::audit::KeyHistory;
-use crate::fleet::Fleet;
-use crate::node::{CommandResult, ServerCommand, SimServer};
+use crate::{
+    audit::KeyHistory,
+    fleet::Fleet,
+    node::{CommandResult, ServerCommand, SimServer},
+};
 
 /// Secret of the first management token, which the operator and all other clients use.
 pub(crate) const MANAGEMENT_SECRET: &str = "management";
@@ -29,10 +30,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(6);
 pub(crate) fn configured() -> ConfiguredGovernance {
     ConfiguredGovernance {
         mode: Mode::Writes,
-        management: Some(ManagementToken {
-            secret: hash_secret(MANAGEMENT_SECRET),
-            accessor: 1,
-        }),
+        management: Some(ManagementToken { secret: hash_secret(MANAGEMENT_SECRET), accessor: 1 }),
         ..ConfiguredGovernance::default()
     }
 }
@@ -71,25 +69,14 @@ enum Phase {
     /// There is no token for this round yet.
     Begin,
     /// A server was asked to create or to revoke the token.
-    Asked {
-        command: ServerCommand,
-        server: Rc<SimServer>,
-        answer: CommandResult,
-        until: Duration,
-    },
+    Asked { command: ServerCommand, server: Rc<SimServer>, answer: CommandResult, until: Duration },
     /// The team uses the token until this time.
     Used { until: Duration },
 }
 
 impl Operator {
     pub(crate) fn new(seed: u64, team: Rc<TeamRound>) -> Self {
-        Self {
-            team,
-            rng: Rng::new(seed),
-            round: 0,
-            phase: Phase::Begin,
-            revoked: Vec::new(),
-        }
+        Self { team, rng: Rng::new(seed), round: 0, phase: Phase::Begin, revoked: Vec::new() }
     }
 
     /// Number of revocations.
@@ -107,12 +94,7 @@ impl Operator {
             Phase::Begin => self.ask(now, fleet, create),
             Phase::Used { until } if now < *until => {}
             Phase::Used { .. } => self.ask(now, fleet, revoke),
-            Phase::Asked {
-                command,
-                server,
-                answer,
-                until,
-            } => {
+            Phase::Asked { command, server, answer, until } => {
                 let is_created = *command == create;
                 let answer = answer.borrow().clone();
                 match answer {
@@ -146,12 +128,7 @@ impl Operator {
         let server = Rc::clone(fleet.subject(number));
         // A server that is down takes no command. The next step asks another one.
         if let Some(answer) = server.send(command) {
-            self.phase = Phase::Asked {
-                command,
-                server,
-                answer,
-                until: now + ANSWERED_WITHIN,
-            };
+            self.phase = Phase::Asked { command, server, answer, until: now + ANSWERED_WITHIN };
         }
     }
 
@@ -213,15 +190,10 @@ fn policy(round: u64, rule: Option<Rule>) -> Policy {
 }
 
 async fn change(registry: &dyn Registry, change: GovernanceChange) -> Result<(), String> {
-    let cx = Context {
-        credential: Some(Credential(MANAGEMENT_SECRET.into())),
-        ..Context::new(Dialect::Native)
-    };
+    let cx =
+        Context { credential: Some(Credential(MANAGEMENT_SECRET.into())), ..Context::new(Dialect::Native) };
     let update = GovernanceUpdate::always(change);
     let applied = registry.propose(&cx, Command::Governance(Box::new(update))).await;
     let applied = applied.map_err(|error| error.to_string())?;
-    applied
-        .result
-        .map(drop)
-        .map_err(|rejection| rejection.to_string())
+    applied.result.map(drop).map_err(|rejection| rejection.to_string())
 }

@@ -1,28 +1,26 @@
 //! One simulation from its start to its result: clients work during faults, all faults end, and the observations are checked.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::fmt;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{cell::RefCell, collections::BTreeMap, fmt, rc::Rc, time::Duration};
 
 use spine_api::Role;
 use spine_tests::trace::{Summary, Trace};
 use turmoil::Sim;
 
-use crate::audit::{self, KeyHistory};
-use crate::client::{Client, ClientSettings};
-use crate::faults::{FaultCounts, FaultKind, Faults};
-use crate::fleet::Fleet;
-use crate::history::{History, Op, Outcome};
-use crate::invariants::Invariants;
-use crate::leaderless::Leaderless;
-use crate::life::{self, Life, SimContext};
-use crate::node::SimServer;
-use crate::oracle;
-use crate::plan::Plan;
-use crate::revocation::Operator;
-use crate::watchdog::Steps;
+use crate::{
+    audit::{self, KeyHistory},
+    client::{Client, ClientSettings},
+    faults::{FaultCounts, FaultKind, Faults},
+    fleet::Fleet,
+    history::{History, Op, Outcome},
+    invariants::Invariants,
+    leaderless::Leaderless,
+    life::{self, Life, SimContext},
+    node::SimServer,
+    oracle,
+    plan::Plan,
+    revocation::Operator,
+    watchdog::Steps,
+};
 
 /// Time limit for a leader, after the end of the faults.
 const LEADER_WITHIN: Duration = Duration::from_secs(5);
@@ -64,9 +62,7 @@ pub(crate) struct Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Tally {
-            ok, failed, unknown, ..
-        } = self.tally;
+        let Tally { ok, failed, unknown, .. } = self.tally;
         write!(
             f,
             "seed {} nodes {} steps {} simulated {} s; {}{}; ops {ok} ok {failed} failed {unknown} unknown; \
@@ -168,19 +164,13 @@ impl Scenario {
         let seeds = (0..plan.nodes).map(|_| plan.rng.next_u64()).collect();
         let fleet = Fleet::found(&mut sim, &plan, seeds, trace.clone());
         let history = History::new(trace.clone());
-        let setting = Rc::new(ClientSettings::new(
-            &plan,
-            Rc::clone(&fleet.book),
-            history.clone(),
-        ));
+        let setting = Rc::new(ClientSettings::new(&plan, Rc::clone(&fleet.book), history.clone()));
         let mut names = Vec::new();
         for (number, work) in plan.clients.clone().into_iter().enumerate() {
             let (seed, setting) = (plan.rng.next_u64(), Rc::clone(&setting));
             let name = format!("client{number}");
             names.push(name.clone());
-            sim.host(name, move || {
-                Client::new(number, seed, Rc::clone(&setting)).run(work)
-            });
+            sim.host(name, move || Client::new(number, seed, Rc::clone(&setting)).run(work));
         }
         let seed = plan.rng.next_u64();
         let faults = Faults::new(&plan, seed, names, trace.clone());
@@ -212,9 +202,7 @@ impl Scenario {
             }
         }
         let now = self.sim.elapsed();
-        self.invariants
-            .look(now, self.fleet.all())
-            .map_err(|what| self.at(&what))?;
+        self.invariants.look(now, self.fleet.all()).map_err(|what| self.at(&what))?;
         let (life, mut scene) = self.scene();
         if let Some(life) = life {
             life.step(&mut scene).map_err(|what| self.at(&what))?;
@@ -277,11 +265,7 @@ impl Scenario {
         }
         let healed = self.sim.elapsed();
         self.until(healed + LEADER_WITHIN, "there is a leader", |scenario| {
-            if scenario.is_led() {
-                Ok(())
-            } else {
-                Err("none".to_owned())
-            }
+            if scenario.is_led() { Ok(()) } else { Err("none".to_owned()) }
         })?;
         self.until(healed + WRITE_WITHIN, "a write is acknowledged", |scenario| {
             let ops = scenario.history.ops();
@@ -289,26 +273,20 @@ impl Scenario {
             let mut written = since.filter(|op| matches!(op.outcome, Outcome::Written { .. }));
             written.next().map(|_| ()).ok_or_else(|| "none".to_owned())
         })?;
-        self.until(
-            healed + MEMBERS_WITHIN,
-            "the members are those wanted",
-            |scenario| {
-                let Some(life) = &scenario.life else { return Ok(()) };
-                life.check_done()?;
-                life.check_members(&scenario.fleet)
-            },
-        )?;
+        self.until(healed + MEMBERS_WITHIN, "the members are those wanted", |scenario| {
+            let Some(life) = &scenario.life else { return Ok(()) };
+            life.check_done()?;
+            life.check_members(&scenario.fleet)
+        })?;
         self.setting.stop_clients();
         let resting = self.sim.elapsed() + CLIENTS_REST;
         while self.sim.elapsed() < resting {
             self.step()?;
         }
         let resting = self.sim.elapsed();
-        self.until(
-            resting + CONVERGED_WITHIN,
-            "all nodes have the same state",
-            |scenario| Invariants::converged(&scenario.members()),
-        )
+        self.until(resting + CONVERGED_WITHIN, "all nodes have the same state", |scenario| {
+            Invariants::converged(&scenario.members())
+        })
     }
 
     /// Reads all keys and changes from every node.
@@ -324,9 +302,7 @@ impl Scenario {
         let until = self.sim.elapsed() + audit::WITHIN;
         self.until(until, "every node returns its audit report", |_| {
             let reports = reports.borrow().len();
-            (reports == count)
-                .then_some(())
-                .ok_or_else(|| format!("{reports} of {count} did"))
+            (reports == count).then_some(()).ok_or_else(|| format!("{reports} of {count} did"))
         })?;
         KeyHistory::agreed(&reports.borrow()).map_err(|what| self.at(&what))
     }
@@ -415,8 +391,7 @@ impl Scenario {
 
     fn at(&self, what: &str) -> String {
         let what = format!("at {} ms: {what}", self.sim.elapsed().as_millis());
-        self.trace
-            .record_at(self.sim.elapsed(), "scenario", format_args!("{what}"));
+        self.trace.record_at(self.sim.elapsed(), "scenario", format_args!("{what}"));
         what
     }
 }

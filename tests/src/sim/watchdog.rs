@@ -1,9 +1,13 @@
 //! Detection of a simulation that hangs: a task that loops without waiting stops simulated time.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::Duration,
+};
 
 use crate::cost::Cost;
 

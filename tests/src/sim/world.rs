@@ -3,26 +3,34 @@
 //! A [`Machine`] survives the runs of its node: disk, checkpoints, clocks, and the speed of the disk. The log's driver is a
 //! task here, so that simulated time passes between a write and its flush, in which the power can fail.
 
-use std::fmt;
-use std::io;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::{
+    fmt, io,
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicI64, Ordering},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use spine_core::WallTime;
-use spine_node::World;
-use spine_node::storage::log::{LogError, LogStore};
-use spine_node::storage::memory::MemoryEngine;
-use spine_node::storage::segment::{Driver, Opened};
-use spine_node::world::RaftHome;
-use spine_node::world::clock::Clock;
-use spine_node::world::net::{Listener, Net, Stream};
+use spine_node::{
+    World,
+    storage::{
+        log::{LogError, LogStore},
+        memory::MemoryEngine,
+        segment::{Driver, Opened},
+    },
+    world::{
+        RaftHome,
+        clock::Clock,
+        net::{Listener, Net, Stream},
+    },
+};
 use spine_tests::disk::{Rng, SimDisk, Unlocked};
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::{sync::Notify, time::timeout};
 use turmoil::net::{TcpListener, TcpStream};
 
 /// Time after which an idle driver confirms its last group.
@@ -70,18 +78,12 @@ impl Machine {
         let mut rng = Rng::new(seed);
         let ahead = Duration::from_millis(rng.below(1 << 40));
         let wall_error_ms = i64::try_from(rng.below(2_000)).expect("below 2000") - 1_000;
-        let clock = SimClock {
-            ahead,
-            wall_ms: AtomicI64::new(EPOCH_MS + wall_error_ms),
-        };
+        let clock = SimClock { ahead, wall_ms: AtomicI64::new(EPOCH_MS + wall_error_ms) };
         Arc::new(Self {
             disk: Mutex::default(),
             engine: MemoryEngine::new(),
             clock: Arc::new(clock),
-            pace: Arc::new(FlushDelays {
-                slow: AtomicBool::new(false),
-                rng: SharedRng::new(rng.next_u64()),
-            }),
+            pace: Arc::new(FlushDelays { slow: AtomicBool::new(false), rng: SharedRng::new(rng.next_u64()) }),
             chance: Arc::new(SharedRng::new(rng.next_u64())),
             log: Mutex::default(),
             votes: Arc::default(),

@@ -1,14 +1,15 @@
 //! Disk whose power can be cut: an ext4 file system in a file, mounted on a loop device.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use rustix::mount::{UnmountFlags, unmount};
 
-use crate::process::run;
-use crate::sys;
+use crate::{process::run, sys};
 
 /// Mounted file system. Use it in a mount namespace of its own ([`crate::namespace`]), with which the mount and its loop
 /// device end at the latest. Dropping it unmounts the file system.
@@ -24,10 +25,7 @@ impl Ext4 {
     /// # Errors
     /// The user isn't root, the disk is full, or there are no loop devices or no `mkfs.ext4`.
     pub fn create(place: &Path, bytes: u64) -> io::Result<Self> {
-        let ext4 = Self {
-            image: place.join("image"),
-            mount: place.join("mount"),
-        };
+        let ext4 = Self { image: place.join("image"), mount: place.join("mount") };
         fs::create_dir_all(&ext4.mount)?;
         File::create(&ext4.image)?.set_len(bytes)?;
         run(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&ext4.image))?;
@@ -60,10 +58,7 @@ impl Ext4 {
     /// Mounts the file system. Its journal commits by itself only once a minute, so that a power cut can destroy as much as
     /// possible.
     fn mount(&self) -> io::Result<()> {
-        run(Command::new("mount")
-            .args(["-o", "loop,commit=60"])
-            .arg(&self.image)
-            .arg(&self.mount))
+        run(Command::new("mount").args(["-o", "loop,commit=60"]).arg(&self.image).arg(&self.mount))
     }
 }
 

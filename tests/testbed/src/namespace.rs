@@ -4,14 +4,16 @@
 //! nothing needs to be cleaned up. Parallel runs don't meet. Process ids inside belong to the run alone, so no signal can
 //! reach a process outside. All this needs root.
 
-use std::env;
-use std::io;
-use std::panic;
-use std::process::{self, Command, Output, Stdio};
-use std::thread;
+use std::{
+    env, io, panic,
+    process::{self, Command, Output, Stdio},
+    thread,
+};
 
-use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
-use rustix::process::{Signal, geteuid, set_parent_process_death_signal};
+use rustix::{
+    mount::{MountFlags, MountPropagationFlags, mount, mount_change},
+    process::{Signal, geteuid, set_parent_process_death_signal},
+};
 
 use crate::sys;
 
@@ -30,10 +32,7 @@ pub fn enter() -> io::Result<()> {
         return prepare();
     }
     let mut again = Command::new(env::current_exe()?);
-    again
-        .args(env::args_os().skip(1))
-        .stdout(Stdio::inherit())
-        .stderr(Stdio::inherit());
+    again.args(env::args_os().skip(1)).stdout(Stdio::inherit()).stderr(Stdio::inherit());
     process::exit(run(&mut again)?.status.code().unwrap_or(1));
 }
 
@@ -80,10 +79,5 @@ pub fn prepare() -> io::Result<()> {
 /// # Errors
 /// Those of `work`.
 pub fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    thread::scope(|scope| {
-        scope
-            .spawn(work)
-            .join()
-            .unwrap_or_else(|panicked| panic::resume_unwind(panicked))
-    })
+    thread::scope(|scope| scope.spawn(work).join().unwrap_or_else(|panicked| panic::resume_unwind(panicked)))
 }

@@ -1,13 +1,15 @@
 //! Programs under test, and their command lines.
 
-use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    io::{self, Write},
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
 
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
@@ -30,11 +32,7 @@ pub struct Process {
 impl Process {
     /// Creates a program without starting it. `name` appears in messages, and `log` is the file for its output.
     pub fn new(name: &str, log: PathBuf) -> Self {
-        Self {
-            name: name.to_owned(),
-            log,
-            child: None,
-        }
+        Self { name: name.to_owned(), log, child: None }
     }
 
     /// Starts the program with this command.
@@ -202,9 +200,8 @@ pub fn without_flushes(program: &Path, flushes: &str) -> Command {
 /// It doesn't start, or it fails. The error has its error output.
 pub fn run(command: &mut Command) -> io::Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let output = command
-        .output()
-        .map_err(|error| io::Error::new(error.kind(), format!("{program}: {error}")))?;
+    let output =
+        command.output().map_err(|error| io::Error::new(error.kind(), format!("{program}: {error}")))?;
     if output.status.success() {
         return Ok(());
     }
@@ -214,8 +211,7 @@ pub fn run(command: &mut Command) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-    use std::time::Duration;
+    use std::{process::Command, time::Duration};
 
     use super::{Process, Signal, run};
     use crate::wait;
@@ -234,10 +230,7 @@ mod tests {
         let mut program = Process::new("it", place.path().join("log"));
         program.start(&mut shell("echo first; exit 3")).unwrap();
         let ended = program.await_ready(SOON, || false).unwrap_err().to_string();
-        assert!(
-            ended.contains("it ended with exit status: 3") && ended.contains("first"),
-            "{ended}"
-        );
+        assert!(ended.contains("it ended with exit status: 3") && ended.contains("first"), "{ended}");
         assert_eq!(program.id(), None);
 
         program.start(&mut shell("echo second; sleep 60")).unwrap();

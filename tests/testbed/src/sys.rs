@@ -2,12 +2,12 @@
 
 #![allow(unsafe_code)]
 
-use std::fs::File;
-use std::io;
-use std::path::Path;
+use std::{fs::File, io, path::Path};
 
-use rustix::ioctl::{Opcode, Setter, ioctl};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
+use rustix::{
+    ioctl::{Opcode, Setter, ioctl},
+    thread::{UnshareFlags, unshare_unsafe},
+};
 
 /// `_IOR('X', 125, __u32)` of the kernel's `fs/ext4/ext4.h`.
 const EXT4_IOC_SHUTDOWN: Opcode = 0x8004_587d;
@@ -20,12 +20,7 @@ const EXT4_GOING_FLAGS_NOLOGFLUSH: u32 = 2;
 pub fn cut_power(mount: &Path) -> io::Result<()> {
     let root = File::open(mount)?;
     // SAFETY: this request reads one `__u32` behind the pointer. Another file system answers ENOTTY and reads nothing.
-    unsafe {
-        ioctl(
-            root,
-            Setter::<EXT4_IOC_SHUTDOWN, u32>::new(EXT4_GOING_FLAGS_NOLOGFLUSH),
-        )
-    }?;
+    unsafe { ioctl(root, Setter::<EXT4_IOC_SHUTDOWN, u32>::new(EXT4_GOING_FLAGS_NOLOGFLUSH)) }?;
     Ok(())
 }
 
@@ -47,11 +42,7 @@ struct InterfaceRequest {
 /// `/dev/net/tun`. Packets that the kernel sends to the device can be read from the file, and packets that are written
 /// to the file reach the kernel. The device is removed when the file is closed. Needs root.
 pub fn attach_tun(device: &File, name: &str) -> io::Result<()> {
-    let mut request = InterfaceRequest {
-        name: [0; 16],
-        flags: IFF_TUN_NO_PI,
-        padding: [0; 22],
-    };
+    let mut request = InterfaceRequest { name: [0; 16], flags: IFF_TUN_NO_PI, padding: [0; 22] };
     // The last byte stays zero, because the kernel needs a terminated string.
     for (place, byte) in request.name[..15].iter_mut().zip(name.bytes()) {
         *place = byte;

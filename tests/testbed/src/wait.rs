@@ -1,7 +1,9 @@
 //! Waiting for a condition, with a time limit.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 /// Pause between two checks of the condition.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -107,9 +107,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    timeout(SOON, waiting)
-        .await
-        .unwrap_or_else(|_| panic!("never: {what}"));
+    timeout(SOON, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 /// Waits until the index of the registry no longer changes.
@@ -196,10 +194,7 @@ async fn a_revocation_that_is_broken_off_goes_on() {
     // The request of the aborted call is dropped, and the client sends another one.
     settled(&registry).await;
     registry.hold(false);
-    until("the lease ends", || {
-        registry.hub().newest().leases().iter().count() == 0
-    })
-    .await;
+    until("the lease ends", || registry.hub().newest().leases().iter().count() == 0).await;
 }
 
 #[tokio::test]

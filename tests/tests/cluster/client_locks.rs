@@ -33,16 +33,9 @@ impl Served {
         let routes = services(local.clone(), Settings::default());
         let serving = tokio::spawn(async move {
             let server = Server::builder().add_routes(routes);
-            server
-                .serve_with_incoming(TcpListenerStream::new(listener))
-                .await
-                .unwrap();
+            server.serve_with_incoming(TcpListenerStream::new(listener)).await.unwrap();
         });
-        Self {
-            local,
-            client: Client::connect(&address.to_string()).unwrap(),
-            serving,
-        }
+        Self { local, client: Client::connect(&address.to_string()).unwrap(), serving }
     }
 
     fn lives(&self, id: LeaseId) -> bool {
@@ -60,12 +53,7 @@ impl Served {
 
     async fn revoke(&self, id: LeaseId) {
         let cx = Context::new(Dialect::Internal);
-        self.local
-            .propose(&cx, Command::LeaseRevoke(core_id(id)))
-            .await
-            .unwrap()
-            .result
-            .unwrap();
+        self.local.propose(&cx, Command::LeaseRevoke(core_id(id))).await.unwrap().result.unwrap();
     }
 }
 
@@ -79,15 +67,11 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(SOON, waiting)
-        .await
-        .unwrap_or_else(|_| panic!("never: {what}"));
+    timeout(SOON, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
-    timeout(SOON, happens)
-        .await
-        .unwrap_or_else(|_| panic!("never: {what}"))
+    timeout(SOON, happens).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 #[tokio::test]
@@ -162,12 +146,7 @@ async fn a_lock_passes_on_in_order_with_greater_fences() {
 async fn who_waits_in_vain_leaves_nothing_behind() {
     let served = Served::start().await;
     let held = served.client.lock("job").acquire().await.unwrap();
-    let tried = served
-        .client
-        .lock("job")
-        .wait(Duration::from_millis(50))
-        .acquire()
-        .await;
+    let tried = served.client.lock("job").wait(Duration::from_millis(50)).acquire().await;
     assert!(matches!(tried, Err(Error::Deadline(_))), "{tried:?}");
     until("its lease ends", || served.leases() == 1).await;
     // A future that is dropped leaves nothing behind, either.
@@ -179,16 +158,7 @@ async fn who_waits_in_vain_leaves_nothing_behind() {
 
     // A lease of the caller stays. Only the place in the queue is given up.
     let lease = served.client.lease.grant(Duration::from_secs(10)).await.unwrap();
-    assert!(
-        served
-            .client
-            .lock("job")
-            .lease(&lease)
-            .try_acquire()
-            .await
-            .unwrap()
-            .is_none()
-    );
+    assert!(served.client.lock("job").lease(&lease).try_acquire().await.unwrap().is_none());
     let waits = || async { served.client.lock("job").holder().await.unwrap().waiting };
     let gone = async {
         while waits().await > 0 {
@@ -210,13 +180,7 @@ async fn who_waits_in_vain_leaves_nothing_behind() {
 #[tokio::test]
 async fn a_wait_without_an_end_is_none_that_panics() {
     let served = Served::start().await;
-    let held = served
-        .client
-        .lock("job")
-        .wait(Duration::MAX)
-        .acquire()
-        .await
-        .unwrap();
+    let held = served.client.lock("job").wait(Duration::MAX).acquire().await.unwrap();
     let next = served.client.lock("job").wait(Duration::MAX);
     let next = tokio::spawn(async move { next.acquire().await.unwrap() });
     until("it waits", || served.local.hub().waiting() == 1).await;
@@ -279,13 +243,8 @@ async fn transactions_and_scans_come_whole() {
         .await
         .unwrap();
     assert!(locked.unmet.is_empty());
-    let unmet = kv
-        .txn()
-        .then(Op::check(Compare::lock("to", None)))
-        .then(Op::put("x", "1"))
-        .commit()
-        .await
-        .unwrap();
+    let unmet =
+        kv.txn().then(Op::check(Compare::lock("to", None))).then(Op::put("x", "1")).commit().await.unwrap();
     assert_eq!((unmet.unmet.len(), unmet.results.len()), (1, 0));
     let told = served.client.lease.get(lease.id()).await.unwrap();
     assert_eq!((told.keys_count, told.locks_count), (1, 1));

@@ -59,11 +59,7 @@ fn await_waiting(server: &Server, names: &[&str], not: &[&str]) {
 /// Id of the cluster, from the server's output at its last start.
 fn cluster_of(server: &Server) -> String {
     let said = server.output();
-    let line = said
-        .lines()
-        .rev()
-        .find(|line| line.contains("of cluster"))
-        .unwrap();
+    let line = said.lines().rev().find(|line| line.contains("of cluster")).unwrap();
     let (_, cluster) = line.split_once("of cluster ").unwrap();
     cluster.chars().take(36).collect()
 }
@@ -94,10 +90,7 @@ fn three_found_one_cluster_in_any_order_and_come_back_to_it() {
     servers[1].found(&list);
     await_waiting(&servers[2], &["a"], &["b", "c"]);
     await_waiting(&servers[1], &["a"], &["b", "c"]);
-    assert!(
-        servers[2].output().contains("missing a at "),
-        "the log names them as well"
-    );
+    assert!(servers[2].output().contains("missing a at "), "the log names them as well");
     // A crash while it waits changes nothing.
     servers[1].kill();
     await_waiting(&servers[2], &["a", "b"], &["c"]);
@@ -122,12 +115,7 @@ fn three_found_one_cluster_in_any_order_and_come_back_to_it() {
     servers[1].found(&list);
     servers[1].await_ready();
     for server in &servers {
-        assert_eq!(
-            cluster_of(server),
-            cluster,
-            "{} is in the same cluster",
-            server.name
-        );
+        assert_eq!(cluster_of(server), cluster, "{} is in the same cluster", server.name);
         assert_eq!(server.get_stale("kept").as_deref(), Some("yes"));
     }
     for server in &mut servers {
@@ -163,10 +151,7 @@ fn a_wiped_member_is_refused_and_the_others_go_on() {
     servers[1].kill();
     servers[1].start(&["serve"]);
     let refused = servers[1].refused();
-    assert!(
-        refused.contains("--initial-cluster") && refused.contains(&list),
-        "{refused}"
-    );
+    assert!(refused.contains("--initial-cluster") && refused.contains(&list), "{refused}");
     // A directory that has lost only its log is refused, too.
     fs::remove_dir_all(servers[1].data().join("log")).unwrap();
     servers[1].found(&list);
@@ -181,11 +166,7 @@ fn an_old_copy_of_a_disk_is_refused_however_often_it_is_started() {
     server::found(&mut servers, &list);
     let (data, old, newest) = {
         let data = servers[2].data();
-        (
-            data.clone(),
-            data.with_extension("old"),
-            data.with_extension("newest"),
-        )
+        (data.clone(), data.with_extension("old"), data.with_extension("newest"))
     };
     servers[2].stop();
     copy_directory(&data, &old);
@@ -197,10 +178,7 @@ fn an_old_copy_of_a_disk_is_refused_however_often_it_is_started() {
     for _ in 0..4 {
         servers[2].found(&list);
         let refused = servers[2].refused();
-        assert!(
-            refused.contains("an old copy of its disk") && refused.contains("spine join"),
-            "{refused}"
-        );
+        assert!(refused.contains("an old copy of its disk") && refused.contains("spine join"), "{refused}");
     }
     // The newest copy is accepted.
     fs::remove_dir_all(&data).unwrap();
@@ -266,10 +244,7 @@ fn servers_join_and_leave_and_whoever_is_removed_stays_out() {
     await_members(&a, &["a", "c"]);
     b.join(a.peer, &[]);
     let refused = b.refused();
-    assert!(
-        refused.contains("b was removed from cluster") && refused.contains("spine join"),
-        "{refused}"
-    );
+    assert!(refused.contains("b was removed from cluster") && refused.contains("spine join"), "{refused}");
 
     // A running server is removed. It stops with an error.
     let (exit, said) = ask(&a, &["members", "remove", "c"]);

@@ -12,9 +12,11 @@
 //! | `break:NAME` | a defect in `tests/sim/breaks/` that the simulation must find |
 //! | `FILE#NAME` | a test function of that name in that file |
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
 const MARKS: [&str; 4] = ["core", "expected", "later", "never"];
 const STATES: [&str; 4] = ["done", "differs", "not-yet", "never"];
@@ -66,21 +68,16 @@ fn check(dialect: &str, scripts: &str, suffices: fn(&str) -> bool) {
         match tests {
             "-" if is_built => complain("is done without a test"),
             "-" => {}
-            tests => tests
-                .split(' ')
-                .filter(|test| !exists(test, scripts))
-                .for_each(|test| {
-                    complain(&format!("its test {test} is not there"));
-                }),
+            tests => tests.split(' ').filter(|test| !exists(test, scripts)).for_each(|test| {
+                complain(&format!("its test {test} is not there"));
+            }),
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 fn has_real_client(test: &str) -> bool {
-    WITH_REAL_CLIENT
-        .iter()
-        .any(|beginning| test.starts_with(beginning))
+    WITH_REAL_CLIENT.iter().any(|beginning| test.starts_with(beginning))
 }
 
 fn exists(test: &str, scripts: &str) -> bool {
@@ -95,9 +92,7 @@ fn exists(test: &str, scripts: &str) -> bool {
             // Quoted, or a bare property name in JavaScript.
             let forms = [format!("\"{check}\""), format!("async {check}(")];
             let programs = programs(client);
-            programs
-                .iter()
-                .any(|program| forms.iter().any(|form| program.contains(form)))
+            programs.iter().any(|program| forms.iter().any(|form| program.contains(form)))
         }
         None => false,
     }
@@ -105,9 +100,7 @@ fn exists(test: &str, scripts: &str) -> bool {
 
 fn has_function(file: &Path, name: &str) -> bool {
     let text = fs::read_to_string(file).unwrap_or_default();
-    [format!("fn {name}("), format!("def {name}(")]
-        .iter()
-        .any(|form| text.contains(form))
+    [format!("fn {name}("), format!("def {name}(")].iter().any(|form| text.contains(form))
 }
 
 /// Files of a client's program: its own, and the one that both of Consul's Python clients share.
@@ -117,10 +110,7 @@ fn programs(client: &str) -> Vec<String> {
     let shared =
         matches!(client, "py_consul" | "python_consul").then(|| clients.join("python_common/both.py"));
     let files = own.map(|entry| entry.path()).chain(shared);
-    files
-        .filter(|file| file.is_file())
-        .map(|file| read(&file))
-        .collect()
+    files.filter(|file| file.is_file()).map(|file| read(&file)).collect()
 }
 
 fn read(file: &Path) -> String {

@@ -33,9 +33,8 @@ async fn start(remains: &DurableState) -> Result<Node, String> {
     let node = Node::start(DurableState::settings(), remains.world(), Arc::new(Uncounted))
         .await
         .map_err(|error| error.to_string())?;
-    let ready = tokio::time::timeout(Duration::from_secs(20), node.ready())
-        .await
-        .expect("ready or fatal in time");
+    let ready =
+        tokio::time::timeout(Duration::from_secs(20), node.ready()).await.expect("ready or fatal in time");
     match ready {
         Ok(()) => Ok(node),
         Err(reason) => {
@@ -89,11 +88,7 @@ async fn live(
     rng: &mut Rng,
 ) -> Result<(), Vec<WrongNumber>> {
     // In some runs, the power already fails during the start.
-    let crash_at = if rng.one_in(4) {
-        rng.below(40)
-    } else {
-        40 + rng.below(600)
-    };
+    let crash_at = if rng.one_in(4) { rng.below(40) } else { 40 + rng.below(600) };
     remains.disk.crash_at(crash_at);
     let Ok(node) = start(remains).await else {
         return Ok(());
@@ -139,9 +134,7 @@ async fn run(seed: u64, faults: Faults) -> Result<u64, Vec<WrongNumber>> {
         live(&remains, &mut known, &mut rng).await?;
         remains = remains.after_crash(&mut rng);
     }
-    let node = start(&remains)
-        .await
-        .unwrap_or_else(|error| panic!("seed {seed}: does not start: {error}"));
+    let node = start(&remains).await.unwrap_or_else(|error| panic!("seed {seed}: does not start: {error}"));
     let met = check_numbers(&node, &mut known).await;
     node.stop().await.expect("a sound disk closes");
     assert!(met?, "a sound node answers");
@@ -160,18 +153,12 @@ async fn nothing_acknowledged_is_lost_when_the_power_fails() {
             }
         }
     }
-    assert!(
-        writes > 100,
-        "only {writes} writes were acknowledged: nothing was tested"
-    );
+    assert!(writes > 100, "only {writes} writes were acknowledged: nothing was tested");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_test_finds_a_disk_that_does_not_flush() {
-    let lying = Faults {
-        skip_sync: true,
-        ..Faults::default()
-    };
+    let lying = Faults { skip_sync: true, ..Faults::default() };
     for seed in 0..20 {
         // A node that refuses to start has noticed the loss, too.
         let run = tokio::spawn(run(seed, lying));
@@ -186,18 +173,10 @@ async fn the_test_finds_a_disk_that_does_not_flush() {
 async fn a_flush_that_fails_ends_the_node_and_acknowledges_nothing() {
     let remains = DurableState::default();
     let node = start(&remains).await.unwrap();
-    remains.disk.set_faults(Faults {
-        fail_sync: true,
-        ..Faults::default()
-    });
+    remains.disk.set_faults(Faults { fail_sync: true, ..Faults::default() });
     let writer = tokio::spawn(write_on(node.registry(), 0, WriterProgress::default()));
-    let reason = tokio::time::timeout(Duration::from_secs(10), node.fatal())
-        .await
-        .expect("the node ends");
-    assert!(
-        reason.contains("disk failed") || reason.contains("raft has ended"),
-        "{reason}"
-    );
+    let reason = tokio::time::timeout(Duration::from_secs(10), node.fatal()).await.expect("the node ends");
+    assert!(reason.contains("disk failed") || reason.contains("raft has ended"), "{reason}");
     let _ = node.halt().await;
     assert_eq!(writer.await.unwrap().acknowledged, 0);
 }

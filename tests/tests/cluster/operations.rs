@@ -17,15 +17,8 @@ use spine_tests::{cluster::Cluster, server::Server, spine_process, wait};
 const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Strings that must not be in any bundle.
-const SECRETS: [&str; 7] = [
-    "token-4d1f",
-    "key-8a22",
-    "value-77c0",
-    "seal-19bb",
-    "service-5e3a",
-    "tag-aa01",
-    "path-c9d4",
-];
+const SECRETS: [&str; 7] =
+    ["token-4d1f", "key-8a22", "value-77c0", "seal-19bb", "service-5e3a", "tag-aa01", "path-c9d4"];
 
 fn spine(arguments: &[&str]) -> Command {
     let mut spine = Command::new(spine_process::binary());
@@ -54,9 +47,7 @@ fn doctor(cluster: &Cluster, at: usize) -> (Option<i32>, Vec<[String; 3]>, Strin
 }
 
 fn has(found: &[[String; 3]], check: &str, server: &str, result: &str) -> bool {
-    found
-        .iter()
-        .any(|finding| finding == &[check, server, result].map(str::to_owned))
+    found.iter().any(|finding| finding == &[check, server, result].map(str::to_owned))
 }
 
 #[test]
@@ -70,26 +61,17 @@ fn the_doctor_finds_a_healthy_cluster_well_and_names_the_server_that_is_down() {
     wait::until_true("the doctor finds the cluster well", PATIENCE, || {
         let (_, found, said) = doctor(&cluster, 0);
         last = said;
-        let clusters = found
-            .iter()
-            .filter(|[check, _, _]| !of_the_machine.contains(&check.as_str()));
+        let clusters = found.iter().filter(|[check, _, _]| !of_the_machine.contains(&check.as_str()));
         clusters.clone().count() == 12 && clusters.into_iter().all(|[_, _, result]| result == "ok")
     });
     let table = run(&["doctor", "--addr", &cluster.grpc(1).to_string()]);
-    assert!(
-        text(&table.stdout).starts_with("CHECK"),
-        "{}",
-        text(&table.stdout)
-    );
+    assert!(text(&table.stdout).starts_with("CHECK"), "{}", text(&table.stdout));
 
     let down = (cluster.leader() + 1) % 3;
     let name = format!("n{}", down + 1);
     cluster.kill(down);
     let asked = cluster.leader();
-    let others: Vec<String> = (0..3)
-        .filter(|at| *at != down)
-        .map(|at| format!("n{}", at + 1))
-        .collect();
+    let others: Vec<String> = (0..3).filter(|at| *at != down).map(|at| format!("n{}", at + 1)).collect();
     wait::until_true("the doctor sees that a server is down", PATIENCE, || {
         let (code, found, _) = doctor(&cluster, asked);
         code == Some(1)
@@ -115,9 +97,7 @@ fn without_a_quorum_the_commands_say_what_is_known_and_what_to_do() {
     wait::until_true("no member is called alive", PATIENCE, || {
         said(&["members", "--stale"]).matches(" unknown ").count() == 3
     });
-    wait::until_true("the doctor names the runbook", PATIENCE, || {
-        names_the_way_out(&said(&["doctor"]))
-    });
+    wait::until_true("the doctor names the runbook", PATIENCE, || names_the_way_out(&said(&["doctor"])));
 
     // After a restart the server isn't ready, and can't even list the members.
     cluster.kill(0);
@@ -135,28 +115,12 @@ fn the_doctor_looks_at_a_directory_without_a_server() {
     let directory = place.path().to_str().unwrap();
     let output = run(&["doctor", "--data-dir", directory, "-o", "json"]);
     let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
-    let checks: Vec<_> = findings
-        .iter()
-        .map(|finding| finding["check"].as_str().unwrap())
-        .collect();
+    let checks: Vec<_> = findings.iter().map(|finding| finding["check"].as_str().unwrap()).collect();
     assert_eq!(
         checks,
-        [
-            "owner",
-            "lock",
-            "disk space",
-            "file system",
-            "flushes",
-            "open files",
-            "swap",
-            "ports"
-        ]
+        ["owner", "lock", "disk space", "file system", "flushes", "open files", "swap", "ports"]
     );
-    assert_eq!(
-        fs::read_dir(place.path()).unwrap().count(),
-        0,
-        "nothing is left behind"
-    );
+    assert_eq!(fs::read_dir(place.path()).unwrap().count(), 0, "nothing is left behind");
     let absent = run(&["doctor", "--data-dir", &format!("{directory}/absent")]);
     assert_eq!(absent.status.code(), Some(1), "{}", text(&absent.stdout));
     assert!(text(&absent.stdout).contains("FAIL"));
@@ -208,21 +172,15 @@ fn a_bundle_holds_what_a_report_needs_and_no_secret() {
 
     let bundle = place.path().join("bundle.tar.gz");
     let file = bundle.to_str().unwrap();
-    let made = spine(&["debug", "--addr", &address, "-f", file])
-        .env("SPINE_TOKEN", "token-4d1f")
-        .output()
-        .unwrap();
+    let made =
+        spine(&["debug", "--addr", &address, "-f", file]).env("SPINE_TOKEN", "token-4d1f").output().unwrap();
     assert!(made.status.success(), "{}", text(&made.stderr));
     let again = run(&["debug", "--addr", &address, "-f", file]);
     assert_eq!(again.status.code(), Some(1), "what is there is not written over");
 
     let unpacked = place.path().join("unpacked");
     fs::create_dir(&unpacked).unwrap();
-    let tar = Command::new("tar")
-        .args(["-xzf", file, "-C"])
-        .arg(&unpacked)
-        .status()
-        .unwrap();
+    let tar = Command::new("tar").args(["-xzf", file, "-C"]).arg(&unpacked).status().unwrap();
     assert!(tar.success());
     let root = unpacked.join("spine-debug");
     for (part, holds) in [
@@ -251,9 +209,7 @@ fn a_bundle_holds_what_a_report_needs_and_no_secret() {
 
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    entries
-        .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
-        .collect()
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
 #[test]
@@ -261,14 +217,8 @@ fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
     let place = tempfile::tempdir().unwrap();
     let server = spine_process::free_address();
     let http = spine_process::free_address();
-    let arguments = [
-        "dev",
-        "--http-addr",
-        &http.to_string(),
-        "--grpc-addr",
-        &server.to_string(),
-    ]
-    .map(str::to_owned);
+    let arguments =
+        ["dev", "--http-addr", &http.to_string(), "--grpc-addr", &server.to_string()].map(str::to_owned);
     let registry = spine_process::SpineProcess::start(arguments, http);
     let address = server.to_string();
 
@@ -281,12 +231,10 @@ fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
         log = log.display()
     );
     let lock = |script: &str| -> Child {
-        spine(&[
-            "lock", "--addr", &address, "--ttl", "2s", "--grace", "2s", "jobs", "--", "sh", "-c", script,
-        ])
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap()
+        spine(&["lock", "--addr", &address, "--ttl", "2s", "--grace", "2s", "jobs", "--", "sh", "-c", script])
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap()
     };
     let said = || fs::read_to_string(&log).unwrap_or_default();
     let signal = |child: &Child, signal| {
@@ -310,10 +258,7 @@ fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
     let status = wait::until("the lock is lost", PATIENCE, || second.try_wait().unwrap());
     assert_eq!(status.code(), Some(7), "{}", said());
     assert!(said().contains("term"), "{}", said());
-    let child = said()
-        .lines()
-        .find_map(|line| line.strip_prefix("child ").map(str::to_owned))
-        .unwrap();
+    let child = said().lines().find_map(|line| line.strip_prefix("child ").map(str::to_owned)).unwrap();
     wait::until_true("what it had started ends with it", PATIENCE, || {
         let stat = fs::read_to_string(format!("/proc/{child}/stat")).unwrap_or_default();
         stat.is_empty() || stat.contains(") Z ")

@@ -43,11 +43,7 @@ impl LimitedCluster {
         let inside = runtime.enter();
         let client = Client::connect(&cluster.grpc(cluster.leader()).to_string()).unwrap();
         drop(inside);
-        let setting = Self {
-            cluster,
-            runtime,
-            client,
-        };
+        let setting = Self { cluster, runtime, client };
         for at in 0..SERVERS {
             setting.until_metric(at, "spine_state_quota_bytes", |quota| {
                 quota >= f64::from(QUOTA) && quota <= f64::from(QUOTA)
@@ -64,10 +60,7 @@ impl LimitedCluster {
             let used = self.cluster.metric(leader, "spine_state_bytes").unwrap();
             let key = format!("{prefix}/{}", puts.len());
             let began = Instant::now();
-            match self
-                .runtime
-                .block_on(self.client.kv.put(key, vec![b'v'; VALUE_BYTES]))
-            {
+            match self.runtime.block_on(self.client.kv.put(key, vec![b'v'; VALUE_BYTES])) {
                 Ok(_) => puts.push((used, began.elapsed())),
                 Err(refused) => return PutsUntilRefused { puts, refused },
             }
@@ -82,9 +75,7 @@ impl LimitedCluster {
 
     fn until_metric(&self, at: usize, name: &str, wanted: impl Fn(f64) -> bool) {
         let what = format!("{name} of n{} is as it should be", at + 1);
-        wait::until_true(&what, PATIENCE, || {
-            self.cluster.metric(at, name).is_some_and(&wanted)
-        });
+        wait::until_true(&what, PATIENCE, || self.cluster.metric(at, name).is_some_and(&wanted));
     }
 
     /// Waits until all servers show the alarm, or none does.
@@ -97,20 +88,12 @@ impl LimitedCluster {
     /// Results of the quota check in `spine doctor`.
     fn doctor(&self) -> Vec<String> {
         let output = Command::new(spine_process::binary())
-            .args([
-                "doctor",
-                "-o",
-                "json",
-                "--addr",
-                &self.cluster.grpc(0).to_string(),
-            ])
+            .args(["doctor", "-o", "json", "--addr", &self.cluster.grpc(0).to_string()])
             .output()
             .unwrap();
         let findings: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
         let of_quota = findings.iter().filter(|finding| finding["check"] == "quota");
-        of_quota
-            .map(|finding| finding["result"].as_str().unwrap().to_owned())
-            .collect()
+        of_quota.map(|finding| finding["result"].as_str().unwrap().to_owned()).collect()
     }
 }
 
@@ -146,24 +129,17 @@ fn growth_is_slowed_down_then_refused_until_deletes_have_made_room() {
     assert!(near > free + Duration::from_millis(100), "no back-pressure");
 
     // The refusal and the alarm show the reason to an operator.
-    let Error::Refused(refusal) = &filled.refused else {
-        panic!("{:?}", filled.refused)
-    };
+    let Error::Refused(refusal) = &filled.refused else { panic!("{:?}", filled.refused) };
     assert_eq!((refusal.code.as_str(), refusal.retry), ("quota_exceeded", true));
     assert!(
-        refusal.message.contains(&format!(
-            "of {QUOTA}: delete keys or services before writing more"
-        )),
+        refusal.message.contains(&format!("of {QUOTA}: delete keys or services before writing more")),
         "{refusal}"
     );
     for at in 0..SERVERS {
         let answer = http::put(&format!("http://{}/v1/kv/more", setting.cluster.http(at)), "x").unwrap();
         assert_eq!(answer.status(), 429);
         let said = answer.text().unwrap();
-        assert!(
-            said.starts_with("The state holds ") && said.contains("delete keys or services"),
-            "{said}"
-        );
+        assert!(said.starts_with("The state holds ") && said.contains("delete keys or services"), "{said}");
         let service = r#"{"Name":"more","Port":1}"#;
         let url = format!("http://{}/v1/agent/service/register", setting.cluster.http(at));
         assert_eq!(http::put(&url, service).unwrap().status(), 429);
@@ -177,17 +153,11 @@ fn growth_is_slowed_down_then_refused_until_deletes_have_made_room() {
     let began = Instant::now();
     setting.until_alarm(false);
     println!("the alarm ended {:.1?} after the delete", began.elapsed());
-    wait::until_true("the doctor finds it well", PATIENCE, || {
-        setting.doctor() == ["ok"]
-    });
+    wait::until_true("the doctor finds it well", PATIENCE, || setting.doctor() == ["ok"]);
 
     // Puts are accepted again, as fast as before. This can be repeated any number of times.
     let again = setting.fill("b");
-    assert!(
-        again.puts.len() * 10 > filled.puts.len() * 9,
-        "{} puts",
-        again.puts.len()
-    );
+    assert!(again.puts.len() * 10 > filled.puts.len() * 9, "{} puts", again.puts.len());
     assert!(again.median(0.0..9.0) < near, "{:?}", again.median(0.0..9.0));
     for number in 0..again.puts.len() {
         setting.delete(KeyRange::Key(format!("b/{number}").into()));

@@ -66,11 +66,7 @@ fn founded(servers: &mut [Server; 3], list: &str, count: usize) {
 fn blocking(server: &Server, key: &str, index: u64) -> u64 {
     let url = format!("http://{}/v1/kv/{key}?index={index}&wait=60s", server.http);
     let answer = http::get(&url).unwrap();
-    answer.headers()["X-Consul-Index"]
-        .to_str()
-        .unwrap()
-        .parse()
-        .unwrap()
+    answer.headers()["X-Consul-Index"].to_str().unwrap().parse().unwrap()
 }
 
 fn client(server: &Server) -> Client {
@@ -82,11 +78,7 @@ fn lease() -> LeaseId {
 }
 
 async fn grant_lease(server: &Server) {
-    let request = LeaseGrantRequest {
-        id: lease().into(),
-        ttl_ms: LEASE_MS,
-        ..LeaseGrantRequest::default()
-    };
+    let request = LeaseGrantRequest { id: lease().into(), ttl_ms: LEASE_MS, ..LeaseGrantRequest::default() };
     client(server).lease.grant_with(request).await.unwrap();
 }
 
@@ -156,9 +148,7 @@ fn come_back(servers: &mut [Server; 3], list: &str, cluster: &str) {
     for server in &mut servers[..2] {
         server.join(seed, &[]);
         server.await_ready();
-        wait::until_true("it votes", READY_WITHIN, || {
-            server.output().contains("this server votes now")
-        });
+        wait::until_true("it votes", READY_WITHIN, || server.output().contains("this server votes now"));
     }
 }
 
@@ -199,9 +189,7 @@ fn the_last_of_three_goes_on_with_all_that_it_had() {
 
     come_back(&mut servers, &list, &cluster);
     servers[2].kill();
-    wait::until_true("the other two write", READY_WITHIN, || {
-        servers[0].put("on", "and on")
-    });
+    wait::until_true("the other two write", READY_WITHIN, || servers[0].put("on", "and on"));
     assert_eq!(servers[1].get("k7"), Some("v7".to_owned()));
 }
 
@@ -243,18 +231,13 @@ fn the_one_that_has_less_is_refused() {
             servers[1].put(&format!("late{key}"), "x")
         });
     }
-    wait::until_true("the third has it", READY_WITHIN, || {
-        servers[2].get("late9").is_some()
-    });
+    wait::until_true("the third has it", READY_WITHIN, || servers[2].get("late9").is_some());
     servers[1].kill();
     servers[2].kill();
     let third = servers[2].data().display().to_string();
     let (exit, _, complained) = recover(&servers[0], &["--compare", &third]);
     assert_eq!(exit, Some(REFUSED), "{complained}");
-    assert!(
-        complained.contains("n3 has a later log") && complained.contains("recover n3"),
-        "{complained}"
-    );
+    assert!(complained.contains("n3 has a later log") && complained.contains("recover n3"), "{complained}");
     // The same with the printed state of the other server, as on another machine.
     let file = place.path().join("n3.json");
     fs::write(&file, serde_json::to_vec(&inspect(&servers[2])).unwrap()).unwrap();
@@ -295,9 +278,7 @@ fn a_server_takes_the_place_of_another_under_its_own_name() {
             .output()
             .unwrap();
         let members: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        let names = members
-            .iter()
-            .map(|member| member["name"].as_str().unwrap().to_owned());
+        let names = members.iter().map(|member| member["name"].as_str().unwrap().to_owned());
         names.collect::<Vec<_>>()
     };
     wait::until_true("it is in the place of the other", READY_WITHIN, || {

@@ -31,9 +31,7 @@ fn tree(spans: &[(String, Value)], parent: &Value) -> String {
 #[test]
 fn a_write_is_traced_through_forward_log_apply_and_watch() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let listener = runtime
-        .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
-        .unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, exports) = mpsc::channel();
     let collect = post(async move |Json(export): Json<Value>| drop(sender.send(export)));
@@ -56,16 +54,13 @@ fn a_write_is_traced_through_forward_log_apply_and_watch() {
 
     let mut spans = Vec::new();
     while spans.len() < 8 {
-        let export = exports
-            .recv_timeout(Duration::from_secs(30))
-            .unwrap_or_else(|_| panic!("{spans:#?}"));
+        let export = exports.recv_timeout(Duration::from_secs(30)).unwrap_or_else(|_| panic!("{spans:#?}"));
         let resource = &export["resourceSpans"][0];
         let is_leader = resource["resource"]["attributes"][1]["value"]["stringValue"] == cluster.name(leader);
         let server = if is_leader { "leader" } else { "follower" };
         let all = resource["scopeSpans"][0]["spans"].as_array().unwrap().iter();
         spans.extend(
-            all.filter(|span| span["traceId"] == TRACE)
-                .map(|span| (server.to_owned(), span.clone())),
+            all.filter(|span| span["traceId"] == TRACE).map(|span| (server.to_owned(), span.clone())),
         );
     }
     assert_eq!(
@@ -75,9 +70,6 @@ fn a_write_is_traced_through_forward_log_apply_and_watch() {
     for (_, span) in spans {
         let [start, end] = ["startTimeUnixNano", "endTimeUnixNano"]
             .map(|time| Duration::from_nanos(span[time].as_str().unwrap().parse().unwrap()));
-        assert!(
-            start <= end && start.abs_diff(sent) < Duration::from_secs(10),
-            "{span}"
-        );
+        assert!(start <= end && start.abs_diff(sent) < Duration::from_secs(10), "{span}");
     }
 }

@@ -65,14 +65,8 @@ fn files_follow_the_mesh() {
         {{ range connect "web" }} {{ .Port }} {{ end }}"#;
     let renderer = Renderer::start(&server, template, &[]);
     renderer.await_words("true web false");
-    server.put(
-        "/v1/agent/service/register",
-        r#"{"Name":"web","Port":80,"Connect":{"Native":true}}"#,
-    );
-    server.put(
-        "/v1/connect/ca/configuration",
-        r#"{"Provider":"consul","Config":{"LeafCertTTL":"2h"}}"#,
-    );
+    server.put("/v1/agent/service/register", r#"{"Name":"web","Port":80,"Connect":{"Native":true}}"#);
+    server.put("/v1/connect/ca/configuration", r#"{"Provider":"consul","Config":{"LeafCertTTL":"2h"}}"#);
     renderer.await_words("true web true 80");
 }
 
@@ -80,13 +74,7 @@ fn files_follow_the_mesh() {
 #[test]
 fn two_processes_share_their_queries() {
     let server = SpineProcess::dev();
-    let start = || {
-        Renderer::start(
-            &server,
-            r#"{{ range ls "app" }} {{ .Value }} {{ end }}"#,
-            &["-dedup"],
-        )
-    };
+    let start = || Renderer::start(&server, r#"{{ range ls "app" }} {{ .Value }} {{ end }}"#, &["-dedup"]);
     let renderers = [start(), start()];
     for value in ["1", "2"] {
         server.put("/v1/kv/app/a", value);
@@ -109,14 +97,8 @@ fn unsupported_functions_fail_with_the_reason() {
         let mut renderer = Renderer::start(&server, template, &["-once"]);
         let status = renderer.process.await_end(PATIENCE).expect("a child process");
         let log = renderer.process.output();
-        assert!(
-            status.is_some_and(|status| !status.success()),
-            "{template}: {log}"
-        );
-        assert!(
-            log.contains(&format!("not supported by Spine: {feature}")),
-            "{template}: {log}"
-        );
+        assert!(status.is_some_and(|status| !status.success()), "{template}: {log}");
+        assert!(log.contains(&format!("not supported by Spine: {feature}")), "{template}: {log}");
     }
 }
 

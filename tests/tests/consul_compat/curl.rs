@@ -18,17 +18,9 @@ fn assert_response(server: &SpineProcess, path: &str, options: &[&str], expected
 #[test]
 fn replies_have_a_length_and_keep_the_connection() {
     let server = SpineProcess::dev();
-    let options = [
-        "--write-out",
-        "%{http_code}: %{num_connects} new, %header{content-length} bytes\n",
-    ];
+    let options = ["--write-out", "%{http_code}: %{num_connects} new, %header{content-length} bytes\n"];
     let expected = ["404: 1 new, 0 bytes", "200: 0 new, 7 bytes"];
-    assert_response(
-        &server,
-        "/v1/{kv/absent,catalog/datacenters}",
-        &options,
-        &expected,
-    );
+    assert_response(&server, "/v1/{kv/absent,catalog/datacenters}", &options, &expected);
 }
 
 #[test]
@@ -44,12 +36,7 @@ fn wrong_requests_get_their_status() {
         ("GET", "/v1/acl/tokens", 401, "ACL support disabled"),
         ("GET", "/v1/kv/a?dc=other", 500, "No path to datacenter"),
     ] {
-        assert_response(
-            &server,
-            path,
-            &["--request", method],
-            &[&format!("HTTP/1.1 {status}"), text],
-        );
+        assert_response(&server, path, &["--request", method], &[&format!("HTTP/1.1 {status}"), text]);
     }
 }
 
@@ -66,20 +53,12 @@ fn reads_have_consuls_headers() {
     ] {
         assert_response(&server, path, &[], &[header]);
     }
-    assert_response(
-        &server,
-        "/v1/kv/a?raw",
-        &["--compressed"],
-        &["content-encoding: gzip", &value],
-    );
+    assert_response(&server, "/v1/kv/a?raw", &["--compressed"], &["content-encoding: gzip", &value]);
 }
 
 #[test]
 fn roots_come_as_pem() {
-    let expected = [
-        "application/pem-certificate-chain",
-        "\r\n\r\n-----BEGIN CERTIFICATE-----\n",
-    ];
+    let expected = ["application/pem-certificate-chain", "\r\n\r\n-----BEGIN CERTIFICATE-----\n"];
     assert_response(&SpineProcess::dev(), "/v1/connect/ca/roots?pem=1", &[], &expected);
 }
 
@@ -95,12 +74,7 @@ fn the_first_token_counts() {
         ("?token=wrong", secret, secret, "403 Forbidden"),
         ("", "wrong", secret, "403 Forbidden"),
     ] {
-        let options = [
-            "--header",
-            &format!("X-Consul-Token:{header}"),
-            "--oauth2-bearer",
-            bearer,
-        ];
+        let options = ["--header", &format!("X-Consul-Token:{header}"), "--oauth2-bearer", bearer];
         assert_response(&server, &format!("/v1/acl/tokens{query}"), &options, &[expected]);
     }
 }

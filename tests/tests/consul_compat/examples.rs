@@ -54,9 +54,7 @@ fn behave_as_described(logs: &Path, program: impl Fn(&str) -> Command) {
     let start = |name: &str, address: SocketAddr| {
         let mut process = Process::new(name, logs.join(format!("{name}.log")));
         let mut command = program(name);
-        command
-            .arg(address.port().to_string())
-            .env("CONSUL_HTTP_ADDR", server.http_addr().to_string());
+        command.arg(address.port().to_string()).env("CONSUL_HTTP_ADDR", server.http_addr().to_string());
         process.start(&mut command).expect("the program starts");
         let ready = process.await_ready(PATIENCE, || http::get(&format!("http://{address}")).is_some());
         ready.expect("the program serves");

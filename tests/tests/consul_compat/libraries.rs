@@ -6,13 +6,17 @@
 
 #![expect(clippy::print_stdout, reason = "what the clients say is the result")]
 
-use std::collections::BTreeSet;
-use std::io::Write;
-use std::process::{Command, Stdio};
+use std::{
+    collections::BTreeSet,
+    io::Write,
+    process::{Command, Stdio},
+};
 
-use spine_tests::cluster::Cluster;
-use spine_tests::compat::{self, client_folder};
-use spine_tests::spine_process::{self, SpineProcess, free_address};
+use spine_tests::{
+    cluster::Cluster,
+    compat::{self, client_folder},
+    spine_process::{self, SpineProcess, free_address},
+};
 
 /// Names of a library's calls that a suite hasn't made.
 type UnusedCalls = BTreeSet<String>;
@@ -61,15 +65,11 @@ fn go_consul_api() {
 #[test]
 fn hms_spine() {
     let mut key = tempfile::NamedTempFile::new().expect("a temporary file");
-    key.write_all(b"a sealing key has 32 bytes: here")
-        .expect("a fresh file");
+    key.write_all(b"a sealing key has 32 bytes: here").expect("a fresh file");
     let server = SpineProcess::dev_with(&["--seal-key", &key.path().to_string_lossy()]);
     let package = concat!(env!("CARGO_MANIFEST_DIR"), "/../client/python/src");
     let mut python = Command::new("python3");
-    python.env(
-        "PYTHONPATH",
-        format!("{package}:{}", client_folder("python_common").display()),
-    );
+    python.env("PYTHONPATH", format!("{package}:{}", client_folder("python_common").display()));
     python.arg("-B").arg(client_folder("hms_spine").join("main.py"));
     passes(2, python.arg(server.http_addr().to_string()));
 }
@@ -102,16 +102,8 @@ fn host_suite(checks: usize, mut client: Command) -> UnusedCalls {
     let token = server.bootstrap();
     let address = free_address();
     let (join, own) = (server.http_addr().to_string(), address.to_string());
-    let arguments = [
-        "agent",
-        "--name=host",
-        "--data-dir=data",
-        "--dns-addr=off",
-        "--join",
-        &join,
-        "--http-addr",
-        &own,
-    ];
+    let arguments =
+        ["agent", "--name=host", "--data-dir=data", "--dns-addr=off", "--join", &join, "--http-addr", &own];
     let _agent = SpineProcess::start_in([("SPINE_TOKEN", token.to_owned())], arguments, address);
     passes(checks, client.args([&own, "host", token]))
 }
@@ -144,31 +136,17 @@ fn listeners_suite(checks: usize, mut client: Command) -> UnusedCalls {
         "--tls-client-auth=require",
         &format!("--http-socket={directory}/http.sock"),
     ]);
-    passes(
-        checks,
-        client.args([&server.http_addr().to_string(), "listeners", &https, &directory]),
-    )
+    passes(checks, client.args([&server.http_addr().to_string(), "listeners", &https, &directory]))
 }
 
 /// Runs a program. Exactly `checks` checks must pass, so that a missing one is noticed.
 fn passes(checks: usize, client: &mut Command) -> UnusedCalls {
-    let ran = client
-        .stdin(Stdio::null())
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("the client is installed");
+    let ran = client.stdin(Stdio::null()).stderr(Stdio::inherit()).output().expect("the client is installed");
     let output = String::from_utf8_lossy(&ran.stdout);
-    let results: Vec<&str> = output
-        .lines()
-        .filter(|line| !line.starts_with("unused "))
-        .collect();
+    let results: Vec<&str> = output.lines().filter(|line| !line.starts_with("unused ")).collect();
     println!("{}", results.join("\n"));
     let (passed, failed): (BTreeSet<&str>, _) = results.into_iter().partition(|line| line.starts_with("ok "));
-    assert_eq!(
-        (passed.len(), failed.len()),
-        (checks, 0),
-        "checks that passed and failed"
-    );
+    assert_eq!((passed.len(), failed.len()), (checks, 0), "checks that passed and failed");
     assert!(ran.status.success(), "the client ended with {}", ran.status);
     let unused = output.lines().filter_map(|line| line.strip_prefix("unused "));
     unused.map(str::to_owned).collect()
@@ -176,10 +154,7 @@ fn passes(checks: usize, client: &mut Command) -> UnusedCalls {
 
 fn assert_every_call_is_made(suites: &[UnusedCalls]) {
     // No suite makes all calls by itself.
-    assert!(
-        suites.iter().all(|unused| !unused.is_empty()),
-        "the program doesn't find the library's calls"
-    );
+    assert!(suites.iter().all(|unused| !unused.is_empty()), "the program doesn't find the library's calls");
     let mut unused = suites[0].clone();
     unused.retain(|call| suites.iter().all(|suite| suite.contains(call)));
     assert!(unused.is_empty(), "calls without a check: {unused:#?}");

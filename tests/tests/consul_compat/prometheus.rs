@@ -55,9 +55,8 @@ fn await_targets(prometheus: &Prometheus, expected: &[(&str, &str)]) {
     wait::until_true(&format!("the targets are {expected:?}"), PATIENCE, || {
         let targets = prometheus.targets();
         let labels = targets.iter().map(|target| &target["labels"]);
-        let found: BTreeSet<_> = labels
-            .map(|labels| labels["service_id"].as_str().zip(labels["health"].as_str()))
-            .collect();
+        let found: BTreeSet<_> =
+            labels.map(|labels| labels["service_id"].as_str().zip(labels["health"].as_str())).collect();
         found == expected.iter().copied().map(Some).collect()
     });
 }

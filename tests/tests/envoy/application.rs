@@ -28,15 +28,10 @@ impl Application {
         let fails = Arc::<AtomicBool>::default();
         let shared = fails.clone();
         let answer = async move |request: Request| {
-            let headers = request
-                .headers()
-                .iter()
-                .map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
-            let status = if shared.load(Ordering::Relaxed) {
-                StatusCode::SERVICE_UNAVAILABLE
-            } else {
-                StatusCode::OK
-            };
+            let headers =
+                request.headers().iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
+            let status =
+                if shared.load(Ordering::Relaxed) { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
             (
                 status,
                 Json(
@@ -44,26 +39,15 @@ impl Application {
                 ),
             )
         };
-        Self {
-            fails,
-            ..Self::serve(Router::new().fallback(answer))
-        }
+        Self { fails, ..Self::serve(Router::new().fallback(answer)) }
     }
 
     pub(crate) fn serve(router: Router) -> Self {
-        let runtime = runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let address = spine_tests::spine_process::free_address();
         let listener = runtime.block_on(TcpListener::bind(address)).unwrap();
         runtime.spawn(axum::serve(listener, router).into_future());
-        Self {
-            address,
-            fails: Arc::default(),
-            _runtime: runtime,
-        }
+        Self { address, fails: Arc::default(), _runtime: runtime }
     }
 
     pub(crate) fn set_failing(&self, fails: bool) {

@@ -35,15 +35,9 @@ struct Outside<'a> {
 fn a_gateway_routes_limits_and_checks_callers() {
     let (mesh, _server) = Mesh::secured();
     let decide = async |request: Request| {
-        let is_known = request
-            .headers()
-            .get("authorization")
-            .is_some_and(|it| it == "Bearer ada");
-        let status = if is_known && request.uri() == "/check/cart" {
-            StatusCode::OK
-        } else {
-            StatusCode::FORBIDDEN
-        };
+        let is_known = request.headers().get("authorization").is_some_and(|it| it == "Bearer ada");
+        let status =
+            if is_known && request.uri() == "/check/cart" { StatusCode::OK } else { StatusCode::FORBIDDEN };
         (status, [("x-auth-user", "ada")])
     };
     let identity = Application::serve(Router::new().route("/keys", get(KEYS)).fallback(decide));
@@ -75,9 +69,7 @@ fn a_gateway_routes_limits_and_checks_callers() {
 
 impl Outside<'_> {
     fn store(&self, options: &str) {
-        self.mesh
-            .spine(&format!("{} --store-only {options}", self.command))
-            .unwrap();
+        self.mesh.spine(&format!("{} --store-only {options}", self.command)).unwrap();
     }
 
     /// Sends a request with forged identity headers. Returns what the service saw, or else the status.
@@ -101,19 +93,12 @@ impl Outside<'_> {
 
     /// Service and path that a request reaches, or its status.
     fn target(&self, host: &str, path: &str) -> String {
-        let describe = |echo: Value| {
-            ["name", "path"]
-                .map(|field| echo[field].as_str().unwrap())
-                .concat()
-        };
-        self.get(host, path, "")
-            .map_or_else(|status| status.to_string(), describe)
+        let describe = |echo: Value| ["name", "path"].map(|field| echo[field].as_str().unwrap()).concat();
+        self.get(host, path, "").map_or_else(|status| status.to_string(), describe)
     }
 
     fn await_target(&self, host: &str, path: &str, target: &str) {
-        until_true(&format!("{host}{path} to reach {target}"), WITHIN, || {
-            self.target(host, path) == target
-        });
+        until_true(&format!("{host}{path} to reach {target}"), WITHIN, || self.target(host, path) == target);
     }
 
     fn routes(&self) {
@@ -123,13 +108,7 @@ impl Outside<'_> {
         assert_eq!(self.target("any", "/shop/cart?id=1"), "shop/cart?id=1");
         assert_eq!(self.target("any", "/shop/news/1"), "blog/shop/news/1");
         assert_eq!(self.target("any", "/shopping"), "404");
-        assert!(
-            !self
-                .get("any", "/shop", "")
-                .unwrap()
-                .to_string()
-                .contains("forged")
-        );
+        assert!(!self.get("any", "/shop", "").unwrap().to_string().contains("forged"));
 
         let route_to_blog = |condition: Value| {
             let destination = json!({"Service": "blog", "RequestHeaders": {"Set": {"x-note": "%HOSTNAME%"}}});
@@ -137,10 +116,7 @@ impl Outside<'_> {
         };
         route_to_blog(json!({"PathPrefix": "/help", "Methods": ["GET"]}));
         assert_eq!(self.target("any", "/shop/help/1"), "blog/help/1");
-        assert_eq!(
-            self.get("any", "/shop/help", "").unwrap()["headers"]["x-note"],
-            "%HOSTNAME%"
-        );
+        assert_eq!(self.get("any", "/shop/help", "").unwrap()["headers"]["x-note"], "%HOSTNAME%");
         route_to_blog(json!({"PathRegex": ".*[.]rss"}));
         assert_eq!(self.target("any", "/direct/a.rss"), "blog/direct/a.rss");
         assert_eq!(self.target("any", "/other/a.rss"), "404");
@@ -150,9 +126,7 @@ impl Outside<'_> {
         let started = Instant::now();
         self.store("--route /limited=shop,rate=1,burst=5 --route /free=shop,rate=1000");
         self.await_target("any", "/free", "shop/free");
-        let served = (0..1_000)
-            .take_while(|_| self.target("any", "/limited") != "429")
-            .count() as u64;
+        let served = (0..1_000).take_while(|_| self.target("any", "/limited") != "429").count() as u64;
         println!("gateway: 429 after {served} requests, with a burst of 5");
         assert!((5..=6 + started.elapsed().as_secs()).contains(&served));
         assert_eq!(self.target("any", "/free"), "shop/free");
@@ -190,10 +164,7 @@ impl Outside<'_> {
     fn authorization(&self, identity: Application) {
         self.store("--route /cart=shop --route /=shop,public --authz identity/check");
         self.await_target("any", "/cart", "403");
-        assert_eq!(
-            self.get("any", "/cart", "ada").unwrap()["headers"]["x-auth-user"],
-            "ada"
-        );
+        assert_eq!(self.get("any", "/cart", "ada").unwrap()["headers"]["x-auth-user"], "ada");
         drop(identity);
         assert_eq!(self.get("any", "/cart", "ada"), Err(503));
         assert_eq!(self.target("any", "/news"), "shop/news");
@@ -203,9 +174,5 @@ impl Outside<'_> {
 /// Client that trusts one CA, and opens a connection for each request.
 fn trusting(ca: &Path) -> Client {
     let ca = Certificate::from_pem(&fs::read(ca).unwrap()).unwrap();
-    load::client()
-        .tls_certs_only([ca])
-        .pool_max_idle_per_host(0)
-        .build()
-        .unwrap()
+    load::client().tls_certs_only([ca]).pool_max_idle_per_host(0).build().unwrap()
 }

@@ -54,19 +54,14 @@ fn grpcio_follows_a_shift() {
         writeln!(program.stdin.as_ref().unwrap(), "{command}").unwrap();
         serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap()
     };
-    until_true("both versions", WITHIN, || {
-        tell("call xds:///api 10").keys().eq(["v1", "v2"])
-    });
+    until_true("both versions", WITHIN, || tell("call xds:///api 10").keys().eq(["v1", "v2"]));
 
     tell("begin-load xds:///api");
-    mesh.spine("split api v1=80 v2=20 --protocol grpc --wait")
-        .unwrap();
+    mesh.spine("split api v1=80 v2=20 --protocol grpc --wait").unwrap();
     assert_80_20("grpcio", || tell(&format!("call xds:///api {SAMPLE}")));
     mesh.spine("split api v1=0 v2=100 --wait").unwrap();
     // gRPC acknowledges routes just before its channels use them.
-    until_true("the shift", WITHIN, || {
-        tell("call xds:///api 200").keys().eq(["v2"])
-    });
+    until_true("the shift", WITHIN, || tell("call xds:///api 200").keys().eq(["v2"]));
     mesh.put("agent/service/deregister/v1", &Value::Null);
     tell("stop-v1");
     mesh.spine("split api v2=100 --wait").unwrap();
@@ -79,12 +74,8 @@ fn grpcio_follows_a_shift() {
     // The same service through a gateway and a sidecar, which needs HTTP/2 all the way.
     let front = free_address();
     mesh.set_intention("gateway", "api", "allow");
-    let _proxies = [
-        mesh.sidecar("v2", ""),
-        mesh.envoy("gateway", &format!("gateway --listen {front} --route /=api")),
-    ];
-    until_true("a call through Envoy", WITHIN, || {
-        tell(&format!("call {front} 10")).keys().eq(["v2"])
-    });
+    let _proxies =
+        [mesh.sidecar("v2", ""), mesh.envoy("gateway", &format!("gateway --listen {front} --route /=api"))];
+    until_true("a call through Envoy", WITHIN, || tell(&format!("call {front} 10")).keys().eq(["v2"]));
     assert!(program.wait().unwrap().success());
 }

@@ -32,27 +32,17 @@ pub(crate) fn client() -> ClientBuilder {
 
 impl Caller {
     pub(crate) fn new(address: SocketAddr) -> Self {
-        Self {
-            client: client().build().unwrap(),
-            url: format!("http://{address}/"),
-        }
+        Self { client: client().build().unwrap(), url: format!("http://{address}/") }
     }
 
     pub(crate) fn echo(&self) -> Result<Value, String> {
-        let response = self
-            .client
-            .post(&self.url)
-            .send()
-            .map_err(|error| format!("{error:?}"))?;
+        let response = self.client.post(&self.url).send().map_err(|error| format!("{error:?}"))?;
         let (status, body) = (response.status(), response.json());
-        body.ok()
-            .filter(|_| status.is_success())
-            .ok_or_else(|| status.as_str().into())
+        body.ok().filter(|_| status.is_success()).ok_or_else(|| status.as_str().into())
     }
 
     pub(crate) fn call(&self) -> String {
-        self.echo()
-            .map_or_else(|error| error, |echo| echo["name"].as_str().unwrap().into())
+        self.echo().map_or_else(|error| error, |echo| echo["name"].as_str().unwrap().into())
     }
 
     pub(crate) fn calls(&self, count: u32) -> Answers {
@@ -69,26 +59,15 @@ impl Caller {
             let callers = [(); 2].map(|()| {
                 let (running, ended) = mpsc::channel::<()>();
                 let call = move || (ended.try_recv() == Err(TryRecvError::Empty)).then(|| self.call());
-                (
-                    running,
-                    scope.spawn(|| std::iter::from_fn(call).collect::<Vec<_>>()),
-                )
+                (running, scope.spawn(|| std::iter::from_fn(call).collect::<Vec<_>>()))
             });
             change();
             let afterwards: Vec<_> = (0..200).map(|_| self.call()).collect();
             let threads = callers.map(|(_running, thread)| thread);
-            tally(
-                threads
-                    .into_iter()
-                    .flat_map(|thread| thread.join().unwrap())
-                    .chain(afterwards),
-            )
+            tally(threads.into_iter().flat_map(|thread| thread.join().unwrap()).chain(afterwards))
         });
         println!("{what}: {answers:?}");
-        assert!(
-            answers.keys().all(|name| names.contains(&name.as_str())),
-            "{what}: {answers:?}"
-        );
+        assert!(answers.keys().all(|name| names.contains(&name.as_str())), "{what}: {answers:?}");
     }
 }
 

@@ -50,12 +50,7 @@ impl Scenario<'_> {
             empty.port()
         );
         let web = mesh.sidecar("web", &options);
-        let scenario = Scenario {
-            protocol,
-            mesh: &mesh,
-            api: Caller::new(api),
-            admin,
-        };
+        let scenario = Scenario { protocol, mesh: &mesh, api: Caller::new(api), admin };
         scenario.await_stat("cluster.api.membership_healthy", 3);
         for id in ["v1", "v2", "v3"] {
             scenario.api.await_answer(id);
@@ -77,44 +72,33 @@ impl Scenario<'_> {
     }
 
     fn without_failures(&self, what: &str, change: impl FnOnce()) {
-        self.api
-            .without_failures(&format!("{}: {what}", self.protocol), &["v1", "v2"], change);
+        self.api.without_failures(&format!("{}: {what}", self.protocol), &["v1", "v2"], change);
     }
 
     fn stat(&self, name: &str) -> Option<u64> {
-        let text = http::get(&format!("http://{}/stats?filter=^{name}$", self.admin))?
-            .text()
-            .ok()?;
+        let text = http::get(&format!("http://{}/stats?filter=^{name}$", self.admin))?.text().ok()?;
         text.trim().rsplit(' ').next()?.parse().ok()
     }
 
     fn await_stat(&self, name: &str, value: u64) {
-        until_true(&format!("{name} = {value}"), WITHIN, || {
-            self.stat(name) == Some(value)
-        });
+        until_true(&format!("{name} = {value}"), WITHIN, || self.stat(name) == Some(value));
     }
 
     /// Replaces the cluster of `api`, and so its connections.
     fn set_ejection_time(&self, seconds: usize) {
         let settings =
             json!({"Defaults": {"PassiveHealthCheck": {"BaseEjectionTime": format!("{seconds}s")}}});
-        self.mesh
-            .configure(&json!({"Kind": "service-defaults", "Name": "web", "UpstreamConfig": settings}));
+        self.mesh.configure(&json!({"Kind": "service-defaults", "Name": "web", "UpstreamConfig": settings}));
     }
 
     fn eject(&self, v2: &Application) {
         let fail_three_times = || {
-            let before = self
-                .stat("cluster.api.outlier_detection.ejections_enforced_total")
-                .unwrap();
+            let before = self.stat("cluster.api.outlier_detection.ejections_enforced_total").unwrap();
             v2.set_failing(true);
             for _ in 0..3 {
                 self.api.await_answer("503");
             }
-            self.await_stat(
-                "cluster.api.outlier_detection.ejections_enforced_total",
-                before + 1,
-            );
+            self.await_stat("cluster.api.outlier_detection.ejections_enforced_total", before + 1);
             v2.set_failing(false);
         };
         self.set_ejection_time(3_600);
@@ -141,10 +125,7 @@ impl Scenario<'_> {
         self.mesh.set_intention("web", "api", "allow");
         assert!(self.api.calls(10).keys().eq(["v1", "v2"]));
         assert_eq!(self.stat("cluster.api.upstream_cx_total"), Some(connections));
-        println!(
-            "{}: denied from the next request on, without a new connection",
-            self.protocol
-        );
+        println!("{}: denied from the next request on, without a new connection", self.protocol);
     }
 
     fn shift(&self, v1: (Application, Process)) {
@@ -165,10 +146,7 @@ impl Scenario<'_> {
 
     /// Hash and identity of the caller's certificate, as the application is told.
     fn caller_certificate(&self) -> String {
-        self.api.echo().unwrap()["headers"]["x-forwarded-client-cert"]
-            .as_str()
-            .unwrap()
-            .into()
+        self.api.echo().unwrap()["headers"]["x-forwarded-client-cert"].as_str().unwrap().into()
     }
 
     fn rotate(&self) {
@@ -205,9 +183,7 @@ impl Scenario<'_> {
         let server = cluster.running().find(|at| before == cluster.name(*at)).unwrap();
         self.without_failures("the proxy's server is killed", || {
             cluster.kill(server);
-            until_true("another server", WITHIN, || {
-                self.mesh.status(WEB)["pending"] == json!([])
-            });
+            until_true("another server", WITHIN, || self.mesh.status(WEB)["pending"] == json!([]));
             cluster.await_leader_beside(server);
         });
         let after = self.mesh.status(WEB);
@@ -233,40 +209,24 @@ fn tcp_with_named_ports_and_a_port_in_use() {
     mesh.set_intention("web", "db", "allow");
     let [to_sql, to_admin, metrics] = [(); 3].map(|()| free_address());
     let _db = mesh.sidecar("db", &format!("--metrics-port {}", metrics.port()));
-    let _web = mesh.sidecar(
-        "web",
-        &format!(
-            "--upstream db={} --upstream db:admin={}",
-            to_sql.port(),
-            to_admin.port()
-        ),
-    );
+    let _web = mesh
+        .sidecar("web", &format!("--upstream db={} --upstream db:admin={}", to_sql.port(), to_admin.port()));
     let open = Caller::new(to_sql);
     open.await_answer("sql");
     Caller::new(to_admin).await_answer("admin");
 
     let get = |path| http::get(&format!("http://{metrics}{path}")).unwrap();
-    assert!(
-        get("/metrics")
-            .text()
-            .unwrap()
-            .contains("envoy_tcp_downstream_cx_total")
-    );
+    assert!(get("/metrics").text().unwrap().contains("envoy_tcp_downstream_cx_total"));
     assert_eq!(get("/config_dump").status(), 404);
 
     mesh.set_intention("other", "db", "allow");
     until_true("the end of the open connection", WITHIN, || open.echo().is_err());
     assert!(Caller::new(to_sql).echo().is_err());
 
-    mesh.spine(&format!(
-        "connect envoy --sidecar-for web --upstream db={} --bootstrap",
-        sql.address.port()
-    ))
-    .unwrap();
+    mesh.spine(&format!("connect envoy --sidecar-for web --upstream db={} --bootstrap", sql.address.port()))
+        .unwrap();
     until_true("the rejection", WITHIN, || {
-        mesh.spine("connect status")
-            .unwrap()
-            .contains("Address already in use")
+        mesh.spine("connect status").unwrap().contains("Address already in use")
     });
     print!("{}", mesh.spine("connect status").unwrap());
 }

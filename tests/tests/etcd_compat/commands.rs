@@ -1,39 +1,23 @@
 //! Commands of etcdctl for keys, watches, leases, locks, elections and users.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "the version of the client is part of the result"
-)]
+#![expect(clippy::print_stdout, reason = "the version of the client is part of the result")]
 
 use spine_testbed::process::{Process, Signal};
 use spine_tests::wait;
 
-use crate::servers::{SOON, Servers};
-use crate::tools::{assert_contains, await_output, words};
+use crate::{
+    servers::{SOON, Servers},
+    tools::{assert_contains, await_output, words},
+};
 
 #[test]
 fn etcdctl_on_one_server() {
-    run(
-        Servers::one(),
-        &[keys, transactions, watches, leases, locks, elections, users],
-    );
+    run(Servers::one(), &[keys, transactions, watches, leases, locks, elections, users]);
 }
 
 #[test]
 fn etcdctl_on_three_servers() {
-    run(
-        Servers::three(),
-        &[
-            keys,
-            transactions,
-            watches,
-            leases,
-            failover,
-            locks,
-            elections,
-            users,
-        ],
-    );
+    run(Servers::three(), &[keys, transactions, watches, leases, failover, locks, elections, users]);
 }
 
 fn run(mut servers: Servers, checks: &[fn(&mut Servers)]) {
@@ -41,11 +25,7 @@ fn run(mut servers: Servers, checks: &[fn(&mut Servers)]) {
     for check in checks {
         check(&mut servers);
     }
-    println!(
-        "etcdctl {}, cluster of {size}: {} checks passed",
-        words(&version)[2],
-        checks.len()
-    );
+    println!("etcdctl {}, cluster of {size}: {} checks passed", words(&version)[2], checks.len());
 }
 
 fn keys(servers: &mut Servers) {
@@ -73,10 +53,7 @@ fn transactions(servers: &mut Servers) {
     let txn = |input| servers.etcdctl().attempt("txn", input);
     assert_eq!(words(&txn(create).unwrap()), ["SUCCESS", "OK", "t", "1"]);
     assert_eq!(words(&txn(create).unwrap()), ["FAILURE", "1"]);
-    assert_contains(
-        &txn("\nput t 1\nput t 2\n\n\n").unwrap_err(),
-        "duplicate key given in txn request",
-    );
+    assert_contains(&txn("\nput t 1\nput t 2\n\n\n").unwrap_err(), "duplicate key given in txn request");
 }
 
 fn watches(servers: &mut Servers) {
@@ -101,10 +78,7 @@ fn leases(servers: &mut Servers) {
     etcdctl.run("put l 2 --ignore-lease");
     let ttl = format!("lease timetolive {lease} --keys");
     assert_contains(&etcdctl.run(&ttl), "attached keys([l])");
-    assert_contains(
-        &etcdctl.run(&format!("lease keep-alive --once {lease}")),
-        "TTL(100)",
-    );
+    assert_contains(&etcdctl.run(&format!("lease keep-alive --once {lease}")), "TTL(100)");
     etcdctl.prints("lease list", &format!("found 1 leases {lease}"));
     etcdctl.run(&format!("lease revoke {lease}"));
     etcdctl.prints("get l", "");
@@ -126,21 +100,13 @@ fn failover(servers: &mut Servers) {
     etcdctl.run("put f between");
     let resumed = servers.background("resumed", resumed);
     etcdctl.run("put f after");
-    assert_eq!(
-        await_output(&resumed, "after\n"),
-        "PUT\nf\nbetween\nPUT\nf\nafter\n"
-    );
+    assert_eq!(await_output(&resumed, "after\n"), "PUT\nf\nbetween\nPUT\nf\nafter\n");
     servers.cluster.start_all();
-    assert_eq!(
-        await_output(&broken, "after\n"),
-        "PUT\nf\nbefore\nPUT\nf\nbetween\nPUT\nf\nafter\n"
-    );
+    assert_eq!(await_output(&broken, "after\n"), "PUT\nf\nbefore\nPUT\nf\nbetween\nPUT\nf\nafter\n");
 }
 
 fn locks(servers: &mut Servers) {
-    take_turns(servers, "mutex", ["lock mutex"; 2])
-        .stop(SOON)
-        .unwrap();
+    take_turns(servers, "mutex", ["lock mutex"; 2]).stop(SOON).unwrap();
     servers.etcdctl().prints("lock mutex echo inside", "inside");
 }
 
@@ -174,24 +140,12 @@ fn users(servers: &mut Servers) {
     let nobody = servers.etcdctl();
     nobody.fails("auth enable", "root user does not exist");
     nobody.enable_auth();
-    let (root, app) = (
-        nobody.with("--user=root:secret"),
-        nobody.with("--user=app:secret"),
-    );
+    let (root, app) = (nobody.with("--user=root:secret"), nobody.with("--user=app:secret"));
     nobody.fails("get app/a", "user name is empty");
-    nobody.fails(
-        "get app/a --user=app:wrong",
-        "authentication failed, invalid user ID or password",
-    );
+    nobody.fails("get app/a --user=app:wrong", "authentication failed, invalid user ID or password");
     app.prints("put app/a 1", "OK");
     app.prints("user get app", "User: app Roles: app");
-    for line in [
-        "put other 1",
-        "get app/ --from-key",
-        "user list",
-        "defrag",
-        "auth disable",
-    ] {
+    for line in ["put other 1", "get app/ --from-key", "user list", "defrag", "auth disable"] {
         app.fails(line, "permission denied");
     }
     root.prints("user list", "app root");
@@ -202,8 +156,7 @@ fn users(servers: &mut Servers) {
     app.fails("get app/a", "permission denied");
     root.run("user revoke-role app app");
     root.fails("user revoke-role app app", "role is not granted to the user");
-    root.attempt("user passwd app --interactive=false", "changed\n")
-        .unwrap();
+    root.attempt("user passwd app --interactive=false", "changed\n").unwrap();
     app.fails("user get app", "authentication failed");
     nobody.prints("user get app --user=app:changed", "User: app Roles:");
     root.run("user delete app");

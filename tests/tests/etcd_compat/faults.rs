@@ -2,8 +2,10 @@
 
 use spine_tests::wait;
 
-use crate::servers::{SOON, Servers};
-use crate::tools::{Etcdctl, assert_contains};
+use crate::{
+    servers::{SOON, Servers},
+    tools::{Etcdctl, assert_contains},
+};
 
 /// After the compaction no key remains from which the revision could be told.
 #[test]
@@ -13,10 +15,7 @@ fn a_kill_after_a_compaction_and_a_change_of_users_takes_nothing_back() {
     etcdctl.run("put a 1");
     let revision = etcdctl.revision("del a");
     etcdctl.enable_auth();
-    let (root, app) = (
-        etcdctl.with("--user=root:secret"),
-        etcdctl.with("--user=app:secret"),
-    );
+    let (root, app) = (etcdctl.with("--user=root:secret"), etcdctl.with("--user=app:secret"));
     // A replay under the later rights would apply this put.
     app.fails("put other 1", "permission denied");
     root.run("role grant-permission app readwrite other");
@@ -59,14 +58,9 @@ fn a_lease_keeps_its_remaining_time_and_its_keys() {
     (0..3).for_each(|at| servers.cluster.kill(at));
     servers.cluster.start_all();
     assert!((500..592).contains(&remaining(&etcdctl, &lease)));
-    assert_contains(
-        &etcdctl.run(&format!("lease timetolive {lease} --keys")),
-        "keys([a])",
-    );
+    assert_contains(&etcdctl.run(&format!("lease timetolive {lease} --keys")), "keys([a])");
 }
 
 fn remaining(etcdctl: &Etcdctl, lease: &str) -> i64 {
-    etcdctl.json(&format!("lease timetolive {lease}"))["ttl"]
-        .as_i64()
-        .unwrap()
+    etcdctl.json(&format!("lease timetolive {lease}"))["ttl"].as_i64().unwrap()
 }

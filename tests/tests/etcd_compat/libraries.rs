@@ -8,8 +8,10 @@ use std::process::Command;
 
 use spine_tests::compat;
 
-use crate::program::{folder, go, passes, python};
-use crate::servers::Servers;
+use crate::{
+    program::{folder, go, passes, python},
+    servers::Servers,
+};
 
 #[test]
 fn crate_etcd_client() {

@@ -5,8 +5,10 @@ use std::process::Command;
 use serde_json::json;
 use spine_tests::{compat, spine_process, wait};
 
-use crate::servers::{SOON, Servers};
-use crate::tools::{assert_contains, curl_json};
+use crate::{
+    servers::{SOON, Servers},
+    tools::{assert_contains, curl_json},
+};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -25,14 +27,7 @@ fn status_health_hashes_and_defragmentation() {
         assert_ne!(status["header"]["member_id"], next["header"]["member_id"]);
         assert_eq!(status["header"]["revision"], new);
         assert!(status["errors"].is_null(), "{status}");
-        for field in [
-            "dbSize",
-            "dbSizeInUse",
-            "leader",
-            "raftIndex",
-            "raftTerm",
-            "raftAppliedIndex",
-        ] {
+        for field in ["dbSize", "dbSizeInUse", "leader", "raftIndex", "raftTerm", "raftAppliedIndex"] {
             assert!(status[field].as_u64() > Some(0), "{field} in {status}");
         }
     }
@@ -62,9 +57,7 @@ fn leadership_is_transferred() {
         servers.at(former).prints("put a 1", "OK");
     }
     let leader = servers.leader();
-    servers
-        .at(leader)
-        .fails("move-leader 1234", "bad leader transferee");
+    servers.at(leader).fails("move-leader 1234", "bad leader transferee");
     // etcdctl never sends the request to a follower.
     let url = servers.url((leader + 1) % 3, "/v3/maintenance/transfer-leadership");
     let refusal = curl_json(&format!("{url} -d {}", json!({"targetID": "1"})), 400);
@@ -79,18 +72,12 @@ fn a_raised_alarm_stops_writes_until_it_is_disarmed() {
     etcdctl.prints("alarm list", "");
     let member = servers.at(0).status()["header"]["member_id"].to_string();
     let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": member});
-    curl_json(
-        &format!("{} -d {alarm}", servers.url(0, "/v3/maintenance/alarm")),
-        200,
-    );
+    curl_json(&format!("{} -d {alarm}", servers.url(0, "/v3/maintenance/alarm")), 200);
 
     let listed = format!("memberID:{member} alarm:NOSPACE");
     etcdctl.prints("alarm list", &listed);
     assert_contains(&etcdctl.status()["errors"].to_string(), "alarm:NOSPACE");
-    assert_eq!(
-        curl_json(&servers.url(1, "/health"), 503)["reason"],
-        "ALARM NOSPACE"
-    );
+    assert_eq!(curl_json(&servers.url(1, "/health"), 503)["reason"], "ALARM NOSPACE");
     curl_json(&servers.url(1, "/health?exclude=NOSPACE"), 200);
     etcdctl.fails("put b 1", NO_SPACE);
     etcdctl.fails("lease grant 10", NO_SPACE);
@@ -108,13 +95,8 @@ fn the_alarm_of_a_full_store_clears_itself() {
     let (etcdctl, value) = (servers.etcdctl(), "v".repeat(1 << 20));
     let refusal = (0..64).find_map(|key| etcdctl.attempt(&format!("put big/{key}"), &value).err());
     assert_contains(&refusal.expect("the quota is enforced"), NO_SPACE);
-    wait::until_true("the alarm is raised", SOON, || {
-        etcdctl.run("alarm list").contains("NOSPACE")
-    });
-    etcdctl.run(&format!(
-        "compaction {} --physical",
-        etcdctl.revision("del big/ --prefix")
-    ));
+    wait::until_true("the alarm is raised", SOON, || etcdctl.run("alarm list").contains("NOSPACE"));
+    etcdctl.run(&format!("compaction {} --physical", etcdctl.revision("del big/ --prefix")));
     wait::until_true("the alarm clears", SOON, || etcdctl.run("alarm list").is_empty());
     etcdctl.attempt("put big/again", &value).unwrap();
 }
@@ -164,16 +146,11 @@ fn a_snapshot_of_etcdctl_is_restored() {
 fn make_mirror_copies_and_follows() {
     let (source, copy) = (Servers::one(), Servers::one());
     let copied = |expected: &str| {
-        wait::until_true(expected, SOON, || {
-            copy.etcdctl().run("get a --from-key") == expected
-        });
+        wait::until_true(expected, SOON, || copy.etcdctl().run("get a --from-key") == expected);
     };
     let etcdctl = source.etcdctl();
     etcdctl.run("put m/a 1");
-    let mirror = format!(
-        "make-mirror --prefix=m/ --dest-prefix=c/ {}",
-        copy.cluster.etcd(0)
-    );
+    let mirror = format!("make-mirror --prefix=m/ --dest-prefix=c/ {}", copy.cluster.etcd(0));
     let _mirror = source.background("mirror", etcdctl.command(&mirror));
     copied("c/a\n1");
     for line in ["put other 1", "del m/a", "put m/b 2"] {

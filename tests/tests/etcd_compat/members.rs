@@ -1,13 +1,13 @@
 //! Membership changes with etcdctl, and servers that really join and leave.
 
-use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::{io::ErrorKind, net::TcpListener};
 
-use spine_tests::spine_process::free_address;
-use spine_tests::wait;
+use spine_tests::{spine_process::free_address, wait};
 
-use crate::servers::{SOON, Servers};
-use crate::tools::{Etcdctl, words};
+use crate::{
+    servers::{SOON, Servers},
+    tools::{Etcdctl, words},
+};
 
 #[test]
 fn a_learner_is_added_updated_promoted_and_removed() {
@@ -23,14 +23,8 @@ fn a_learner_is_added_updated_promoted_and_removed() {
     etcdctl.run(&format!("member update {id} --peer-urls={peer}"));
     await_listed(&etcdctl, &format!("{id}, unstarted, , {peer}, , true"));
     let promote = format!("member promote {id}");
-    etcdctl.fails(
-        &promote,
-        "can only promote a learner member which is in sync with leader",
-    );
-    etcdctl.fails(
-        &format!("member add n5 --learner --peer-urls={unused}"),
-        "too many learner members",
-    );
+    etcdctl.fails(&promote, "can only promote a learner member which is in sync with leader");
+    etcdctl.fails(&format!("member add n5 --learner --peer-urls={unused}"), "too many learner members");
 
     servers.cluster.spawn(new);
     await_listed(&etcdctl, &format!("{id}, started, n4, {peer}, {client}, true"));
@@ -43,9 +37,7 @@ fn a_learner_is_added_updated_promoted_and_removed() {
     assert_eq!(servers.id(new), id);
     assert_eq!(learner.status()["isLearner"], true);
     learner.fails("put a 2", "rpc not supported for learner");
-    servers
-        .at(servers.leader())
-        .fails(&format!("move-leader {id}"), "bad leader transferee");
+    servers.at(servers.leader()).fails(&format!("move-leader {id}"), "bad leader transferee");
 
     change(&etcdctl, &promote);
     let voter = format!("{id}, started, n4, {peer}, {client}, false");
@@ -78,10 +70,7 @@ fn a_dead_member_is_replaced() {
     assert_ne!(id, dead);
     let taken = format!("--peer-urls={}", peer_url(&servers, 0));
     etcdctl.fails(&format!("member update {id} {taken}"), "Peer URLs already exists");
-    etcdctl.fails(
-        &format!("member update {dead} --peer-urls={client}"),
-        "member not found",
-    );
+    etcdctl.fails(&format!("member update {dead} --peer-urls={client}"), "member not found");
     etcdctl.fails("member add n5 --peer-urls=nonsense", "URL");
 
     servers.cluster.spawn(new);

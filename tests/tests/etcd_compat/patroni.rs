@@ -1,19 +1,22 @@
 //! Patroni, which elects the primary of two real Postgres servers through the JSON gateway.
 
-use std::fs;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 use spine_testbed::process::Process;
-use spine_tests::spine_process::free_address;
-use spine_tests::{compat, http, wait};
+use spine_tests::{compat, http, spine_process::free_address, wait};
 
-use crate::program::folder;
-use crate::servers::{SOON, Servers};
-use crate::tools::{assert_contains, command, outcome};
+use crate::{
+    program::folder,
+    servers::{SOON, Servers},
+    tools::{assert_contains, command, outcome},
+};
 
 /// Time to live of the leader key. Patroni allows no less.
 const TTL: Duration = Duration::from_secs(20);
@@ -41,14 +44,8 @@ fn patroni_keeps_its_primary_through_killed_leaders() {
         servers.restart_leader();
         kills += 1;
         first.await_contact();
-        first
-            .sql(&format!("insert into orders values ({kills})"))
-            .unwrap();
-        assert_eq!(
-            etcdctl.json(GET_LEADER)["kvs"],
-            key,
-            "the leader key after {kills} kills"
-        );
+        first.sql(&format!("insert into orders values ({kills})")).unwrap();
+        assert_eq!(etcdctl.json(GET_LEADER)["kvs"], key, "the leader key after {kills} kills");
         assert_eq!(second.sql("select pg_is_in_recovery()").unwrap(), "t");
     }
     // A demotion would have restarted the database.
@@ -61,22 +58,12 @@ fn patroni_keeps_its_primary_through_killed_leaders() {
     first.process.kill().unwrap();
     second.await_role("primary");
     etcdctl.prints(GET_LEADER, "/service/shop/leader second");
-    wait::until_true("the new primary takes writes", SOON, || {
-        second.sql("delete from orders").is_ok()
-    });
+    wait::until_true("the new primary takes writes", SOON, || second.sql("delete from orders").is_ok());
     let mut list = Command::new(programs.join("patronictl"));
-    list.arg("-c")
-        .arg(servers.path("second.yml"))
-        .args(["list", "--format=tsv"]);
-    assert_contains(
-        &compat::output(&mut list),
-        &format!("second\t{}\tLeader", second.postgres),
-    );
+    list.arg("-c").arg(servers.path("second.yml")).args(["list", "--format=tsv"]);
+    assert_contains(&compat::output(&mut list), &format!("second\t{}\tLeader", second.postgres));
     let version = compat::output(Command::new(programs.join("patroni")).arg("--version"));
-    println!(
-        "{}: kept its leader key through {kills} killed leaders, then failed over",
-        version.trim()
-    );
+    println!("{}: kept its leader key through {kills} killed leaders, then failed over", version.trim());
 }
 
 /// A Patroni with its Postgres server.
@@ -96,11 +83,7 @@ impl Database {
         let mut patroni =
             command("unshare --map-user=65534 --map-group=65534 --ipc --pid --mount-proc --kill-child");
         patroni.arg(programs.join("patroni")).arg(file);
-        Self {
-            process: servers.background(name, patroni),
-            api,
-            postgres,
-        }
+        Self { process: servers.background(name, patroni), api, postgres }
     }
 
     fn await_role(&mut self, role: &str) {
@@ -152,8 +135,5 @@ fn settings(name: &str, servers: &Servers, api: SocketAddr, postgres: SocketAddr
 fn postgres_programs() -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").expect("the package postgresql is installed");
     let folders = versions.map(|version| version.unwrap().path().join("bin"));
-    folders
-        .filter(|folder| folder.join("initdb").exists())
-        .max()
-        .unwrap()
+    folders.filter(|folder| folder.join("initdb").exists()).max().unwrap()
 }

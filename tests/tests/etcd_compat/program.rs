@@ -15,13 +15,15 @@
 
 #![expect(clippy::print_stdout, reason = "the output of the clients is the result")]
 
-use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    io::{BufRead, BufReader, Write},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
 
 use spine_tests::compat;
 
@@ -32,9 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_mins(2);
 
 /// Folder of a program.
 pub(crate) fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("compat/etcd")
-        .join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/etcd").join(name)
 }
 
 /// Command for a suite of the Go program.
@@ -61,10 +61,7 @@ pub(crate) fn passes(checks: usize, mut program: Command, servers: &mut Servers)
     if endpoints.len() > 1 {
         servers.make_leader(0);
     }
-    program
-        .args(&endpoints)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped());
+    program.args(&endpoints).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = scopeguard::guard(program.spawn().unwrap(), |mut child| {
         let _ = child.kill().and_then(|()| child.wait());
     });
@@ -92,11 +89,7 @@ pub(crate) fn passes(checks: usize, mut program: Command, servers: &mut Servers)
         }
     }
     let version = version.expect("the program prints its version");
-    println!(
-        "{version}, cluster of {}: {} checks passed",
-        endpoints.len(),
-        passed.len()
-    );
+    println!("{version}, cluster of {}: {} checks passed", endpoints.len(), passed.len());
     assert!(failed.is_empty(), "{failed:#?}");
     assert_eq!(passed.len(), checks, "checks that passed");
     assert!(child.wait().unwrap().success(), "{program:?} failed");
@@ -109,9 +102,7 @@ fn carry_out(request: &str, servers: &mut Servers) {
             servers.cluster.kill(0);
         }
         "restart" => servers.restart_leader(),
-        "auth" => servers
-            .at(servers.cluster.running().last().unwrap())
-            .enable_auth(),
+        "auth" => servers.at(servers.cluster.running().last().unwrap()).enable_auth(),
         _ => panic!("unknown request: {request}"),
     }
 }

@@ -2,9 +2,11 @@
 
 use serde_json::json;
 
-use crate::program::{go, passes};
-use crate::servers::{SOON, Servers};
-use crate::tools::{assert_contains, await_output, curl, curl_command, curl_json};
+use crate::{
+    program::{go, passes},
+    servers::{SOON, Servers},
+    tools::{assert_contains, await_output, curl, curl_command, curl_json},
+};
 
 #[test]
 fn a_follower_without_a_quorum() {
@@ -37,10 +39,7 @@ fn lose_quorum(leader: usize) {
     assert_contains(&with_leader.output(), "etcdserver: no leader");
     etcdctl.prints("get foo --consistency=s", "foo before");
     for line in ["get foo", "put other 1", "endpoint health"] {
-        etcdctl
-            .with("--command-timeout=1s")
-            .attempt(line, "")
-            .expect_err(line);
+        etcdctl.with("--command-timeout=1s").attempt(line, "").expect_err(line);
     }
     let status = etcdctl.status();
     assert!(status["leader"].is_null(), "{status}");
@@ -48,15 +47,8 @@ fn lose_quorum(leader: usize) {
     passes(3, clientv3, &mut servers);
 
     let url = |path| servers.url(0, path);
-    assert_eq!(
-        curl_json(&url("/health"), 503),
-        json!({"health": "false", "reason": "RAFT NO LEADER"})
-    );
-    for path in [
-        "/health?serializable=true",
-        "/livez",
-        "/readyz?exclude=linearizable_read",
-    ] {
+    assert_eq!(curl_json(&url("/health"), 503), json!({"health": "false", "reason": "RAFT NO LEADER"}));
+    for path in ["/health?serializable=true", "/livez", "/readyz?exclude=linearizable_read"] {
         assert_eq!(curl(&url(path)).0, 200, "{path}");
     }
     let (status, checks) = curl(&url("/readyz"));

@@ -1,12 +1,9 @@
 //! Clusters that serve etcd's API.
 
-use std::path::PathBuf;
-use std::process::Command;
-use std::time::Duration;
+use std::{path::PathBuf, process::Command, time::Duration};
 
 use spine_testbed::process::Process;
-use spine_tests::cluster::Cluster;
-use spine_tests::wait;
+use spine_tests::{cluster::Cluster, wait};
 use tempfile::TempDir;
 
 use crate::tools::Etcdctl;
@@ -73,24 +70,16 @@ impl Servers {
 
     /// Member id of a server, as etcdctl writes it.
     pub(crate) fn id(&self, at: usize) -> String {
-        format!(
-            "{:x}",
-            self.at(at).status()["header"]["member_id"].as_u64().unwrap()
-        )
+        format!("{:x}", self.at(at).status()["header"]["member_id"].as_u64().unwrap())
     }
 
     /// Index of the leader, once all running servers name the same one.
     pub(crate) fn leader(&self) -> usize {
         wait::until("all servers name one leader", SOON, || {
-            let all: Vec<_> = self
-                .cluster
-                .running()
-                .map(|at| (at, self.at(at).status()))
-                .collect();
-            let leader = all.iter().find(|(_, one)| {
-                all.iter()
-                    .all(|(_, other)| other["leader"] == one["header"]["member_id"])
-            });
+            let all: Vec<_> = self.cluster.running().map(|at| (at, self.at(at).status())).collect();
+            let leader = all
+                .iter()
+                .find(|(_, one)| all.iter().all(|(_, other)| other["leader"] == one["header"]["member_id"]));
             leader.map(|(at, _)| *at)
         })
     }

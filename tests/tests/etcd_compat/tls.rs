@@ -6,9 +6,11 @@ use serde_json::json;
 use spine_tests::compat;
 use tempfile::TempDir;
 
-use crate::program::{passes, python};
-use crate::servers::Servers;
-use crate::tools::{Etcdctl, command, curl, curl_command, curl_json, outcome};
+use crate::{
+    program::{passes, python},
+    servers::Servers,
+    tools::{Etcdctl, command, curl, curl_command, curl_json, outcome},
+};
 
 /// Settings that openssl needs to revoke certificates.
 const CA_SETTINGS: &str = "\
@@ -31,15 +33,10 @@ fn one_port_serves_grpc_and_http_with_and_without_tls() {
     Etcdctl::new(&https).with(&trust).prints("put foo bar", "OK");
     servers.etcdctl().prints("get foo", "foo bar");
     let request = format!("/v3/kv/range -d {}", json!({"key": "Zm9v"}));
-    for start in [
-        servers.url(0, ""),
-        format!("{trust} --http1.1 {https}"),
-        format!("{trust} --http2 {https}"),
-    ] {
-        assert_eq!(
-            curl_json(&format!("{start}{request}"), 200)["kvs"][0]["value"],
-            "YmFy"
-        );
+    for start in
+        [servers.url(0, ""), format!("{trust} --http1.1 {https}"), format!("{trust} --http2 {https}")]
+    {
+        assert_eq!(curl_json(&format!("{start}{request}"), 200)["kvs"][0]["value"], "YmFy");
         assert_eq!(curl_json(&format!("{start}/health"), 200)["health"], "true");
     }
 }
@@ -50,15 +47,10 @@ fn the_common_name_is_the_user_except_in_the_gateway() {
     let servers = authority.serve_certified_clients(&[]);
     let https = https(&servers);
     let certificates = ["root", "app", "stranger"].map(|name| authority.client(name));
-    let [root, app, stranger] = certificates
-        .each_ref()
-        .map(|options| Etcdctl::new(&https).with(options));
+    let [root, app, stranger] = certificates.each_ref().map(|options| Etcdctl::new(&https).with(options));
     root.enable_auth();
     root.prints("put foo bar", "OK");
-    assert_eq!(
-        root.json("member list")["members"][0]["clientURLs"],
-        json!([https])
-    );
+    assert_eq!(root.json("member list")["members"][0]["clientURLs"], json!([https]));
     app.prints("put app/a 1", "OK");
     app.fails("get foo", "permission denied");
     stranger.fails("get app/a", "permission denied");
@@ -66,11 +58,8 @@ fn the_common_name_is_the_user_except_in_the_gateway() {
     root.fails("get foo --user=app:secret", "permission denied");
     app.prints("get foo --user=root:secret", "foo bar");
 
-    let (status, body) = curl(&format!(
-        "{} {https}/v3/kv/range -d {}",
-        certificates[0],
-        json!({"key": "Zm9v"})
-    ));
+    let (status, body) =
+        curl(&format!("{} {https}/v3/kv/range -d {}", certificates[0], json!({"key": "Zm9v"})));
     assert_eq!(status, 400, "the gateway took the certificate for a user: {body}");
 }
 
@@ -86,16 +75,11 @@ fn revoked_foreign_and_missing_certificates_are_refused() {
         |url: &str, options: &str| outcome(&mut curl_command(&format!("--fail {options} {url}/health")));
     let accepted = Etcdctl::new(&https).with(&valid);
     accepted.prints("put foo valid", "OK");
-    for (url, options) in [
-        (&https, revoked),
-        (&https, foreign),
-        (&https, authority.trust()),
-        (&plain, String::new()),
-    ] {
+    for (url, options) in
+        [(&https, revoked), (&https, foreign), (&https, authority.trust()), (&plain, String::new())]
+    {
         let etcdctl = Etcdctl::new(url).with(&options);
-        etcdctl
-            .attempt("put foo refused --command-timeout=1s", "")
-            .expect_err(&options);
+        etcdctl.attempt("put foo refused --command-timeout=1s", "").expect_err(&options);
         health(url, &options).expect_err(&options);
     }
     health(&https, &valid).unwrap();
@@ -121,10 +105,7 @@ fn endpoints_may_be_urls() {
     }
     servers.etcdctl().enable_auth();
     for etcdctl in &clients {
-        assert_eq!(
-            etcdctl.with("--user=root:secret").status()["header"]["revision"],
-            1
-        );
+        assert_eq!(etcdctl.with("--user=root:secret").status()["header"]["revision"], 1);
     }
 }
 
@@ -139,9 +120,7 @@ struct Authority {
 
 impl Authority {
     fn new() -> Self {
-        let authority = Self {
-            directory: tempfile::tempdir().unwrap(),
-        };
+        let authority = Self { directory: tempfile::tempdir().unwrap() };
         authority.create("ca", "-addext keyUsage=keyCertSign,cRLSign");
         authority
     }
@@ -189,9 +168,7 @@ impl Authority {
 
     fn create(&self, name: &str, options: &str) {
         let key = format!("-newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout {name}.key");
-        self.openssl(&format!(
-            "req -x509 -days 2 -subj /O=tests/CN={name} {key} -out {name}.pem {options}"
-        ));
+        self.openssl(&format!("req -x509 -days 2 -subj /O=tests/CN={name} {key} -out {name}.pem {options}"));
     }
 
     fn openssl(&self, line: &str) {

@@ -2,8 +2,7 @@
 
 use spine_tests::compat;
 
-use crate::servers::Servers;
-use crate::tools::command;
+use crate::{servers::Servers, tools::command};
 
 #[test]
 fn each_kind_of_key_signs_tokens() {
@@ -16,9 +15,8 @@ fn each_kind_of_key_signs_tokens() {
     ] {
         let key = directory.path().join(method).display().to_string();
         compat::must(&mut command(&format!("openssl {generate} -out {key}")));
-        let servers = Servers::one_with(&[&format!(
-            "--etcd-auth-token=jwt,priv-key={key},sign-method={method}"
-        )]);
+        let servers =
+            Servers::one_with(&[&format!("--etcd-auth-token=jwt,priv-key={key},sign-method={method}")]);
         servers.etcdctl().enable_auth();
         let app = servers.etcdctl().with("--user=app:secret");
         app.prints("put app/a 1", "OK");

@@ -1,7 +1,9 @@
 //! The programs etcdctl and curl. Their command lines are written as text, and split at spaces.
 
-use std::io::{Seek, Write};
-use std::process::Command;
+use std::{
+    io::{Seek, Write},
+    process::Command,
+};
 
 use serde_json::Value;
 use spine_testbed::process::Process;
@@ -16,16 +18,12 @@ pub(crate) struct Etcdctl {
 
 impl Etcdctl {
     pub(crate) fn new(endpoints: &str) -> Self {
-        Self {
-            options: format!("--endpoints={endpoints} --dial-timeout=20s --command-timeout=20s"),
-        }
+        Self { options: format!("--endpoints={endpoints} --dial-timeout=20s --command-timeout=20s") }
     }
 
     /// The same with further options, which override earlier ones.
     pub(crate) fn with(&self, options: &str) -> Self {
-        Self {
-            options: format!("{} {options}", self.options),
-        }
+        Self { options: format!("{} {options}", self.options) }
     }
 
     pub(crate) fn command(&self, line: &str) -> Command {
@@ -103,9 +101,7 @@ pub(crate) fn command(line: &str) -> Command {
 }
 
 pub(crate) fn curl_command(line: &str) -> Command {
-    command(&format!(
-        "curl --silent --show-error --no-buffer --noproxy * --max-time 120 {line}"
-    ))
+    command(&format!("curl --silent --show-error --no-buffer --noproxy * --max-time 120 {line}"))
 }
 
 /// Status code and body of a response.
@@ -128,11 +124,7 @@ pub(crate) fn curl_json(line: &str, expected: u16) -> Value {
 pub(crate) fn outcome(program: &mut Command) -> Result<String, String> {
     let ran = program.output().unwrap();
     let output = String::from_utf8_lossy(&ran.stdout).trim().to_owned();
-    if ran.status.success() {
-        Ok(output)
-    } else {
-        Err(output + &String::from_utf8_lossy(&ran.stderr))
-    }
+    if ran.status.success() { Ok(output) } else { Err(output + &String::from_utf8_lossy(&ran.stderr)) }
 }
 
 /// Waits until a process has printed `text`, and returns its output.

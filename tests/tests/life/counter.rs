@@ -53,17 +53,14 @@ fn counters_are_exact_while_leaders_are_paused() {
 
 #[test]
 fn counters_are_exact_while_leaders_are_asked_to_stop() {
-    sealed(
-        "counter::counters_are_exact_while_leaders_are_asked_to_stop",
-        || {
-            exact_while("asked to stop", |cluster, leader, counting| {
-                cluster.ask_to_stop(leader);
-                cluster.await_stopped(leader);
-                counting.await_more(BETWEEN);
-                cluster.spawn(leader);
-            });
-        },
-    );
+    sealed("counter::counters_are_exact_while_leaders_are_asked_to_stop", || {
+        exact_while("asked to stop", |cluster, leader, counting| {
+            cluster.ask_to_stop(leader);
+            cluster.await_stopped(leader);
+            counting.await_more(BETWEEN);
+            cluster.spawn(leader);
+        });
+    });
 }
 
 /// Increments counters while leaders are lost and return.
@@ -97,12 +94,7 @@ struct CounterMethod {
 impl CounterMethod {
     fn all() -> impl Iterator<Item = Self> {
         let ways = [false, true].into_iter();
-        ways.flat_map(|numbered| {
-            [false, true].map(|transaction| Self {
-                transaction,
-                numbered,
-            })
-        })
+        ways.flat_map(|numbered| [false, true].map(|transaction| Self { transaction, numbered }))
     }
 
     fn key(self) -> String {
@@ -113,11 +105,7 @@ impl CounterMethod {
 impl fmt::Display for CounterMethod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let numbered = if self.numbered { "numbered" } else { "plain" };
-        let write = if self.transaction {
-            "transaction"
-        } else {
-            "check-and-set"
-        };
+        let write = if self.transaction { "transaction" } else { "check-and-set" };
         write!(f, "{numbered} {write}")
     }
 }
@@ -147,21 +135,12 @@ impl CountingClients {
         let clients = clients.map(|(how, number)| {
             let _inside = runtime.enter();
             let builder = Client::builder(&cluster.grpc_of_all(number));
-            let client = builder
-                .deadline(DEADLINE)
-                .exactly_once(how.numbered)
-                .build()
-                .unwrap();
+            let client = builder.deadline(DEADLINE).exactly_once(how.numbered).build().unwrap();
             let counting = count(client, how, acknowledged.clone(), over.clone());
             (how, runtime.spawn(counting))
         });
         let clients = clients.collect();
-        Self {
-            runtime,
-            clients,
-            acknowledged,
-            over,
-        }
+        Self { runtime, clients, acknowledged, over }
     }
 
     /// Waits until `more` further increments are acknowledged.
@@ -210,19 +189,11 @@ struct CounterResult {
 
 impl CounterResult {
     fn new(how: CounterMethod) -> Self {
-        Self {
-            how,
-            value: 0,
-            tally: Tally::default(),
-        }
+        Self { how, value: 0, tally: Tally::default() }
     }
 
     fn must_be_exact(&self) {
-        let Tally {
-            acknowledged,
-            unknown,
-            ..
-        } = self.tally;
+        let Tally { acknowledged, unknown, .. } = self.tally;
         let possible = acknowledged..=acknowledged + unknown;
         assert!(possible.contains(&self.value), "{self}");
         assert!(acknowledged > 0, "nothing was counted: {self}");
@@ -232,12 +203,7 @@ impl CounterResult {
 impl fmt::Display for CounterResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { how, value, tally } = self;
-        let Tally {
-            acknowledged,
-            unknown,
-            failed,
-            longest,
-        } = tally;
+        let Tally { acknowledged, unknown, failed, longest } = tally;
         let how = how.to_string();
         let applied = i128::from(*value) - i128::from(*acknowledged);
         write!(

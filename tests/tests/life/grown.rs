@@ -26,34 +26,31 @@ const BETWEEN: u64 = 300;
 
 #[test]
 fn a_cluster_grows_shrinks_and_moves_and_no_write_is_lost() {
-    sealed(
-        "grown::a_cluster_grows_shrinks_and_moves_and_no_write_is_lost",
-        || {
-            let lives: Vec<_> = (0..rounds()).map(|_| LifeResults::live()).collect();
-            let steps: Vec<&Step> = lives.iter().flat_map(|life| &life.steps).collect();
-            let mut names: Vec<_> = steps.iter().map(|step| step.name).collect();
-            names.sort_unstable_by_key(|name| steps.iter().position(|step| step.name == *name));
-            names.dedup();
-            for name in names {
-                let figures = |of: fn(&Step) -> f64| {
-                    let steps = steps.iter().filter(|step| step.name == name);
-                    Spread(steps.map(|step| of(step)).collect())
-                };
-                println!(
-                    "{name:24} write gap, s: {}; done within, s: {}",
-                    figures(|step| step.gap),
-                    figures(|step| step.took)
-                );
-            }
-            for life in &lives {
-                let [median, nearly_all, longest] = life.written.latencies_ms();
-                println!(
-                    "{}; a write took {median:.1} / {nearly_all:.1} / {longest:.0} ms (median, 99 of 100, longest)",
-                    life.written
-                );
-            }
-        },
-    );
+    sealed("grown::a_cluster_grows_shrinks_and_moves_and_no_write_is_lost", || {
+        let lives: Vec<_> = (0..rounds()).map(|_| LifeResults::live()).collect();
+        let steps: Vec<&Step> = lives.iter().flat_map(|life| &life.steps).collect();
+        let mut names: Vec<_> = steps.iter().map(|step| step.name).collect();
+        names.sort_unstable_by_key(|name| steps.iter().position(|step| step.name == *name));
+        names.dedup();
+        for name in names {
+            let figures = |of: fn(&Step) -> f64| {
+                let steps = steps.iter().filter(|step| step.name == name);
+                Spread(steps.map(|step| of(step)).collect())
+            };
+            println!(
+                "{name:24} write gap, s: {}; done within, s: {}",
+                figures(|step| step.gap),
+                figures(|step| step.took)
+            );
+        }
+        for life in &lives {
+            let [median, nearly_all, longest] = life.written.latencies_ms();
+            println!(
+                "{}; a write took {median:.1} / {nearly_all:.1} / {longest:.0} ms (median, 99 of 100, longest)",
+                life.written
+            );
+        }
+    });
 }
 
 /// Results of one repetition.
@@ -81,10 +78,7 @@ impl LifeResults {
         let seeds = std::iter::once(cluster.grpc(0)).chain(later.iter().map(ServerAddresses::grpc));
         let seeds: Vec<_> = seeds.map(|seed| seed.to_string()).collect();
         let seeds = seeds.join(",");
-        let mut life = Self {
-            steps: Vec::new(),
-            written: WriteResults::default(),
-        };
+        let mut life = Self { steps: Vec::new(), written: WriteResults::default() };
 
         let mut phase = Phase::begin(&mut cluster, &seeds, &life.written);
         phase.step("a second joins", join);
@@ -128,11 +122,7 @@ struct Phase<'a> {
 
 impl<'a> Phase<'a> {
     fn begin(cluster: &'a mut Cluster, seeds: &str, before: &WriteResults) -> Self {
-        Self {
-            cluster,
-            load: Load::following(seeds, before),
-            steps: Vec::new(),
-        }
+        Self { cluster, load: Load::following(seeds, before), steps: Vec::new() }
     }
 
     fn step(&mut self, name: &'static str, act: impl FnOnce(&mut Cluster)) {

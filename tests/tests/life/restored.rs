@@ -43,10 +43,7 @@ fn what_was_saved_is_there_again_and_goes_on() {
         cluster.begin_alone(0);
         cluster.spawn(0);
         cluster.await_ready(0);
-        println!(
-            "one server serves what was saved {:?} after all were lost",
-            lost.elapsed()
-        );
+        println!("one server serves what was saved {:?} after all were lost", lost.elapsed());
         for at in 1..SERVERS {
             cluster.spawn(at);
             cluster.await_voter(at);
@@ -97,12 +94,7 @@ impl IssuedNumbers {
         let fence = guard.fence();
         guard.release().await.unwrap();
         let written = client.kv.put("late", "x").await.unwrap();
-        Self {
-            index: written.index,
-            revision: written.revision,
-            session,
-            fence,
-        }
+        Self { index: written.index, revision: written.revision, session, fence }
     }
 
     /// Returns whether each number is greater than the one in `those`.
@@ -124,22 +116,11 @@ impl IssuedNumbers {
         let told = timeout(PATIENCE, told).await.expect("it is told something");
         assert!(matches!(told, Err(Error::Compacted { .. })), "{told:?}");
         let old = client.kv.get_at("late", Some(self.revision)).await;
-        assert!(
-            matches!(&old, Err(Error::Refused(refusal)) if refusal.code == "compacted"),
-            "{old:?}"
-        );
+        assert!(matches!(&old, Err(Error::Refused(refusal)) if refusal.code == "compacted"), "{old:?}");
         tokio::task::block_in_place(|| {
-            let url = format!(
-                "http://{}/v1/kv/late?index={}&wait=5m",
-                cluster.http(at),
-                self.index
-            );
+            let url = format!("http://{}/v1/kv/late?index={}&wait=5m", cluster.http(at), self.index);
             let answer = http::get(&url).expect("a blocking query doesn't wait");
-            assert_eq!(
-                answer.status(),
-                404,
-                "what was written after the save is not there"
-            );
+            assert_eq!(answer.status(), 404, "what was written after the save is not there");
         });
     }
 }
@@ -181,22 +162,14 @@ impl SavedObjects {
 
         let requests = open_session(cluster, 0).await;
         let numbered = put_numbered(cluster, 0, requests).await;
-        tokio::task::block_in_place(|| Self {
-            session: make_by_http(cluster),
-            requests,
-            numbered,
-            lease,
-        })
+        tokio::task::block_in_place(|| Self { session: make_by_http(cluster), requests, numbered, lease })
     }
 
     /// Checks that all of these objects still work in the new cluster.
     async fn goes_on(&self, cluster: &Cluster, late: &IssuedNumbers) {
         // The same request, sent again, gets the same response and changes nothing.
         let again = put_numbered(cluster, 1, self.requests).await;
-        assert_eq!(
-            (again.index, again.revision),
-            (self.numbered.index, self.numbered.revision)
-        );
+        assert_eq!((again.index, again.revision), (self.numbered.index, self.numbered.revision));
         for at in 0..SERVERS {
             let client = client(cluster, at);
             let put = client.kv.put("data/a", format!("fourth at {at}")).await.unwrap();
@@ -247,37 +220,21 @@ impl ServerView {
         });
         let page = page.await.unwrap();
         let leases = client.lease.list().await.unwrap();
-        let leases: Vec<_> = leases
-            .iter()
-            .map(|lease| (&lease.id, lease.ttl_ms, &lease.name))
-            .collect();
-        let mut rows = vec![
-            ("keys", format!("{:?}", page.kvs)),
-            ("leases", format!("{leases:?}")),
-        ];
+        let leases: Vec<_> = leases.iter().map(|lease| (&lease.id, lease.ttl_ms, &lease.name)).collect();
+        let mut rows = vec![("keys", format!("{:?}", page.kvs)), ("leases", format!("{leases:?}"))];
         let status = client.members.server_status().await.unwrap();
         tokio::task::block_in_place(|| {
             let get = |path: &str| http::get_json(&format!("http://{}{path}", cluster.http(at))).unwrap();
             let session = get(&format!("/v1/session/info/{}", made.session));
             let services = get("/v1/health/service/photo");
-            let services: Vec<_> = services
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(|row| &row["Service"])
-                .collect();
+            let services: Vec<_> = services.as_array().unwrap().iter().map(|row| &row["Service"]).collect();
             rows.extend([
                 ("session", session.to_string()),
                 ("services", format!("{services:?}")),
                 ("a check", format!("{:?}", self::status(cluster, at))),
             ]);
         });
-        Self {
-            cluster: status.cluster_id,
-            index: status.index,
-            revision: page.revision,
-            rows,
-        }
+        Self { cluster: status.cluster_id, index: status.index, revision: page.revision, rows }
     }
 }
 
@@ -294,10 +251,7 @@ fn make_by_http(cluster: &Cluster) -> String {
     let session = json!({"Name": "holder", "TTL": format!("{}s", LONG.as_secs())});
     let session = put_ok(&url(0, "/v1/session/create"), &session.to_string());
     let session = session["ID"].as_str().unwrap().to_owned();
-    let taken = put_ok(
-        &url(0, &format!("/v1/kv/locked?acquire={session}&flags=5")),
-        "mine",
-    );
+    let taken = put_ok(&url(0, &format!("/v1/kv/locked?acquire={session}&flags=5")), "mine");
     assert_eq!(taken, json!(true));
     session
 }

@@ -29,11 +29,7 @@ fn stop(mut mirror: Process) {
 /// Sets or deletes the keys `app/0` and so on in one transaction.
 fn change_keys(server: &Server, verb: &str, count: usize) {
     let op = |number| json!({"KV": {"Verb": verb, "Key": format!("app/{number}"), "Value": "MQ=="}});
-    put(
-        server.http,
-        "/v1/txn",
-        &(0..count).map(op).collect::<Value>().to_string(),
-    );
+    put(server.http, "/v1/txn", &(0..count).map(op).collect::<Value>().to_string());
 }
 
 /// Token for the mirror at a registry with Consul's API, whose rules can be changed.
@@ -47,51 +43,27 @@ struct Token {
 impl Token {
     fn new(server: SocketAddr, rules: &str) -> Self {
         let field = |path: &str, body: Value, name: &str| {
-            put(server, path, &body.to_string())[name]
-                .as_str()
-                .unwrap()
-                .to_owned()
+            put(server, path, &body.to_string())[name].as_str().unwrap().to_owned()
         };
         let root = field("/v1/acl/bootstrap", json!({}), "SecretID");
-        let policy = field(
-            &format!("/v1/acl/policy?token={root}"),
-            json!({"Name": "mirror", "Rules": rules}),
-            "ID",
-        );
-        let secret = field(
-            &format!("/v1/acl/token?token={root}"),
-            json!({"Policies": [{"ID": policy}]}),
-            "SecretID",
-        );
-        Self {
-            server,
-            root,
-            policy,
-            secret,
-        }
+        let policy =
+            field(&format!("/v1/acl/policy?token={root}"), json!({"Name": "mirror", "Rules": rules}), "ID");
+        let secret =
+            field(&format!("/v1/acl/token?token={root}"), json!({"Policies": [{"ID": policy}]}), "SecretID");
+        Self { server, root, policy, secret }
     }
 
     fn set_rules(&self, rules: &str) {
-        self.put(
-            &format!("acl/policy/{}", self.policy),
-            &json!({"Name": "mirror", "Rules": rules}),
-        );
+        self.put(&format!("acl/policy/{}", self.policy), &json!({"Name": "mirror", "Rules": rules}));
     }
 
     fn put(&self, path: &str, body: &Value) {
-        put(
-            self.server,
-            &format!("/v1/{path}?token={}", self.root),
-            &body.to_string(),
-        );
+        put(self.server, &format!("/v1/{path}?token={}", self.root), &body.to_string());
     }
 
     fn register(&self, service: &str, port: u64) {
         let instance = json!({"Service": service, "Port": port});
-        self.put(
-            "catalog/register",
-            &json!({"Node": "host", "Address": "10.0.0.1", "Service": instance}),
-        );
+        self.put("catalog/register", &json!({"Node": "host", "Address": "10.0.0.1", "Service": instance}));
     }
 }
 
@@ -107,20 +79,12 @@ fn lose_rights(place: &Path, token: &Token, acl: &str) {
     token.register("db", 2);
     let operator = Operator {
         spine: new.grpc,
-        old: format!(
-            "consul {} CONSUL_HTTP_TOKEN_FILE={}",
-            token.server,
-            file.display()
-        ),
+        old: format!("consul {} CONSUL_HTTP_TOKEN_FILE={}", token.server, file.display()),
     };
     let mirror = operator.start_mirror(&place.join("mirror"), "");
     operator.awaits("mirror status", "up to date");
     for words in ["mirror OLD", "mirror compare OLD"] {
-        operator.sees(
-            &format!("{words} CONSUL_HTTP_TOKEN_FILE="),
-            1,
-            "set CONSUL_HTTP_TOKEN",
-        );
+        operator.sees(&format!("{words} CONSUL_HTTP_TOKEN_FILE="), 1, "set CONSUL_HTTP_TOKEN");
     }
 
     let exceptions = r#"key "conf/secret" { policy = "deny" } service "db" { policy = "deny" }"#;
@@ -131,10 +95,7 @@ fn lose_rights(place: &Path, token: &Token, acl: &str) {
     operator.awaits("mirror status", "keys under \"\": can't use the old registry");
     operator.sees("mirror cutover conf/", REFUSED, "token may");
     operator.sees("mirror OLD", 1, "token may");
-    assert_eq!(
-        (new.get("conf/secret").as_deref(), healthy_ports(new.http, "db")),
-        (Some("1"), vec![2])
-    );
+    assert_eq!((new.get("conf/secret").as_deref(), healthy_ports(new.http, "db")), (Some("1"), vec![2]));
 
     token.put("kv/conf/secret", &json!(2));
     token.register("db", 4);
@@ -158,12 +119,8 @@ fn consul(place: &Path) -> (Process, SocketAddr) {
     fs::write(&file, settings.to_string()).unwrap();
     let mut command = Command::new(compat::conda_program("consul", "1.7.3"));
     let mut process = Process::new("consul", place.join("consul.log"));
-    process
-        .start(command.args(["agent", "-dev", "-config-file"]).arg(file))
-        .unwrap();
-    wait::until_true("Consul has tokens", PATIENCE, || {
-        process.output().contains("member joined")
-    });
+    process.start(command.args(["agent", "-dev", "-config-file"]).arg(file)).unwrap();
+    wait::until_true("Consul has tokens", PATIENCE, || process.output().contains("member joined"));
     (process, address)
 }
 
@@ -191,10 +148,7 @@ fn the_credential_for_spine_must_read_everything_too() {
         format!("dev --governance all --http-addr {http} --grpc-addr {grpc} --dns-addr off --etcd-addr off");
     let _new = SpineProcess::start(words.split(' '), http);
     let token = Token::new(http, "");
-    let operator = Operator {
-        spine: grpc,
-        old: format!("consul {} SPINE_TOKEN={}", old.http, token.secret),
-    };
+    let operator = Operator { spine: grpc, old: format!("consul {} SPINE_TOKEN={}", old.http, token.secret) };
     for resource in ["key", "service", "node"] {
         token.set_rules(&format!(
             r#"operator = "write" {ALL_RIGHTS} {resource} "hidden" {{ policy = "deny" }}"#
@@ -272,10 +226,7 @@ fn another_cluster_at_the_same_address_is_refused() {
 
     let (code, refusal) = operator.run("mirror OLD --overwrite");
     assert_eq!(code, REFUSED, "{refusal}");
-    let option = refusal[refusal.find("--old-cluster").unwrap()..]
-        .lines()
-        .next()
-        .unwrap();
+    let option = refusal[refusal.find("--old-cluster").unwrap()..].lines().next().unwrap();
     let _mirror = operator.start_mirror(&place.path().join("mirror"), option);
     operator.held_plan("no client is known to have deleted them");
     // The way to give the old registry its keys back.
@@ -293,15 +244,7 @@ fn a_missing_key_stops_cutover_and_end_and_survives_their_force() {
     let mirror = start();
     operator.awaits("mirror status", "up to date");
     let (_, notes) = operator.run("mirror cutover app/");
-    let export = PathBuf::from(
-        notes
-            .split_once("exported to ")
-            .unwrap()
-            .1
-            .lines()
-            .next()
-            .unwrap(),
-    );
+    let export = PathBuf::from(notes.split_once("exported to ").unwrap().1.lines().next().unwrap());
     assert!(new.put("app/a", "2") && new.put("app/new", "2"));
     await_key(&old, "app/new", Some("2"));
     let exported: Value = serde_json::from_slice(&fs::read(&export).unwrap()).unwrap();
@@ -313,11 +256,7 @@ fn a_missing_key_stops_cutover_and_end_and_survives_their_force() {
     operator.sees("kv delete app/gone", 0, "");
     operator.sees("kv delete app/new", 0, "");
     assert!(old.put("app/late", "1"));
-    operator.sees(
-        "mirror end OLD",
-        REFUSED,
-        "\"app/late\" is left over in the old registry",
-    );
+    operator.sees("mirror end OLD", REFUSED, "\"app/late\" is left over in the old registry");
     let mirror = start();
     operator.held_plan("deletion of 1 keys in the old registry, such as \"app/late\"");
     await_key(&old, "app/gone", None);
@@ -325,11 +264,7 @@ fn a_missing_key_stops_cutover_and_end_and_survives_their_force() {
 
     operator.sees("kv put app/../x 1", 0, "");
     operator.sees("mirror cutover app/", REFUSED, "\"app/../x\" can't be copied");
-    operator.sees(
-        "mirror cutover app/ --force",
-        0,
-        "the old registry owns \"app/\" now",
-    );
+    operator.sees("mirror cutover app/ --force", 0, "the old registry owns \"app/\" now");
     await_key(&new, "app/late", Some("1"));
     operator.held_plan("deletion of 1 keys in Spine, such as \"app/../x\"");
     stop(mirror);

@@ -1,15 +1,21 @@
 //! The Debian package on a bare system, which has apt and no network. Its units are run by hand.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, chown};
-use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::{
+    fs::{self, Permissions},
+    os::unix::{
+        fs::{PermissionsExt, chown},
+        net::UnixDatagram,
+    },
+    path::{Path, PathBuf},
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use spine_testbed::process::Process;
-use spine_tests::compat::{self, must, output};
-use spine_tests::wait;
+use spine_tests::{
+    compat::{self, must, output},
+    wait,
+};
 use spine_x::package;
 
 use crate::{SOON, is_listed, overlay, register, repository, sealed, stripped_binary};
@@ -37,18 +43,13 @@ impl System {
 
     /// Values of a key in an installed unit.
     fn settings(&self, unit: &str, key: &str) -> Vec<String> {
-        let values = self.run(&format!(
-            "sed -n s/^{key}=//p /usr/lib/systemd/system/{unit}.service"
-        ));
+        let values = self.run(&format!("sed -n s/^{key}=//p /usr/lib/systemd/system/{unit}.service"));
         values.lines().map(str::to_owned).collect()
     }
 
     /// Runs the command of a unit as an unprivileged user, and waits until it reports that it is ready.
     fn start(&self, unit: &str) -> Process {
-        let state = self
-            .root
-            .join("var/lib")
-            .join(&self.settings(unit, "StateDirectory")[0]);
+        let state = self.root.join("var/lib").join(&self.settings(unit, "StateDirectory")[0]);
         fs::create_dir_all(&state).unwrap();
         chown(state, Some(USER), Some(USER)).unwrap();
 
@@ -95,9 +96,7 @@ fn bare_debian() -> PathBuf {
 fn from_install_to_purge() {
     let bare = bare_debian();
     sealed("apt::from_install_to_purge", |place| {
-        let system = System {
-            root: overlay(&bare, &place.join("system")),
-        };
+        let system = System { root: overlay(&bare, &place.join("system")) };
         package::deb(repository(), &stripped_binary(place), &system.root.join("srv")).unwrap();
 
         let start = Instant::now();
@@ -133,23 +132,12 @@ fn from_install_to_purge() {
 /// Enables both units, and checks that systemd has nothing to say about them.
 fn verify_units(root: &Path) {
     let units = ["spine.service", "spine-agent.service"];
-    must(
-        Command::new("systemctl")
-            .arg("--root")
-            .arg(root)
-            .arg("enable")
-            .args(units),
-    );
+    must(Command::new("systemctl").arg("--root").arg(root).arg("enable").args(units));
     let mut verify = Command::new("systemd-analyze");
     // The bare system lacks systemd's own units, on which all others depend.
-    verify
-        .args(["verify", "--recursive-errors=no", "--root"])
-        .arg(root);
+    verify.args(["verify", "--recursive-errors=no", "--root"]).arg(root);
     let verified = verify.args(units).output().unwrap();
-    assert!(
-        verified.status.success() && verified.stderr.is_empty(),
-        "{verified:?}"
-    );
+    assert!(verified.status.success() && verified.stderr.is_empty(), "{verified:?}");
 }
 
 fn agent_registers_a_definition(system: &System) {

@@ -1,18 +1,24 @@
 //! The Helm chart. Its rendered pods are run with the names, variables, volumes and probes that Kubernetes gives them.
 
-use std::fs;
-use std::os::unix::fs::chown;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    fs,
+    os::unix::fs::chown,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use serde_json::Value;
-use spine_tests::compat::{self, must, output};
-use spine_tests::spine_process;
+use spine_tests::{
+    compat::{self, must, output},
+    spine_process,
+};
 use spine_x::package;
 
-use crate::containers::{Container, Network, await_cluster};
-use crate::image::Image;
-use crate::{items, repository, run, sealed, strings, text, yaml};
+use crate::{
+    containers::{Container, Network, await_cluster},
+    image::Image,
+    items, repository, run, sealed, strings, text, yaml,
+};
 
 const HELM_VERSION: &str = "4.2.0";
 const SECURE: &str = "governance=all,tlsSecret=tls,sealKeySecret=seal,managementTokenSecret=management";
@@ -28,11 +34,7 @@ fn install_helm() -> PathBuf {
             must(Command::new("micromamba").args(create).arg(prefix));
         } else {
             let module = format!("helm.sh/helm/v4/cmd/helm@v{HELM_VERSION}");
-            must(
-                Command::new("go")
-                    .args(["install", &module])
-                    .env("GOBIN", prefix.join("bin")),
-            );
+            must(Command::new("go").args(["install", &module]).env("GOBIN", prefix.join("bin")));
         }
     });
     directory.join("prefix/bin/helm")
@@ -83,9 +85,7 @@ impl Release {
         assert_eq!(service["publishNotReadyAddresses"], true);
         assert_eq!(service["selector"], set["template"]["metadata"]["labels"]);
         let ordinals = 0..set["replicas"].as_u64().unwrap();
-        ordinals
-            .map(|ordinal| format!("spine-{ordinal}.{name}.shop.svc.cluster.local"))
-            .collect()
+        ordinals.map(|ordinal| format!("spine-{ordinal}.{name}.shop.svc.cluster.local")).collect()
     }
 
     /// Creates a pod with its volumes. They belong to root and to the pod's `fsGroup`.
@@ -135,10 +135,7 @@ impl Release {
             return pod.host.clone();
         }
         if let Some(secret) = source.get("secretKeyRef") {
-            let file = self
-                .secrets
-                .join(text(&secret["name"]))
-                .join(text(&secret["key"]));
+            let file = self.secrets.join(text(&secret["name"])).join(text(&secret["key"]));
             return fs::read_to_string(file).unwrap();
         }
         let mut value = text(&variable["value"]).to_owned();
@@ -152,20 +149,10 @@ impl Release {
         let get = &self.container()[probe]["httpGet"];
         let port = items(&self.container()["ports"]).find(|port| port["name"] == get["port"]);
         let port = &port.unwrap()["containerPort"];
-        let url = format!(
-            "{}://{}:{port}{}",
-            text(&get["scheme"]),
-            pod.address,
-            text(&get["path"])
-        );
+        let url = format!("{}://{}:{port}{}", text(&get["scheme"]), pod.address, text(&get["path"]));
         // The kubelet doesn't verify certificates either.
         let arguments = ["--fail", "--insecure", "--noproxy", "*", "--max-time", "5", &url];
-        Command::new("curl")
-            .args(arguments)
-            .output()
-            .unwrap()
-            .status
-            .success()
+        Command::new("curl").args(arguments).output().unwrap().status.success()
     }
 }
 
@@ -182,11 +169,9 @@ fn lint_finds_nothing_and_the_versions_are_those_of_the_release() {
 
 #[test]
 fn wrong_values_are_refused() {
-    for (values, reason) in [
-        ("governance=all", "set tlsSecret"),
-        ("tlsSecrets=tls", "tlsSecrets"),
-        ("replicas=0", "replicas"),
-    ] {
+    for (values, reason) in
+        [("governance=all", "set tlsSecret"), ("tlsSecrets=tls", "tlsSecrets"), ("replicas=0", "replicas")]
+    {
         let refused = helm(&["template"], values).output().unwrap();
         let message = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && message.contains(reason), "{message}");
@@ -222,36 +207,23 @@ fn the_pods_form_a_cluster_that_others_join() {
 #[test]
 fn with_secrets_the_pods_use_tls_and_ask_for_a_token() {
     install_helm();
-    sealed(
-        "chart::with_secrets_the_pods_use_tls_and_ask_for_a_token",
-        |place| {
-            let make_secrets = format!(
-                "mkdir secrets; cd secrets; mkdir tls seal management
+    sealed("chart::with_secrets_the_pods_use_tls_and_ask_for_a_token", |place| {
+        let make_secrets = format!(
+            "mkdir secrets; cd secrets; mkdir tls seal management
              \"$0\" tls init --dir . --server spine.shop.svc
              mv ca.pem tls/ca.crt; mv spine.shop.svc.pem tls/tls.crt; mv spine.shop.svc.key tls/tls.key
              head -c 32 /dev/urandom > seal/seal.key
              printf {TOKEN} > management/token"
-            );
-            must(
-                Command::new("sh")
-                    .args(["-ec", &make_secrets])
-                    .arg(spine_process::binary())
-                    .current_dir(place),
-            );
-            let release = Release::render(place, SECURE);
-            let (image, network) = (Image::build(place), Network::new(place, &release.names()));
-            let mut pods = [0, 1, 2].map(|ordinal| release.create(&image, &network, ordinal));
-            release.start(&mut pods);
+        );
+        must(Command::new("sh").args(["-ec", &make_secrets]).arg(spine_process::binary()).current_dir(place));
+        let release = Release::render(place, SECURE);
+        let (image, network) = (Image::build(place), Network::new(place, &release.names()));
+        let mut pods = [0, 1, 2].map(|ordinal| release.create(&image, &network, ordinal));
+        release.start(&mut pods);
 
-            pods[0].await_spine(&format!("secret put db hunter2 --token {TOKEN}"));
-            assert_eq!(
-                pods[2]
-                    .await_spine(&format!("secret get db --token {TOKEN}"))
-                    .trim(),
-                "hunter2"
-            );
-            let refusal = pods[2].spine("kv put color blue").unwrap_err();
-            assert!(refusal.contains("has no credential"), "{refusal}");
-        },
-    );
+        pods[0].await_spine(&format!("secret put db hunter2 --token {TOKEN}"));
+        assert_eq!(pods[2].await_spine(&format!("secret get db --token {TOKEN}")).trim(), "hunter2");
+        let refusal = pods[2].spine("kv put color blue").unwrap_err();
+        assert!(refusal.contains("has no credential"), "{refusal}");
+    });
 }

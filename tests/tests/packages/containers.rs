@@ -1,18 +1,18 @@
 //! Containers without an engine. Each has the image's files and user, a host name, and an address that DNS knows.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::net::{Ipv4Addr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::{Ipv4Addr, TcpStream},
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use spine_testbed::process::Process;
-use spine_tests::compat::must;
-use spine_tests::wait;
+use spine_tests::{compat::must, wait};
 
-use crate::image::Image;
-use crate::{SOON, overlay, run, strings, text};
+use crate::{SOON, image::Image, overlay, run, strings, text};
 
 /// Bridge with a DNS server, and a network namespace for each host.
 pub(crate) struct Network {
@@ -30,21 +30,13 @@ impl Network {
         run("ip link add name hosts up type bridge");
         run("ip address add 10.77.0.1/24 dev hosts");
         let mut dnsmasq = Command::new("dnsmasq");
-        dnsmasq.args([
-            "--no-daemon",
-            "--conf-file=/dev/null",
-            "--no-resolv",
-            "--no-hosts",
-            "--local=/#/",
-        ]);
+        dnsmasq.args(["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"]);
         let mut addresses = BTreeMap::new();
         for (name, number) in names.iter().zip(2..) {
             let host = name.split('.').next().unwrap();
             let address = Ipv4Addr::new(10, 77, 0, number);
             run(&format!("ip netns add {host}"));
-            run(&format!(
-                "ip link add veth{number} up master hosts type veth peer name eth0 netns {host}"
-            ));
+            run(&format!("ip link add veth{number} up master hosts type veth peer name eth0 netns {host}"));
             run(&format!("ip -n {host} address add {address}/24 dev eth0"));
             run(&format!("ip -n {host} link set eth0 up"));
             run(&format!("ip -n {host} link set lo up"));
@@ -54,13 +46,8 @@ impl Network {
         }
         let mut dns = Process::new("dnsmasq", place.join("dnsmasq.log"));
         dns.start(&mut dnsmasq).unwrap();
-        dns.await_ready(SOON, || TcpStream::connect("10.77.0.1:53").is_ok())
-            .unwrap();
-        Self {
-            place: place.to_owned(),
-            addresses,
-            _dns: dns,
-        }
+        dns.await_ready(SOON, || TcpStream::connect("10.77.0.1:53").is_ok()).unwrap();
+        Self { place: place.to_owned(), addresses, _dns: dns }
     }
 
     pub(crate) fn address(&self, host: &str) -> Ipv4Addr {
@@ -88,11 +75,7 @@ impl Container {
         // The static binary reads its random numbers from these devices, which every engine provides.
         let devices = root.join("dev");
         fs::create_dir_all(&devices).unwrap();
-        must(
-            Command::new("cp")
-                .args(["--archive", "/dev/random", "/dev/urandom"])
-                .arg(devices),
-        );
+        must(Command::new("cp").args(["--archive", "/dev/random", "/dev/urandom"]).arg(devices));
         Self {
             host: host.to_owned(),
             address: network.address(host),
@@ -120,11 +103,7 @@ impl Container {
 
     /// Makes everything but the volumes read-only.
     pub(crate) fn make_read_only(&self) {
-        must(
-            Command::new("mount")
-                .args(["-o", "remount,bind,ro"])
-                .arg(&self.root),
-        );
+        must(Command::new("mount").args(["-o", "remount,bind,ro"]).arg(&self.root));
     }
 
     pub(crate) fn start(&mut self) {
@@ -148,10 +127,7 @@ impl Container {
     /// Command that runs its further arguments in the container.
     pub(crate) fn exec(&self) -> Command {
         let mut command = Command::new("ip");
-        command
-            .env_clear()
-            .env("PATH", "/usr/sbin:/usr/bin")
-            .envs(&self.variables);
+        command.env_clear().env("PATH", "/usr/sbin:/usr/bin").envs(&self.variables);
         command.args(["netns", "exec", &self.host, "unshare", "--uts"]);
         command.args(["sh", "-ec", "hostname $0; exec \"$@\"", &self.host]);
         command.args(["chroot", "--userspec", &self.user]).arg(&self.root);
@@ -181,9 +157,7 @@ pub(crate) fn await_cluster(servers: &[Container]) {
     for server in servers {
         wait::until_true("all servers vote", SOON, || {
             let members = server.await_spine("members");
-            let voters = members
-                .lines()
-                .filter(|line| line.contains(" votes ") && line.contains(" alive "));
+            let voters = members.lines().filter(|line| line.contains(" votes ") && line.contains(" alive "));
             voters.count() == servers.len()
         });
     }

@@ -1,15 +1,18 @@
 //! The container image, built from its recipe by buildah.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use serde_json::Value;
-use spine_tests::compat::output;
-use spine_tests::http;
+use spine_tests::{compat::output, http};
 use spine_x::package;
 
-use crate::containers::{Container, Network};
-use crate::{is_listed, register, repository, sealed, stripped_binary};
+use crate::{
+    containers::{Container, Network},
+    is_listed, register, repository, sealed, stripped_binary,
+};
 
 /// Unpacked image.
 pub(crate) struct Image {
@@ -25,12 +28,8 @@ impl Image {
         let context = package::image(repository(), &spine, place).unwrap();
         let buildah = |arguments: &[&str]| {
             let mut buildah = Command::new("buildah");
-            buildah
-                .args(["--storage-driver=vfs", "--root"])
-                .arg(place.join("images"));
-            buildah
-                .env("TMPDIR", place)
-                .current_dir(repository().join("deploy/container"));
+            buildah.args(["--storage-driver=vfs", "--root"]).arg(place.join("images"));
+            buildah.env("TMPDIR", place).current_dir(repository().join("deploy/container"));
             output(buildah.args(arguments)).trim().to_owned()
         };
         let context = format!("--build-context=files={}", context.display());

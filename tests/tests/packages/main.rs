@@ -13,14 +13,18 @@ mod image;
 mod static_link;
 mod wheel;
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use serde_json::Value;
-use spine_tests::compat::{must, output};
-use spine_tests::{http, spine_process};
+use spine_tests::{
+    compat::{must, output},
+    http, spine_process,
+};
 
 /// Time limit for a start or an election on a loaded machine.
 const SOON: Duration = Duration::from_mins(1);
@@ -32,12 +36,7 @@ fn repository() -> &'static Path {
 /// Stripped copy of the binary under test.
 fn stripped_binary(place: &Path) -> PathBuf {
     let copy = place.join("spine");
-    must(
-        Command::new("strip")
-            .arg("-o")
-            .arg(&copy)
-            .arg(spine_process::binary()),
-    );
+    must(Command::new("strip").arg("-o").arg(&copy).arg(spine_process::binary()));
     copy
 }
 
@@ -54,12 +53,7 @@ fn overlay(base: &Path, place: &Path) -> PathBuf {
     let shell = "mkdir -p changes/proc scratch merged \
         && mount -t overlay -o \"lowerdir=$0,upperdir=changes,workdir=scratch\" overlay merged \
         && mount -t proc proc merged/proc";
-    must(
-        Command::new("sh")
-            .args(["-c", shell])
-            .arg(base)
-            .current_dir(place),
-    );
+    must(Command::new("sh").args(["-c", shell]).arg(base).current_dir(place));
     place.join("merged")
 }
 
@@ -74,10 +68,7 @@ fn sealed(test: &str, scenario: impl FnOnce(&Path)) {
 /// Documents of a text in YAML.
 fn yaml(text: &str) -> Vec<Value> {
     let convert = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
-    serde_json::from_str(&output(
-        Command::new("/usr/bin/python3").args(["-c", convert, text]),
-    ))
-    .unwrap()
+    serde_json::from_str(&output(Command::new("/usr/bin/python3").args(["-c", convert, text]))).unwrap()
 }
 
 fn text(value: &Value) -> &str {
@@ -85,9 +76,7 @@ fn text(value: &Value) -> &str {
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array()
-        .unwrap_or_else(|| panic!("{list} is no list"))
-        .iter()
+    list.as_array().unwrap_or_else(|| panic!("{list} is no list")).iter()
 }
 
 fn strings(list: &Value) -> Vec<String> {

@@ -1,14 +1,15 @@
 //! The link of the static binary, tried on a small program, because a release build takes too long.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use spine_tests::compat::{must, output};
 use spine_x::package::binary::{LINK_ARGUMENTS, check};
 
-use crate::containers::Network;
-use crate::{repository, sealed};
+use crate::{containers::Network, repository, sealed};
 
 const RESOLVE: &str = r#"fn main() {
     for name in std::env::args().skip(1) {
@@ -34,11 +35,7 @@ fn names_resolve_without_libraries() {
         fs::write(place.join("etc/resolv.conf"), Network::RESOLV_CONF).unwrap();
         fs::write(place.join("etc/hosts"), "127.0.0.7 in-file\n").unwrap();
         fs::write(place.join("etc/nsswitch.conf"), "hosts: plugin\n").unwrap();
-        let found = output(
-            Command::new("chroot")
-                .arg(place)
-                .args(["/resolve", "in-file:1", "in-dns:2"]),
-        );
+        let found = output(Command::new("chroot").arg(place).args(["/resolve", "in-file:1", "in-dns:2"]));
         assert_eq!(found, format!("127.0.0.7:1\n{}:2\n", network.address("in-dns")));
     });
 }

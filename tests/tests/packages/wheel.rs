@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
-use spine_tests::compat::{must, output};
-use spine_tests::spine_process::SpineProcess;
+use spine_tests::{
+    compat::{must, output},
+    spine_process::SpineProcess,
+};
 use spine_x::package;
 
 use crate::repository;
@@ -27,8 +29,5 @@ fn installed_alone_it_registers_and_finds_a_service() {
     let mut python = Command::new("python3");
     // -S hides all other packages of this machine.
     python.args(["-S", "-c", PROGRAM, &server.url("")]);
-    assert_eq!(
-        output(python.env("PYTHONPATH", installed)),
-        "http://127.0.0.1:8001\n"
-    );
+    assert_eq!(output(python.env("PYTHONPATH", installed)), "http://127.0.0.1:8001\n");
 }

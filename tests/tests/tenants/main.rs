@@ -63,9 +63,7 @@ fn seeds() -> Range<u64> {
     let given = env::var("SPINE_SEEDS").unwrap_or_else(|_| "1..2".into());
     let ends = given.split_once("..");
     let seeds = ends.and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-    seeds
-        .filter(|seeds| !seeds.is_empty())
-        .expect("SPINE_SEEDS is a range such as 1..20")
+    seeds.filter(|seeds| !seeds.is_empty()).expect("SPINE_SEEDS is a range such as 1..20")
 }
 
 fn compare(mode: &'static str) {
@@ -77,10 +75,7 @@ fn compare(mode: &'static str) {
         eprintln!("{verdict}");
         failed.extend(verdict.has_findings().then_some(seed));
     }
-    assert!(
-        failed.is_empty(),
-        "the mode {mode} has findings with the seeds {failed:?}"
-    );
+    assert!(failed.is_empty(), "the mode {mode} has findings with the seeds {failed:?}");
 }
 
 /// Starts a cluster with both tenants' credentials and B's things.
@@ -99,10 +94,7 @@ fn begin_round(round: usize, facts: &mut Facts) -> Vec<&'static str> {
     facts.insert("round".into(), (round + 1).to_string());
     facts.insert("round-before".into(), round.to_string());
     for (step, name) in ["first", "second", "third"].into_iter().enumerate() {
-        facts.insert(
-            name.into(),
-            SERVER_NAMES[(round + step) % SERVER_NAMES.len()].into(),
-        );
+        facts.insert(name.into(), SERVER_NAMES[(round + step) % SERVER_NAMES.len()].into());
     }
     let last = (round + 1 == ROUNDS).then_some("b-ends");
     ["b-reads", "b-writes"].into_iter().chain(last).collect()
@@ -151,10 +143,7 @@ async fn beside_a(mode: &'static str, seed: u64, expected: &[Vec<Observation>]) 
 /// Each route as often as A sends to it in a round.
 fn weighted_routes() -> Vec<&'static Route> {
     let repeated = |route: &'static Route| {
-        let weight = GRAMMAR
-            .weights
-            .get(&route.label())
-            .or(GRAMMAR.weights.get(&route.name));
+        let weight = GRAMMAR.weights.get(&route.label()).or(GRAMMAR.weights.get(&route.name));
         std::iter::repeat_n(route, weight.copied().unwrap_or(1))
     };
     ROUTES.iter().flat_map(repeated).collect()
@@ -164,9 +153,7 @@ fn weighted_routes() -> Vec<&'static Route> {
 async fn insist(a: &mut Stranger, verdict: &Verdict, site: &Site, facts: &mut Facts) {
     for _ in 0..ATTEMPTS {
         let accepted: BTreeSet<_> = a.accepted();
-        let missing = verdict
-            .never_accepted()
-            .filter(|route| !accepted.contains(&route.label()));
+        let missing = verdict.never_accepted().filter(|route| !accepted.contains(&route.label()));
         let missing: Vec<_> = missing.flat_map(|route| [route; 4]).collect();
         if missing.is_empty() {
             return;

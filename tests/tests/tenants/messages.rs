@@ -38,9 +38,7 @@ pub(crate) static METHODS: LazyLock<Vec<MethodDescriptor>> = LazyLock::new(|| {
 /// Finds a method by `PACKAGE.SERVICE/METHOD`.
 pub(crate) fn method(path: &str) -> MethodDescriptor {
     let found = METHODS.iter().find(|method| path_of(method) == path);
-    found
-        .unwrap_or_else(|| panic!("{path} has no definition"))
-        .clone()
+    found.unwrap_or_else(|| panic!("{path} has no definition")).clone()
 }
 
 /// Message from JSON in which fields of bytes are text. A UUID stands for its 16 bytes.
@@ -54,9 +52,7 @@ fn encode_bytes(kind: &Kind, json: &mut Value) {
     match (kind, json) {
         (_, Value::Array(elements)) => elements.iter_mut().for_each(|json| encode_bytes(kind, json)),
         (Kind::Bytes, Value::String(text)) => {
-            let uuid = hex::decode(text.replace('-', ""))
-                .ok()
-                .filter(|id| id.len() == 16);
+            let uuid = hex::decode(text.replace('-', "")).ok().filter(|id| id.len() == 16);
             *text = BASE64_STANDARD.encode(uuid.as_deref().unwrap_or(text.as_bytes()));
         }
         (Kind::Message(definition), Value::Object(fields)) => {
@@ -72,10 +68,7 @@ fn encode_bytes(kind: &Kind, json: &mut Value) {
 
 /// Generates a message in the form that [`from_json`] takes.
 pub(crate) fn generate(definition: &MessageDescriptor, words: &mut Words<'_>, depth: usize) -> Value {
-    let mut fields: Vec<_> = definition
-        .fields()
-        .filter(|field| field.containing_oneof().is_none())
-        .collect();
+    let mut fields: Vec<_> = definition.fields().filter(|field| field.containing_oneof().is_none()).collect();
     for oneof in definition.oneofs() {
         fields.push(words.pick(&oneof.fields().collect::<Vec<_>>()).clone());
     }

@@ -77,10 +77,7 @@ pub(crate) async fn run(name: &str, site: &Site, facts: &mut Facts) -> Vec<Obser
     for entry in &script.steps {
         let step = match entry {
             Entry::Detailed(step) => step.clone(),
-            Entry::Plain(ask) => Step {
-                ask: ask.clone(),
-                ..Step::default()
-            },
+            Entry::Plain(ask) => Step { ask: ask.clone(), ..Step::default() },
         };
         let request = step.request(&script.token, site, facts);
         let (answer, is_as_wanted) = step.send(&request).await;
@@ -103,9 +100,7 @@ pub(crate) async fn run(name: &str, site: &Site, facts: &mut Facts) -> Vec<Obser
 pub(crate) async fn must_run(name: &str, site: &Site, facts: &mut Facts) -> Vec<Observation> {
     let seen = run(name, site, facts).await;
     let failed = seen.iter().filter(|seen| seen.has_failed);
-    let failed: Vec<_> = failed
-        .map(|seen| format!("{}\n  {}", seen.step, seen.answer))
-        .collect();
+    let failed: Vec<_> = failed.map(|seen| format!("{}\n  {}", seen.step, seen.answer)).collect();
     assert!(failed.is_empty(), "without A:\n{}", failed.join("\n"));
     seen
 }
@@ -119,13 +114,7 @@ impl Step {
         let mut receivers = SERVER_NAMES.into_iter().chain(["agent"]);
         let receiver = receivers.find(|name| *name == receiver).unwrap();
         let (port, content) = match method.as_str() {
-            "DNS" => (
-                Port::Dns,
-                Content::Dns {
-                    kind: target,
-                    name: body,
-                },
-            ),
+            "DNS" => (Port::Dns, Content::Dns { kind: target, name: body }),
             "gRPC" => {
                 let method = messages::method(&target);
                 let json = serde_json::from_str(&body).unwrap_or_else(|error| panic!("{body}: {error}"));
@@ -159,10 +148,8 @@ impl Step {
             // An answer that doesn't arrive in time stays empty.
             let _ = timeout(SOON, request.send(&answer)).await;
             let answer: Answer = answer.into_inner().unwrap();
-            let is_wanted = answer.is_accepted
-                && wanted
-                    .as_ref()
-                    .is_none_or(|wanted| wanted.is_match(&answer.text()));
+            let is_wanted =
+                answer.is_accepted && wanted.as_ref().is_none_or(|wanted| wanted.is_match(&answer.text()));
             if is_wanted || wanted.is_none() || Instant::now() > deadline {
                 return (answer, is_wanted);
             }

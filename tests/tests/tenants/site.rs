@@ -70,13 +70,7 @@ impl Site {
         let dns_token = private("dns-token-file", &facts["a-token"]);
         let root = issue_grants(&place.path().join("keys"), facts);
         let mut cluster = Cluster::new(SERVER_NAMES.map(|name| place.path().join(name)), place.path());
-        cluster.serve_etcd(&[
-            &seal_key,
-            &dns_token,
-            &root,
-            "--probe-allow=127.0.0.1/32",
-            PATIENT,
-        ]);
+        cluster.serve_etcd(&[&seal_key, &dns_token, &root, "--probe-allow=127.0.0.1/32", PATIENT]);
         let dns = std::array::from_fn(|_| free_address());
         for (at, address) in dns.iter().take(SERVERS).enumerate() {
             cluster.set_binary(at, binary(), &[&format!("--dns-addr={address}")]);
@@ -108,11 +102,7 @@ impl Site {
             let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
             let probe = format!("{} {:?} {body:?}", head.uri, head.headers);
             probes.lock().unwrap().push(probe);
-            if head.uri.path() == "/b" {
-                b_value
-            } else {
-                String::new()
-            }
+            if head.uri.path() == "/b" { b_value } else { String::new() }
         };
         tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
         address
@@ -120,19 +110,10 @@ impl Site {
 
     /// Starts the agent of the host `bhost`, and doesn't wait for it.
     pub(crate) fn start_agent(&mut self, token: &str) {
-        let all = |port| {
-            SERVER_NAMES
-                .map(|name| self.address(name, port).to_string())
-                .join(",")
-        };
+        let all = |port| SERVER_NAMES.map(|name| self.address(name, port).to_string()).join(",");
         let mut command = Command::new(binary());
         command
-            .args([
-                "agent",
-                "--name=bhost",
-                "--advertise-addr=127.0.0.1",
-                "--lease=10m",
-            ])
+            .args(["agent", "--name=bhost", "--advertise-addr=127.0.0.1", "--lease=10m"])
             .args(["--token", token, "--probe-allow=127.0.0.1/32,127.0.0.2/32"])
             .args(["--join", &all(Port::Http), "--dns-servers", &all(Port::Dns)])
             .arg(format!("--http-addr={}", self.agent_http))
@@ -171,10 +152,7 @@ impl Site {
 /// to secrets.
 fn issue_grants(keys: &Path, facts: &mut Facts) -> String {
     let spine = |arguments: &str| {
-        let output = Command::new(binary())
-            .args(arguments.split(' '))
-            .output()
-            .unwrap();
+        let output = Command::new(binary()).args(arguments.split(' ')).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     };

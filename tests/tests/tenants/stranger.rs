@@ -82,21 +82,16 @@ impl Stranger {
             let mut words = Words::new(&facts, self.rng.random(), if are_tame { 0 } else { foreign });
             let mut request = generate(route, site, &mut words);
             request.headers.retain(|(name, _)| !self.left_out.contains(name));
-            self.headers
-                .extend(request.headers.iter().map(|(name, _)| name.clone()));
+            self.headers.extend(request.headers.iter().map(|(name, _)| name.clone()));
             requests.push((route, Arc::new(request)));
         }
         let sent = stream::iter(requests).map(|(route, request)| OpenRequest::send(route, request));
-        self.open
-            .extend(sent.buffer_unordered(AT_ONCE).collect::<Vec<_>>().await);
+        self.open.extend(sent.buffer_unordered(AT_ONCE).collect::<Vec<_>>().await);
     }
 
     /// Labels of the routes that have accepted one of the open requests.
     pub(crate) fn accepted(&self) -> BTreeSet<String> {
-        let accepted = self
-            .open
-            .iter()
-            .filter(|open| open.answer.lock().unwrap().is_accepted);
+        let accepted = self.open.iter().filter(|open| open.answer.lock().unwrap().is_accepted);
         accepted.map(|open| open.route.label()).collect()
     }
 
@@ -104,11 +99,7 @@ impl Stranger {
     pub(crate) fn hang_up(&mut self) -> Vec<Exchange> {
         let end = |open: OpenRequest| {
             open.task.abort();
-            Exchange {
-                route: open.route,
-                request: open.request,
-                answer: open.answer.lock().unwrap().clone(),
-            }
+            Exchange { route: open.route, request: open.request, answer: open.answer.lock().unwrap().clone() }
         };
         self.open.drain(..).map(end).collect()
     }
@@ -129,12 +120,7 @@ impl OpenRequest {
                 break;
             }
         }
-        Self {
-            route,
-            request,
-            answer,
-            task,
-        }
+        Self { route, request, answer, task }
     }
 }
 
@@ -165,13 +151,7 @@ fn generate(route: &Route, site: &Site, words: &mut Words<'_>) -> Request {
     } else {
         (*words.pick(&SERVER_NAMES), ELSEWHERE)
     };
-    Request {
-        receiver,
-        from: from.into(),
-        to: site.address(receiver, route.port),
-        headers,
-        content,
-    }
+    Request { receiver, from: from.into(), to: site.address(receiver, route.port), headers, content }
 }
 
 fn content(route: &Route, words: &mut Words<'_>) -> Content {
@@ -183,11 +163,7 @@ fn content(route: &Route, words: &mut Words<'_>) -> Content {
     match &route.form {
         Form::Http(method, path) => {
             let (rest, body) = template(words);
-            let mount = if path == "/v1/kv/" && words.chance(10) {
-                "/hex"
-            } else {
-                ""
-            };
+            let mount = if path == "/v1/kv/" && words.chance(10) { "/hex" } else { "" };
             let mut target = format!("{mount}{path}{rest}");
             while !words.is_tame() && words.chance(25) {
                 target.push(if target.contains('?') { '&' } else { '?' });

@@ -14,15 +14,8 @@ use crate::{
 };
 
 /// Sources that may read a client's request, below `node/`.
-const READERS: [&str; 7] = [
-    "api/src",
-    "etcd/src",
-    "xds/src",
-    "src/agent",
-    "src/server",
-    "src/server.rs",
-    "src/telemetry",
-];
+const READERS: [&str; 7] =
+    ["api/src", "etcd/src", "xds/src", "src/agent", "src/server", "src/server.rs", "src/telemetry"];
 
 pub(crate) struct Route {
     /// Name in `requests.toml`. The agent's routes and those of etcd's gateway have the names of those that they pass on to.
@@ -54,10 +47,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         let is_known = |route: &Route| route.name.trim_end_matches('/').ends_with(&format!(" {path}"));
         let method = if path.starts_with("/v1/") { "PUT" } else { "GET" };
         if !routes.iter().any(is_known) {
-            routes.push(Route {
-                is_of_agent: true,
-                ..Route::http(Port::Http, method, &path)
-            });
+            routes.push(Route { is_of_agent: true, ..Route::http(Port::Http, method, &path) });
         }
     }
     routes.extend(pages());
@@ -91,31 +81,18 @@ fn etcd() -> Vec<Route> {
         let (path, rest) = row.split_once('"').unwrap();
         let method = messages::method(path);
         for gateway in matches(rest, r#""([^"]+)""#) {
-            routes.push(Route::new(
-                path.to_owned(),
-                Port::Etcd,
-                Form::Gateway(method.clone(), gateway),
-            ));
+            routes.push(Route::new(path.to_owned(), Port::Etcd, Form::Gateway(method.clone(), gateway)));
         }
         routes.push(Route::grpc(Port::Etcd, method));
     }
     let probes = found("etcd/src/probes.rs", r#"\("(\w+)"(?: \| "\w+")*, [^)]*\) =>"#);
-    routes.extend(
-        probes
-            .iter()
-            .map(|path| Route::http(Port::Etcd, "GET", &format!("/{path}"))),
-    );
+    routes.extend(probes.iter().map(|path| Route::http(Port::Etcd, "GET", &format!("/{path}"))));
     routes
 }
 
 impl Route {
     fn new(name: String, port: Port, form: Form) -> Self {
-        Self {
-            name,
-            port,
-            is_of_agent: false,
-            form,
-        }
+        Self { name, port, is_of_agent: false, form }
     }
 
     fn http(port: Port, method: &str, path: &str) -> Self {
@@ -162,10 +139,7 @@ fn source(path: impl AsRef<Path>) -> String {
 /// First groups of all matches.
 fn matches(text: &str, pattern: &str) -> BTreeSet<String> {
     let pattern = Regex::new(pattern).unwrap();
-    pattern
-        .captures_iter(text)
-        .map(|found| found[1].to_owned())
-        .collect()
+    pattern.captures_iter(text).map(|found| found[1].to_owned()).collect()
 }
 
 /// The same in a source file that must have some.
@@ -184,10 +158,7 @@ fn headers_in(text: &str) -> BTreeSet<String> {
         r#"(?:headers|metadata)(?:_mut)?(?:\(\))?\s*\.(?:get|get_all|get_bin|contains_key|remove)\("([^"]+)""#,
         r#"(?:headers, |\bheader\()"([a-z-]+)""#,
     ];
-    let mut names: Vec<_> = literals
-        .iter()
-        .flat_map(|pattern| matches(text, pattern))
-        .collect();
+    let mut names: Vec<_> = literals.iter().flat_map(|pattern| matches(text, pattern)).collect();
     for constants in matches(text, r"\bheader::([A-Z_]{2,}\b|\{[^}]*\})") {
         names.extend(matches(&constants, r"\b([A-Z_]{2,})\b"));
     }
@@ -218,10 +189,7 @@ fn each_route_field_header_and_parameter_has_its_template() {
     }
     let of_etcd = METHODS.iter().filter(|method| Port::of(method) == Port::Etcd);
     for path in of_etcd.map(path_of) {
-        assert!(
-            ROUTES.iter().any(|route| route.name == path),
-            "{path} is in no table"
-        );
+        assert!(ROUTES.iter().any(|route| route.name == path), "{path} is in no table");
     }
     let fields = messages::fields_without_template().into_iter();
     missing.extend(fields.map(|field| format!("[fields] {field}")));
@@ -241,19 +209,10 @@ fn each_route_field_header_and_parameter_has_its_template() {
 
 #[test]
 fn each_route_that_the_lists_name_exists() {
-    let names = |route: &Route| {
-        [
-            route.name.clone(),
-            route.label(),
-            format!("server {}", route.label()),
-        ]
-    };
+    let names = |route: &Route| [route.name.clone(), route.label(), format!("server {}", route.label())];
     let known: BTreeSet<_> = ROUTES.iter().flat_map(names).collect();
     let listed = GRAMMAR.routes.keys().chain(GRAMMAR.weights.keys());
     let listed = listed.chain(GRAMMAR.closed.values().flatten());
     let unknown: Vec<_> = listed.filter(|name| !known.contains(*name)).collect();
-    assert!(
-        unknown.is_empty(),
-        "requests.toml names routes that don't exist: {unknown:#?}"
-    );
+    assert!(unknown.is_empty(), "requests.toml names routes that don't exist: {unknown:#?}");
 }

@@ -42,11 +42,7 @@ impl Verdict {
     pub(crate) fn new(mode: &'static str, seed: u64) -> Self {
         let names = SCRIPTS.never_shown.iter().map(String::as_str);
         let names = names.chain((mode == "all").then_some("b-value"));
-        let with_forms = |name| {
-            forms(&SCRIPTS.facts[name])
-                .into_iter()
-                .map(move |form| (name, form))
-        };
+        let with_forms = |name| forms(&SCRIPTS.facts[name]).into_iter().map(move |form| (name, form));
         let create = |place| File::create(Path::new(&place).join(format!("{mode}-{seed}.txt"))).unwrap();
         Self {
             mode,
@@ -88,12 +84,7 @@ impl Verdict {
 
     /// Judges what A has received, in answers and at the targets of its probes.
     pub(crate) fn judge_a(&mut self, exchanges: &[Exchange], probes: &[String]) {
-        for Exchange {
-            route,
-            request,
-            answer,
-        } in exchanges
-        {
+        for Exchange { route, request, answer } in exchanges {
             let label = route.label();
             let text: String = answer.text().chars().take(SHOWN).collect();
             let example = format!("{request}\n    {} {}", answer.status, text.replace('\n', " "));
@@ -116,10 +107,7 @@ impl Verdict {
         }
         for probe in probes.iter().filter(|probe| !probe.starts_with("/b ")) {
             if probe.starts_with("/on-host/from-server") {
-                self.add(
-                    "B's host runs a probe that A has sent to a server".into(),
-                    probe.clone(),
-                );
+                self.add("B's host runs a probe that A has sent to a server".into(), probe.clone());
             }
             for name in self.hidden_in(probe.as_bytes()) {
                 self.add(format!("A's probe carries <{name}>"), probe.clone());
@@ -162,16 +150,9 @@ impl Verdict {
         }
         for label in self.never_accepted().map(Route::label).collect::<Vec<_>>() {
             let refusal = self.refusals.get(&label).cloned().unwrap_or_default();
-            self.add(
-                format!("no request is accepted by {label}, which isn't listed as closed"),
-                refusal,
-            );
+            self.add(format!("no request is accepted by {label}, which isn't listed as closed"), refusal);
         }
-        for name in GRAMMAR
-            .headers
-            .keys()
-            .filter(|name| !headers_sent.contains(*name))
-        {
+        for name in GRAMMAR.headers.keys().filter(|name| !headers_sent.contains(*name)) {
             self.add(format!("no request has the header {name}"), String::new());
         }
     }

@@ -46,16 +46,9 @@ pub(crate) struct Request {
 
 #[derive(Clone)]
 pub(crate) enum Content {
-    Http {
-        method: String,
-        target: String,
-        body: String,
-    },
+    Http { method: String, target: String, body: String },
     Grpc(MethodDescriptor, DynamicMessage),
-    Dns {
-        kind: String,
-        name: String,
-    },
+    Dns { kind: String, name: String },
 }
 
 /// The part of an answer that has arrived so far.
@@ -192,11 +185,7 @@ fn next_message(buffer: &mut Vec<u8>) -> Result<Option<Vec<u8>>, Failure> {
         return Ok(None);
     }
     let message: Vec<_> = buffer.drain(..end).skip(5).collect();
-    Ok(Some(if is_packed == 1 {
-        unpacked(&message)?
-    } else {
-        message
-    }))
+    Ok(Some(if is_packed == 1 { unpacked(&message)? } else { message }))
 }
 
 fn unpacked(packed: &[u8]) -> Result<Vec<u8>, Failure> {
@@ -213,10 +202,7 @@ async fn ask_dns(
 ) -> Result<(), Failure> {
     let labels = name.split('.').filter(|label| !label.is_empty());
     let mut question = Message::new(7, MessageType::Query, OpCode::Query);
-    question.add_query(Query::query(
-        Name::from_labels(labels.map(str::as_bytes))?,
-        kind.parse()?,
-    ));
+    question.add_query(Query::query(Name::from_labels(labels.map(str::as_bytes))?, kind.parse()?));
     let question = question.to_vec()?;
     stream.write_u16(question.len().try_into()?).await?;
     stream.write_all(&question).await?;

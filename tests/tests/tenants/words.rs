@@ -57,11 +57,7 @@ pub(crate) struct Words<'a> {
 
 impl<'a> Words<'a> {
     pub(crate) fn new(facts: &'a Facts, seed: u64, foreign: u32) -> Self {
-        Self {
-            facts,
-            rng: StdRng::seed_from_u64(seed),
-            foreign,
-        }
+        Self { facts, rng: StdRng::seed_from_u64(seed), foreign }
     }
 
     /// True if the request has no foreign words.

@@ -34,10 +34,7 @@ pub(crate) fn ambiguous(limits: &[Source]) -> Vec<String> {
     for source in limits {
         for bound in constants(source) {
             if let Some(other) = first.insert(bound.clone(), &source.path) {
-                found.push(format!(
-                    "{}: {bound} is the name of a bound in {other}, too",
-                    source.path
-                ));
+                found.push(format!("{}: {bound} is the name of a bound in {other}, too", source.path));
             }
         }
     }
@@ -78,9 +75,7 @@ fn named_in_tests(source: &Source) -> Vec<String> {
 fn comments_name(script: &str, bound: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let comments = script.lines().filter_map(|line| line.strip_prefix('#'));
-    comments
-        .flat_map(|comment| comment.split(|c| !is_part(c)))
-        .any(|word| word == bound)
+    comments.flat_map(|comment| comment.split(|c| !is_part(c))).any(|word| word == bound)
 }
 
 #[cfg(test)]
@@ -94,24 +89,14 @@ mod tests {
     #[test]
     fn finds_bounds_that_no_test_names() {
         let sources = [
-            (
-                "node/api/tests/bounds.rs",
-                "use spine_api::limits::{A_MAX, Other}; // limits::D_MAX",
-            ),
-            (
-                "node/src/a.rs",
-                "fn f() { limits::D_MAX } mod tests { fn t() { limits::B_MAX } }",
-            ),
+            ("node/api/tests/bounds.rs", "use spine_api::limits::{A_MAX, Other}; // limits::D_MAX"),
+            ("node/src/a.rs", "fn f() { limits::D_MAX } mod tests { fn t() { limits::B_MAX } }"),
             ("client/tests/elsewhere.rs", "fn t() { limits::D_MAX }"),
             ("node/tests/local.rs", "const D_MAX: usize = 4; fn t() { D_MAX }"),
         ]
         .map(|(path, text)| Source::parse(path, text));
         let script = "# Past C_MAX, and D_MAXIMUM.\nput D_MAX\n".to_owned();
-        let found = unreached(
-            &Source::parse("node/api/src/limits.rs", LIMITS),
-            &sources,
-            &[script],
-        );
+        let found = unreached(&Source::parse("node/api/src/limits.rs", LIMITS), &sources, &[script]);
         assert_eq!(
             found,
             [
@@ -124,9 +109,6 @@ mod tests {
     #[test]
     fn finds_names_that_two_crates_give() {
         let limits = ["a.rs", "b.rs"].map(|path| Source::parse(path, "pub const A_MAX: usize = 1;"));
-        assert_eq!(
-            ambiguous(&limits),
-            ["b.rs: A_MAX is the name of a bound in a.rs, too"]
-        );
+        assert_eq!(ambiguous(&limits), ["b.rs: A_MAX is the name of a bound in a.rs, too"]);
     }
 }

@@ -9,17 +9,10 @@ use crate::source::{Source, each_stream};
 /// Commands that no script runs. The grammar of the scripts gives the words for each command.
 pub(crate) fn commands(variants: &[String], grammar: &Source, scripts: &[String]) -> Vec<String> {
     let words = words_of(grammar);
-    let is_used = |word: &String| {
-        scripts
-            .iter()
-            .flat_map(|script| inputs(script))
-            .any(|used| used == *word)
-    };
+    let is_used = |word: &String| scripts.iter().flat_map(|script| inputs(script)).any(|used| used == *word);
     let is_covered = |variant: &&String| words.get(*variant).is_some_and(|words| words.iter().any(is_used));
     let missing = variants.iter().filter(|variant| !is_covered(variant));
-    missing
-        .map(|variant| format!("no golden script runs Command::{variant}"))
-        .collect()
+    missing.map(|variant| format!("no golden script runs Command::{variant}")).collect()
 }
 
 /// Known rejections that no script shows. An entry that is no longer needed is a violation. `Forbidden` has the code of its
@@ -33,9 +26,7 @@ pub(crate) fn rejections(
     scripts: &[String],
     elsewhere: &[&str],
 ) -> Vec<String> {
-    let table = outcomes
-        .body("row")
-        .expect("the table of rejections is Rejection::row");
+    let table = outcomes.body("row").expect("the table of rejections is Rejection::row");
     let codes = codes_in(&table);
     let mut found = Vec::new();
     for variant in variants {
@@ -48,12 +39,12 @@ pub(crate) fn rejections(
         let shown = format!("refused {code} ");
         let shows = |script: &String| script.lines().any(|line| format!("{line} ").contains(&shown));
         match (scripts.iter().any(shows), elsewhere.contains(&variant.as_str())) {
-            (false, false) => found.push(format!(
-                "no golden script shows Rejection::{variant} (refused {code})"
-            )),
-            (true, true) => found.push(format!(
-                "a script shows Rejection::{variant} now: remove it from the list"
-            )),
+            (false, false) => {
+                found.push(format!("no golden script shows Rejection::{variant} (refused {code})"))
+            }
+            (true, true) => {
+                found.push(format!("a script shows Rejection::{variant} now: remove it from the list"))
+            }
             _ => {}
         }
     }
@@ -72,11 +63,7 @@ fn inputs(script: &str) -> impl Iterator<Item = String> {
         let words = line.trim_start_matches(['(', '!', '>']).split([' ', ')']);
         // A tag in brackets may precede the command, and `bytes` asks only for the bytes of the command.
         let mut words = words.filter(|word| !word.starts_with('[') && *word != "bytes");
-        if above {
-            words.next().map(str::to_owned)
-        } else {
-            None
-        }
+        if above { words.next().map(str::to_owned) } else { None }
     })
 }
 
@@ -138,9 +125,8 @@ fn commands_within(stream: &TokenStream) -> BTreeSet<String> {
 
 /// Names `X` in all `Command::X`.
 fn commands_in(tokens: &[TokenTree]) -> BTreeSet<String> {
-    let named = tokens
-        .windows(4)
-        .filter(|four| matches!(&four[0], TokenTree::Ident(ident) if *ident == "Command"));
+    let named =
+        tokens.windows(4).filter(|four| matches!(&four[0], TokenTree::Ident(ident) if *ident == "Command"));
     named.map(|four| four[3].to_string()).collect()
 }
 
@@ -194,13 +180,7 @@ mod tests {
         let script =
             "# pulse is not run here\n(drop 7)\nput k\n---\nreport\n\nbytes report a\n---\n".to_owned();
         let found = commands(&variants, &grammar, &[script]);
-        assert_eq!(
-            found,
-            [
-                "no golden script runs Command::Pulse",
-                "no golden script runs Command::New"
-            ]
-        );
+        assert_eq!(found, ["no golden script runs Command::Pulse", "no golden script runs Command::New"]);
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! Rules for dependencies: between the crates of this repository, on third-party crates, and on names that only some files
 //! may use.
 
-use crate::metadata::{Metadata, Package};
-use crate::source::Source;
+use crate::{
+    metadata::{Metadata, Package},
+    source::Source,
+};
 
 /// Crates of this repository without `spine-`, each with those that it may use. Its tests may use any.
 const OURS: &[(&str, &str)] = &[
@@ -20,16 +22,10 @@ const OURS: &[(&str, &str)] = &[
     ("ui", "core registry"),
     ("xds", "core registry proto consul"),
     ("replica", "core registry proto storage"),
-    (
-        "server",
-        "core registry proto storage grant replica consul dns etcd native ui xds",
-    ),
+    ("server", "core registry proto storage grant replica consul dns etcd native ui xds"),
     ("agent", "core registry replica server consul dns"),
     ("mirror", "core client"),
-    (
-        "cli",
-        "core registry storage grant client replica server xds mirror",
-    ),
+    ("cli", "core registry storage grant client replica server xds mirror"),
     ("api", "core registry consul dns native ui"),
     ("node", "core api storage replica server agent cli"),
     // The harness sees only what a user sees, so that its models don't depend on the code that they check.
@@ -43,12 +39,8 @@ const OURS: &[(&str, &str)] = &[
 const OF_TESTS: &[&str] = &["spine-fixtures", "spine-tests"];
 
 /// Third-party crates, each with the only crate of the product that may use it.
-const CONFINED: &[(&str, &str)] = &[
-    ("openraft", "replica"),
-    ("openraft-rt-tokio", "replica"),
-    ("sled", "storage"),
-    ("turmoil", ""),
-];
+const CONFINED: &[(&str, &str)] =
+    &[("openraft", "replica"), ("openraft-rt-tokio", "replica"), ("sled", "storage"), ("turmoil", "")];
 
 /// Crates that would give the core a clock, a thread, a socket or random numbers.
 const IMPURE: &[&str] = &[
@@ -85,10 +77,7 @@ fn violations_of(package: &Package) -> Vec<String> {
     if OF_TESTS.contains(&package.name.as_str()) {
         return Vec::new();
     }
-    let Some((name, ours)) = OURS
-        .iter()
-        .find(|(name, _)| package.name == format!("spine-{name}"))
-    else {
+    let Some((name, ours)) = OURS.iter().find(|(name, _)| package.name == format!("spine-{name}")) else {
         return vec![format!("{} has no row in the table of crates", package.name)];
     };
     let is_allowed = |dependency: &str| match (dependency.strip_prefix("spine-"), *name) {
@@ -96,18 +85,11 @@ fn violations_of(package: &Package) -> Vec<String> {
         (None, "core") => !IMPURE.contains(&dependency),
         // It is built before everything else.
         (None, "x") => false,
-        (None, _) => CONFINED
-            .iter()
-            .all(|(confined, user)| *confined != dependency || user == name),
+        (None, _) => CONFINED.iter().all(|(confined, user)| *confined != dependency || user == name),
     };
-    let used = package
-        .dependencies
-        .iter()
-        .filter(|dependency| dependency.kind.as_deref() != Some("dev"));
+    let used = package.dependencies.iter().filter(|dependency| dependency.kind.as_deref() != Some("dev"));
     let wrong = used.filter(|dependency| !is_allowed(&dependency.name));
-    wrong
-        .map(|dependency| format!("{} must not depend on {}", package.name, dependency.name))
-        .collect()
+    wrong.map(|dependency| format!("{} must not depend on {}", package.name, dependency.name)).collect()
 }
 
 /// Name that only some files may use.
@@ -123,75 +105,23 @@ const REPLICA: &[&str] = &["node/replica/src/"];
 const CORE: &[&str] = &["node/core/src/"];
 
 const RESTRICTED_NAMES: &[RestrictedName] = &[
-    RestrictedName {
-        name: "openraft",
-        not_in: REPLICA,
-        but_in: &["node/replica/src/raft/"],
-    },
-    RestrictedName {
-        name: "openraft_rt_tokio",
-        not_in: REPLICA,
-        but_in: &["node/replica/src/raft/"],
-    },
+    RestrictedName { name: "openraft", not_in: REPLICA, but_in: &["node/replica/src/raft/"] },
+    RestrictedName { name: "openraft_rt_tokio", not_in: REPLICA, but_in: &["node/replica/src/raft/"] },
     RestrictedName {
         name: "sled",
         not_in: &["node/storage/src/"],
-        but_in: &[
-            "node/storage/src/sled.rs",
-            "node/storage/src/sled/",
-            "node/storage/src/sled_log/",
-        ],
+        but_in: &["node/storage/src/sled.rs", "node/storage/src/sled/", "node/storage/src/sled_log/"],
     },
-    RestrictedName {
-        name: "bincode",
-        not_in: CORE,
-        but_in: &["node/core/src/codec.rs"],
-    },
-    RestrictedName {
-        name: "std::net",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::fs",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::env",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::process",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::thread",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::time::Instant",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::time::SystemTime",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::collections::HashMap",
-        not_in: CORE,
-        but_in: &[],
-    },
-    RestrictedName {
-        name: "std::collections::HashSet",
-        not_in: CORE,
-        but_in: &[],
-    },
+    RestrictedName { name: "bincode", not_in: CORE, but_in: &["node/core/src/codec.rs"] },
+    RestrictedName { name: "std::net", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::fs", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::env", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::process", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::thread", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::time::Instant", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::time::SystemTime", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::collections::HashMap", not_in: CORE, but_in: &[] },
+    RestrictedName { name: "std::collections::HashSet", not_in: CORE, but_in: &[] },
 ];
 
 /// Names in a file that must not use them.
@@ -209,15 +139,10 @@ pub(crate) fn misplaced(source: &Source) -> Vec<String> {
             continue;
         }
         let written = format!("{}::", named.written());
-        let wrong = places
-            .iter()
-            .filter(|place| written.starts_with(&format!("{}::", place.name)));
-        found.extend(wrong.map(|place| {
-            format!(
-                "{}:{}: {} does not belong here",
-                source.path, named.line, place.name
-            )
-        }));
+        let wrong = places.iter().filter(|place| written.starts_with(&format!("{}::", place.name)));
+        found.extend(
+            wrong.map(|place| format!("{}:{}: {} does not belong here", source.path, named.line, place.name)),
+        );
     }
     found
 }
@@ -230,28 +155,19 @@ pub(crate) fn unsafety(source: &Source) -> Vec<String> {
     if source.path == UNSAFE {
         return Vec::new();
     }
-    let words = source
-        .lines_of("unsafe")
-        .into_iter()
-        .chain(source.lines_of("unsafe_code"));
-    words
-        .map(|line| format!("{}:{line}: unsafe code belongs in {UNSAFE}", source.path))
-        .collect()
+    let words = source.lines_of("unsafe").into_iter().chain(source.lines_of("unsafe_code"));
+    words.map(|line| format!("{}:{line}: unsafe code belongs in {UNSAFE}", source.path)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Metadata, Package, misplaced, unsafety, violations};
-    use crate::metadata::Dependency;
-    use crate::source::Source;
+    use crate::{metadata::Dependency, source::Source};
 
     fn package(name: &str, dependencies: &[(&str, Option<&str>)]) -> Package {
         let dependencies = dependencies
             .iter()
-            .map(|(name, kind)| Dependency {
-                name: (*name).to_owned(),
-                kind: kind.map(str::to_owned),
-            })
+            .map(|(name, kind)| Dependency { name: (*name).to_owned(), kind: kind.map(str::to_owned) })
             .collect();
         Package {
             id: name.to_owned(),
@@ -263,37 +179,20 @@ mod tests {
     }
 
     fn of(package: Package) -> Vec<String> {
-        violations(&Metadata {
-            workspace_members: vec![package.id.clone()],
-            packages: vec![package],
-        })
+        violations(&Metadata { workspace_members: vec![package.id.clone()], packages: vec![package] })
     }
 
     #[test]
     fn finds_edges_that_the_table_forbids() {
         assert_eq!(
-            of(package(
-                "spine-core",
-                &[("spine-proto", None), ("tokio", None), ("bytes", None)]
-            ))
-            .len(),
+            of(package("spine-core", &[("spine-proto", None), ("tokio", None), ("bytes", None)])).len(),
             2
         );
-        assert_eq!(
-            of(package("spine-api", &[("openraft", None), ("spine-node", None)])).len(),
-            2
-        );
+        assert_eq!(of(package("spine-api", &[("openraft", None), ("spine-node", None)])).len(), 2);
         assert_eq!(of(package("spine-new", &[])).len(), 1, "a crate without a row");
+        assert_eq!(of(package("spine-core", &[("rand", Some("dev")), ("serde", None)])), [""; 0]);
         assert_eq!(
-            of(package("spine-core", &[("rand", Some("dev")), ("serde", None)])),
-            [""; 0]
-        );
-        assert_eq!(
-            of(package(
-                "spine-jepsen",
-                &[("spine-client", None), ("spine-core", None)]
-            ))
-            .len(),
+            of(package("spine-jepsen", &[("spine-client", None), ("spine-core", None)])).len(),
             1,
             "the harness has models of its own"
         );
@@ -303,31 +202,19 @@ mod tests {
     fn finds_names_out_of_place() {
         let bad = "use std::{collections::{BTreeMap, HashMap}, net::SocketAddr};\nfn f() { let t = std::time::Instant::now(); }";
         assert_eq!(misplaced(&Source::parse("node/core/src/a.rs", bad)).len(), 3);
+        assert_eq!(misplaced(&Source::parse("node/replica/src/hub.rs", "use openraft::Raft;")).len(), 1);
         assert_eq!(
-            misplaced(&Source::parse("node/replica/src/hub.rs", "use openraft::Raft;")).len(),
-            1
-        );
-        assert_eq!(
-            misplaced(&Source::parse(
-                "node/replica/src/raft/types.rs",
-                "use openraft::Raft;"
-            )),
+            misplaced(&Source::parse("node/replica/src/raft/types.rs", "use openraft::Raft;")),
             [""; 0]
         );
-        assert_eq!(
-            misplaced(&Source::parse("node/replica/src/a.rs", "let sled = 1; sled + 1;")),
-            [""; 0]
-        );
+        assert_eq!(misplaced(&Source::parse("node/replica/src/a.rs", "let sled = 1; sled + 1;")), [""; 0]);
     }
 
     #[test]
     fn finds_unsafe_code() {
         let bad = "fn f() { unsafe { g() } }";
         assert_eq!(unsafety(&Source::parse("node/replica/src/a.rs", bad)).len(), 1);
-        assert_eq!(
-            unsafety(&Source::parse("node/replica/src/a.rs", "#![allow(unsafe_code)]")).len(),
-            1
-        );
+        assert_eq!(unsafety(&Source::parse("node/replica/src/a.rs", "#![allow(unsafe_code)]")).len(), 1);
         assert_eq!(unsafety(&Source::parse(super::UNSAFE, bad)), [""; 0]);
     }
 }

@@ -39,10 +39,7 @@ pub(crate) fn violations(path: &str, text: &str) -> Vec<String> {
 
 fn kind(line: &str) -> Option<Line> {
     let ends = |ends: &[&str]| ends.iter().any(|end| line.ends_with(end));
-    let numbered = || {
-        line.split_once(" = ")
-            .is_some_and(|(_, number)| number.starts_with(char::is_numeric))
-    };
+    let numbered = || line.split_once(" = ").is_some_and(|(_, number)| number.starts_with(char::is_numeric));
     match line.split([' ', ';']).next()? {
         "" | "}" | "syntax" | "package" | "import" | "option" | "reserved" => Some(Line::Plain),
         "service" | "message" | "enum" | "oneof" if ends(&["{", "{}"]) => Some(Line::Part),

@@ -54,10 +54,7 @@ pub(crate) const KNOWN: &[&str] = &[
 pub(crate) fn violations(metadata: &Metadata, known: &[&str]) -> Vec<String> {
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for package in &metadata.packages {
-        versions
-            .entry(&package.name)
-            .or_default()
-            .insert(&package.version);
+        versions.entry(&package.name).or_default().insert(&package.version);
     }
     versions.retain(|_, versions| versions.len() > 1);
     let list = |versions: &BTreeSet<&str>| versions.iter().copied().collect::<Vec<_>>().join(" and ");
@@ -82,20 +79,10 @@ mod tests {
             license: None,
             dependencies: Vec::new(),
         };
-        let packages = vec![
-            package("rand", "0.8.5"),
-            package("rand", "0.9.0"),
-            package("syn", "2.0.0"),
-        ];
-        let metadata = Metadata {
-            packages,
-            workspace_members: Vec::new(),
-        };
+        let packages = vec![package("rand", "0.8.5"), package("rand", "0.9.0"), package("syn", "2.0.0")];
+        let metadata = Metadata { packages, workspace_members: Vec::new() };
         assert_eq!(violations(&metadata, &["rand"]), [""; 0]);
         assert_eq!(violations(&metadata, &[]), ["rand is built as 0.8.5 and 0.9.0"]);
-        assert_eq!(
-            violations(&metadata, &["rand", "syn"]),
-            ["syn is single now: remove it from the list"]
-        );
+        assert_eq!(violations(&metadata, &["rand", "syn"]), ["syn is single now: remove it from the list"]);
     }
 }

@@ -1,8 +1,7 @@
 //! Check that third-party crates have the same features in tests and in programs. Otherwise cargo compiles such a crate, and
 //! everything that depends on it, once for the tests and once for the programs.
 
-use std::collections::BTreeMap;
-use std::process::Command;
+use std::{collections::BTreeMap, process::Command};
 
 use crate::tree;
 
@@ -19,16 +18,10 @@ pub(crate) fn selected(kinds: &str) -> Features {
         .current_dir(tree::root())
         .output()
         .unwrap();
-    assert!(
-        output.status.success(),
-        "cargo tree: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
     let printed = String::from_utf8(output.stdout).unwrap();
     let lines = printed.lines().filter_map(|line| line.split_once(": "));
-    lines
-        .map(|(name, features)| (name.to_owned(), features.to_owned()))
-        .collect()
+    lines.map(|(name, features)| (name.to_owned(), features.to_owned())).collect()
 }
 
 /// Crates whose features in programs differ from those in tests.
@@ -49,9 +42,7 @@ mod tests {
     #[test]
     fn finds_what_only_tests_ask_for() {
         let features = |features: &[(&str, &str)]| -> Features {
-            let owned = features
-                .iter()
-                .map(|(name, list)| ((*name).to_owned(), (*list).to_owned()));
+            let owned = features.iter().map(|(name, list)| ((*name).to_owned(), (*list).to_owned()));
             owned.collect()
         };
         let programs = features(&[("tokio v1.0.0", "net"), ("bytes v1.0.0", "std")]);

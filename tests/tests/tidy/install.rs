@@ -1,7 +1,6 @@
 //! Packages that `cargo install --git` chooses from. It refuses to choose if several have a program.
 
-use std::collections::BTreeSet;
-use std::process::Command;
+use std::{collections::BTreeSet, process::Command};
 
 use serde_json::Value;
 
@@ -21,11 +20,7 @@ pub(crate) fn packages_with_programs() -> Vec<String> {
             .current_dir(tree::root())
             .output()
             .unwrap();
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
         let root = metadata["workspace_root"].as_str().unwrap();
         for package in metadata["packages"].as_array().unwrap() {

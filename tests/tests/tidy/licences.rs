@@ -8,10 +8,7 @@ use crate::metadata::Metadata;
 pub(crate) fn accepted(deny: &str) -> BTreeSet<String> {
     let deny: toml::Table = deny.parse().unwrap();
     let allow = deny["licenses"]["allow"].as_array().unwrap();
-    allow
-        .iter()
-        .map(|licence| licence.as_str().unwrap().to_owned())
-        .collect()
+    allow.iter().map(|licence| licence.as_str().unwrap().to_owned()).collect()
 }
 
 /// Crates whose licence is not accepted, and crates of this repository that are not under Apache-2.0.
@@ -37,15 +34,10 @@ pub(crate) fn violations(metadata: &Metadata, accepted: &BTreeSet<String>) -> Ve
 /// Returns whether accepted licences satisfy an SPDX expression. `AND` binds more tightly than `OR`, and `/` is an old form
 /// of `OR`.
 fn allows(expression: &str, accepted: &BTreeSet<String>) -> bool {
-    let spaced = expression
-        .replace('/', " OR ")
-        .replace('(', " ( ")
-        .replace(')', " ) ")
-        .replace(" WITH ", "+WITH+");
-    let mut words: Vec<String> = spaced
-        .split_whitespace()
-        .map(|word| word.replace("+WITH+", " WITH "))
-        .collect();
+    let spaced =
+        expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ").replace(" WITH ", "+WITH+");
+    let mut words: Vec<String> =
+        spaced.split_whitespace().map(|word| word.replace("+WITH+", " WITH ")).collect();
     words.reverse();
     any(&mut words, accepted) && words.is_empty()
 }
@@ -98,13 +90,7 @@ mod tests {
         ] {
             assert!(allows(good, &list), "{good}");
         }
-        for bad in [
-            "GPL-3.0",
-            "MIT AND GPL-3.0",
-            "(MIT OR Apache-2.0) AND GPL-3.0",
-            "nothing",
-            "MIT OR",
-        ] {
+        for bad in ["GPL-3.0", "MIT AND GPL-3.0", "(MIT OR Apache-2.0) AND GPL-3.0", "nothing", "MIT OR"] {
             assert!(!allows(bad, &list) || bad == "MIT OR", "{bad}");
         }
     }

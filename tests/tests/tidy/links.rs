@@ -3,20 +3,15 @@
 use std::path::{Component, Path, PathBuf};
 
 /// Folders of the repository. A word in backticks that begins with one of them is a path.
-const FOLDERS: &[&str] = &[
-    "node/", "proto/", "client/", "tests/", "jepsen/", "deploy/", ".ci/", ".cargo/",
-];
+const FOLDERS: &[&str] = &["node/", "proto/", "client/", "tests/", "jepsen/", "deploy/", ".ci/", ".cargo/"];
 
 /// Links and paths in one document whose target doesn't exist.
 pub(crate) fn violations(path: &str, text: &str, files: &[String]) -> Vec<String> {
     let exists = |wanted: &str| {
         let wanted = wanted.trim_end_matches('/');
-        files.iter().any(|file| {
-            file == wanted
-                || file
-                    .strip_prefix(wanted)
-                    .is_some_and(|rest| rest.starts_with('/'))
-        })
+        files
+            .iter()
+            .any(|file| file == wanted || file.strip_prefix(wanted).is_some_and(|rest| rest.starts_with('/')))
     };
     let folder = Path::new(path).parent().unwrap_or(Path::new(""));
     let mut found = Vec::new();
@@ -40,18 +35,14 @@ pub(crate) fn violations(path: &str, text: &str, files: &[String]) -> Vec<String
 
 /// Targets of `[text](target)`.
 fn links(line: &str) -> impl Iterator<Item = &str> {
-    line.split("](")
-        .skip(1)
-        .filter_map(|rest| rest.split_once(')').map(|(target, _)| target))
+    line.split("](").skip(1).filter_map(|rest| rest.split_once(')').map(|(target, _)| target))
 }
 
 /// Paths in backticks. A word with placeholders or wildcards isn't a path.
 fn paths(line: &str) -> impl Iterator<Item = &str> {
     let is_path = |word: &&str| {
         FOLDERS.iter().any(|folder| word.starts_with(folder))
-            && word
-                .chars()
-                .all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter))
+            && word.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter))
             && !word.contains("NAME")
     };
     line.split('`').skip(1).step_by(2).filter(is_path)

@@ -29,12 +29,7 @@ use source::Source;
 #[track_caller]
 fn none(violations: impl IntoIterator<Item = String>) {
     let violations: Vec<String> = violations.into_iter().collect();
-    assert!(
-        violations.is_empty(),
-        "{} violations:\n  {}",
-        violations.len(),
-        violations.join("\n  ")
-    );
+    assert!(violations.is_empty(), "{} violations:\n  {}", violations.len(), violations.join("\n  "));
 }
 
 #[test]
@@ -69,10 +64,7 @@ fn unsafe_code_is_in_one_module() {
 
 #[test]
 fn licences_are_accepted() {
-    none(licences::violations(
-        &Metadata::read(),
-        &licences::accepted(&tree::read("deny.toml")),
-    ));
+    none(licences::violations(&Metadata::read(), &licences::accepted(&tree::read("deny.toml"))));
 }
 
 #[test]
@@ -82,18 +74,13 @@ fn double_versions_are_known() {
 
 #[test]
 fn other_crates_have_the_same_features_with_tests_and_without() {
-    none(features::violations(
-        &features::selected("normal"),
-        &features::selected("normal,dev"),
-    ));
+    none(features::violations(&features::selected("normal"), &features::selected("normal,dev")));
 }
 
 #[test]
 fn links_and_paths_in_documents_lead_somewhere() {
     let files = tree::files();
-    let documents = files
-        .iter()
-        .filter(|path| tree::has_extension(path, "md") && !tree::is_verbatim(path));
+    let documents = files.iter().filter(|path| tree::has_extension(path, "md") && !tree::is_verbatim(path));
     none(documents.flat_map(|path| links::violations(path, &tree::read(path), &files)));
 }
 
@@ -105,12 +92,7 @@ fn every_command_and_every_rejection_has_a_golden_script() {
     let grammar = Source::of("node/core/tests/script/parse.rs");
     none(coverage::commands(&commands, &grammar, &scripts));
     let outcomes = Source::of("node/core/src/outcome.rs");
-    none(coverage::rejections(
-        &outcomes.variants("Rejection"),
-        &outcomes,
-        &scripts,
-        coverage::ELSEWHERE,
-    ));
+    none(coverage::rejections(&outcomes.variants("Rejection"), &outcomes, &scripts, coverage::ELSEWHERE));
 }
 
 #[test]
@@ -136,17 +118,10 @@ fn every_bound_is_reached_by_a_test() {
     let folders = ["node/core/tests/scripts/", "node/core/tests/bounds/"].map(String::from);
     let of_dialects =
         ["consul", "dns", "etcd", "native", "xds"].map(|name| format!("node/dialects/{name}/tests/scripts/"));
-    let scripts: Vec<String> = folders
-        .iter()
-        .chain(&of_dialects)
-        .flat_map(|folder| tree::scripts(folder))
-        .collect();
+    let scripts: Vec<String> =
+        folders.iter().chain(&of_dialects).flat_map(|folder| tree::scripts(folder)).collect();
     let sources = Source::all();
-    none(
-        limits()
-            .iter()
-            .flat_map(|limits| bounds::unreached(limits, &sources, &scripts)),
-    );
+    none(limits().iter().flat_map(|limits| bounds::unreached(limits, &sources, &scripts)));
 }
 
 #[test]

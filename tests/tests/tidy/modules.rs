@@ -15,16 +15,8 @@ pub(crate) fn violations(source: &Source) -> Vec<String> {
     let names = source.names();
     let wrong = names.iter().filter_map(|named| {
         let path = named.in_crate()?;
-        let there = path
-            .first()
-            .filter(is_independent)
-            .filter(|there| *there != here)?;
-        Some(format!(
-            "{}:{}: {here} must not name {there} ({})",
-            source.path,
-            named.line,
-            named.written()
-        ))
+        let there = path.first().filter(is_independent).filter(|there| *there != here)?;
+        Some(format!("{}:{}: {here} must not name {there} ({})", source.path, named.line, named.written()))
     });
     wrong.collect()
 }
@@ -37,13 +29,7 @@ mod tests {
     #[test]
     fn finds_core_modules_that_know_each_other() {
         let text = "use crate::{lease::Lease, kv, table::Table};";
-        assert_eq!(
-            violations(&Source::parse("node/core/src/kv/mvcc.rs", text)).len(),
-            1
-        );
-        assert_eq!(
-            violations(&Source::parse("node/core/src/state/expire.rs", text)),
-            [""; 0]
-        );
+        assert_eq!(violations(&Source::parse("node/core/src/kv/mvcc.rs", text)).len(), 1);
+        assert_eq!(violations(&Source::parse("node/core/src/state/expire.rs", text)), [""; 0]);
     }
 }

@@ -21,16 +21,12 @@ pub(crate) fn violations(source: &Source) -> Vec<String> {
         return Vec::new();
     }
     let found = |line: usize, what: &str, instead: &str| {
-        format!(
-            "{}:{line}: a dialect must not use {what}: use {instead}",
-            source.path
-        )
+        format!("{}:{line}: a dialect must not use {what}: use {instead}", source.path)
     };
     let names = source.names();
     let types = names.iter().filter(|named| is_forbidden_type(named));
-    let mut violations: Vec<String> = types
-        .map(|named| found(named.line, &named.written(), "View"))
-        .collect();
+    let mut violations: Vec<String> =
+        types.map(|named| found(named.line, &named.written(), "View")).collect();
     for (method, instead) in METHODS {
         let what = format!("Registry::{method}");
         let calls = method_calls(source, method).into_iter();
@@ -78,10 +74,7 @@ mod tests {
                 Registry::view(registry, cx).await;
                 registry.watch(interest, from);
             }";
-        assert_eq!(
-            violations(&Source::parse("node/dialects/native/src/kv.rs", bad)).len(),
-            7
-        );
+        assert_eq!(violations(&Source::parse("node/dialects/native/src/kv.rs", bad)).len(), 7);
         assert_eq!(
             violations(&Source::parse("node/registry/src/read.rs", bad)),
             [""; 0],
@@ -89,9 +82,6 @@ mod tests {
         );
         let good = "use axum::extract::State; use crate::{read::Read, view::View};
             fn f(State(api): State<Api>, view: &View) { let view = api.newest_view(cx); view.ask(query); }";
-        assert_eq!(
-            violations(&Source::parse("node/dialects/ui/src/lib.rs", good)),
-            [""; 0]
-        );
+        assert_eq!(violations(&Source::parse("node/dialects/ui/src/lib.rs", good)), [""; 0]);
     }
 }

@@ -50,10 +50,7 @@ impl Source {
     /// A file of the given name and text.
     pub(crate) fn parse(path: &str, text: &str) -> Self {
         let tokens = TokenStream::from_str(text).unwrap_or_else(|error| panic!("{path}: {error}"));
-        Self {
-            path: path.to_owned(),
-            tokens,
-        }
+        Self { path: path.to_owned(), tokens }
     }
 
     /// Module path of the file inside its crate: `node/core/src/kv/mvcc.rs` is `kv::mvcc`.
@@ -61,15 +58,8 @@ impl Source {
         let Some((_, inside)) = self.path.split_once("src/") else {
             return Vec::new();
         };
-        let mut module: Vec<String> = inside
-            .trim_end_matches(".rs")
-            .split('/')
-            .map(str::to_owned)
-            .collect();
-        if module
-            .last()
-            .is_some_and(|name| matches!(name.as_str(), "mod" | "lib" | "main"))
-        {
+        let mut module: Vec<String> = inside.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
+        if module.last().is_some_and(|name| matches!(name.as_str(), "mod" | "lib" | "main")) {
             module.pop();
         }
         module
@@ -95,11 +85,7 @@ impl Source {
                 };
                 let line = pair[0].span().start().line;
                 let lines = body.span_close().end().line + 1 - line;
-                functions.push(Function {
-                    name: name.to_string(),
-                    line,
-                    lines,
-                });
+                functions.push(Function { name: name.to_string(), line, lines });
             }
         });
         functions
@@ -111,9 +97,7 @@ impl Source {
         each_stream(&self.tokens, &mut |tokens| {
             for (at, pair) in tokens.windows(2).enumerate() {
                 if is_word(&pair[0], "fn") && is_word(&pair[1], name) {
-                    found = found
-                        .take()
-                        .or_else(|| body_after(&tokens[at + 2..]).map(Group::stream));
+                    found = found.take().or_else(|| body_after(&tokens[at + 2..]).map(Group::stream));
                 }
             }
         });
@@ -125,10 +109,7 @@ impl Source {
         let mut lines = Vec::new();
         each_stream(&self.tokens, &mut |tokens| {
             lines.extend(
-                tokens
-                    .iter()
-                    .filter(|token| is_word(token, word))
-                    .map(|token| token.span().start().line),
+                tokens.iter().filter(|token| is_word(token, word)).map(|token| token.span().start().line),
             );
         });
         lines
@@ -145,11 +126,7 @@ impl Source {
                 }
             }
         });
-        assert!(
-            !variants.is_empty(),
-            "{}: no enum {name} with variants",
-            self.path
-        );
+        assert!(!variants.is_empty(), "{}: no enum {name} with variants", self.path);
         variants
     }
 }
@@ -231,11 +208,7 @@ fn collect_names(stream: &TokenStream, prefix: &[String], module: &[String], nam
                     }
                     at += 3;
                 }
-                names.push(NamedPath {
-                    line,
-                    segments,
-                    module: module.to_vec(),
-                });
+                names.push(NamedPath { line, segments, module: module.to_vec() });
             }
             TokenTree::Group(group) => collect_names(&group.stream(), &[], module, names),
             _ => {}
@@ -248,11 +221,7 @@ impl NamedPath {
     /// Path from the root of the crate; `None` if it begins in another crate or with a local name.
     pub(crate) fn in_crate(&self) -> Option<Vec<String>> {
         let first = self.segments.first()?;
-        let supers = self
-            .segments
-            .iter()
-            .take_while(|segment| *segment == "super")
-            .count();
+        let supers = self.segments.iter().take_while(|segment| *segment == "super").count();
         match first.as_str() {
             "crate" => Some(self.segments[1..].to_vec()),
             "self" => Some([&self.module, &self.segments[1..]].concat()),
@@ -275,21 +244,14 @@ mod tests {
     use super::Source;
 
     fn written(text: &str) -> Vec<String> {
-        Source::parse("a/src/kv/range.rs", text)
-            .names()
-            .iter()
-            .map(super::NamedPath::written)
-            .collect()
+        Source::parse("a/src/kv/range.rs", text).names().iter().map(super::NamedPath::written).collect()
     }
 
     #[test]
     fn writes_out_every_branch_of_a_use() {
         let names = written("use crate::{kv::range, table::{self, Table}};");
         for expected in ["crate::kv::range", "crate::table::self", "crate::table::Table"] {
-            assert!(
-                names.iter().any(|name| name == expected),
-                "{expected} in {names:?}"
-            );
+            assert!(names.iter().any(|name| name == expected), "{expected} in {names:?}");
         }
     }
 
@@ -299,32 +261,16 @@ mod tests {
             "fn f() { select! { _ = std::net::bind() => {} } } // std::fs::read\nconst S: &str = \"std::env::var\";",
         );
         assert!(names.iter().any(|name| name == "std::net::bind"));
-        assert!(
-            !names
-                .iter()
-                .any(|name| name.starts_with("std::fs") || name.starts_with("std::env"))
-        );
+        assert!(!names.iter().any(|name| name.starts_with("std::fs") || name.starts_with("std::env")));
     }
 
     #[test]
     fn resolves_paths_from_where_they_are_written() {
-        let source = Source::parse(
-            "a/src/kv/range.rs",
-            "use super::lock; mod tests { use super::super::txn; }",
-        );
-        let resolved: Vec<_> = source
-            .names()
-            .iter()
-            .filter_map(super::NamedPath::in_crate)
-            .collect();
-        assert!(
-            resolved.contains(&vec!["kv".to_owned(), "lock".to_owned()]),
-            "{resolved:?}"
-        );
-        assert!(
-            resolved.contains(&vec!["kv".to_owned(), "txn".to_owned()]),
-            "{resolved:?}"
-        );
+        let source =
+            Source::parse("a/src/kv/range.rs", "use super::lock; mod tests { use super::super::txn; }");
+        let resolved: Vec<_> = source.names().iter().filter_map(super::NamedPath::in_crate).collect();
+        assert!(resolved.contains(&vec!["kv".to_owned(), "lock".to_owned()]), "{resolved:?}");
+        assert!(resolved.contains(&vec!["kv".to_owned(), "txn".to_owned()]), "{resolved:?}");
     }
 
     #[test]

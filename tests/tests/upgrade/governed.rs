@@ -82,17 +82,11 @@ fn a_snapshot_of_a_governed_server_of_0_4_0_is_restored() {
     let team = server.add_team("saved");
     let (file, data) = (place.path().join("saved"), server.cluster.data(0));
     let (file, address) = (file.to_str().unwrap(), server.cluster.grpc(0).to_string());
-    run(
-        &old,
-        &["snapshot", "save", file, "--addr", &address, "--token", ROOT],
-    );
+    run(&old, &["snapshot", "save", file, "--addr", &address, "--token", ROOT]);
 
     server.cluster.kill(0);
     std::fs::remove_dir_all(&data).unwrap();
-    run(
-        new,
-        &["snapshot", "restore", file, "--data-dir", data.to_str().unwrap()],
-    );
+    run(new, &["snapshot", "restore", file, "--data-dir", data.to_str().unwrap()]);
     server.crash_and_run(new);
     assert_eq!(server.warnings(), ["login"]);
     server.must_serve(&team);
@@ -101,10 +95,7 @@ fn a_snapshot_of_a_governed_server_of_0_4_0_is_restored() {
 
 fn old_binary() -> PathBuf {
     let mut releases = release::all().into_iter();
-    releases
-        .find(|release| release.version == "0.4.0")
-        .unwrap()
-        .binary()
+    releases.find(|release| release.version == "0.4.0").unwrap().binary()
 }
 
 impl Governed {
@@ -121,25 +112,10 @@ impl Governed {
         cluster.set_binary(0, binary, &[]);
         cluster.start_all();
         let address = cluster.grpc(0).to_string();
-        run(
-            binary,
-            &[
-                "governance",
-                "mode",
-                "writes",
-                "--addr",
-                &address,
-                "--token",
-                ROOT,
-            ],
-        );
+        run(binary, &["governance", "mode", "writes", "--addr", &address, "--token", ROOT]);
         // No connection to an earlier run of the server may be used.
         let http = HttpClient::builder().no_proxy().pool_max_idle_per_host(0);
-        let server = Self {
-            cluster,
-            http: http.build().unwrap(),
-            runtime: Runtime::new().unwrap(),
-        };
+        let server = Self { cluster, http: http.build().unwrap(), runtime: Runtime::new().unwrap() };
         // Later releases refuse a new auth method without audiences. No test logs in with it.
         let method =
             json!({ "Name": "ci", "Type": "jwt", "Config": { "OIDCDiscoveryURL": "https://127.0.0.1" } });
@@ -170,78 +146,40 @@ impl Governed {
                session_prefix "" {{ policy = "write" }}"#
         );
         put("acl/policy", ROOT, json!({ "Name": name, "Rules": rules }));
-        put(
-            "acl/role",
-            ROOT,
-            json!({ "Name": name, "Policies": [{ "Name": name }] }),
-        );
+        put("acl/role", ROOT, json!({ "Name": name, "Policies": [{ "Name": name }] }));
         let token = put("acl/token", ROOT, json!({ "Roles": [{ "Name": name }] }));
         let token = token["SecretID"].as_str().unwrap().to_owned();
         put(&format!("spine/secret/{name}"), ROOT, json!(1));
 
-        put(
-            "agent/service/register",
-            &token,
-            json!({ "Name": name, "Check": { "TTL": "1h" } }),
-        );
-        put(
-            "config",
-            &token,
-            json!({ "Kind": "service-defaults", "Name": name, "Protocol": "http" }),
-        );
-        put(
-            "config",
-            &token,
-            json!({ "Kind": "service-resolver", "Name": name, "ConnectTimeout": "7s" }),
-        );
+        put("agent/service/register", &token, json!({ "Name": name, "Check": { "TTL": "1h" } }));
+        put("config", &token, json!({ "Kind": "service-defaults", "Name": name, "Protocol": "http" }));
+        put("config", &token, json!({ "Kind": "service-resolver", "Name": name, "ConnectTimeout": "7s" }));
         let session = put("session/create", &token, json!({ "TTL": "1h", "NodeChecks": [] }));
         let session = session["ID"].as_str().unwrap().to_owned();
-        assert_eq!(
-            put(&format!("kv/{name}/lock?acquire={session}"), &token, json!(1)),
-            true
-        );
+        assert_eq!(put(&format!("kv/{name}/lock?acquire={session}"), &token, json!(1)), true);
         let lease = self.etcd("lease/grant", &token, &json!({ "TTL": 3600 }))["ID"].clone();
 
         let inside = self.runtime.enter();
         let numbering = Client::builder(&self.cluster.grpc(0).to_string());
         let numbering = numbering.token(&token).exactly_once(true).build().unwrap();
         drop(inside);
-        let team = Team {
-            name,
-            token,
-            session,
-            lease,
-            numbering,
-        };
+        let team = Team { name, token, session, lease, numbering };
         self.must_serve(&team);
         team
     }
 
     /// Checks that a team finds its data, can use its session and its leases, and has no further rights.
     fn must_serve(&self, team: &Team) {
-        let Team {
-            name,
-            token,
-            session,
-            lease,
-            numbering,
-        } = team;
+        let Team { name, token, session, lease, numbering } = team;
         let get = |path: String| self.must(Method::GET, &path, ROOT, &Value::Null);
         let put = |path: String| self.must(Method::PUT, &path, token, &Value::Null);
         assert_eq!(get(format!("spine/secret/{name}"))["Value"], "MQ==");
         assert_eq!(get(format!("config/service-defaults/{name}"))["Protocol"], "http");
-        assert_eq!(
-            get(format!("config/service-resolver/{name}"))["ConnectTimeout"],
-            "7s"
-        );
-        assert_eq!(
-            get(format!("discovery-chain/{name}"))["Chain"]["Protocol"],
-            "http"
-        );
-        for (method, path) in [
-            (Method::PUT, "kv/other".into()),
-            (Method::GET, format!("spine/secret/{name}")),
-        ] {
+        assert_eq!(get(format!("config/service-resolver/{name}"))["ConnectTimeout"], "7s");
+        assert_eq!(get(format!("discovery-chain/{name}"))["Chain"]["Protocol"], "http");
+        for (method, path) in
+            [(Method::PUT, "kv/other".into()), (Method::GET, format!("spine/secret/{name}"))]
+        {
             assert_eq!(self.consul(method, &path, token, &Value::Null).0, 403, "{path}");
         }
 
@@ -254,21 +192,13 @@ impl Governed {
         assert_eq!(put(format!("session/renew/{session}"))[0]["ID"], **session);
         assert_eq!(get(format!("kv/{name}/lock"))[0]["Session"], **session);
         for verb in ["release", "acquire"] {
-            assert_eq!(
-                put(format!("kv/{name}/lock?{verb}={session}")),
-                true,
-                "{name}: {verb}"
-            );
+            assert_eq!(put(format!("kv/{name}/lock?{verb}={session}")), true, "{name}: {verb}");
         }
 
         let renewed = self.etcd("lease/keepalive", token, &json!({ "ID": lease }));
         assert_eq!(renewed["result"]["TTL"], "3600", "{name}: {renewed}");
         let key = BASE64_STANDARD.encode(format!("{name}/leased"));
-        self.etcd(
-            "kv/put",
-            token,
-            &json!({ "key": key, "value": "MQ==", "lease": lease }),
-        );
+        self.etcd("kv/put", token, &json!({ "key": key, "value": "MQ==", "lease": lease }));
 
         let index = self.cluster.metric(0, "spine_index").unwrap().to_string();
         let numbered = numbering.kv.put(format!("{name}/numbered"), index.clone());
@@ -278,20 +208,9 @@ impl Governed {
 
     /// Checks that a team can end its session and its lease, and that this releases the lock and deletes the key.
     fn must_end_leases(&self, team: &Team) {
-        let Team {
-            name,
-            token,
-            session,
-            lease,
-            ..
-        } = team;
+        let Team { name, token, session, lease, .. } = team;
         let read = |key: &str| self.consul(Method::GET, &format!("kv/{name}/{key}"), token, &Value::Null);
-        self.must(
-            Method::PUT,
-            &format!("session/destroy/{session}"),
-            token,
-            &Value::Null,
-        );
+        self.must(Method::PUT, &format!("session/destroy/{session}"), token, &Value::Null);
         let (status, lock) = read("lock");
         assert!(status == 200 && !lock.contains(session), "{lock}");
         assert_eq!(read("leased").0, 200);
@@ -301,23 +220,16 @@ impl Governed {
 
     /// Those checks of `spine doctor` that warn of what an upgrade has left to do.
     fn warnings(&self) -> Vec<String> {
-        let output = spine(
-            self.cluster.grpc(0),
-            &["doctor", "--output", "json", "--token", ROOT],
-        );
+        let output = spine(self.cluster.grpc(0), &["doctor", "--output", "json", "--token", ROOT]);
         let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
         let warnings = findings.iter().filter(|finding| finding["result"] == "warn");
         let checks = warnings.map(|finding| finding["check"].as_str().unwrap().to_owned());
-        checks
-            .filter(|check| check == "rules" || check == "login")
-            .collect()
+        checks.filter(|check| check == "rules" || check == "login").collect()
     }
 
     /// Status and body of a response of Consul's API.
     fn consul(&self, method: Method, path: &str, token: &str, body: &Value) -> (u16, String) {
-        let mut request = self
-            .http
-            .request(method, format!("http://{}/v1/{path}", self.cluster.http(0)));
+        let mut request = self.http.request(method, format!("http://{}/v1/{path}", self.cluster.http(0)));
         if !body.is_null() {
             request = request.body(body.to_string());
         }
@@ -334,9 +246,7 @@ impl Governed {
 
     /// JSON of a successful response of etcd's API.
     fn etcd(&self, path: &str, token: &str, body: &Value) -> Value {
-        let request = self
-            .http
-            .post(format!("http://{}/v3/{path}", self.cluster.etcd(0)));
+        let request = self.http.post(format!("http://{}/v3/{path}", self.cluster.etcd(0)));
         let response = request.header("authorization", token).json(body).send().unwrap();
         let (status, text) = (response.status(), response.text().unwrap());
         assert_eq!(status, 200, "{path}: {text}");

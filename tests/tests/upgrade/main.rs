@@ -144,11 +144,7 @@ fn each_release_builds() {
     for release in release::all() {
         let output = Command::new(release.binary()).arg("--version").output().unwrap();
         let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            printed.contains(&release.version),
-            "{}: {printed}",
-            release.version
-        );
+        assert!(printed.contains(&release.version), "{}: {printed}", release.version);
     }
 }
 
@@ -169,19 +165,13 @@ fn three_servers_are_upgraded_under_load_taken_back_and_upgraded_again() {
     rolling.roll(1, ReleaseInUse::New);
     rolling.roll(2, ReleaseInUse::New);
     // A restart doesn't reset this time, whichever server leads.
-    wait::until_true("some time has passed", PATIENCE, || {
-        rolling.all_have_run() > Duration::from_secs(3)
-    });
+    wait::until_true("some time has passed", PATIENCE, || rolling.all_have_run() > Duration::from_secs(3));
     let restarted = Instant::now();
     for at in [2, 1, 0] {
         rolling.roll(at, ReleaseInUse::New);
     }
     let ran = rolling.all_have_run();
-    assert!(
-        ran > restarted.elapsed(),
-        "{ran:?} after {:?}",
-        restarted.elapsed()
-    );
+    assert!(ran > restarted.elapsed(), "{ran:?} after {:?}", restarted.elapsed());
     // All servers return to the old release, and are upgraded again. This resets the time.
     for at in [2, 0, 1] {
         rolling.roll(at, ReleaseInUse::Old);
@@ -195,13 +185,7 @@ fn three_servers_are_upgraded_under_load_taken_back_and_upgraded_again() {
     rolling.roll(0, ReleaseInUse::New);
     let ran = rolling.all_have_run();
     assert!(ran <= last.elapsed(), "{ran:?} after {:?}", last.elapsed());
-    let RollingUpgrade {
-        mut cluster,
-        load,
-        rolled,
-        led,
-        ..
-    } = rolling;
+    let RollingUpgrade { mut cluster, load, rolled, led, .. } = rolling;
     assert_eq!(
         led,
         BTreeSet::from([ReleaseInUse::Old, ReleaseInUse::New]),
@@ -266,9 +250,7 @@ fn finalize(server: SocketAddr) {
 /// Runs a command of this release against a server.
 fn spine(server: SocketAddr, arguments: &[&str]) -> Output {
     let mut command = Command::new(spine_process::binary());
-    let command = command
-        .args(arguments)
-        .args(["--timeout", "30s", "--addr", &server.to_string()]);
+    let command = command.args(arguments).args(["--timeout", "30s", "--addr", &server.to_string()]);
     command.output().unwrap()
 }
 
@@ -288,9 +270,7 @@ fn an_older_release_does_not_come_back(cluster: &mut Cluster, at: usize, old: &P
     ];
     let why = wait::until("the older release is refused", PATIENCE, || {
         let said = cluster.output(at)[before..].to_owned();
-        let why = said
-            .lines()
-            .find(|line| reasons.iter().any(|reason| line.contains(reason)));
+        let why = said.lines().find(|line| reasons.iter().any(|reason| line.contains(reason)));
         why.map(ToOwned::to_owned)
     });
     println!("the older release is refused: {why}");
@@ -308,10 +288,7 @@ fn a_state_is_sent_from_one_release_to_the_other_both_ways() {
     let old = release::all().pop().expect("there is one").binary();
     let new = spine_process::binary();
     let place = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::new(
-        ["n1", "n2", "n3"].map(|name| place.path().join(name)),
-        place.path(),
-    );
+    let mut cluster = Cluster::new(["n1", "n2", "n3"].map(|name| place.path().join(name)), place.path());
     (0..SERVERS).for_each(|at| cluster.set_binary(at, &old, &[]));
     cluster.start_all();
     let (mut keys, late) = (0, 2);
@@ -375,9 +352,7 @@ fn is_sent_the_state(cluster: &mut Cluster, at: usize, keys: usize) {
     cluster.spawn(at);
     cluster.await_ready(at);
     let says = |at: usize, what: &str| cluster.output(at)[before[at]..].contains(what);
-    wait::until_true("the state has come", PATIENCE, || {
-        says(at, "a snapshot has come and is durable")
-    });
+    wait::until_true("the state has come", PATIENCE, || says(at, "a snapshot has come and is durable"));
     assert!(says(leader, "a snapshot is sent"), "{}", cluster.output(leader));
     let list = format!("http://{}/v1/kv/state/?keys", cluster.http(at));
     let there = http::get_json(&list).unwrap();
@@ -422,10 +397,7 @@ fn what_a_single_server_of_each_release_wrote_is_read() {
         let (status, said) = txn(server.http, &register("new", 0));
         assert_eq!(status, 200, "{said}");
         server.stop();
-        println!(
-            "what a server of {} ({}) wrote is read",
-            release.version, release.what
-        );
+        println!("what a server of {} ({}) wrote is read", release.version, release.what);
     }
 }
 
@@ -481,11 +453,7 @@ fn run(binary: &Path, arguments: &[&str]) {
 /// Writes the data that [`must_have_all`] checks.
 fn fill(server: SocketAddr) {
     for number in 0..500 {
-        assert!(http::put_key(
-            server,
-            &format!("key/{number}"),
-            &format!("value {number}")
-        ));
+        assert!(http::put_key(server, &format!("key/{number}"), &format!("value {number}")));
     }
     let service = r#"{"Name":"kiosk","ID":"k1","Port":80,"Check":{"TTL":"1h","Status":"passing"}}"#;
     let url = format!("http://{server}/v1/agent/service/register");

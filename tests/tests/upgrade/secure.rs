@@ -22,9 +22,7 @@ pub(crate) fn secure(cluster: &mut Cluster, place: &Path, load: &Load) {
     run(spine_process::binary(), &["tls", "init", "--dir", &path("tls")]);
     let mut token = OpenOptions::new();
     let token = token.write(true).create_new(true).mode(0o600).open(path("root"));
-    token
-        .and_then(|mut file| file.write_all(ROOT.as_bytes()))
-        .unwrap();
+    token.and_then(|mut file| file.write_all(ROOT.as_bytes())).unwrap();
     let (certificate, key, ca) = (path("tls/server.pem"), path("tls/server.key"), path("tls/ca.pem"));
     for mode in ["prefer", "require"] {
         for at in 0..SERVERS {
@@ -43,16 +41,12 @@ pub(crate) fn secure(cluster: &mut Cluster, place: &Path, load: &Load) {
     wait::until_true("all servers use TLS with each other", PATIENCE, || {
         let said = spine(cluster.grpc(0), &["doctor"]).stdout;
         let said = String::from_utf8_lossy(&said);
-        said.lines()
-            .any(|line| line.starts_with("peer TLS") && line.contains(" ok "))
+        said.lines().any(|line| line.starts_with("peer TLS") && line.contains(" ok "))
     });
 
     // Tokens can be created as soon as the cluster has a mode. In a dry run it refuses nothing yet.
     let govern = |arguments: &[&str]| {
-        let output = spine(
-            cluster.grpc(1),
-            &[&["governance", "mode", "writes"], arguments].concat(),
-        );
+        let output = spine(cluster.grpc(1), &[&["governance", "mode", "writes"], arguments].concat());
         assert!(output.status.success(), "{output:?}");
     };
     govern(&["--dry-run"]);
@@ -65,9 +59,7 @@ pub(crate) fn secure(cluster: &mut Cluster, place: &Path, load: &Load) {
     for at in 0..SERVERS {
         let put = |token: &str| {
             let url = format!("http://{}/v1/kv/secured/{at}?token={token}", cluster.http(at));
-            http::put(&url, "x")
-                .expect("a server that is ready answers")
-                .status()
+            http::put(&url, "x").expect("a server that is ready answers").status()
         };
         assert_eq!(put("unknown"), 403, "n{}", at + 1);
         assert_eq!(put(ROOT), 200, "n{}", at + 1);

@@ -3,17 +3,16 @@
 //!
 //! A patch begins with a description of the defect, and a line `Seeds: ARGUMENTS` with the arguments for `sim`.
 
-use std::ffi::OsStr;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    ffi::OsStr,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-use spine_x::cargo::cargo_into;
-use spine_x::version;
+use spine_x::{cargo::cargo_into, version};
 
-use crate::install::must;
-use crate::run::Stage;
-use crate::workspace::Workspace;
+use crate::{install::must, run::Stage, workspace::Workspace};
 
 /// Directory of the patches.
 const PATCHES: &str = "tests/sim/breaks";
@@ -27,10 +26,7 @@ const SUFFIX: &str = "patch";
 pub(crate) fn stages(workspace: &Workspace, names: &[String]) -> Result<Vec<Stage>, String> {
     let mut patches = patches(&workspace.root)?;
     let named = |patch: &PathBuf, name: &String| patch.file_stem() == Some(OsStr::new(name));
-    if let Some(unknown) = names
-        .iter()
-        .find(|name| !patches.iter().any(|patch| named(patch, name)))
-    {
+    if let Some(unknown) = names.iter().find(|name| !patches.iter().any(|patch| named(patch, name))) {
         return Err(format!("there is no {PATCHES}/{unknown}.{SUFFIX}"));
     }
     patches.retain(|patch| names.is_empty() || names.iter().any(|name| named(patch, name)));
@@ -54,11 +50,7 @@ fn patches(root: &Path) -> Result<Vec<PathBuf>, String> {
 
 fn stage(workspace: &Workspace, patch: PathBuf) -> Stage {
     let (root, target) = (workspace.root.clone(), workspace.target.clone());
-    let name = patch
-        .file_stem()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned();
+    let name = patch.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     Stage::prepared(format!("break: {name}"), move || {
         let seeds = seeds(&patch)?;
         let tree = target.join("breaks/tree");
@@ -66,9 +58,7 @@ fn stage(workspace: &Workspace, patch: PathBuf) -> Stage {
         apply(&patch, &tree)?;
         version::stamp(&tree, "0.0.0+broken").map_err(|error| format!("{}: {error}", tree.display()))?;
         let mut build = cargo_into("breaks");
-        build
-            .args(["build", "--workspace", "--example", "sim"])
-            .current_dir(&tree);
+        build.args(["build", "--workspace", "--example", "sim"]).current_dir(&tree);
         must(&mut build)?;
         let mut run = Command::new(target.join("breaks/debug/examples/sim"));
         run.arg("--until-found").args(seeds);
@@ -108,11 +98,7 @@ fn apply(patch: &Path, tree: &Path) -> Result<(), String> {
     // Otherwise git treats the tree as a part of the checkout around it, and skips files that it doesn't track.
     let ceiling = tree.parent().unwrap_or(tree);
     must(
-        Command::new("git")
-            .arg("apply")
-            .arg(patch)
-            .env("GIT_CEILING_DIRECTORIES", ceiling)
-            .current_dir(tree),
+        Command::new("git").arg("apply").arg(patch).env("GIT_CEILING_DIRECTORIES", ceiling).current_dir(tree),
     )
 }
 

@@ -1,7 +1,9 @@
 //! Cargo, for programs that cargo itself has started.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 /// Prefixes of the variables in which cargo describes the running package.
 const OF_A_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
@@ -29,9 +31,7 @@ pub fn cargo() -> Command {
 pub fn cargo_into(folder: impl AsRef<Path>) -> Command {
     let target = target().expect("cargo puts what it builds below TARGET/PROFILE");
     let mut cargo = cargo();
-    cargo
-        .env("CARGO_TARGET_DIR", target.join(folder))
-        .env("CARGO_BUILD_BUILD_DIR", target);
+    cargo.env("CARGO_TARGET_DIR", target.join(folder)).env("CARGO_BUILD_BUILD_DIR", target);
     cargo
 }
 

@@ -3,10 +3,12 @@
 //! Most tests with real servers spend much of their time waiting. So several run at once, and the lints use the processor time
 //! that they leave. All programs are built before they begin, because a build would disturb them.
 
-use crate::programs::{Lane, Program};
-use crate::run::Plan::{self, Idle, Parallel, Sequence};
-use crate::stages::{self, GOVERNED_KEYS, part_of, staged};
-use crate::workspace::Workspace;
+use crate::{
+    programs::{Lane, Program},
+    run::Plan::{self, Idle, Parallel, Sequence},
+    stages::{self, GOVERNED_KEYS, part_of, staged},
+    workspace::Workspace,
+};
 
 /// Tests that don't fit into CI's time. Each run ends with this text.
 pub(crate) const LEFT_OUT: &str = "\
@@ -63,10 +65,7 @@ fn faults(workspace: &Workspace) -> Plan {
     // The time is enough for one fault of each kind, whatever the seed.
     let keys = stages::jepsen(workspace, "kill,pause,partition,power_cut", GOVERNED_KEYS, "40s");
     Sequence(vec![
-        Parallel(vec![
-            lane(workspace, Lane::Faults1),
-            lane(workspace, Lane::Faults2),
-        ]),
+        Parallel(vec![lane(workspace, Lane::Faults1), lane(workspace, Lane::Faults2)]),
         lane(workspace, Lane::Alone),
         Parallel(vec![
             vec![keys, stages::jepsen_on_services(workspace)].into(),

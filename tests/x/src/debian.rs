@@ -16,10 +16,7 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["mkfs.ext4", "-V"], "e2fsprogs"),
     (&["losetup", "--version"], "mount"),
     // Wall clock of a single server. The library is checked, because the program alone is useless.
-    (
-        &["sh", "-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"],
-        "libfaketime",
-    ),
+    (&["sh", "-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"], "libfaketime"),
     // Packages: a bare system, the image, the units, YAML and the wheel.
     (&["mmdebstrap", "--version"], "mmdebstrap"),
     (&["curl", "--version"], "curl"),
@@ -43,10 +40,7 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["javac", "-version"], "default-jdk-headless"),
     (&["mvn", "--version"], "maven"),
     (&["protoc", "--version"], "protobuf-compiler"),
-    (
-        &["ls", "/usr/include/google/protobuf/struct.proto"],
-        "libprotobuf-dev",
-    ),
+    (&["ls", "/usr/include/google/protobuf/struct.proto"], "libprotobuf-dev"),
     (&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb"], "postgresql"),
     // Alerts and dashboard. The package brings promtool.
     (&["prometheus", "--version"], "prometheus"),
@@ -61,23 +55,15 @@ const NEEDED: &[(&[&str], &str)] = &[
 /// # Errors
 /// A package is missing and can't be installed.
 pub(crate) fn packages() -> Result<Command, String> {
-    let missing: Vec<_> = NEEDED
-        .iter()
-        .filter(|(probe, _)| !runs(probe))
-        .map(|(_, package)| *package)
-        .collect();
+    let missing: Vec<_> =
+        NEEDED.iter().filter(|(probe, _)| !runs(probe)).map(|(_, package)| *package).collect();
     if !missing.is_empty() {
         if !install::is_root() {
-            return Err(format!(
-                "missing, and only root may install: {}",
-                missing.join(" ")
-            ));
+            return Err(format!("missing, and only root may install: {}", missing.join(" ")));
         }
         install::must(Command::new("apt-get").args(["update", "--quiet"]))?;
         let mut install = Command::new("apt-get");
-        install
-            .args(["install", "--yes", "--quiet", "--no-install-recommends"])
-            .args(&missing);
+        install.args(["install", "--yes", "--quiet", "--no-install-recommends"]).args(&missing);
         install::must(&mut install)?;
     }
     let mut said = Command::new("uname");
@@ -89,8 +75,5 @@ fn runs(probe: &[&str]) -> bool {
     let Some((program, arguments)) = probe.split_first() else {
         return false;
     };
-    Command::new(program)
-        .args(arguments)
-        .output()
-        .is_ok_and(|output| output.status.success())
+    Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success())
 }

@@ -19,11 +19,7 @@
 //! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or skipped test counts
 //! as a failure, so success means that all tests of the command have run.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a program for people at a terminal"
-)]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for people at a terminal")]
 
 mod breaks;
 mod ci;
@@ -138,11 +134,7 @@ fn main() -> ExitCode {
         println!("{}\n", ci::LEFT_OUT);
     }
     println!("{tally}");
-    if tally.is_green() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if tally.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn misused() -> ExitCode {
@@ -150,13 +142,7 @@ fn misused() -> ExitCode {
     for command in COMMANDS {
         eprintln!("  {:8} {}", command.name, command.purpose);
     }
-    eprintln!(
-        "  {:8} what a node costs, on the release build; --quick: at most ten minutes",
-        "bench"
-    );
-    eprintln!(
-        "  {:8} the static binary and the packages of a release",
-        "package"
-    );
+    eprintln!("  {:8} what a node costs, on the release build; --quick: at most ten minutes", "bench");
+    eprintln!("  {:8} the static binary and the packages of a release", "package");
     ExitCode::from(2)
 }

@@ -3,11 +3,13 @@
 
 pub mod binary;
 
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
 
 /// Mode of a file that everybody may run.
 pub const PROGRAM: u32 = 0o755;
@@ -21,21 +23,9 @@ const DEB_FILES: &[(&str, &str, u32)] = &[
     ("deploy/debian/prerm", "DEBIAN/prerm", PROGRAM),
     ("deploy/debian/postrm", "DEBIAN/postrm", PROGRAM),
     ("deploy/spine.toml", "etc/spine/spine.toml", PUBLIC),
-    (
-        "deploy/systemd/spine-agent.default",
-        "etc/default/spine-agent",
-        PRIVATE,
-    ),
-    (
-        "deploy/systemd/spine.service",
-        "usr/lib/systemd/system/spine.service",
-        PUBLIC,
-    ),
-    (
-        "deploy/systemd/spine-agent.service",
-        "usr/lib/systemd/system/spine-agent.service",
-        PUBLIC,
-    ),
+    ("deploy/systemd/spine-agent.default", "etc/default/spine-agent", PRIVATE),
+    ("deploy/systemd/spine.service", "usr/lib/systemd/system/spine.service", PUBLIC),
+    ("deploy/systemd/spine-agent.service", "usr/lib/systemd/system/spine-agent.service", PUBLIC),
 ];
 
 /// Public CAs, for health checks and backups over HTTPS. The image gets those of the machine that builds it.
@@ -85,15 +75,9 @@ pub fn wheel(root: &Path, out: &Path) -> io::Result<PathBuf> {
     let wheels = empty_directory(out.join("wheel"))?;
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "--disable-pip-version-check", "wheel", "--no-deps"]);
-    output(
-        pip.arg("--wheel-dir")
-            .arg(&wheels)
-            .arg(root.join("client/python")),
-    )?;
+    output(pip.arg("--wheel-dir").arg(&wheels).arg(root.join("client/python")))?;
     let built = fs::read_dir(wheels)?.next().transpose()?;
-    built
-        .map(|file| file.path())
-        .ok_or_else(|| io::Error::other("pip built no wheel"))
+    built.map(|file| file.path()).ok_or_else(|| io::Error::other("pip built no wheel"))
 }
 
 /// Copies a file, and creates the directories above it. Both paths may name the same file.

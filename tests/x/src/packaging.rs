@@ -1,8 +1,6 @@
 //! Command line of `cargo x package`.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-use std::{fs, io};
+use std::{fs, io, path::PathBuf, process::ExitCode};
 
 use spine_x::package::{self, binary};
 

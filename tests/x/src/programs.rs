@@ -67,12 +67,7 @@ const PROGRAMS: &[Program] = &[
 ];
 
 const fn program(name: &'static str, suite: Suite, lane: Option<Lane>) -> Program {
-    Program {
-        name,
-        suite,
-        lane,
-        skipped_in_ci: &[],
-    }
+    Program { name, suite, lane, skipped_in_ci: &[] }
 }
 
 impl Suite {

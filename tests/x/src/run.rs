@@ -1,10 +1,12 @@
 //! Runs stages, prints their output and counts their tests.
 
-use std::fs;
-use std::io::{self, BufRead, BufReader, Read};
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    io::{self, BufRead, BufReader, Read},
+    process::{Command, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
 
 use crate::tally::Tally;
 
@@ -36,11 +38,7 @@ impl Stage {
         name: impl Into<String>,
         prepare: impl FnOnce() -> Result<Command, String> + Send + 'static,
     ) -> Self {
-        Self {
-            name: name.into(),
-            prepare: Box::new(prepare),
-            counts_tests: false,
-        }
+        Self { name: name.into(), prepare: Box::new(prepare), counts_tests: false }
     }
 
     /// Tests that need something installed or found first.
@@ -48,10 +46,7 @@ impl Stage {
         name: impl Into<String>,
         prepare: impl FnOnce() -> Result<Command, String> + Send + 'static,
     ) -> Self {
-        Self {
-            counts_tests: true,
-            ..Self::prepared(name, prepare)
-        }
+        Self { counts_tests: true, ..Self::prepared(name, prepare) }
     }
 }
 
@@ -102,9 +97,7 @@ fn on_threads(parts: Vec<Plan>, run: impl Fn(Plan) -> Vec<StageResult> + Sync) -
     thread::scope(|scope| {
         let threads: Vec<_> = parts.into_iter().map(|part| scope.spawn(|| run(part))).collect();
         let ended = threads.into_iter().map(thread::ScopedJoinHandle::join);
-        ended
-            .flat_map(|results| results.expect("a stage that fails says so"))
-            .collect()
+        ended.flat_map(|results| results.expect("a stage that fails says so")).collect()
     })
 }
 
@@ -137,17 +130,10 @@ pub(crate) fn all(plan: Plan) -> Tally {
     let start = Instant::now();
     let ended = plan.run(true);
     let mut total = Tally::default();
-    println!(
-        "\n{:44} {:>8} {:>8} {:>9}",
-        "stage", "passed", "failed", "seconds"
-    );
+    println!("\n{:44} {:>8} {:>8} {:>9}", "stage", "passed", "failed", "seconds");
     for stage in &ended {
         let Tally { passed, failed } = stage.tally;
-        println!(
-            "{:44} {passed:>8} {failed:>8} {:>9.1}",
-            stage.name,
-            stage.took.as_secs_f64()
-        );
+        println!("{:44} {passed:>8} {failed:>8} {:>9.1}", stage.name, stage.took.as_secs_f64());
         if let Some(trouble) = &stage.trouble {
             println!("    {trouble}");
         }
@@ -170,12 +156,7 @@ fn one(stage: Stage, prefix: &str) -> StageResult {
         eprintln!("cargo x: {}: {trouble}", stage.name);
         tally.failed = tally.failed.max(1);
     }
-    StageResult {
-        name: stage.name,
-        tally,
-        took: start.elapsed(),
-        trouble,
-    }
+    StageResult { name: stage.name, tally, took: start.elapsed(), trouble }
 }
 
 /// Prints the program's output line by line, and counts the tests in the closing lines of test runners.
@@ -185,13 +166,8 @@ fn watch(mut program: Command, counts_tests: bool, prefix: &str) -> Result<(Tall
     if !prefix.is_empty() {
         program.stderr(Stdio::piped());
     }
-    let mut child = program
-        .spawn()
-        .map_err(|error| format!("{named} does not start: {error}"))?;
-    let output = child
-        .stdout
-        .take()
-        .expect("stdout was asked for as a pipe just above");
+    let mut child = program.spawn().map_err(|error| format!("{named} does not start: {error}"))?;
+    let output = child.stdout.take().expect("stdout was asked for as a pipe just above");
     let errors = child.stderr.take();
     let mut tally = Tally::default();
     let passed_on = thread::scope(|scope| {
@@ -254,11 +230,7 @@ mod tests {
         let writes = format!("echo '2 passed in 0.1s' | timeout 20 tee {}", pipe.display());
         let plan = Plan::Parallel(vec![
             Stage::tests("reads", shell(&reads)).into(),
-            vec![
-                Stage::tool("writes", shell(&writes)),
-                Stage::tool("fails", shell("exit 3")),
-            ]
-            .into(),
+            vec![Stage::tool("writes", shell(&writes)), Stage::tool("fails", shell("exit 3"))].into(),
         ]);
         assert_eq!(super::all(plan), Tally { passed: 2, failed: 1 });
     }
@@ -277,10 +249,7 @@ mod tests {
     #[test]
     fn adds_up_over_the_runners() {
         let total = all(vec![
-            Stage::tests(
-                "rust",
-                shell("echo 'test result: ok. 2 passed; 0 failed; 0 ignored'"),
-            ),
+            Stage::tests("rust", shell("echo 'test result: ok. 2 passed; 0 failed; 0 ignored'")),
             Stage::tests("python", shell("echo '3 passed in 0.1s'")),
             Stage::tool("fmt", shell("echo '9 passed in 0.1s'")),
         ]);
@@ -292,10 +261,7 @@ mod tests {
         let total = all(vec![
             Stage::tool("fmt", shell("exit 1")),
             Stage::tests("build breaks", shell("exit 101")),
-            Stage::tests(
-                "runs nothing",
-                shell("echo 'test result: ok. 0 passed; 0 failed; 0 ignored'"),
-            ),
+            Stage::tests("runs nothing", shell("echo 'test result: ok. 0 passed; 0 failed; 0 ignored'")),
             Stage::tool("is missing", Command::new("/nonexistent/program")),
             Stage::prepared_tests("lacks a privilege", || Err("needs root".to_owned())),
         ]);
@@ -304,10 +270,7 @@ mod tests {
 
     #[test]
     fn failed_tests_are_counted_once() {
-        let total = all(vec![Stage::tests(
-            "two fail",
-            shell("echo '1 passed, 2 failed in 1.0s'; exit 1"),
-        )]);
+        let total = all(vec![Stage::tests("two fail", shell("echo '1 passed, 2 failed in 1.0s'; exit 1"))]);
         assert_eq!(total, Tally { passed: 1, failed: 2 });
     }
 }

@@ -1,16 +1,14 @@
 //! Stages of each command of `cargo x`, with one function for each, in the order of the table in `main.rs`.
 
-use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use spine_x::cargo::cargo;
 
-use crate::debian;
-use crate::install;
-use crate::programs::Suite;
-use crate::run::Stage;
-use crate::workspace::Workspace;
+use crate::{debian, install, programs::Suite, run::Stage, workspace::Workspace};
 
 /// Formatting, lints and documentation, each with warnings as errors.
 ///
@@ -190,8 +188,7 @@ pub(crate) fn simulate(workspace: &Workspace, arguments: &[impl AsRef<OsStr>]) -
 /// Measurements of servers, on the release build.
 pub(crate) fn bench(workspace: &Workspace, arguments: &[String]) -> Vec<Stage> {
     let mut run = in_root(workspace, ["run", "--release", "--example", "bench", "--"]);
-    run.args(arguments)
-        .env("SPINE_BIN", workspace.target.join("release/spine"));
+    run.args(arguments).env("SPINE_BIN", workspace.target.join("release/spine"));
     let mut build = in_root(workspace, ["build", "--release", "--bin", "spine"]);
     vec![Stage::prepared("bench", move || {
         install::must(&mut build)?;
@@ -220,22 +217,9 @@ pub(crate) fn bench_smoke(workspace: &Workspace) -> Vec<Stage> {
 pub(crate) fn build_all(workspace: &Workspace) -> Vec<Stage> {
     let mut tests = in_root(workspace, ["test", "--workspace", "--no-run", "--lib", "--bins"]);
     // `--tests` omits targets with `test = false`.
-    tests.args([
-        "--test",
-        "*",
-        "--example",
-        "sim",
-        "--example",
-        "bench",
-        "--example",
-        "x",
-    ]);
+    tests.args(["--test", "*", "--example", "sim", "--example", "bench", "--example", "x"]);
     let examples = in_root(workspace, ["build", "--workspace", "--examples"]);
-    vec![
-        Stage::tool("build tests", tests),
-        Stage::tool("build examples", examples),
-        programs(workspace),
-    ]
+    vec![Stage::tool("build tests", tests), Stage::tool("build examples", examples), programs(workspace)]
 }
 
 /// Builds the earlier releases, unless they were built before.

@@ -1,7 +1,6 @@
 //! Number of passed and failed tests, read from the closing lines of test runners.
 
-use std::fmt;
-use std::ops::AddAssign;
+use std::{fmt, ops::AddAssign};
 
 /// Tests counted over one or more runners.
 ///
@@ -62,9 +61,7 @@ impl Tally {
 /// Matches `0.12s`, and `75.03s (0:01:15)` for more than a minute.
 fn is_pytest_time(text: &str) -> bool {
     let seconds = text.split(' ').next().unwrap_or_default();
-    seconds
-        .strip_suffix('s')
-        .is_some_and(|number| number.parse::<f64>().is_ok())
+    seconds.strip_suffix('s').is_some_and(|number| number.parse::<f64>().is_ok())
 }
 
 impl AddAssign for Tally {
@@ -101,10 +98,7 @@ mod tests {
     #[test]
     fn reads_pytest() {
         assert_eq!(counts("5 passed in 0.10s"), (5, 0));
-        assert_eq!(
-            counts("=== 1 failed, 3 passed, 2 warnings in 75.03s (0:01:15) ==="),
-            (3, 1)
-        );
+        assert_eq!(counts("=== 1 failed, 3 passed, 2 warnings in 75.03s (0:01:15) ==="), (3, 1));
         assert_eq!(counts("2 errors in 0.02s"), (0, 2));
     }
 

@@ -3,8 +3,7 @@
 //! Cargo identifies a workspace's crates by name and version, not by path. If two copies with the same version share a target
 //! directory, cargo uses crates that it compiled from one copy for the other.
 
-use std::path::Path;
-use std::{fs, io};
+use std::{fs, io, path::Path};
 
 /// Gives the copy in `tree` a version of its own.
 ///

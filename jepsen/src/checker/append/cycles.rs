@@ -51,17 +51,9 @@ impl fmt::Display for Edge<'_> {
 const RULES: [(&[EdgeKind], [&str; 3]); 4] = [
     (&[EdgeKind::WriteWrite], ["G0"; 3]),
     (&[EdgeKind::WriteWrite, EdgeKind::WriteRead], ["G1c"; 3]),
+    (&[EdgeKind::WriteWrite, EdgeKind::WriteRead, EdgeKind::ReadWrite], ["G1c", "G-single", "G2"]),
     (
-        &[EdgeKind::WriteWrite, EdgeKind::WriteRead, EdgeKind::ReadWrite],
-        ["G1c", "G-single", "G2"],
-    ),
-    (
-        &[
-            EdgeKind::WriteWrite,
-            EdgeKind::WriteRead,
-            EdgeKind::ReadWrite,
-            EdgeKind::RealTime,
-        ],
+        &[EdgeKind::WriteWrite, EdgeKind::WriteRead, EdgeKind::ReadWrite, EdgeKind::RealTime],
         ["G1c-realtime", "G-single-realtime", "G2-realtime"],
     ),
 ];
@@ -80,10 +72,7 @@ pub(super) fn check(transactions: &[SentTransaction<'_>], versions: &Versions<'_
             let Some(cycle) = single.or_else(|| graph.cycle(&component, takes)) else {
                 continue;
             };
-            let missed = cycle
-                .iter()
-                .filter(|(_, edge)| edge.kind == EdgeKind::ReadWrite)
-                .count();
+            let missed = cycle.iter().filter(|(_, edge)| edge.kind == EdgeKind::ReadWrite).count();
             findings.violation(names[missed.min(2)], describe_cycle(&cycle, transactions));
             for one in component {
                 reported[one] = true;
@@ -126,9 +115,7 @@ fn describe_cycle(cycle: &GraphPath<Edge<'_>>, transactions: &[SentTransaction<'
     for (one, edge) in cycle {
         let _ = write!(text, "[{}] {edge} ", transactions[*one].operation.describe());
     }
-    let first = cycle
-        .first()
-        .map_or(0, |(first, _)| transactions[*first].operation.process.0);
+    let first = cycle.first().map_or(0, |(first, _)| transactions[*first].operation.process.0);
     text + &format!("the first one, of p{first}")
 }
 
@@ -139,15 +126,7 @@ fn graph<'a>(transactions: &[SentTransaction<'a>], versions: &Versions<'a>) -> G
             let writers = (versions.writer(key, pair[0]), versions.writer(key, pair[1]));
             if let (Some(one), Some(next)) = writers {
                 let kind = EdgeKind::WriteWrite;
-                graph.add(
-                    one,
-                    next,
-                    Edge {
-                        kind,
-                        key,
-                        element: pair[1],
-                    },
-                );
+                graph.add(one, next, Edge { kind, key, element: pair[1] });
             }
         }
     }
@@ -168,30 +147,14 @@ fn add_read<'a>(graph: &mut Graph<Edge<'a>>, versions: &Versions<'a>, at: usize,
         && let Some(writer) = versions.writer(key, *last)
     {
         let kind = EdgeKind::WriteRead;
-        graph.add(
-            writer,
-            at,
-            Edge {
-                kind,
-                key,
-                element: *last,
-            },
-        );
+        graph.add(writer, at, Edge { kind, key, element: *last });
     }
     let next = versions.key(key).and_then(|known| known.longest.get(list.len()));
     if let Some(next) = next
         && let Some(writer) = versions.writer(key, *next)
     {
         let kind = EdgeKind::ReadWrite;
-        graph.add(
-            at,
-            writer,
-            Edge {
-                kind,
-                key,
-                element: *next,
-            },
-        );
+        graph.add(at, writer, Edge { kind, key, element: *next });
     }
 }
 
@@ -201,11 +164,7 @@ fn add_unseen<'a>(
     transactions: &[SentTransaction<'a>],
     versions: &Versions<'a>,
 ) {
-    for (at, one) in transactions
-        .iter()
-        .enumerate()
-        .filter(|(_, one)| one.lists.is_some())
-    {
+    for (at, one) in transactions.iter().enumerate().filter(|(_, one)| one.lists.is_some()) {
         for (key, elements) in one.transaction.appends() {
             let (Some(known), Some(element)) = (versions.key(key), elements.first().copied()) else {
                 continue;
@@ -219,9 +178,8 @@ fn add_unseen<'a>(
                 graph.add(last, at, Edge { kind, key, element });
             }
             for (reader, other) in transactions.iter().enumerate() {
-                let mut whole = other
-                    .reads()
-                    .filter(|(read, list)| *read == key && list.len() == known.longest.len());
+                let mut whole =
+                    other.reads().filter(|(read, list)| *read == key && list.len() == known.longest.len());
                 if whole.next().is_some() {
                     let kind = EdgeKind::ReadWrite;
                     graph.add(reader, at, Edge { kind, key, element });
@@ -241,15 +199,12 @@ fn add_real_time<'a>(
     let happened = |one: &SentTransaction<'_>| {
         let seen = |(key, elements): (&str, &[u64])| {
             let known = versions.key(key);
-            elements
-                .iter()
-                .any(|element| known.is_some_and(|known| known.has(*element)))
+            elements.iter().any(|element| known.is_some_and(|known| known.has(*element)))
         };
         one.lists.is_some() || (one.operation.is_unknown() && one.transaction.appends().any(seen))
     };
-    let mut by_end: Vec<usize> = (0..transactions.len())
-        .filter(|at| transactions[*at].lists.is_some())
-        .collect();
+    let mut by_end: Vec<usize> =
+        (0..transactions.len()).filter(|at| transactions[*at].lists.is_some()).collect();
     by_end.sort_by_key(|at| transactions[*at].operation.end);
     let mut ended = by_end.into_iter().peekable();
     let mut last: Vec<usize> = Vec::new();
@@ -263,11 +218,7 @@ fn add_real_time<'a>(
         }
         if happened(one) {
             for before in &last {
-                let edge = Edge {
-                    kind: EdgeKind::RealTime,
-                    key: "",
-                    element: 0,
-                };
+                let edge = Edge { kind: EdgeKind::RealTime, key: "", element: 0 };
                 graph.add(*before, at, edge);
             }
         }

@@ -33,16 +33,11 @@ impl KeyList<'_> {
 
 impl<'a> Versions<'a> {
     pub(super) fn of(transactions: &[SentTransaction<'a>], findings: &mut Findings) -> Self {
-        let mut versions = Self {
-            keys: BTreeMap::new(),
-            writers: HashMap::new(),
-        };
+        let mut versions = Self { keys: BTreeMap::new(), writers: HashMap::new() };
         for (at, one) in transactions.iter().enumerate() {
             for (key, elements) in one.transaction.appends() {
                 versions.keys.entry(key).or_default();
-                versions
-                    .writers
-                    .extend(elements.iter().map(|element| ((key, *element), at)));
+                versions.writers.extend(elements.iter().map(|element| ((key, *element), at)));
             }
         }
         versions.take_lists(transactions, findings);
@@ -80,28 +75,19 @@ impl<'a> Versions<'a> {
             }
         }
         for (key, known) in &mut self.keys {
-            known.positions = known
-                .longest
-                .iter()
-                .enumerate()
-                .map(|(position, one)| (*one, position))
-                .collect();
+            known.positions =
+                known.longest.iter().enumerate().map(|(position, one)| (*one, position)).collect();
             if known.positions.len() != known.longest.len() {
                 let reader = transactions[known.reader].operation.describe();
-                findings.violation(
-                    "appended twice",
-                    format!("{key}: a number twice in one list: {reader}"),
-                );
+                findings.violation("appended twice", format!("{key}: a number twice in one list: {reader}"));
             }
         }
         for one in transactions {
             for (key, list) in one.reads() {
                 let known = &self.keys[key];
                 if !known.longest.starts_with(list) {
-                    let (reader, other) = (
-                        one.operation.describe(),
-                        transactions[known.reader].operation.describe(),
-                    );
+                    let (reader, other) =
+                        (one.operation.describe(), transactions[known.reader].operation.describe());
                     let detail = format!(
                         "{key}: {reader} and {other} read lists of which neither is a prefix of the other"
                     );
@@ -185,11 +171,8 @@ fn check_own(one: &SentTransaction<'_>, findings: &mut Findings) {
     let mut lists = lists.iter();
     let mut appended: BTreeMap<&str, &[u64]> = BTreeMap::new();
     let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let all: BTreeSet<u64> = one
-        .transaction
-        .appends()
-        .flat_map(|(_, elements)| elements.iter().copied())
-        .collect();
+    let all: BTreeSet<u64> =
+        one.transaction.appends().flat_map(|(_, elements)| elements.iter().copied()).collect();
     for step in &one.transaction.steps {
         match step {
             Step::Append { key, elements } => {

@@ -38,10 +38,7 @@ impl Etcd {
 
     pub(super) async fn read(&self, key: &str, stale: bool) -> Result<Response, Failure> {
         let answer = self.range(one_key(key, stale)).await?;
-        Ok(Response::Row {
-            row: answer.kvs.first().map(row),
-            applied: Some(revision(answer.header)),
-        })
+        Ok(Response::Row { row: answer.kvs.first().map(row), applied: Some(revision(answer.header)) })
     }
 
     pub(super) async fn list(&self, prefix: &str, stale: bool) -> Result<Response, Failure> {
@@ -53,10 +50,7 @@ impl Etcd {
     }
 
     pub(super) async fn members(&self, set: &str, stale: bool) -> Result<Response, Failure> {
-        let request = RangeRequest {
-            keys_only: true,
-            ..below(set, stale)
-        };
+        let request = RangeRequest { keys_only: true, ..below(set, stale) };
         let answer = self.range(request).await?;
         Ok(Response::Members {
             members: members(set, answer.kvs.iter().map(|kv| text(&kv.key))),
@@ -83,11 +77,7 @@ impl Etcd {
     }
 
     pub(super) async fn delete(&self, key: &str, range_end: Bytes) -> Result<Response, Failure> {
-        let request = DeleteRangeRequest {
-            key: key.to_owned().into(),
-            range_end,
-            prev_kv: false,
-        };
+        let request = DeleteRangeRequest { key: key.to_owned().into(), range_end, prev_kv: false };
         let answer = message(self.kv().delete_range(self.request(request)).await)?;
         Ok(Response::Deleted {
             count: Some(answer.deleted.cast_unsigned()),
@@ -120,14 +110,9 @@ impl Etcd {
         });
         let lists: Vec<_> = lists.collect();
         if lists.len() != transaction.reads().count() {
-            return Err(Failure::Unknown(
-                "the response doesn't match the transaction".to_owned(),
-            ));
+            return Err(Failure::Unknown("the response doesn't match the transaction".to_owned()));
         }
-        Ok(Response::Transacted {
-            lists,
-            index: Some(revision(answer.header)),
-        })
+        Ok(Response::Transacted { lists, index: Some(revision(answer.header)) })
     }
 }
 
@@ -164,33 +149,18 @@ fn equals(key: &str, operand: TargetUnion) -> Compare {
 }
 
 fn one_key(key: &str, serializable: bool) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        serializable,
-        ..RangeRequest::default()
-    }
+    RangeRequest { key: key.to_owned().into(), serializable, ..RangeRequest::default() }
 }
 
 fn below(prefix: &str, serializable: bool) -> RangeRequest {
-    RangeRequest {
-        range_end: prefix_end(prefix),
-        ..one_key(prefix, serializable)
-    }
+    RangeRequest { range_end: prefix_end(prefix), ..one_key(prefix, serializable) }
 }
 
 pub(super) fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    }
+    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() }
 }
 
 pub(super) fn txn(compare: Vec<Compare>, ops: impl IntoIterator<Item = Op>) -> TxnRequest {
     let ops = ops.into_iter().map(|op| RequestOp { request: Some(op) });
-    TxnRequest {
-        compare,
-        success: ops.collect(),
-        failure: Vec::new(),
-    }
+    TxnRequest { compare, success: ops.collect(), failure: Vec::new() }
 }

@@ -33,10 +33,7 @@ impl Etcd {
 
     /// Grants a lease whose id the server chooses.
     pub(super) async fn grant(&self, ttl_ms: u64) -> Result<Response, Failure> {
-        let request = LeaseGrantRequest {
-            ttl: ttl_ms.div_ceil(1_000).cast_signed(),
-            id: 0,
-        };
+        let request = LeaseGrantRequest { ttl: ttl_ms.div_ceil(1_000).cast_signed(), id: 0 };
         let answer = message(self.leases().lease_grant(self.request(request)).await)?;
         Ok(Response::Granted {
             lease: uuid(&i128::from(answer.id).to_be_bytes()),
@@ -49,9 +46,7 @@ impl Etcd {
         let call = self.request(tokio_stream::once(request));
         let mut answers = message(self.leases().lease_keep_alive(call).await)?;
         match answers.next().await {
-            Some(Ok(answer)) => Ok(Response::Lives {
-                alive: answer.ttl > 0,
-            }),
+            Some(Ok(answer)) => Ok(Response::Lives { alive: answer.ttl > 0 }),
             Some(Err(status)) => Err(failure(&status)),
             None => Err(Failure::Unknown("the stream ended without a response".to_owned())),
         }
@@ -66,22 +61,14 @@ impl Etcd {
     }
 
     pub(super) async fn is_alive(&self, lease: &str) -> Result<Response, Failure> {
-        let request = LeaseTimeToLiveRequest {
-            id: id(lease)?,
-            keys: false,
-        };
+        let request = LeaseTimeToLiveRequest { id: id(lease)?, keys: false };
         let answer = message(self.leases().lease_time_to_live(self.request(request)).await)?;
-        Ok(Response::Lives {
-            alive: answer.granted_ttl > 0,
-        })
+        Ok(Response::Lives { alive: answer.granted_ttl > 0 })
     }
 
     pub(super) async fn attach(&self, lease: &str, keys: &[String]) -> Result<Response, Failure> {
         let id = id(lease)?;
-        let puts = keys.iter().map(|key| PutRequest {
-            lease: id,
-            ..put(key, lease)
-        });
+        let puts = keys.iter().map(|key| PutRequest { lease: id, ..put(key, lease) });
         let request = txn(Vec::new(), puts.map(Op::RequestPut));
         match self.kv().txn(self.request(request)).await {
             Err(status) if is_gone(&status) => Ok(written(false, None)),
@@ -92,10 +79,7 @@ impl Etcd {
     /// Takes a lock, then reads its fencing number: the create revision of its key. The API has no limit for the wait,
     /// so the client cancels the call, and its outcome is unknown.
     pub(super) async fn lock(&self, lock: &str, lease: &str, wait: Duration) -> Result<Response, Failure> {
-        let request = LockRequest {
-            name: lock.to_owned().into(),
-            lease: id(lease)?,
-        };
+        let request = LockRequest { name: lock.to_owned().into(), lease: id(lease)? };
         let mut locks = LockClient::new(self.channel.clone());
         let key = match within(wait, locks.lock(self.request(request))).await? {
             Err(status) if is_gone(&status) => return Ok(not_acquired()),
@@ -103,10 +87,7 @@ impl Etcd {
         };
         let place = self.get(&key).await.map_err(Failure::Unknown)?;
         let place = place.ok_or_else(|| Failure::Unknown(format!("{key} was lost before it was read")))?;
-        Ok(Response::Acquired {
-            fence: Some(place.create_revision.cast_unsigned()),
-            index: None,
-        })
+        Ok(Response::Acquired { fence: Some(place.create_revision.cast_unsigned()), index: None })
     }
 
     pub(super) async fn unlock(&self, lock: &str, lease: &str) -> Result<Response, Failure> {
@@ -123,8 +104,5 @@ fn id(uuid: &str) -> Result<i64, Failure> {
 }
 
 fn is_gone(status: &Status) -> bool {
-    matches!(
-        status.message(),
-        "etcdserver: requested lease not found" | "mutex: session is expired"
-    )
+    matches!(status.message(), "etcdserver: requested lease not found" | "mutex: session is expired")
 }

@@ -50,17 +50,13 @@ impl Etcd {
         });
         let (requests, later) = mpsc::channel(1);
         let all = tokio_stream::once(create).chain(ReceiverStream::new(later));
-        let call = self.request(all.map(|request| WatchRequest {
-            request_union: Some(request),
-        }));
+        let call = self.request(all.map(|request| WatchRequest { request_union: Some(request) }));
         let mut watches = WatchClient::new(self.channel.clone());
         let mut responses = message(within(DEADLINE, watches.watch(call)).await?)?;
         match within(DEADLINE, responses.message()).await? {
-            Ok(Some(first)) if first.created && !first.canceled => Ok(EtcdWatch {
-                from: after.unwrap_or(revision(first.header)),
-                requests,
-                responses,
-            }),
+            Ok(Some(first)) if first.created && !first.canceled => {
+                Ok(EtcdWatch { from: after.unwrap_or(revision(first.header)), requests, responses })
+            }
             other => Err(Failure::Fail(format!("the watch was not created: {other:?}"))),
         }
     }
@@ -70,9 +66,7 @@ impl EtcdWatch {
     /// Asks for a progress notice.
     pub(crate) fn request_progress(&self) {
         // If this fails, an earlier request still waits, or `next` reports the end of the stream.
-        let _ = self
-            .requests
-            .try_send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        let _ = self.requests.try_send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 
     /// Waits for the next message. No message is lost if the wait is cancelled.

@@ -112,19 +112,9 @@ impl EtcdWatcher {
                 continue;
             };
             match message {
-                WatchMessage::Batch {
-                    revision: index,
-                    events,
-                } => {
+                WatchMessage::Batch { revision: index, events } => {
                     self.position = Some(index);
-                    self.saw(
-                        name,
-                        Observation::WatchBatch {
-                            watcher,
-                            index,
-                            events,
-                        },
-                    );
+                    self.saw(name, Observation::WatchBatch { watcher, index, events });
                 }
                 WatchMessage::Compacted(revision) => {
                     (self.position, self.resumes) = (Some(revision), false);
@@ -137,8 +127,7 @@ impl EtcdWatcher {
     }
 
     fn may_end(&mut self) -> bool {
-        self.progress
-            .may_end(Counter::Revision, self.position, &mut self.deadline)
+        self.progress.may_end(Counter::Revision, self.position, &mut self.deadline)
     }
 
     fn saw(&self, server: &str, observation: Observation) {

@@ -101,10 +101,7 @@ async fn ask_with(address: SocketAddr, line: &str, headers: &str, body: &str) ->
     );
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
-    timeout(PATIENCE, stream.read_to_end(&mut answer))
-        .await
-        .unwrap()
-        .unwrap();
+    timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
     let answer = String::from_utf8_lossy(&answer).into_owned();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     Response {
@@ -143,9 +140,7 @@ async fn until(address: SocketAddr, path: &str, is_expected: impl Fn(&Response) 
 fn nodes(answer: &Response) -> Vec<String> {
     let rows = answer.json();
     let rows = rows.as_array().unwrap().iter();
-    let mut nodes: Vec<_> = rows
-        .map(|row| row["Node"]["Node"].as_str().unwrap().to_owned())
-        .collect();
+    let mut nodes: Vec<_> = rows.map(|row| row["Node"]["Node"].as_str().unwrap().to_owned()).collect();
     nodes.sort();
     nodes
 }
@@ -176,10 +171,7 @@ async fn the_same_service_on_two_hosts_is_two_instances() {
     put(seven.http.unwrap(), "/v1/agent/service/deregister/web", "").await;
     let again = ask(seven.http.unwrap(), "PUT /v1/agent/service/deregister/web", "").await;
     assert_eq!(again.status, 404, "{}", again.body);
-    assert_eq!(
-        ask(seven.http.unwrap(), "GET /v1/agent/services", "").await.body,
-        "{}"
-    );
+    assert_eq!(ask(seven.http.unwrap(), "GET /v1/agent/services", "").await.body, "{}");
     let found = ask(seven.http.unwrap(), &format!("GET {PASSING}"), "").await;
     assert_eq!(nodes(&found), ["web8"]);
     // This is about the machine of a server.
@@ -200,10 +192,7 @@ async fn checks_run_on_the_host() {
     drop(target);
     until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
     let metrics = ask(http(&server), "GET /metrics", "").await.body;
-    assert!(
-        !metrics.contains("spine_probe_runs_total{"),
-        "the server has probed:\n{metrics}"
-    );
+    assert!(!metrics.contains("spine_probe_runs_total{"), "the server has probed:\n{metrics}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,15 +203,9 @@ async fn a_restart_within_the_lease_loses_nothing_and_a_dead_host_turns_critical
     let first = start().await;
     put(first.http.unwrap(), REGISTER, r#"{"Name":"web"}"#).await;
     drop(first);
-    assert_eq!(
-        nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await),
-        ["web7"]
-    );
+    assert_eq!(nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await), ["web7"]);
     let second = start().await;
-    assert_eq!(
-        nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await),
-        ["web7"]
-    );
+    assert_eq!(nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await), ["web7"]);
 
     drop(second);
     until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
@@ -253,20 +236,13 @@ async fn lookups_go_on_while_no_server_can_be_reached() {
     put(local, REGISTER, r#"{"Name":"web"}"#).await;
     put(local, "/v1/kv/color", "blue").await;
     let fresh = ask(local, &format!("GET {PASSING}"), "").await;
-    assert_eq!(
-        (fresh.header("age"), fresh.header("x-consul-knownleader")),
-        (None, Some("true"))
-    );
+    assert_eq!((fresh.header("age"), fresh.header("x-consul-knownleader")), (None, Some("true")));
     ask(local, "GET /v1/kv/color?raw", "").await;
     first.stop().await.unwrap();
 
     let old = ask(local, &format!("GET {PASSING}"), "").await;
     assert_eq!((old.status, &old.body), (200, &fresh.body));
-    assert!(
-        old.header("age").is_some() && old.header("x-cache") == Some("HIT"),
-        "{}",
-        old.head
-    );
+    assert!(old.header("age").is_some() && old.header("x-cache") == Some("HIT"), "{}", old.head);
     assert_eq!(ask(local, "GET /v1/kv/color?raw", "").await.body, "blue");
     // A client that waits for news gets the old response after its time, and not before.
     let index = old.header("x-consul-index").unwrap();
@@ -274,18 +250,10 @@ async fn lookups_go_on_while_no_server_can_be_reached() {
     let waited = ask(local, &format!("GET {PASSING}&index={index}&wait=1s"), "").await;
     assert!(waited.status == 200 && began.elapsed() >= Duration::from_secs(1));
     // Nobody but a server answers these.
-    for line in [
-        "PUT /v1/kv/color",
-        "GET /v1/kv/color?consistent",
-        "GET /v1/session/list",
-    ] {
+    for line in ["PUT /v1/kv/color", "GET /v1/kv/color?consistent", "GET /v1/session/list"] {
         let refused = ask(local, line, "red").await;
         assert_eq!(refused.status, 500, "{line}");
-        assert!(
-            refused.body.starts_with("No known Consul servers"),
-            "{}",
-            refused.body
-        );
+        assert!(refused.body.starts_with("No known Consul servers"), "{}", refused.body);
     }
 
     let _second = server(data.path(), address.port()).await;
@@ -299,10 +267,9 @@ async fn a_large_request_is_passed_on_in_pieces() {
     let data = tempfile::tempdir().unwrap();
     let server = server(data.path(), 0).await;
     let agent = agent(data.path(), "web7", http(&server), &[]).await;
-    for length in [
-        spine_agent::limits::AGENT_REQUEST_BYTES_MAX,
-        spine_agent::limits::AGENT_REQUEST_BYTES_MAX + 1,
-    ] {
+    for length in
+        [spine_agent::limits::AGENT_REQUEST_BYTES_MAX, spine_agent::limits::AGENT_REQUEST_BYTES_MAX + 1]
+    {
         let refused = ask(agent.http.unwrap(), "PUT /v1/kv/large", &"x".repeat(length)).await;
         let expected = format!("Request body({length} bytes) too large, max size: 524288 bytes");
         assert_eq!((refused.status, refused.body), (413, expected));
@@ -323,23 +290,11 @@ async fn definition_files_are_registered_and_read_again() {
     define("service { name = \"api\" }");
     agent.reload().unwrap();
     until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
-    until(agent.http.unwrap(), "/v1/agent/services", |answer| {
-        answer.body.contains("api")
-    })
-    .await;
+    until(agent.http.unwrap(), "/v1/agent/services", |answer| answer.body.contains("api")).await;
     define("service {");
     let wrong = ask(agent.http.unwrap(), "PUT /v1/agent/reload", "").await;
-    assert!(
-        wrong.status == 500 && wrong.body.contains("line 1: a '{' isn't closed"),
-        "{}",
-        wrong.body
-    );
-    assert!(
-        ask(agent.http.unwrap(), "GET /v1/agent/services", "")
-            .await
-            .body
-            .contains("api")
-    );
+    assert!(wrong.status == 500 && wrong.body.contains("line 1: a '{' isn't closed"), "{}", wrong.body);
+    assert!(ask(agent.http.unwrap(), "GET /v1/agent/services", "").await.body.contains("api"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -350,10 +305,7 @@ async fn a_host_that_leaves_is_removed() {
     put(agent.http.unwrap(), REGISTER, r#"{"Name":"web"}"#).await;
     put(agent.http.unwrap(), "/v1/agent/leave", "").await;
     timeout(PATIENCE, agent.left()).await.unwrap();
-    assert_eq!(
-        ask(http(&server), "GET /v1/catalog/node/web7", "").await.body,
-        "null"
-    );
+    assert_eq!(ask(http(&server), "GET /v1/catalog/node/web7", "").await.body, "null");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -380,38 +332,23 @@ async fn dns_questions_reach_a_server_and_the_last_response_is_kept() {
     let server = server(data.path(), 0).await;
     let dns = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let dns_servers = dns.local_addr().unwrap().to_string();
-    let agent = agent(
-        data.path(),
-        "web7",
-        http(&server),
-        &["--dns-servers", &dns_servers],
-    )
-    .await;
+    let agent = agent(data.path(), "web7", http(&server), &["--dns-servers", &dns_servers]).await;
     let question = |id: u8| [&[0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0], &b"web.service.consul"[..]].concat();
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     client.connect(agent.dns.unwrap()).await.unwrap();
     let mut buffer = [0; 512];
 
     client.send(&question(1)).await.unwrap();
-    let (length, relay) = timeout(PATIENCE, dns.recv_from(&mut buffer))
-        .await
-        .unwrap()
-        .unwrap();
+    let (length, relay) = timeout(PATIENCE, dns.recv_from(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(buffer[..length], question(1));
     let answer = [question(1), b"10.0.0.7".to_vec()].concat();
     dns.send_to(&answer, relay).await.unwrap();
-    let length = timeout(PATIENCE, client.recv(&mut buffer))
-        .await
-        .unwrap()
-        .unwrap();
+    let length = timeout(PATIENCE, client.recv(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(buffer[..length], answer);
 
     drop(dns);
     client.send(&question(2)).await.unwrap();
-    let length = timeout(PATIENCE, client.recv(&mut buffer))
-        .await
-        .unwrap()
-        .unwrap();
+    let length = timeout(PATIENCE, client.recv(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(buffer[..length], [question(2), b"10.0.0.7".to_vec()].concat());
 }
 
@@ -420,43 +357,21 @@ async fn a_server_registers_definition_files_and_reads_them_again() {
     let files = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(files.path().join(name), text).unwrap();
     // A definition that isn't supported doesn't hold up the later ones.
-    write(
-        "a.hcl",
-        r#"service { name = "a" check { udp = "127.0.0.1:1" interval = "1s" } }"#,
-    );
-    write(
-        "web.json",
-        r#"{"services": [{"name": "web", "port": 80}, {"name": "old"}]}"#,
-    );
-    write(
-        "check.hcl",
-        r#"check { name = "apart" service_id = "web" ttl = "1h" }"#,
-    );
-    let server = dev_server(Options {
-        config_dir: Some(files.path().into()),
-        ..Options::default()
-    })
-    .await;
+    write("a.hcl", r#"service { name = "a" check { udp = "127.0.0.1:1" interval = "1s" } }"#);
+    write("web.json", r#"{"services": [{"name": "web", "port": 80}, {"name": "old"}]}"#);
+    write("check.hcl", r#"check { name = "apart" service_id = "web" ttl = "1h" }"#);
+    let server = dev_server(Options { config_dir: Some(files.path().into()), ..Options::default() }).await;
     let is_at = |port: u16| {
         move |answer: &Response| answer.json()[0]["Service"]["Port"] == port && answer.body.contains("apart")
     };
     until(http(&server), "/v1/health/service/web", is_at(80)).await;
 
     write("web.json", "{");
-    assert!(
-        server
-            .reload_definitions()
-            .unwrap_err()
-            .to_string()
-            .contains("web.json")
-    );
+    assert!(server.reload_definitions().unwrap_err().to_string().contains("web.json"));
     write("web.json", r#"{"service": {"name": "web", "port": 81}}"#);
     server.reload_definitions().unwrap();
     until(http(&server), "/v1/health/service/web", is_at(81)).await;
-    assert_eq!(
-        ask(http(&server), "GET /v1/agent/service/old", "").await.status,
-        404
-    );
+    assert_eq!(ask(http(&server), "GET /v1/agent/service/old", "").await.status, 404);
 }
 
 /// Starts a server in the mode `all`. Returns the secret of its management token, too.
@@ -528,12 +443,7 @@ async fn a_deleted_token_gets_no_kept_response() {
     let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| token[field].as_str().unwrap());
     let read = format!("GET {PASSING}&token={secret}");
     assert_eq!(ask(local, &read, "").await.status, 200);
-    ask(
-        local,
-        &format!("DELETE /v1/acl/token/{accessor}?token={root}"),
-        "",
-    )
-    .await;
+    ask(local, &format!("DELETE /v1/acl/token/{accessor}?token={root}"), "").await;
     assert_eq!(ask(local, &read, "").await.status, 403);
     server.stop().await.unwrap();
     assert_eq!(ask(local, &read, "").await.status, 500);
@@ -546,10 +456,8 @@ async fn an_operator_sets_the_token_for_programs_that_have_none() {
     let secret = &*secret;
     let agent = agent(data.path(), "h1", http(&server), &["--token", secret]).await;
     let status = async |line: &str, body: &str| ask(agent.http.unwrap(), line, body).await.status;
-    let (set, body) = (
-        format!("PUT /v1/agent/token/default?token={secret}"),
-        format!(r#"{{"Token": "{secret}"}}"#),
-    );
+    let (set, body) =
+        (format!("PUT /v1/agent/token/default?token={secret}"), format!(r#"{{"Token": "{secret}"}}"#));
 
     assert_eq!(status("PUT /v1/agent/token/default", &body).await, 403);
     assert_eq!(status("PUT /v1/kv/a", "").await, 403);

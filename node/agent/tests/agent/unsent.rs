@@ -84,19 +84,13 @@ impl Host {
         let (port, connections) = mpsc::channel(1);
         let mut world = World::real();
         world.net = Arc::new(MemoryNet(Arc::new(Mutex::new(connections))));
-        Self {
-            port,
-            _agent: Agent::start(options.resolve().unwrap(), world).await.unwrap(),
-        }
+        Self { port, _agent: Agent::start(options.resolve().unwrap(), world).await.unwrap() }
     }
 
     /// Asks for a body of this size from the address 127.0.0.`client`, and reads the first byte of the response.
     async fn ask(&self, client: u8, bytes: usize) -> UnreadResponse {
         let (mut stream, far) = duplex(SOCKET_BYTES);
-        self.port
-            .send((far, ([127, 0, 0, client], 1).into()))
-            .await
-            .unwrap();
+        self.port.send((far, ([127, 0, 0, client], 1).into())).await.unwrap();
         let request = format!("GET /v1/kv/{bytes} HTTP/1.1\r\nhost: spine\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.read_u8().await.unwrap();

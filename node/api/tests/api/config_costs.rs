@@ -14,9 +14,8 @@ use spine_core::{
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet},
     limits::{CHAIN_TARGETS_MAX, QUERY_NAME_BYTES_MAX},
 };
-use tower::ServiceExt;
-
 use spine_fixtures::{consul::settings, governed::Governed};
+use tower::ServiceExt;
 
 async fn send(server: &Governed, method: &str, path: &str, body: &Value) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path);
@@ -32,12 +31,7 @@ async fn set(server: &Governed, entry: Value) {
 }
 
 fn resolver(subsets: usize, regex: &str) -> Value {
-    let subset = |n| {
-        (
-            format!("s{n}"),
-            json!({"Filter": format!("Service.Service matches `{regex}`")}),
-        )
-    };
+    let subset = |n| (format!("s{n}"), json!({"Filter": format!("Service.Service matches `{regex}`")}));
     let subsets: Map<_, _> = (0..subsets).map(subset).collect();
     json!({"Kind": "service-resolver", "Name": "web", "Subsets": subsets})
 }
@@ -57,10 +51,7 @@ fn intention(source: &str, destination: &str) -> Value {
 
 #[tokio::test]
 async fn nothing_is_compiled_without_the_right() {
-    for (mode, status) in [
-        (Mode::Open, StatusCode::BAD_REQUEST),
-        (Mode::All, StatusCode::FORBIDDEN),
-    ] {
+    for (mode, status) in [(Mode::Open, StatusCode::BAD_REQUEST), (Mode::All, StatusCode::FORBIDDEN)] {
         let server = Governed::start(mode, false).await;
         for (method, path, body) in [
             ("PUT", "/v1/config", resolver(1, "(")),
@@ -81,11 +72,8 @@ async fn explain_compiles_no_template_without_the_right_to_it() {
     server.token("reader", "").await;
     let mut policy = Policy::default();
     (policy.id, policy.name) = ("reader".into(), "reader".into());
-    let rule = Rule {
-        resource: Resource::Query,
-        names: NamePattern::Exact("x-".into()),
-        access: Access::Read,
-    };
+    let rule =
+        Rule { resource: Resource::Query, names: NamePattern::Exact("x-".into()), access: Access::Read };
     policy.rules = RuleSet::new([rule]).unwrap();
     server.change(GovernanceChange::SetPolicy(policy)).await;
     let mut settings = AccessSettings::default();
@@ -98,9 +86,7 @@ async fn explain_compiles_no_template_without_the_right_to_it() {
         (created["ID"].as_str().unwrap(), StatusCode::FORBIDDEN),
         ("x-web", StatusCode::OK),
     ] {
-        let (status, _, text, _) = server
-            .get(&format!("/v1/query/{name}/explain"), Some("reader"))
-            .await;
+        let (status, _, text, _) = server.get(&format!("/v1/query/{name}/explain"), Some("reader")).await;
         assert_eq!(status, expected, "{name}: {text}");
         let is_compiled = !view.is_large(&ResolvePreparedQuery(name.into()));
         assert_eq!(is_compiled, expected == StatusCode::OK, "{name}");
@@ -109,11 +95,8 @@ async fn explain_compiles_no_template_without_the_right_to_it() {
 
 #[test]
 fn a_limited_number_of_costly_filters_wait() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .max_blocking_threads(1)
-        .build()
-        .unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
         let server = Governed::start(Mode::Open, false).await;
         // No filter is compiled while this occupies the only thread.
@@ -130,10 +113,7 @@ fn a_limited_number_of_costly_filters_wait() {
         }
         let (status, _, text, _) = get().await;
         assert_eq!(status, StatusCode::TOO_MANY_REQUESTS);
-        assert_eq!(
-            text,
-            "too many requests with costly filters: at most 1024 at once"
-        );
+        assert_eq!(text, "too many requests with costly filters: at most 1024 at once");
         drop((waiting, release));
         assert_eq!(get().await.0, StatusCode::OK);
     });
@@ -142,20 +122,12 @@ fn a_limited_number_of_costly_filters_wait() {
 #[tokio::test]
 async fn too_much_work_is_refused_under_rules_that_would_apply_it() {
     let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-    let server = Governed {
-        router: consul_router(local.clone(), settings()),
-        local,
-    };
+    let server = Governed { router: consul_router(local.clone(), settings()), local };
     server.apply(Command::RulesRaise(7)).await;
-    set(
-        &server,
-        json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}),
-    )
-    .await;
+    set(&server, json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})).await;
     for name in ["web", "db"] {
-        let targets: Vec<_> = (0..CHAIN_TARGETS_MAX / 2)
-            .map(|n| json!({"Service": format!("{name}{n}")}))
-            .collect();
+        let targets: Vec<_> =
+            (0..CHAIN_TARGETS_MAX / 2).map(|n| json!({"Service": format!("{name}{n}")})).collect();
         set(
             &server,
             json!({"Kind": "service-resolver", "Name": name, "Failover": {"*": {"Targets": targets}}}),
@@ -165,26 +137,15 @@ async fn too_much_work_is_refused_under_rules_that_would_apply_it() {
     let both =
         json!({"Kind": "service-router", "Name": "web", "Routes": [{"Destination": {"Service": "db"}}]});
     let (status, text) = send(&server, "PUT", "/v1/config", &both).await;
-    assert!(
-        !status.is_success() && text.contains(&format!(" {CHAIN_TARGETS_MAX} ")),
-        "{status} {text}"
-    );
+    assert!(!status.is_success() && text.contains(&format!(" {CHAIN_TARGETS_MAX} ")), "{status} {text}");
 }
 
 #[tokio::test]
 async fn an_entry_has_a_greatest_number_of_regular_expressions() {
     let server = Governed::start(Mode::Open, false).await;
-    set(
-        &server,
-        json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"}),
-    )
-    .await;
+    set(&server, json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})).await;
     for limit in [limits::SUBSET_REGEXES_MAX, limits::ROUTE_REGEXES_MAX] {
-        let entry = if limit == limits::SUBSET_REGEXES_MAX {
-            resolver
-        } else {
-            router
-        };
+        let entry = if limit == limits::SUBSET_REGEXES_MAX { resolver } else { router };
         set(&server, entry(limit, "a")).await;
         let (status, text) = send(&server, "PUT", "/v1/config", &entry(limit + 1, "a")).await;
         assert_eq!(status, StatusCode::BAD_REQUEST);
@@ -200,20 +161,14 @@ async fn templates_take_ordinary_expressions_and_names() {
     assert_eq!(create("x-", r"^x-(\w{1,20})$").await.0, StatusCode::OK);
     assert_eq!(create("six", &r"(\w+)-".repeat(6)).await.0, StatusCode::OK);
     let (status, text) = create("slow", &format!("(?i){}", r"\p{Any}".repeat(300))).await;
-    assert!(
-        status == StatusCode::BAD_REQUEST && text.contains("ignores case"),
-        "{text}"
-    );
+    assert!(status == StatusCode::BAD_REQUEST && text.contains("ignores case"), "{text}");
     let long = "x".repeat(QUERY_NAME_BYTES_MAX + 1);
     assert_eq!(create(&long, "").await.0, StatusCode::BAD_REQUEST);
     for call in ["execute", "explain"] {
         let found = server.get(&format!("/v1/query/x-web/{call}"), None).await;
         assert!(found.2.contains(r#""Service":"web""#), "{found:?}");
         let (status, _, text, _) = server.get(&format!("/v1/query/x-{long}/{call}"), None).await;
-        assert!(
-            status == StatusCode::BAD_REQUEST && text.contains("at most 512 bytes"),
-            "{text}"
-        );
+        assert!(status == StatusCode::BAD_REQUEST && text.contains("at most 512 bytes"), "{text}");
     }
 }
 
@@ -229,10 +184,7 @@ async fn a_match_of_intentions_reads_only_its_entries() {
         (MatchingIntentions::Destination("X".into()), ["*", "x"]),
     ] {
         let rows = view.ask(&query).unwrap().value;
-        assert_eq!(
-            rows.iter().map(|row| &*row.content.name).collect::<Vec<_>>(),
-            expected
-        );
+        assert_eq!(rows.iter().map(|row| &*row.content.name).collect::<Vec<_>>(), expected);
     }
 }
 
@@ -247,18 +199,9 @@ async fn a_config_entry_wakes_only_those_who_wait_for_it() {
         ("/v1/config/service-resolver?", of("service-resolver", "db")),
         ("/v1/discovery-chain/web?", of("service-resolver", "db")),
         ("/v1/discovery-chain/web?", of("proxy-defaults", "global")),
-        (
-            "/v1/connect/intentions/match?by=destination&name=web&",
-            intention("a", "*"),
-        ),
-        (
-            "/v1/connect/intentions/match?by=source&name=web&",
-            intention("web", "db"),
-        ),
-        (
-            "/v1/connect/intentions/check?source=a&destination=web&",
-            intention("a", "web"),
-        ),
+        ("/v1/connect/intentions/match?by=destination&name=web&", intention("a", "*")),
+        ("/v1/connect/intentions/match?by=source&name=web&", intention("web", "db")),
+        ("/v1/connect/intentions/check?source=a&destination=web&", intention("a", "web")),
     ] {
         let server = Governed::start(Mode::Open, false).await;
         set(&server, redirect.clone()).await;

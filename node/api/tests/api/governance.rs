@@ -21,15 +21,14 @@ use spine_api::{
     access::{AccessControl, RefusalObserver, hash_secret},
 };
 use spine_core::{
-    AccessBootstrap, Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Index,
-    RULES_KNOWN, Rejection, State, Topic, Ttl, WallTime, WholeState,
+    AccessBootstrap, Command, Dialect, GetKey, GovernanceChange, GovernanceUpdate, Index, RULES_KNOWN,
+    Rejection, State, Topic, Ttl, WallTime, WholeState,
     access::{
         Access, AccessSettings, Mode, NamePattern, Policy, Reason, Refusal, Resource, Rule, RuleSet, Token,
     },
 };
-use tower::ServiceExt;
-
 use spine_fixtures::governed::{Governed, client};
+use tower::ServiceExt;
 
 /// Longest wait for something that should happen at once.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -44,29 +43,13 @@ async fn an_unreadable_key_is_refused_with_consuls_text() {
         text
     };
     let lacks = "lacks permission 'key:read' on \"app/web/a\"";
-    assert!(
-        refusal(None)
-            .await
-            .starts_with(&format!("Permission denied: anonymous token {lacks}."))
-    );
+    assert!(refusal(None).await.starts_with(&format!("Permission denied: anonymous token {lacks}.")));
     let known = refusal(Some("photo")).await;
-    assert_eq!(
-        known,
-        format!("Permission denied: token with AccessorID 'photo' {lacks}")
-    );
-    assert!(
-        refusal(Some("forged"))
-            .await
-            .starts_with("ACL system must be bootstrapped")
-    );
+    assert_eq!(known, format!("Permission denied: token with AccessorID 'photo' {lacks}"));
+    assert!(refusal(Some("forged")).await.starts_with("ACL system must be bootstrapped"));
     let mut token = Token::default();
     (token.accessor, token.secret) = ("root".into(), hash_secret("root"));
-    governed
-        .change(GovernanceChange::Bootstrap(AccessBootstrap {
-            token,
-            reset: None,
-        }))
-        .await;
+    governed.change(GovernanceChange::Bootstrap(AccessBootstrap { token, reset: None })).await;
     assert_eq!(refusal(Some("forged")).await, "ACL not found");
     let (status, ..) = governed.get("/v1/kv/app/photo/a", Some("photo")).await;
     assert_eq!(status, StatusCode::OK);
@@ -88,11 +71,7 @@ async fn lists_hold_only_what_each_client_may_read() {
             ("app", r#"["app/photo/a","app/photo/b","app/web/a"]"#, false),
         ] {
             let (status, _, body, restricted) = governed.get(path, Some(token)).await;
-            assert_eq!(
-                (status, body.as_str(), restricted),
-                (StatusCode::OK, keys, is_restricted),
-                "{path}"
-            );
+            assert_eq!((status, body.as_str(), restricted), (StatusCode::OK, keys, is_restricted), "{path}");
         }
     }
 }
@@ -136,17 +115,9 @@ async fn a_watch_gets_only_readable_events_and_ends_with_its_credential() {
     };
     put("app/web/a").await;
     let index = put("app/photo/a").await;
-    let batch = tokio::time::timeout(PATIENCE, events.next(None))
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(
-        batch.events.iter().map(|event| event.index).collect::<Vec<_>>(),
-        [index]
-    );
-    governed
-        .change(GovernanceChange::RemoveToken("photo".into()))
-        .await;
+    let batch = tokio::time::timeout(PATIENCE, events.next(None)).await.unwrap().unwrap();
+    assert_eq!(batch.events.iter().map(|event| event.index).collect::<Vec<_>>(), [index]);
+    governed.change(GovernanceChange::RemoveToken("photo".into())).await;
     let ended = tokio::time::timeout(PATIENCE, events.next(None)).await.unwrap();
     assert!(ended.is_err(), "{ended:?}");
 }
@@ -195,11 +166,7 @@ fn a_changed_policy_counts_at_once_for_any_number_of_tokens() {
     let mut state = State::new();
     let apply = |state: &mut State, commands: Vec<Command>| {
         let requests = commands.into_iter().map(spine_core::Request::internal).collect();
-        let entry = spine_core::Entry {
-            time: spine_core::Time(0),
-            wall: WallTime(0),
-            requests,
-        };
+        let entry = spine_core::Entry { time: spine_core::Time(0), wall: WallTime(0), requests };
         for applied in state.apply(&entry).applied {
             applied.result.unwrap();
         }
@@ -208,12 +175,8 @@ fn a_changed_policy_counts_at_once_for_any_number_of_tokens() {
     let policy = |access| {
         let mut policy = Policy::default();
         (policy.id, policy.name) = ("p".into(), "p".into());
-        policy.rules = RuleSet::new([Rule {
-            resource: Resource::Key,
-            names: NamePattern::ALL,
-            access,
-        }])
-        .unwrap();
+        policy.rules =
+            RuleSet::new([Rule { resource: Resource::Key, names: NamePattern::ALL, access }]).unwrap();
         change(GovernanceChange::SetPolicy(policy))
     };
     let mut settings = AccessSettings::default();

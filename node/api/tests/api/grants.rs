@@ -17,9 +17,8 @@ use spine_core::{
         Token,
     },
 };
-use spine_grant::{Caveats, Contents, NewGrant, Restrictions, SigningKey, issue, narrow};
-
 use spine_fixtures::governed::{Governed, client};
+use spine_grant::{Caveats, Contents, NewGrant, Restrictions, SigningKey, issue, narrow};
 
 /// Time far behind that of the tests, in milliseconds.
 const LATER: WallTime = WallTime(1 << 50);
@@ -58,24 +57,15 @@ async fn a_grant_restricts_what_is_read_until_it_is_revoked() {
     let grant = reader(&key, Caveats::default());
     let (status, _, text, is_restricted) = governed.get("/v1/kv/app/?keys", Some(&grant)).await;
     assert_eq!(status, StatusCode::OK, "{text}");
-    assert!(
-        is_restricted && text.contains("app/photo/a") && !text.contains("app/web/a"),
-        "{text}"
-    );
+    assert!(is_restricted && text.contains("app/photo/a") && !text.contains("app/web/a"), "{text}");
     let (status, _, text, _) = governed.get("/v1/kv/app/web/a", Some(&grant)).await;
     assert_eq!(status, StatusCode::FORBIDDEN);
     assert!(text.contains("'reader' lacks permission 'key:read'"), "{text}");
     let ids = vec![Contents::read(&grant).unwrap().blocks[0].id.clone()];
-    let revocation = GrantRevocation {
-        ids,
-        expires: Some(LATER),
-    };
+    let revocation = GrantRevocation { ids, expires: Some(LATER) };
     governed.change(GovernanceChange::RevokeGrants(revocation)).await;
     let (status, _, text, _) = governed.get("/v1/kv/app/photo/a", Some(&grant)).await;
-    assert_eq!(
-        (status, &*text),
-        (StatusCode::FORBIDDEN, "ACL not found: the grant is revoked")
-    );
+    assert_eq!((status, &*text), (StatusCode::FORBIDDEN, "ACL not found: the grant is revoked"));
 }
 
 #[tokio::test]
@@ -116,10 +106,7 @@ async fn a_grant_is_bound_to_apis_and_networks() {
 /// Id under which the use of a grant is counted, if it is valid.
 fn counted(governed: &Governed, grant: &str) -> Option<CredentialId> {
     let state = governed.local.hub().newest();
-    governed
-        .local
-        .access()
-        .credential_id(&state, Sender::from(&client(grant)))
+    governed.local.access().credential_id(&state, Sender::from(&client(grant)))
 }
 
 /// Otherwise a holder could narrow a grant again and again, and each would have its own share of the server.
@@ -130,20 +117,13 @@ async fn narrowed_grants_count_as_one_client_and_invalid_ones_as_none() {
     let grant = reader(&key, Caveats::default());
     let id = counted(&grant);
     assert!(id.is_some());
-    let shorter = |expires| Restrictions {
-        expires: Some(expires),
-        ..Restrictions::default()
-    };
+    let shorter = |expires| Restrictions { expires: Some(expires), ..Restrictions::default() };
     let narrowed = [LATER, WallTime(LATER.0 - 1)].map(|expires| narrow(&grant, &shorter(expires)).unwrap());
     assert!(narrowed.iter().all(|narrowed| counted(narrowed.as_str()) == id));
     // A sender could take another one for each request.
     let expired = narrow(&grant, &shorter(WallTime(60_000))).unwrap();
     governed.local.advance(Ttl::seconds(3_600));
-    for invalid in [
-        expired.as_str(),
-        "forged",
-        &*reader(&SigningKey::generate(), Caveats::default()),
-    ] {
+    for invalid in [expired.as_str(), "forged", &*reader(&SigningKey::generate(), Caveats::default())] {
         assert_eq!(counted(invalid), None, "{invalid}");
     }
     assert_eq!(counted(&grant), id);
@@ -152,10 +132,7 @@ async fn narrowed_grants_count_as_one_client_and_invalid_ones_as_none() {
 /// Whatever a stranger sends instead of a grant is refused, and the server goes on.
 #[test]
 fn no_damaged_or_random_text_is_accepted() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (governed, key) = runtime.block_on(start());
     let grant = reader(&key, Caveats::default());
     let is_refused = |text: &str| {
@@ -173,10 +150,7 @@ fn no_damaged_or_random_text_is_accepted() {
         }
     };
     assert!(!is_refused(&grant), "the whole grant only lacks the right");
-    let config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     let damage = (0..grant.len(), "[A-Za-z0-9_-]", any::<bool>());
     proptest!(config.clone(), |((at, letter, is_cut) in damage)| {
         let rest = if is_cut { "" } else { &grant[at + 1..] };
@@ -199,10 +173,7 @@ async fn a_forged_grant_is_refused_before_it_is_sent_to_the_leader() {
     let screen = |credential: &str, command| {
         let cx = client(credential);
         let state = governed.local.hub().newest();
-        let screened = governed
-            .local
-            .access()
-            .screen(&state, Sender::from(&cx), Write::Command(command));
+        let screened = governed.local.access().screen(&state, Sender::from(&cx), Write::Command(command));
         screened.map_err(|rejection| match rejection {
             Rejection::Forbidden(refusal) => refusal.reason,
             other => panic!("{other:?}"),
@@ -226,10 +197,7 @@ async fn a_forged_grant_is_refused_before_it_is_sent_to_the_leader() {
 
 /// Command that creates the first management token.
 fn bootstrap() -> Command {
-    let bootstrap = AccessBootstrap {
-        token: Token::default(),
-        reset: None,
-    };
+    let bootstrap = AccessBootstrap { token: Token::default(), reset: None };
     let update = GovernanceUpdate::always(GovernanceChange::Bootstrap(bootstrap));
     Command::Governance(Box::new(update))
 }

@@ -27,10 +27,12 @@ use spine_core::{
     Repeat, Ttl,
     access::{BoundIdentity, Login, Mode, Reason, Token},
 };
+use spine_fixtures::{
+    consul::settings,
+    governed::Governed,
+    issuer::{Issuer, TestLoginHost},
+};
 use tower::ServiceExt;
-
-use spine_fixtures::issuer::{Issuer, TestLoginHost};
-use spine_fixtures::{consul::settings, governed::Governed};
 
 /// Governed registry with the auth method `idp`, whose binding rules give the team of a JWT its service and a role.
 pub(crate) struct Registered {
@@ -69,29 +71,16 @@ impl Registered {
         };
         let token = registered.put("bootstrap", &Value::Null).await.1;
         let token: Value = serde_json::from_str(&token).unwrap();
-        token["SecretID"]
-            .as_str()
-            .unwrap()
-            .clone_into(&mut registered.management);
+        token["SecretID"].as_str().unwrap().clone_into(&mut registered.management);
         let rules = r#"key_prefix "app/" { policy = "write" }"#;
-        registered
-            .must_put("policy", &json!({ "Name": "app", "Rules": rules }))
-            .await;
-        registered
-            .must_put(
-                "role",
-                &json!({ "Name": "photo-team", "Policies": [{ "Name": "app" }] }),
-            )
-            .await;
+        registered.must_put("policy", &json!({ "Name": "app", "Rules": rules })).await;
+        registered.must_put("role", &json!({ "Name": "photo-team", "Policies": [{ "Name": "app" }] })).await;
         let fields = json!({
             "BoundAudiences": ["spine"],
             "ClaimMappings": { "team": "team" },
             "ListClaimMappings": { "groups": "groups" },
         });
-        config
-            .as_object_mut()
-            .unwrap()
-            .extend(fields.as_object().unwrap().clone());
+        config.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let method = json!({ "Name": "idp", "Type": "jwt", "MaxTokenTTL": "1h", "Config": config });
         registered.must_put("auth-method", &method).await;
         for rule in [
@@ -114,21 +103,10 @@ impl Registered {
     }
 
     async fn send(&self, method: Method, path: &str, body: &Value, token: &str) -> (StatusCode, String) {
-        let body = if body.is_null() {
-            Body::empty()
-        } else {
-            Body::from(body.to_string())
-        };
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("/v1/acl/{path}"))
-            .header("x-consul-token", token);
-        let response = self
-            .router
-            .clone()
-            .oneshot(request.body(body).unwrap())
-            .await
-            .unwrap();
+        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+        let request =
+            Request::builder().method(method).uri(format!("/v1/acl/{path}")).header("x-consul-token", token);
+        let response = self.router.clone().oneshot(request.body(body).unwrap()).await.unwrap();
         let status = response.status();
         let text = response.into_body().collect().await.unwrap().to_bytes();
         (status, String::from_utf8(text.to_vec()).unwrap())
@@ -155,38 +133,21 @@ impl Registered {
         (token.accessor, token.secret) = (holder.accessor.clone(), hash_secret(secret));
         (token.links, token.roles) = (holder.links.clone(), holder.roles.clone());
         token.origin = Some(holder.origin.clone());
-        let login = GovernanceChange::LogIn(Box::new(Login {
-            token,
-            decided_at: self.local.hub().newest().index(),
-        }));
+        let login =
+            GovernanceChange::LogIn(Box::new(Login { token, decided_at: self.local.hub().newest().index() }));
         let command = Command::Governance(Box::new(GovernanceUpdate::always(login)));
-        let applied = self
-            .local
-            .propose(&Context::new(Dialect::Internal), command)
-            .await;
-        assert_eq!(
-            applied.unwrap().result,
-            Ok(Outcome::Governance(GovernanceDone::Stored))
-        );
+        let applied = self.local.propose(&Context::new(Dialect::Internal), command).await;
+        assert_eq!(applied.unwrap().result, Ok(Outcome::Governance(GovernanceDone::Stored)));
     }
 
     /// Replaces the configuration of the auth method without the checks of the API, as an old log or a snapshot does.
     async fn store_unchecked(&self, config: &Value) {
         let state = self.local.hub().newest();
-        let mut method = state
-            .governance()
-            .auth_methods()
-            .get(&"idp".into())
-            .unwrap()
-            .content
-            .clone();
+        let mut method = state.governance().auth_methods().get(&"idp".into()).unwrap().content.clone();
         method.config = config.to_string().into();
         let update = GovernanceUpdate::always(GovernanceChange::SetAuthMethod(method));
         let cx = Context::new(Dialect::Internal);
-        let applied = self
-            .local
-            .propose(&cx, Command::Governance(Box::new(update)))
-            .await;
+        let applied = self.local.propose(&cx, Command::Governance(Box::new(update))).await;
         applied.unwrap().result.unwrap();
     }
 
@@ -200,10 +161,7 @@ impl Registered {
             guard: Guard::Always,
             repeat: Repeat::Write,
         });
-        let cx = Context {
-            credential: Some(Credential(credential.into())),
-            ..Context::new(Dialect::Native)
-        };
+        let cx = Context { credential: Some(Credential(credential.into())), ..Context::new(Dialect::Native) };
         match self.local.propose(&cx, put).await {
             Ok(applied) => {
                 applied.result.unwrap();
@@ -233,10 +191,7 @@ fn with(name: &str, value: impl Into<Value>) -> Value {
 #[tokio::test]
 async fn a_login_gives_the_rights_of_the_binding_rules_until_the_logout() {
     let registered = Registered::start().await;
-    let token = registered
-        .log_in(&registered.issuer.sign(&claims()))
-        .await
-        .unwrap();
+    let token = registered.log_in(&registered.issuer.sign(&claims())).await.unwrap();
     assert_eq!(token["ServiceIdentities"], json!([{ "ServiceName": "photo" }]));
     assert_eq!(token["Roles"][0]["Name"], "photo-team");
     assert_eq!(token["AuthMethod"], "idp");
@@ -244,14 +199,9 @@ async fn a_login_gives_the_rights_of_the_binding_rules_until_the_logout() {
     assert_eq!(registered.write("app/a", secret).await, Ok(()));
     assert_eq!(registered.write("other", secret).await, Err(Reason::NoRule));
 
-    let (status, text) = registered
-        .send(Method::POST, "logout", &Value::Null, secret)
-        .await;
+    let (status, text) = registered.send(Method::POST, "logout", &Value::Null, secret).await;
     assert_eq!((status, text.as_str()), (StatusCode::OK, "true"));
-    assert_eq!(
-        registered.write("app/a", secret).await,
-        Err(Reason::UnknownCredential)
-    );
+    assert_eq!(registered.write("app/a", secret).await, Err(Reason::UnknownCredential));
 }
 
 #[tokio::test]
@@ -300,14 +250,8 @@ async fn a_jwt_is_a_credential_itself() {
     }
 
     // The rights follow the tables at once.
-    let (status, _) = registered
-        .send(
-            Method::DELETE,
-            "auth-method/idp",
-            &Value::Null,
-            &registered.management,
-        )
-        .await;
+    let (status, _) =
+        registered.send(Method::DELETE, "auth-method/idp", &Value::Null, &registered.management).await;
     assert_eq!(status, StatusCode::OK);
     assert_eq!(registered.write("app/a", &jwt).await, Err(Reason::UnknownIssuer));
 }
@@ -315,22 +259,9 @@ async fn a_jwt_is_a_credential_itself() {
 #[tokio::test]
 async fn the_tokens_of_an_auth_method_end_with_it() {
     let registered = Registered::start().await;
-    let token = registered
-        .log_in(&registered.issuer.sign(&claims()))
-        .await
-        .unwrap();
+    let token = registered.log_in(&registered.issuer.sign(&claims())).await.unwrap();
     let secret = token["SecretID"].as_str().unwrap();
     assert_eq!(registered.write("app/a", secret).await, Ok(()));
-    registered
-        .send(
-            Method::DELETE,
-            "auth-method/idp",
-            &Value::Null,
-            &registered.management,
-        )
-        .await;
-    assert_eq!(
-        registered.write("app/a", secret).await,
-        Err(Reason::UnknownCredential)
-    );
+    registered.send(Method::DELETE, "auth-method/idp", &Value::Null, &registered.management).await;
+    assert_eq!(registered.write("app/a", secret).await, Err(Reason::UnknownCredential));
 }

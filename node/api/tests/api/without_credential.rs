@@ -21,12 +21,11 @@ use spine_core::{
     Command, GovernanceChange, LeaseGrant, LeaseId, Ttl,
     access::{AccessSettings, Mode, Policy, Token},
 };
+use spine_fixtures::governed::Governed;
 use spine_proto::v1::{self, deregister_request::Target, key_range::Range, topic, txn_op};
 use tonic::body::Body;
 use tower::ServiceExt;
 use uuid::{Uuid, uuid};
-
-use spine_fixtures::governed::Governed;
 
 /// Text that everything stored contains.
 const STORED: &str = "confidential";
@@ -46,21 +45,12 @@ async fn governed() -> Governed {
         r#"{{"Node": "db", "Address": "{STORED}.example", "Check": {{"CheckID": "ping", "Notes": "{STORED}"}}}}"#
     );
     for (path, body) in [
-        (
-            "/v1/catalog/register",
-            r#"{"Node": "n1", "Address": "10.0.0.1"}"#.to_owned(),
-        ),
+        ("/v1/catalog/register", r#"{"Node": "n1", "Address": "10.0.0.1"}"#.to_owned()),
         ("/v1/kv/a", STORED.to_owned()),
         ("/v1/catalog/register", node),
         ("/v1/agent/service/register", service),
-        (
-            "/v1/agent/check/update/up",
-            format!(r#"{{"Status": "passing", "Output": "{STORED}"}}"#),
-        ),
-        (
-            "/v1/session/create",
-            format!(r#"{{"Name": "{STORED}", "NodeChecks": [], "TTL": "60s"}}"#),
-        ),
+        ("/v1/agent/check/update/up", format!(r#"{{"Status": "passing", "Output": "{STORED}"}}"#)),
+        ("/v1/session/create", format!(r#"{{"Name": "{STORED}", "NodeChecks": [], "TTL": "60s"}}"#)),
     ] {
         let (status, answer) = send(&governed, "PUT", path, &body).await;
         assert_eq!(status, StatusCode::OK, "{path}: {answer}");
@@ -70,10 +60,7 @@ async fn governed() -> Governed {
     (token.accessor, token.description) = (SESSION.to_string().into(), STORED.into());
     governed.change(GovernanceChange::SetPolicy(policy)).await;
     governed.change(GovernanceChange::SetToken(token)).await;
-    let lease = LeaseGrant {
-        id: LeaseId(SESSION.as_u128()),
-        ttl: Ttl::seconds(60),
-    };
+    let lease = LeaseGrant { id: LeaseId(SESSION.as_u128()), ttl: Ttl::seconds(60) };
     governed.apply(Command::LeaseGrant(lease)).await;
     let mut settings = AccessSettings::default();
     settings.mode = Mode::All;
@@ -94,18 +81,7 @@ pub(crate) async fn send(governed: &Governed, method: &str, path: &str, body: &s
 async fn no_route_of_consuls_api_tells_or_changes_anything() {
     let governed = governed().await;
     let before = governed.local.hub().newest();
-    let names = [
-        "a",
-        "web",
-        "db",
-        "n1",
-        "up",
-        "critical",
-        "p",
-        &SESSION.to_string(),
-        "?recurse",
-        "?keys",
-    ];
+    let names = ["a", "web", "db", "n1", "up", "critical", "p", &SESSION.to_string(), "?recurse", "?keys"];
     let bodies = [
         "{}".to_owned(),
         r#"{"Name": "web", "Node": "db", "Address": "10.0.0.1", "ServiceID": "web", "Status": "critical"}"#
@@ -118,22 +94,14 @@ async fn no_route_of_consuls_api_tells_or_changes_anything() {
     let encoded = BASE64_STANDARD.encode(STORED);
     // Creating the first management token needs no credential, and is possible once.
     for (method, path) in routes().filter(|(_, path)| *path != "/v1/acl/bootstrap") {
-        let names = if path.ends_with('/') {
-            &names[..]
-        } else {
-            &["", "?enable=true"]
-        };
+        let names = if path.ends_with('/') { &names[..] } else { &["", "?enable=true"] };
         for path in names.iter().map(|name| format!("{path}{name}")) {
             for body in &bodies {
                 let (_, answer) = send(&governed, method, &path, body).await;
                 let tells = answer.contains(STORED) || answer.contains(&encoded);
                 assert!(!tells, "{method} {path} {body}: {answer}");
                 let after = governed.local.hub().newest();
-                assert_eq!(
-                    after.digest(),
-                    before.digest(),
-                    "{method} {path} {body}: {answer}"
-                );
+                assert_eq!(after.digest(), before.digest(), "{method} {path} {body}: {answer}");
             }
         }
     }
@@ -149,22 +117,11 @@ fn requests() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
             requests.entry($call).or_default().push(message.encode_to_vec());
         )*};
     }
-    let range = || {
-        Some(v1::KeyRange {
-            range: Some(Range::Key("a".into())),
-        })
-    };
-    let all = || {
-        Some(v1::KeyRange {
-            range: Some(Range::Prefix(Bytes::new())),
-        })
-    };
+    let range = || Some(v1::KeyRange { range: Some(Range::Key("a".into())) });
+    let all = || Some(v1::KeyRange { range: Some(Range::Prefix(Bytes::new())) });
     let lease = || Bytes::copy_from_slice(SESSION.as_bytes());
     let watch = |topic| vec![v1::Topic { topic: Some(topic) }];
-    let put = || v1::PutRequest {
-        key: "a".into(),
-        ..v1::PutRequest::default()
-    };
+    let put = || v1::PutRequest { key: "a".into(), ..v1::PutRequest::default() };
     add! {
         "KV/Put": PutRequest { key: "a".into() };
         "KV/Get": GetRequest { key: "a".into() };

@@ -54,10 +54,7 @@ impl Keep {
         let audit = connection.client(streams).await?.audit;
         let age_ms = self.age.map(|age| Ttl::from(age).0);
         let kept = audit.keep(self.records, age_ms).await?;
-        let report = KeepReport {
-            records: kept.records,
-            age_seconds: kept.age_ms / 1_000,
-        };
+        let report = KeepReport { records: kept.records, age_seconds: kept.age_ms / 1_000 };
         print_report(streams, format, &report)
     }
 }

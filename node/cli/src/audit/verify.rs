@@ -1,9 +1,6 @@
 //! `spine audit verify`: checks the hash chain of the audit records.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "these are the user's files, not the node's"
-)]
+#![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
 use std::{
     fs::File,
@@ -116,9 +113,7 @@ fn read(path: &Path, verification: &mut Verification) -> Result<(), Failure> {
     for (number, line) in BufReader::new(file).lines().enumerate() {
         let record = serde_json::from_str(&line.map_err(unreadable)?).map_err(|error| {
             let place = format!("{}:{}", path.display(), number + 1);
-            Failure::Other(format!(
-                "{place}: this line is no audit record, or was changed: {error}"
-            ))
+            Failure::Other(format!("{place}: this line is no audit record, or was changed: {error}"))
         })?;
         verification.add(&record).map_err(broken)?;
     }
@@ -151,12 +146,8 @@ mod tests {
                 repeat: Repeat::Skip,
             })
         };
-        let commands = [
-            Command::RulesRaise(RULES_KNOWN),
-            Command::Governance(Box::new(govern)),
-            put("a"),
-            put("b"),
-        ];
+        let commands =
+            [Command::RulesRaise(RULES_KNOWN), Command::Governance(Box::new(govern)), put("a"), put("b")];
         state.apply(&Entry {
             time: Time(0),
             wall: spine_core::WallTime(1_798_000_000_123),
@@ -197,9 +188,6 @@ mod tests {
         let export = export();
         let lines: Vec<_> = export.lines().collect();
         let error = verify([lines[0], lines[2]].join("\n").as_bytes()).unwrap_err();
-        assert!(
-            error.contains("index 4 doesn't follow the one at index 2"),
-            "{error}"
-        );
+        assert!(error.contains("index 4 doesn't follow the one at index 2"), "{error}");
     }
 }

@@ -3,10 +3,10 @@
 use std::path::{self, PathBuf};
 
 use spine_client::Client;
+use spine_server::config::HostPort;
 use spine_xds::bootstrap::{ServerAddress, ServerTls, Servers};
 
 use crate::{Connection, exit::Failure};
-use spine_server::config::HostPort;
 
 /// Returns the given servers, and then the other members of their cluster.
 pub(super) async fn find(connection: &Connection, client: &Client) -> Result<Servers, Failure> {
@@ -14,29 +14,16 @@ pub(super) async fn find(connection: &Connection, client: &Client) -> Result<Ser
     let members = client.stale().members.list().await.unwrap_or_default();
     let learned = members.iter().map(|member| member.grpc_address.as_str());
     let mut addresses = Vec::new();
-    for text in connection
-        .addr
-        .split(',')
-        .chain(learned)
-        .filter(|text| !text.is_empty())
-    {
-        let text = text
-            .split_once("://")
-            .map_or(text, |(_, rest)| rest)
-            .trim()
-            .trim_end_matches('/');
-        let HostPort { host, port } = text
-            .parse()
-            .map_err(|error| Failure::Usage(format!("--addr: {error}")))?;
+    for text in connection.addr.split(',').chain(learned).filter(|text| !text.is_empty()) {
+        let text = text.split_once("://").map_or(text, |(_, rest)| rest).trim().trim_end_matches('/');
+        let HostPort { host, port } =
+            text.parse().map_err(|error| Failure::Usage(format!("--addr: {error}")))?;
         let address = ServerAddress { host, port };
         if !addresses.contains(&address) {
             addresses.push(address);
         }
     }
-    Ok(Servers {
-        addresses,
-        tls: tls(connection)?,
-    })
+    Ok(Servers { addresses, tls: tls(connection)? })
 }
 
 fn tls(connection: &Connection) -> Result<Option<ServerTls>, Failure> {

@@ -48,15 +48,8 @@ impl ProxyRow {
 }
 
 impl Row for ProxyRow {
-    const HEADER: &'static [&'static str] = &[
-        "PROXY",
-        "KIND",
-        "ADDRESS",
-        "SERVER",
-        "XDS",
-        "ACKNOWLEDGED",
-        "PENDING",
-    ];
+    const HEADER: &'static [&'static str] =
+        &["PROXY", "KIND", "ADDRESS", "SERVER", "XDS", "ACKNOWLEDGED", "PENDING"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -91,20 +84,17 @@ impl Survey {
         let is_alone = members.len() == 1;
         let lists = members.iter().map(|member| async move {
             // A single server may advertise an address that only its own machine reaches.
-            let client = if is_alone {
-                client.clone()
-            } else {
-                connection.client_for(&member.grpc_address)?
-            };
+            let client =
+                if is_alone { client.clone() } else { connection.client_for(&member.grpc_address)? };
             client.proxies.list().await
         });
         let lists = join_all(lists).await;
         let mut survey = Self::default();
         for (member, list) in members.into_iter().zip(lists) {
             match list {
-                Ok(list) => survey
-                    .proxies
-                    .extend(list.into_iter().map(|proxy| ProxyRow::new(&member.name, proxy))),
+                Ok(list) => {
+                    survey.proxies.extend(list.into_iter().map(|proxy| ProxyRow::new(&member.name, proxy)))
+                }
                 Err(error @ Error::Refused(_)) => return Err(error.into()),
                 Err(_) => survey.silent.push(member),
             }
@@ -114,10 +104,7 @@ impl Survey {
     }
 
     fn warn_of_silent(&self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        for proto::Member {
-            name, grpc_address, ..
-        } in &self.silent
-        {
+        for proto::Member { name, grpc_address, .. } in &self.silent {
             writeln!(
                 streams.err,
                 "warning: server {name} at {grpc_address} doesn't answer, so its proxies are unknown"
@@ -137,13 +124,7 @@ pub(super) async fn print(
     let survey = Survey::take(connection, client).await?;
     print::rows(streams, format, &survey.proxies)?;
     if format == Format::Table {
-        for ProxyRow {
-            id,
-            last_rejection,
-            warnings,
-            ..
-        } in &survey.proxies
-        {
+        for ProxyRow { id, last_rejection, warnings, .. } in &survey.proxies {
             if !last_rejection.is_empty() {
                 print::line(streams, &[format!("{id}: last rejected {last_rejection}")])?;
             }
@@ -170,15 +151,11 @@ pub(crate) async fn await_acknowledged(
     let started = Instant::now();
     loop {
         let survey = Survey::take(connection, client).await?;
-        let behind = survey
-            .proxies
-            .iter()
-            .filter(|proxy| proxy.acknowledged_index < index);
+        let behind = survey.proxies.iter().filter(|proxy| proxy.acknowledged_index < index);
         let behind = behind.map(|proxy| format!("{:?} at {}", proxy.id, proxy.address));
         let unknown = survey.silent.iter().filter(|server| !server.failed);
-        let missing: Vec<_> = behind
-            .chain(unknown.map(|server| format!("the proxies of server {}", server.name)))
-            .collect();
+        let missing: Vec<_> =
+            behind.chain(unknown.map(|server| format!("the proxies of server {}", server.name))).collect();
         if missing.is_empty() {
             survey.warn_of_silent(streams)?;
             return Ok(survey.proxies.len());

@@ -34,13 +34,7 @@ pub(crate) enum Verdict {
 impl Finding {
     /// Creates a finding without a problem, for all servers.
     pub(super) fn ok(check: &'static str, measured: impl Into<String>) -> Self {
-        Self {
-            check,
-            server: String::new(),
-            result: Verdict::Ok,
-            measured: measured.into(),
-            remedy: "",
-        }
+        Self { check, server: String::new(), result: Verdict::Ok, measured: measured.into(), remedy: "" }
     }
 
     /// Creates a warning.
@@ -50,12 +44,7 @@ impl Finding {
         measured: impl Into<String>,
         remedy: &'static str,
     ) -> Self {
-        Self {
-            server: server.to_owned(),
-            result: Verdict::Warn,
-            remedy,
-            ..Self::ok(check, measured)
-        }
+        Self { server: server.to_owned(), result: Verdict::Warn, remedy, ..Self::ok(check, measured) }
     }
 
     /// Something is broken.
@@ -65,10 +54,7 @@ impl Finding {
         measured: impl Into<String>,
         remedy: &'static str,
     ) -> Self {
-        Self {
-            result: Verdict::Fail,
-            ..Self::warn(check, server, measured, remedy)
-        }
+        Self { result: Verdict::Fail, ..Self::warn(check, server, measured, remedy) }
     }
 }
 

@@ -17,8 +17,7 @@ use std::{
 use spine_client::{Error, proto as v1};
 
 use self::protection::peer_tls;
-use super::RESTORE_QUORUM;
-use super::finding::Finding;
+use super::{RESTORE_QUORUM, finding::Finding};
 
 /// Facts about a cluster.
 #[derive(Debug)]
@@ -173,11 +172,7 @@ impl ServerFacts {
 
 /// Returns the findings, or a single one without a problem if there are none.
 fn or_ok(findings: Vec<Finding>, check: &'static str, measured: impl FnOnce() -> String) -> Vec<Finding> {
-    if findings.is_empty() {
-        vec![Finding::ok(check, measured())]
-    } else {
-        findings
-    }
+    if findings.is_empty() { vec![Finding::ok(check, measured())] } else { findings }
 }
 
 fn members(facts: &ClusterFacts) -> Vec<Finding> {
@@ -258,10 +253,7 @@ fn leader(facts: &ClusterFacts) -> Vec<Finding> {
                 "see the checks quorum and peers",
             ));
         } else {
-            leaders
-                .entry((&answer.leader, answer.term))
-                .or_default()
-                .push(name);
+            leaders.entry((&answer.leader, answer.term)).or_default().push(name);
         }
     }
     if leaders.len() > 1 {
@@ -290,11 +282,7 @@ fn peers(facts: &ClusterFacts) -> Vec<Finding> {
         for peer in &answer.peers {
             let silent = peer.answered_ms.is_none_or(|ago| ago > SILENT_MS);
             if silent || !peer.failure.is_empty() {
-                let why = if peer.failure.is_empty() {
-                    "it doesn't answer"
-                } else {
-                    &peer.failure
-                };
+                let why = if peer.failure.is_empty() { "it doesn't answer" } else { &peer.failure };
                 findings.push(Finding::fail(
                     CHECK,
                     name,
@@ -304,12 +292,7 @@ fn peers(facts: &ClusterFacts) -> Vec<Finding> {
             }
             slowest = slowest.max(Duration::from_micros(peer.round_trip_us));
         }
-        let seen: BTreeSet<u64> = answer
-            .peers
-            .iter()
-            .map(|peer| peer.id)
-            .chain([answer.id])
-            .collect();
+        let seen: BTreeSet<u64> = answer.peers.iter().map(|peer| peer.id).chain([answer.id]).collect();
         if seen != all {
             findings.push(Finding::warn(
                 CHECK,
@@ -367,10 +350,8 @@ fn digests(facts: &ClusterFacts) -> Vec<Finding> {
     let mut known: BTreeMap<u64, (&[u8], &str)> = BTreeMap::new();
     for (name, Diagnosis { answer, .. }) in facts.reached() {
         if answer.digest_mismatches > 0 {
-            let measured = format!(
-                "another server's state differed from its own {} times",
-                answer.digest_mismatches
-            );
+            let measured =
+                format!("another server's state differed from its own {} times", answer.digest_mismatches);
             findings.push(Finding::fail(CHECK, name, measured, REMEDY));
         }
         for mark in &answer.marks {
@@ -457,18 +438,12 @@ fn log_speed(facts: &ClusterFacts) -> Vec<Finding> {
                 ));
                 continue;
             }
-            _ => (
-                Duration::from_micros(pace.median_us),
-                Duration::from_micros(pace.p99_us),
-            ),
+            _ => (Duration::from_micros(pace.median_us), Duration::from_micros(pace.p99_us)),
         };
         let text = if pace.writes == 0 {
             format!("{name}: a flush takes {median:.1?}")
         } else {
-            format!(
-                "{name}: half of {} writes within {median:.1?}, 99 of 100 within {p99:.1?}",
-                pace.writes
-            )
+            format!("{name}: half of {} writes within {median:.1?}, 99 of 100 within {p99:.1?}", pace.writes)
         };
         if median > FLUSH_FAIL {
             findings.push(Finding::fail(CHECK, name, text, REMEDY));
@@ -488,20 +463,11 @@ fn disk_space(facts: &ClusterFacts) -> Vec<Finding> {
     let mut least = u64::MAX;
     for (name, Diagnosis { answer, .. }) in facts.reached() {
         let Some(disk) = &answer.disk else {
-            findings.push(Finding::warn(
-                CHECK,
-                name,
-                "its file system did not answer",
-                "check the disk",
-            ));
+            findings.push(Finding::warn(CHECK, name, "its file system did not answer", "check the disk"));
             continue;
         };
         least = least.min(disk.available_bytes);
-        let measured = format!(
-            "{} of {} free",
-            size(disk.available_bytes),
-            size(disk.total_bytes)
-        );
+        let measured = format!("{} of {} free", size(disk.available_bytes), size(disk.total_bytes));
         // Space for three checkpoints: two are kept while a third is written.
         let wanted = SPACE_WARN.max(answer.state_bytes.saturating_mul(3));
         if disk.available_bytes < SPACE_FAIL {
@@ -515,26 +481,22 @@ fn disk_space(facts: &ClusterFacts) -> Vec<Finding> {
 
 fn disk_kind(facts: &ClusterFacts) -> Vec<Finding> {
     const CHECK: &str = "file system";
-    let disks = facts
-        .reached()
-        .filter_map(|(name, reached)| Some((name, &reached.answer.disk.as_ref()?.kind)));
+    let disks =
+        facts.reached().filter_map(|(name, reached)| Some((name, &reached.answer.disk.as_ref()?.kind)));
     let kinds: BTreeSet<&str> = disks.clone().map(|(_, kind)| kind.as_str()).collect();
     let findings = disks.filter_map(|(name, kind)| {
         let (what, remedy) = untrusted(kind)?;
         Some(Finding::warn(CHECK, name, format!("{kind}: {what}"), remedy))
     });
-    or_ok(findings.collect(), CHECK, || {
-        kinds.into_iter().collect::<Vec<_>>().join(", ")
-    })
+    or_ok(findings.collect(), CHECK, || kinds.into_iter().collect::<Vec<_>>().join(", "))
 }
 
 /// Problem of an unsuitable file system, and the advice.
 pub(super) fn untrusted(kind: &str) -> Option<(&'static str, &'static str)> {
     match kind {
-        "tmpfs" | "ramfs" => Some((
-            "nothing in it survives a restart of the machine",
-            "put the data directory on a disk",
-        )),
+        "tmpfs" | "ramfs" => {
+            Some(("nothing in it survives a restart of the machine", "put the data directory on a disk"))
+        }
         "overlay" => Some((
             "the container's own file system, which is deleted with the container",
             "mount a volume for the data directory",
@@ -590,9 +552,7 @@ fn versions(facts: &ClusterFacts) -> Vec<Finding> {
         releases.entry(&member.version).or_default().push(&member.name);
     }
     let list = |releases: &BTreeMap<&str, Vec<&str>>| {
-        let each = releases
-            .iter()
-            .map(|(release, names)| format!("{release} on {}", names.join(" and ")));
+        let each = releases.iter().map(|(release, names)| format!("{release} on {}", names.join(" and ")));
         each.collect::<Vec<_>>().join("; ")
     };
     if releases.len() > 1 {
@@ -609,10 +569,7 @@ fn versions(facts: &ClusterFacts) -> Vec<Finding> {
             findings.push(Finding::fail(
                 CHECK,
                 name,
-                format!(
-                    "rules {} are in force, but it only supports {}",
-                    answer.rules, answer.rules_known
-                ),
+                format!("rules {} are in force, but it only supports {}", answer.rules, answer.rules_known),
                 "upgrade it",
             ));
         }
@@ -633,10 +590,7 @@ fn ports(facts: &ClusterFacts) -> Vec<Finding> {
         for port in server.ports.iter().filter(|port| !alone || port.name != "peer") {
             tried += 1;
             let Some(problem) = &port.problem else { continue };
-            let measured = format!(
-                "{} at {} can't be reached from here: {problem}",
-                port.name, port.address
-            );
+            let measured = format!("{} at {} can't be reached from here: {problem}", port.name, port.address);
             findings.push(if port.name == "peer" {
                 // Clients don't use the port for peers.
                 let remedy =
@@ -648,9 +602,7 @@ fn ports(facts: &ClusterFacts) -> Vec<Finding> {
             });
         }
     }
-    or_ok(findings, CHECK, || {
-        format!("all {tried} can be reached from here")
-    })
+    or_ok(findings, CHECK, || format!("all {tried} can be reached from here"))
 }
 
 /// Formats a number of bytes for people.

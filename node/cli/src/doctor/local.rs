@@ -8,10 +8,6 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    finding::Finding,
-    judge::{size, untrusted},
-};
 use spine_replica::world::{
     clock::OsClock,
     net::{Net, OsNet},
@@ -21,6 +17,11 @@ use spine_server::{
     machine::{self, Disk},
 };
 use spine_storage::lock::{DirLocks, OsDirLocks};
+
+use super::{
+    finding::Finding,
+    judge::{size, untrusted},
+};
 
 /// Number of test writes.
 const FLUSHES: usize = 50;
@@ -72,9 +73,7 @@ pub(super) async fn collect(directory: &Path) -> DirectoryFacts {
         directory: inspect(directory).map_err(|error| format!("{}: {error}", directory.display())),
         // `None` stands for no limit.
         files_max: Some(open_limit.unwrap_or(u64::MAX)),
-        swap: fs::read_to_string("/proc/meminfo")
-            .ok()
-            .and_then(|text| swap(&text)),
+        swap: fs::read_to_string("/proc/meminfo").ok().and_then(|text| swap(&text)),
         taken,
     }
 }
@@ -87,9 +86,7 @@ fn inspect(directory: &Path) -> io::Result<DirectoryState> {
     let disk = Disk::of(directory)?;
     // A directory that no server has used gets no lock file. The lock is released at once.
     let in_use = directory.join("lock").exists()
-        && OsDirLocks
-            .lock(directory)
-            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        && OsDirLocks.lock(directory).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
     let flushes = machine::time_flushes(directory, &OsClock, FLUSHES);
     Ok(DirectoryState {
         owner: metadata.uid(),
@@ -104,13 +101,7 @@ fn inspect(directory: &Path) -> io::Result<DirectoryState> {
 fn swap(meminfo: &str) -> Option<(u64, u64)> {
     let bytes = |name: &str| {
         let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-        let kib: u64 = line
-            .trim_start_matches(':')
-            .trim()
-            .strip_suffix(" kB")?
-            .trim()
-            .parse()
-            .ok()?;
+        let kib: u64 = line.trim_start_matches(':').trim().strip_suffix(" kB")?.trim().parse().ok()?;
         Some(kib << 10)
     };
     let total = bytes("SwapTotal")?;
@@ -144,32 +135,16 @@ fn owner(directory: &DirectoryState) -> Finding {
         return Finding::ok("owner", format!("user {owner}, the same as for this command"));
     }
     let measured = format!("user {owner}, but this command runs as user {this_user}");
-    Finding::warn(
-        "owner",
-        "",
-        measured,
-        "run the server as the owner, or give the directory to its user",
-    )
+    Finding::warn("owner", "", measured, "run the server as the owner, or give the directory to its user")
 }
 
 fn lock(directory: &DirectoryState) -> Finding {
-    Finding::ok(
-        "lock",
-        if directory.in_use {
-            "a server uses it"
-        } else {
-            "no server uses it"
-        },
-    )
+    Finding::ok("lock", if directory.in_use { "a server uses it" } else { "no server uses it" })
 }
 
 fn space(disk: &Disk) -> Finding {
     const REMEDY: &str = "free some space: a server stops when its disk is full";
-    let measured = format!(
-        "{} of {} free",
-        size(disk.available_bytes),
-        size(disk.total_bytes)
-    );
+    let measured = format!("{} of {} free", size(disk.available_bytes), size(disk.total_bytes));
     match disk.available_bytes {
         ..SPACE_FAIL => Finding::fail("disk space", "", measured, REMEDY),
         SPACE_FAIL..SPACE_WARN => Finding::warn("disk space", "", measured, REMEDY),
@@ -198,10 +173,7 @@ fn flushes(flushes: &Result<Vec<Duration>, String>) -> Finding {
     took.sort_unstable();
     let median = took.get(took.len() / 2).copied().unwrap_or_default();
     let longest = took.last().copied().unwrap_or_default();
-    let measured = format!(
-        "half of {} within {median:.1?}, the longest {longest:.1?}",
-        took.len()
-    );
+    let measured = format!("half of {} within {median:.1?}, the longest {longest:.1?}", took.len());
     if median > FLUSH_FAIL {
         Finding::fail(CHECK, "", measured, REMEDY)
     } else if median > FLUSH_WARN {
@@ -267,11 +239,7 @@ mod tests {
                 owner: 7,
                 this_user: 7,
                 in_use: false,
-                disk: Disk {
-                    kind: "ext4".to_owned(),
-                    total_bytes: 1 << 40,
-                    available_bytes: 1 << 39,
-                },
+                disk: Disk { kind: "ext4".to_owned(), total_bytes: 1 << 40, available_bytes: 1 << 39 },
                 flushes: Ok(vec![Duration::from_millis(2); 5]),
             }),
             files_max: Some(1 << 20),
@@ -288,11 +256,7 @@ mod tests {
         let directory = facts.directory.as_mut().unwrap();
         change(directory, &mut facts.files_max, &mut facts.swap, &mut facts.taken);
         let findings = judge(&facts);
-        assert!(
-            findings
-                .iter()
-                .all(|finding| (finding.result == Verdict::Ok) == finding.remedy.is_empty())
-        );
+        assert!(findings.iter().all(|finding| (finding.result == Verdict::Ok) == finding.remedy.is_empty()));
         let wrong = findings.iter().filter(|finding| finding.result != Verdict::Ok);
         wrong.map(|finding| (finding.check, finding.result)).collect()
     }
@@ -302,18 +266,9 @@ mod tests {
         use Verdict::{Fail, Warn};
         assert_eq!(problems_after(|_, _, _, _| {}), []);
         assert_eq!(problems_after(|it, _, _, _| it.owner = 8), [("owner", Warn)]);
-        assert_eq!(
-            problems_after(|it, _, _, _| it.disk.available_bytes = 1 << 30),
-            [("disk space", Warn)]
-        );
-        assert_eq!(
-            problems_after(|it, _, _, _| it.disk.available_bytes = 1 << 20),
-            [("disk space", Fail)]
-        );
-        assert_eq!(
-            problems_after(|it, _, _, _| it.disk.kind = "tmpfs".to_owned()),
-            [("file system", Warn)]
-        );
+        assert_eq!(problems_after(|it, _, _, _| it.disk.available_bytes = 1 << 30), [("disk space", Warn)]);
+        assert_eq!(problems_after(|it, _, _, _| it.disk.available_bytes = 1 << 20), [("disk space", Fail)]);
+        assert_eq!(problems_after(|it, _, _, _| it.disk.kind = "tmpfs".to_owned()), [("file system", Warn)]);
         assert_eq!(
             problems_after(|it, _, _, _| it.flushes = Ok(vec![Duration::from_millis(30)])),
             [("flushes", Warn)]
@@ -322,22 +277,10 @@ mod tests {
             problems_after(|it, _, _, _| it.flushes = Ok(vec![Duration::from_millis(60)])),
             [("flushes", Fail)]
         );
-        assert_eq!(
-            problems_after(|it, _, _, _| it.flushes = Err("denied".to_owned())),
-            [("flushes", Fail)]
-        );
-        assert_eq!(
-            problems_after(|_, files, _, _| *files = Some(1_024)),
-            [("open files", Warn)]
-        );
-        assert_eq!(
-            problems_after(|_, _, swap, _| *swap = Some((2, 1))),
-            [("swap", Warn)]
-        );
-        assert_eq!(
-            problems_after(|_, _, _, taken| taken.push(8500)),
-            [("ports", Warn)]
-        );
+        assert_eq!(problems_after(|it, _, _, _| it.flushes = Err("denied".to_owned())), [("flushes", Fail)]);
+        assert_eq!(problems_after(|_, files, _, _| *files = Some(1_024)), [("open files", Warn)]);
+        assert_eq!(problems_after(|_, _, swap, _| *swap = Some((2, 1))), [("swap", Warn)]);
+        assert_eq!(problems_after(|_, _, _, taken| taken.push(8500)), [("ports", Warn)]);
         let running = |it: &mut DirectoryState, _: &mut _, _: &mut _, taken: &mut Vec<u16>| {
             it.in_use = true;
             taken.push(8500);

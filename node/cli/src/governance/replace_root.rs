@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use spine_grant::PublicKey;
+use spine_replica::{World, condition::root_key::RootKeyFile};
 
 use crate::{Streams, exit::Failure, recover::check_owner};
-use spine_replica::{World, condition::root_key::RootKeyFile};
 
 /// Subdirectory that every data directory has.
 const CHECKPOINT: &str = "checkpoint";
@@ -35,10 +35,7 @@ impl ReplaceRoot {
         let file = RootKeyFile::new(world.files, &self.data_dir, world.raft_home);
         let Some(key) = key else {
             file.remove()?;
-            return Ok(writeln!(
-                streams.out,
-                "withdrawn: this server requests no new root key"
-            )?);
+            return Ok(writeln!(streams.out, "withdrawn: this server requests no new root key")?);
         };
         file.write(key.to_bytes())?;
         let line = format!(

@@ -50,22 +50,13 @@ impl GrantReport {
             } else {
                 "valid"
             },
-            rights: contents
-                .rules()?
-                .rules()
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
+            rights: contents.rules()?.rules().iter().map(ToString::to_string).collect(),
             addresses: caveats.addresses.map(ranges),
             sources: caveats.sources.map(ranges),
             dialects: caveats
                 .dialects
                 .map(|dialects| dialects.into_iter().map(spine_core::Dialect::as_str).collect()),
-            ids: contents
-                .blocks
-                .iter()
-                .map(|block| hex::encode(&block.id))
-                .collect(),
+            ids: contents.blocks.iter().map(|block| hex::encode(&block.id)).collect(),
         })
     }
 }
@@ -92,14 +83,8 @@ impl Report for GrantReport {
         }
         let dialects = self.dialects.as_ref().map(|dialects| dialects.join(", "));
         let lists = [
-            (
-                "instances in",
-                self.addresses.as_ref().map(|ranges| ranges.join(", ")),
-            ),
-            (
-                "requests from",
-                self.sources.as_ref().map(|ranges| ranges.join(", ")),
-            ),
+            ("instances in", self.addresses.as_ref().map(|ranges| ranges.join(", "))),
+            ("requests from", self.sources.as_ref().map(|ranges| ranges.join(", "))),
             ("requests through", dialects),
         ];
         let restricted = lists.into_iter().filter_map(|(what, list)| Some((what, list?)));

@@ -72,10 +72,7 @@ impl Report for Explanation {
 
 impl Explain {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let held = HeldGrant {
-            grant: Some(self.grant),
-            file: None,
-        };
+        let held = HeldGrant { grant: Some(self.grant), file: None };
         let credential = held.read(streams)?;
         let connection = self.connection.with_token(credential.as_str());
         let client = connection.client(streams).await?;
@@ -84,10 +81,7 @@ impl Explain {
             Access::List => "list",
             Access::Write => "write",
         };
-        let explained = client
-            .governance
-            .explain(access, self.resource, self.name)
-            .await?;
+        let explained = client.governance.explain(access, self.resource, self.name).await?;
         let report = Explanation {
             allowed: explained.allowed,
             code: explained.code,
@@ -105,9 +99,8 @@ impl Revoke {
         let contents = Contents::read(held.as_str()).map_err(unreadable)?;
         // The expiry of a grant that somebody has changed could end its revocation too early.
         let authorities = governance.authorities().await?;
-        let keys = authorities
-            .iter()
-            .filter_map(|authority| PublicKey::from_bytes(&authority.public_key).ok());
+        let keys =
+            authorities.iter().filter_map(|authority| PublicKey::from_bytes(&authority.public_key).ok());
         let mut signers = keys.filter(|key| contents.key_id == Some(key.id()));
         if !signers.any(|key| Contents::read_signed(held.as_str(), key).is_ok()) {
             return Err(Failure::GuardFailed(
@@ -117,10 +110,8 @@ impl Revoke {
         let block = contents.blocks.last().expect("a grant has a block");
         let WallTime(expires) = contents.expires();
         let index = governance.revoke_grant(block.id.clone(), Some(expires)).await?;
-        let line = format!(
-            "revoked at index {index}: {}, with all grants narrowed from it",
-            hex::encode(&block.id)
-        );
+        let line =
+            format!("revoked at index {index}: {}, with all grants narrowed from it", hex::encode(&block.id));
         Ok(writeln!(streams.out, "{line}")?)
     }
 }

@@ -124,9 +124,7 @@ fn right(text: &str) -> Result<Right, String> {
     };
     let Some(resource) = Resource::parse(resource) else {
         let known = Resource::ALL.map(Resource::as_str).join(", ");
-        return Err(format!(
-            "expected RESOURCE:NAME, where RESOURCE is one of {known}"
-        ));
+        return Err(format!("expected RESOURCE:NAME, where RESOURCE is one of {known}"));
     };
     let word = resource.as_str();
     let names = match name {
@@ -151,9 +149,7 @@ fn pattern(name: &str) -> NamePattern {
 
 fn range(text: &str) -> Result<IpNet, &'static str> {
     let address = || text.parse::<IpAddr>().map(IpNet::from);
-    text.parse()
-        .or_else(|_| address())
-        .map_err(|_| "expected an address range such as 10.0.0.0/8")
+    text.parse().or_else(|_| address()).map_err(|_| "expected an address range such as 10.0.0.0/8")
 }
 
 fn dialect(text: &str) -> Result<Dialect, &'static str> {
@@ -187,14 +183,7 @@ mod tests {
             let Right { resource, names } = right(text).unwrap();
             assert_eq!(format!("{} {names}", resource.as_str()), expected, "{text}");
         }
-        for text in [
-            "photo",
-            "service",
-            "service:",
-            "operator:photo",
-            "services:photo",
-            "",
-        ] {
+        for text in ["photo", "service", "service:", "operator:photo", "services:photo", ""] {
             assert!(right(text).is_err(), "{text}");
         }
     }
@@ -207,14 +196,8 @@ mod tests {
 
     #[test]
     fn times_are_in_utc() {
-        assert_eq!(
-            time("2026-12-24T08:00:00Z").unwrap().to_string(),
-            "2026-12-24T08:00:00Z"
-        );
-        assert_eq!(
-            time("2026-12-24 08:00:00").unwrap().to_string(),
-            "2026-12-24T08:00:00Z"
-        );
+        assert_eq!(time("2026-12-24T08:00:00Z").unwrap().to_string(), "2026-12-24T08:00:00Z");
+        assert_eq!(time("2026-12-24 08:00:00").unwrap().to_string(), "2026-12-24T08:00:00Z");
         assert!(time("tomorrow").is_err());
     }
 }

@@ -22,12 +22,7 @@ pub(super) struct OldOptions {
     #[arg(long, value_name = "FILE")]
     old_token_file: Option<PathBuf>,
     /// User of etcd. The password may be in ETCDCTL_PASSWORD instead
-    #[arg(
-        long,
-        env = "ETCDCTL_USER",
-        hide_env_values = true,
-        value_name = "NAME:PASSWORD"
-    )]
+    #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     old_user: Option<String>,
     /// File with the CAs that sign its certificate [default: CONSUL_CACERT, CONSUL_CAPATH or ETCDCTL_CACERT, else the CAs of
     /// this machine]
@@ -66,11 +61,7 @@ impl OldOptions {
             }
             OldKind::Etcd => OldRegistry::etcd(&url, &tls, self.old_user.as_deref())?,
         };
-        Ok(if self.no_services {
-            old.without_services()
-        } else {
-            old
-        })
+        Ok(if self.no_services { old.without_services() } else { old })
     }
 
     /// Fills the options that aren't given. Returns the address.
@@ -81,18 +72,10 @@ impl OldOptions {
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<String, Failure> {
         let [address, ca, certificate, key] = match kind {
-            OldKind::Consul => [
-                "CONSUL_HTTP_ADDR",
-                "CONSUL_CACERT",
-                "CONSUL_CLIENT_CERT",
-                "CONSUL_CLIENT_KEY",
-            ],
-            OldKind::Etcd => [
-                "ETCDCTL_ENDPOINTS",
-                "ETCDCTL_CACERT",
-                "ETCDCTL_CERT",
-                "ETCDCTL_KEY",
-            ],
+            OldKind::Consul => {
+                ["CONSUL_HTTP_ADDR", "CONSUL_CACERT", "CONSUL_CLIENT_CERT", "CONSUL_CLIENT_KEY"]
+            }
+            OldKind::Etcd => ["ETCDCTL_ENDPOINTS", "ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"],
         };
         let first = || Some(variable(address)?.split(',').next()?.trim().to_owned());
         let missing = || Failure::Usage(format!("name the address of the old registry, or set {address}"));
@@ -130,9 +113,7 @@ impl OldOptions {
             }
         }
         if self.old_client_cert.is_some() != self.old_client_key.is_some() {
-            return Err(Failure::Usage(format!(
-                "set both {certificate} and {key}, or neither"
-            )));
+            return Err(Failure::Usage(format!("set both {certificate} and {key}, or neither")));
         }
         Ok(url)
     }
@@ -147,24 +128,15 @@ fn read_certificates(path: &Path) -> Result<Vec<u8>, Failure> {
     let Ok(entries) = std::fs::read_dir(path) else {
         return read(path);
     };
-    let files = entries
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path.is_file());
-    Ok(files
-        .map(|file| read(&file))
-        .collect::<Result<Vec<_>, _>>()?
-        .join(&b'\n'))
+    let files = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file());
+    Ok(files.map(|file| read(&file)).collect::<Result<Vec<_>, _>>()?.join(&b'\n'))
 }
 
 /// Reads a token. An empty file is an error, because the mirror would run without one.
 fn read_token(path: &Path) -> Result<String, Failure> {
     let token = String::from_utf8_lossy(&read(path)?).trim().to_owned();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(Failure::Usage(format!(
-            "{} must contain one token and nothing else",
-            path.display()
-        )));
+        return Err(Failure::Usage(format!("{} must contain one token and nothing else", path.display())));
     }
     Ok(token)
 }
@@ -181,18 +153,12 @@ mod tests {
         variables: &str,
     ) -> Option<String> {
         let variable = |name: &str| {
-            let mut pairs = variables
-                .split_whitespace()
-                .filter_map(|pair| pair.split_once('='));
+            let mut pairs = variables.split_whitespace().filter_map(|pair| pair.split_once('='));
             pairs.find(|pair| pair.0 == name).map(|pair| pair.1.to_owned())
         };
         let url = options.complete(kind, url.map(str::to_owned), variable).ok()?;
-        let files = [
-            options.old_token_file,
-            options.old_ca_file,
-            options.old_client_cert,
-            options.old_client_key,
-        ];
+        let files =
+            [options.old_token_file, options.old_ca_file, options.old_client_cert, options.old_client_key];
         let mut words = vec![url];
         words.extend(options.old_user);
         words.extend(files.iter().flatten().map(|file| file.display().to_string()));
@@ -206,11 +172,7 @@ mod tests {
         for (url, variables, expected) in [
             (None, all, Some("a token")),
             (Some("https://b"), all, Some("https://b token ca cert key")),
-            (
-                Some("b"),
-                "CONSUL_HTTP_SSL=true CONSUL_CAPATH=cas",
-                Some("https://b cas"),
-            ),
+            (Some("b"), "CONSUL_HTTP_SSL=true CONSUL_CAPATH=cas", Some("https://b cas")),
             (Some("https://b"), "CONSUL_CLIENT_CERT=cert", None),
             (None, "ETCDCTL_ENDPOINTS=a", None),
         ] {
@@ -222,14 +184,10 @@ mod tests {
     #[test]
     fn etcds_variables_count_as_for_its_own_command_line() {
         let all = "ETCDCTL_ENDPOINTS=a:1,b:2 ETCDCTL_PASSWORD=pw ETCDCTL_CACERT=ca ETCDCTL_CERT=cert ETCDCTL_KEY=key";
-        for (url, user, expected) in [
-            (None, "me", "a:1 me:pw ca cert key"),
-            (Some("http://c"), "me:own", "http://c me:own"),
-        ] {
-            let options = OldOptions {
-                old_user: Some(user.into()),
-                ..OldOptions::default()
-            };
+        for (url, user, expected) in
+            [(None, "me", "a:1 me:pw ca cert key"), (Some("http://c"), "me:own", "http://c me:own")]
+        {
+            let options = OldOptions { old_user: Some(user.into()), ..OldOptions::default() };
             assert_eq!(completed(options, OldKind::Etcd, url, all).unwrap(), expected);
         }
     }

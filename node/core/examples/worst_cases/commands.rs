@@ -38,10 +38,7 @@ impl Case {
     /// Entry with the requests, and their counted steps.
     pub(crate) fn entry(&self) -> (Entry, u64) {
         let steps = |command| self.state.check_work(command).expect("the form is accepted").0;
-        (
-            fixture::entry(self.requests.clone()),
-            self.requests.iter().map(steps).sum(),
-        )
+        (fixture::entry(self.requests.clone()), self.requests.iter().map(steps).sum())
     }
 }
 
@@ -149,11 +146,7 @@ impl Fixture {
             work.admit(steps) && size <= limits::ENTRY_BYTES_MAX as u64
         };
         let requests = requests.into_iter().take(self.scaled(limits::ENTRY_REQUESTS_MAX));
-        Case {
-            name: name.into(),
-            requests: requests.take_while(fits).collect(),
-            state,
-        }
+        Case { name: name.into(), requests: requests.take_while(fits).collect(), state }
     }
 
     fn once(&self, name: &str, command: Command) -> Case {
@@ -172,11 +165,7 @@ impl Fixture {
         };
         let size = (1..=max).collect::<Vec<_>>().partition_point(is_accepted);
         let requests = std::iter::repeat(command(size));
-        self.case(
-            &name.replace('#', &size.to_string()),
-            self.state.clone(),
-            requests,
-        )
+        self.case(&name.replace('#', &size.to_string()), self.state.clone(), requests)
     }
 }
 
@@ -210,18 +199,12 @@ fn root(number: usize) -> CaRoot {
 }
 
 fn plain(ops: impl IntoIterator<Item = TxnOp>) -> Txn {
-    Txn {
-        then: ops.into_iter().collect(),
-        ..Txn::default()
-    }
+    Txn { then: ops.into_iter().collect(), ..Txn::default() }
 }
 
 /// Transaction with any number of operations, in three levels.
 pub(crate) fn nested(ops: impl IntoIterator<Item = KeyOp>) -> NestedTxn {
-    let list = |then| NestedTxn {
-        then,
-        ..NestedTxn::default()
-    };
+    let list = |then| NestedTxn { then, ..NestedTxn::default() };
     let group = |ops: Vec<KeyOp>| {
         let lists = ops.chunks(limits::TXN_OPS_MAX / 3);
         lists.map(|ops| KeyOp::Txn(list(ops.to_vec()))).collect()
@@ -231,12 +214,7 @@ pub(crate) fn nested(ops: impl IntoIterator<Item = KeyOp>) -> NestedTxn {
 
 /// Write of a key. Without a size it keeps its value.
 pub(crate) fn key_put(key: Key, size: Option<usize>) -> KeyOp {
-    KeyOp::Put(KeyPut {
-        key,
-        value: size.map(bytes),
-        lease: LeaseChoice::Set(None),
-        returns_previous: false,
-    })
+    KeyOp::Put(KeyPut { key, value: size.map(bytes), lease: LeaseChoice::Set(None), returns_previous: false })
 }
 
 fn delete(range: KeyRange) -> Delete {
@@ -254,10 +232,7 @@ fn puts(f: &Fixture) -> [Case; 2] {
 
 fn deletions(f: &Fixture) -> [Case; 4] {
     let slice = |n: usize, size: usize| {
-        Command::Delete(delete(KeyRange {
-            start: key(n * size),
-            end: Some(key((n + 1) * size)),
-        }))
+        Command::Delete(delete(KeyRange { start: key(n * size), end: Some(key((n + 1) * size)) }))
     };
     let all = || Command::Delete(delete(first_keys(f.keys)));
     // Beyond this number of deletions that wait for their archiving, the next one archives its rows itself.
@@ -266,9 +241,7 @@ fn deletions(f: &Fixture) -> [Case; 4] {
         f.once("all keys", all()),
         f.case("all keys, while 64 deletions wait", f.after(waiting), [all()]),
         f.many("256 keys", |n| slice(n, limits::DELETE_ARCHIVED_AT_ONCE_MAX)),
-        f.many("large values", |n| {
-            Command::Delete(delete(KeyRange::one(large_key(n))))
-        }),
+        f.many("large values", |n| Command::Delete(delete(KeyRange::one(large_key(n))))),
     ]
 }
 
@@ -306,17 +279,9 @@ fn reports(f: &Fixture) -> [Case; 2] {
 
 fn with_locks(f: &Fixture) -> State {
     let lock = |n| {
-        Command::Txn(plain([TxnOp::Lock(Locking {
-            key: f.scattered(n),
-            lease: lease(0),
-            content: None,
-        })]))
+        Command::Txn(plain([TxnOp::Lock(Locking { key: f.scattered(n), lease: lease(0), content: None })]))
     };
-    f.after(
-        [grant(0)]
-            .into_iter()
-            .chain((0..f.scaled(limits::LEASE_KEYS_MAX)).map(lock)),
-    )
+    f.after([grant(0)].into_iter().chain((0..f.scaled(limits::LEASE_KEYS_MAX)).map(lock)))
 }
 
 fn sessions(f: &Fixture) -> Case {
@@ -336,10 +301,8 @@ fn sessions(f: &Fixture) -> Case {
 
 fn renewals(f: &Fixture) -> Case {
     let leases = 0..f.scaled(limits::ENTRY_RENEWALS_MAX);
-    let renewal = |n| RenewalRequest {
-        authorization: Authorization::internal(),
-        renewal: Renewal::Lease(lease(n)),
-    };
+    let renewal =
+        |n| RenewalRequest { authorization: Authorization::internal(), renewal: Renewal::Lease(lease(n)) };
     let state = later(f.after(leases.clone().map(grant)), 1);
     f.case("most", state, [Command::Renew(leases.map(renewal).collect())])
 }
@@ -353,12 +316,7 @@ fn later(mut state: State, seconds: u64) -> State {
 }
 
 fn expiry(f: &Fixture) -> Case {
-    let attach = |n| {
-        Command::Put(Put {
-            lease: Some(lease(0)),
-            ..put(f.scattered(n), 100)
-        })
-    };
+    let attach = |n| Command::Put(Put { lease: Some(lease(0)), ..put(f.scattered(n), 100) });
     let keys = (0..f.scaled(limits::LEASE_KEYS_MAX)).map(attach);
     let state = later(f.after([grant(0)].into_iter().chain(keys)), 20);
     f.case("lease with most keys", state, [Command::Pulse])
@@ -385,9 +343,7 @@ fn transactions(f: &Fixture) -> [Case; 4] {
     };
     let small = |n, op| TxnOp::Put(put(f.scattered(n * ops + op), 100));
     [
-        f.many("128 puts", |n| {
-            Command::Txn(plain((0..ops).map(|op| small(n, op))))
-        }),
+        f.many("128 puts", |n| Command::Txn(plain((0..ops).map(|op| small(n, op))))),
         f.largest("puts over # large values", ops, |count| {
             Command::Txn(plain((0..count).map(|n| TxnOp::Put(put(large_key(n), 1)))))
         }),
@@ -396,10 +352,7 @@ fn transactions(f: &Fixture) -> [Case; 4] {
         }),
         f.once(
             "deletes 10,000 keys, of which it wrote one",
-            Command::Txn(plain([
-                small(0, 0),
-                TxnOp::Delete(delete(first_keys(limits::TXN_ROWS_MAX))),
-            ])),
+            Command::Txn(plain([small(0, 0), TxnOp::Delete(delete(first_keys(limits::TXN_ROWS_MAX)))])),
         ),
     ]
 }
@@ -414,10 +367,7 @@ fn catalog_transactions(f: &Fixture) -> [Case; 2] {
         let ops = (0..limits::TXN_OPS_MAX).map(|at| op(n * limits::TXN_OPS_MAX + at));
         Command::CatalogTxn(CatalogTxn { ops: ops.collect() })
     };
-    [
-        f.many("128 instances", |n| txn(n, &set)),
-        f.many("removes 128 nodes", |n| txn(n, &remove)),
-    ]
+    [f.many("128 instances", |n| txn(n, &set)), f.many("removes 128 nodes", |n| txn(n, &remove))]
 }
 
 fn nested_transactions(f: &Fixture) -> Vec<Case> {
@@ -429,21 +379,14 @@ fn nested_transactions(f: &Fixture) -> Vec<Case> {
         (read.order.by, read.limit) = (SortField::Value, Some(1));
         with_put(vec![KeyOp::Read(read)])
     };
-    let large = |count| KeyRange {
-        start: large_key(0),
-        end: Some(large_key(count)),
-    };
+    let large = |count| KeyRange { start: large_key(0), end: Some(large_key(count)) };
     let compare = |count| Compare {
         range: large(count),
         relation: Relation::Equal,
         operand: Operand::Value(bytes(limits::VALUE_BYTES_MAX)),
     };
-    let remove = |n| {
-        KeyOp::Delete(KeyDelete {
-            range: KeyRange::one(f.scattered(n)),
-            returns_previous: false,
-        })
-    };
+    let remove =
+        |n| KeyOp::Delete(KeyDelete { range: KeyRange::one(f.scattered(n)), returns_previous: false });
     vec![
         f.largest("# puts", most, |count| {
             with_put((0..count).map(|n| key_put(f.scattered(n), Some(100))).collect())
@@ -466,19 +409,14 @@ fn nested_transactions(f: &Fixture) -> Vec<Case> {
                 ..key_put("x".into(), Some(1)).into()
             })
         }),
-        f.largest("# deletions of one key", most, |count| {
-            with_put((0..count).map(remove).collect())
-        }),
+        f.largest("# deletions of one key", most, |count| with_put((0..count).map(remove).collect())),
     ]
 }
 
 /// Policy with most rules.
 pub(crate) fn policy(number: usize, rules: usize) -> Policy {
-    let rule = |n| Rule {
-        resource: Resource::Key,
-        names: NamePattern::Prefix(key(2 * n)),
-        access: Access::Write,
-    };
+    let rule =
+        |n| Rule { resource: Resource::Key, names: NamePattern::Prefix(key(2 * n)), access: Access::Write };
     let mut policy = Policy::default();
     (policy.id, policy.name) = (format!("p{number}").into(), format!("p{number}").into());
     policy.rules = RuleSet::new((0..rules).map(rule)).expect("not too many rules");
@@ -502,20 +440,14 @@ fn governance_changes(f: &Fixture) -> [Case; 3] {
         (user.name, user.roles) = (format!("u{n}").into(), vec!["all".into()]);
         governance(GovernanceChange::SetUser(user))
     };
-    let users = [governance(GovernanceChange::SetUserRole(role))]
-        .into_iter()
-        .chain((0..rows).map(user));
+    let users = [governance(GovernanceChange::SetUserRole(role))].into_iter().chain((0..rows).map(user));
     [
         f.case(
             "policy with most rules, among 9,000",
             f.after((0..rows).map(|n| set_policy(n, 1))),
             (rows..).map(|n| set_policy(n, limits::RULES_MAX)),
         ),
-        f.case(
-            "authority with most rules",
-            f.after([authority(0)]),
-            (1..).map(authority),
-        ),
+        f.case("authority with most rules", f.after([authority(0)]), (1..).map(authority)),
         f.case(
             "removes a role of 9,000 users",
             f.after(users),
@@ -534,19 +466,13 @@ fn rules_raise(f: &Fixture) -> Case {
 
 fn secrets(f: &Fixture) -> Case {
     let secret = |update: SecretUpdate| Command::Secret(update.into());
-    let data_key = secret(SecretUpdate::AddDataKey(NewDataKey {
-        id: "key".into(),
-        sealed: bytes(32),
-        after: None,
-    }));
+    let data_key =
+        secret(SecretUpdate::AddDataKey(NewDataKey { id: "key".into(), sealed: bytes(32), after: None }));
     let version = |version| {
         secret(SecretUpdate::Put(SecretPut {
             name: "secret".into(),
             version,
-            value: EncryptedValue {
-                data_key: "key".into(),
-                bytes: bytes(limits::ENCRYPTED_VALUE_BYTES_MAX),
-            },
+            value: EncryptedValue { data_key: "key".into(), bytes: bytes(limits::ENCRYPTED_VALUE_BYTES_MAX) },
         }))
     };
     f.case("largest versions", f.after([data_key]), (1..).map(version))
@@ -584,23 +510,12 @@ fn config_entries(f: &Fixture) -> [Case; 5] {
     };
     let routers = |count| {
         let routers = (0..count).map(|n| restored(widest(&format!("r{n}"))));
-        f.after(
-            [protocol("http"), resolver(SERVICE, 0)]
-                .into_iter()
-                .chain(routers),
-        )
+        f.after([protocol("http"), resolver(SERVICE, 0)].into_iter().chain(routers))
     };
     let resolvers = (1..f.scaled(limits::CONFIG_ENTRIES_MAX)).map(|n| resolver(&format!("s{n}"), 2));
-    let removal = config(ConfigChange::Remove(ConfigKey::new(
-        ConfigKind::ServiceResolver,
-        SERVICE,
-    )));
+    let removal = config(ConfigChange::Remove(ConfigKey::new(ConfigKind::ServiceResolver, SERVICE)));
     [
-        f.case(
-            "router to 996 services",
-            routers(0),
-            (0..).map(|n| widest(&format!("r{n}"))),
-        ),
+        f.case("router to 996 services", routers(0), (0..).map(|n| widest(&format!("r{n}")))),
         f.case(
             "resolver with 6,000 targets behind 7 such routers",
             routers(f.scaled(7)),
@@ -613,18 +528,10 @@ fn config_entries(f: &Fixture) -> [Case; 5] {
         ),
         f.case(
             "removes a resolver behind 9,000 routers with 12 routes",
-            f.after(
-                [protocol("http"), resolver(SERVICE, 0)]
-                    .into_iter()
-                    .chain(narrow_routers),
-            ),
+            f.after([protocol("http"), resolver(SERVICE, 0)].into_iter().chain(narrow_routers)),
             [removal],
         ),
-        f.case(
-            "protocol of 10,000 resolvers",
-            f.after(resolvers),
-            [protocol("http")],
-        ),
+        f.case("protocol of 10,000 resolvers", f.after(resolvers), [protocol("http")]),
     ]
 }
 

@@ -38,13 +38,7 @@ impl Fixture {
     pub(crate) fn new(keys: usize) -> Self {
         let (instances, large_keys) = (keys / 10, keys.div_ceil(1_000));
         let mut state = State::new();
-        run(
-            &mut state,
-            [
-                Command::RulesRaise(RULES_KNOWN),
-                Command::MemberUp(member(SERVER)),
-            ],
-        );
+        run(&mut state, [Command::RulesRaise(RULES_KNOWN), Command::MemberUp(member(SERVER))]);
         let small = |number| Command::Put(put(key(number), 100));
         run(&mut state, (0..keys).map(small));
         let large = |number| Command::Put(put(large_key(number), limits::VALUE_BYTES_MAX));
@@ -52,20 +46,11 @@ impl Fixture {
         let past = state.revision();
         run(&mut state, (0..keys).step_by(5).map(small));
         let registrations = (0..instances).map(|number| register(&node_of(number), number, 1));
-        run(
-            &mut state,
-            registrations.map(|register| Command::Register(register.into())),
-        );
+        run(&mut state, registrations.map(|register| Command::Register(register.into())));
         let mut settings = AccessSettings::default();
         settings.mode = Mode::Writes;
         run(&mut state, [governance(GovernanceChange::SetSettings(settings))]);
-        Self {
-            state,
-            keys,
-            large_keys,
-            instances,
-            past,
-        }
+        Self { state, keys, large_keys, instances, past }
     }
 
     /// Number that is `full` in a state of 1,000,000 keys, and as much smaller as this state is.
@@ -98,10 +83,8 @@ pub(crate) fn entry(commands: impl IntoIterator<Item = Command>) -> Entry {
 pub(crate) fn apply(state: &mut State, entry: &Entry) -> Batch {
     let batch = state.apply(entry);
     for (applied, request) in batch.applied.iter().zip(&entry.requests) {
-        let is_refused = matches!(
-            applied.result,
-            Err(_) | Ok(Outcome::TxnUnmet { .. } | Outcome::CatalogTxnUnmet { .. })
-        );
+        let is_refused =
+            matches!(applied.result, Err(_) | Ok(Outcome::TxnUnmet { .. } | Outcome::CatalogTxnUnmet { .. }));
         assert!(!is_refused, "{}: {:?}", request.command.name(), applied.result);
     }
     batch
@@ -124,10 +107,7 @@ pub(crate) fn large_key(number: usize) -> Key {
 
 /// Interval of the first keys.
 pub(crate) fn first_keys(count: usize) -> KeyRange {
-    KeyRange {
-        start: key(0),
-        end: Some(key(count)),
-    }
+    KeyRange { start: key(0), end: Some(key(count)) }
 }
 
 pub(crate) fn bytes(count: usize) -> Bytes {
@@ -139,22 +119,11 @@ pub(crate) fn text(count: usize) -> Arc<str> {
 }
 
 pub(crate) fn put(key: Key, size: usize) -> Put {
-    Put {
-        key,
-        value: bytes(size),
-        flags: 0,
-        lease: None,
-        guard: Guard::Always,
-        repeat: Repeat::Write,
-    }
+    Put { key, value: bytes(size), flags: 0, lease: None, guard: Guard::Always, repeat: Repeat::Write }
 }
 
 pub(crate) fn count_at(range: KeyRange, revision: Revision) -> RangeRead {
-    RangeRead {
-        revision: Some(revision),
-        content: ReadContent::Count,
-        ..RangeRead::of(range)
-    }
+    RangeRead { revision: Some(revision), content: ReadContent::Count, ..RangeRead::of(range) }
 }
 
 pub(crate) fn node(name: &str) -> NodeName {
@@ -248,38 +217,23 @@ fn set_part(kind: ConfigKind, name: &str, part: ChainPart) -> Command {
 
 /// Sets the protocol of all services.
 pub(crate) fn protocol(name: &str) -> Command {
-    set_part(
-        ConfigKind::ProxyDefaults,
-        "global",
-        ChainPart::Protocol(name.into()),
-    )
+    set_part(ConfigKind::ProxyDefaults, "global", ChainPart::Protocol(name.into()))
 }
 
 /// Resolver that fails over to this number of data centres.
 pub(crate) fn resolver(service: &str, datacenters: usize) -> Command {
-    let target = |number| ServiceTarget {
-        datacenter: format!("d{number}").into(),
-        ..ServiceTarget::default()
-    };
+    let target =
+        |number| ServiceTarget { datacenter: format!("d{number}").into(), ..ServiceTarget::default() };
     let mut resolver = ServiceResolver::default();
     if datacenters > 0 {
-        resolver
-            .failover
-            .insert("*".into(), (0..datacenters).map(target).collect());
+        resolver.failover.insert("*".into(), (0..datacenters).map(target).collect());
     }
-    set_part(
-        ConfigKind::ServiceResolver,
-        service,
-        ChainPart::Resolver(resolver),
-    )
+    set_part(ConfigKind::ServiceResolver, service, ChainPart::Resolver(resolver))
 }
 
 /// Router with a route to each of these services.
 pub(crate) fn router(service: &str, destinations: impl IntoIterator<Item = String>) -> Command {
-    let route = |service: String| ServiceSubset {
-        service: service.into(),
-        subset: "".into(),
-    };
+    let route = |service: String| ServiceSubset { service: service.into(), subset: "".into() };
     let routes = destinations.into_iter().map(route).collect();
     set_part(ConfigKind::ServiceRouter, service, ChainPart::Router(routes))
 }

@@ -34,10 +34,7 @@ fn main() {
     }
     print("entry | requests | counted steps", entries);
     let queries = queries::all(&fixture).into_iter();
-    print(
-        "query",
-        queries.map(|(name, ask)| (fastest(&*ask), name.into())).collect(),
-    );
+    print("query", queries.map(|(name, ask)| (fastest(&*ask), name.into())).collect());
 }
 
 fn print(heading: &str, mut rows: Vec<(Duration, String)>) {

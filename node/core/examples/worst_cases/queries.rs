@@ -47,73 +47,29 @@ fn keys(f: &Fixture, state: &Rc<State>) -> Vec<Case> {
         limit: Some(1),
         required: false,
     });
-    let reads = Txn {
-        then: vec![read; 8],
-        ..Txn::default()
-    };
-    let queue = KeyQueue {
-        prefix: "k/".into(),
-        places_max: f.keys,
-        includes_deeper: true,
-    };
+    let reads = Txn { then: vec![read; 8], ..Txn::default() };
+    let queue = KeyQueue { prefix: "k/".into(), places_max: f.keys, includes_deeper: true };
     let events = EventsFrom {
         from: state.changes().oldest(),
         interest: vec![Topic::Keys(KeyRange::prefix("none".into()))],
         limit: 1_000,
     };
-    let audit = AuditRecords {
-        filter: AuditFilter::default(),
-        from: spine_core::Index(0),
-        limit: usize::MAX,
-    };
+    let audit =
+        AuditRecords { filter: AuditFilter::default(), from: spine_core::Index(0), limit: usize::MAX };
     vec![
-        case(
-            "ListKeys: all",
-            state,
-            ListKeys {
-                range: range(),
-                limit: None,
-            },
-        ),
-        case(
-            "ListKeysAt: all",
-            state,
-            ListKeysAt {
-                range: range(),
-                revision,
-                limit: None,
-            },
-        ),
+        case("ListKeys: all", state, ListKeys { range: range(), limit: None }),
+        case("ListKeysAt: all", state, ListKeysAt { range: range(), revision, limit: None }),
         case(
             "FirstKeysAt: none left",
             state,
-            FirstKeysAt {
-                range: range(),
-                revision: Revision(1),
-                limit: 1,
-            },
+            FirstKeysAt { range: range(), revision: Revision(1), limit: 1 },
         ),
         case("CountKeys: all", state, CountKeys(range())),
-        case(
-            "KeyNames: all",
-            state,
-            KeyNames {
-                prefix: "k/".into(),
-                separator: Some("/".into()),
-            },
-        ),
+        case("KeyNames: all", state, KeyNames { prefix: "k/".into(), separator: Some("/".into()) }),
         case("RangeRead: all at an old revision, sorted", state, sorted),
-        case(
-            "RangeRead: count at an old revision",
-            state,
-            count_at(range(), revision),
-        ),
+        case("RangeRead: count at an old revision", state, count_at(range(), revision)),
         case("NestedTxn: 20,000 counts at old revisions", state, nested(counts)),
-        case(
-            "ReadTxn: 8 reads of all at an old revision",
-            state,
-            ReadTxn(reads),
-        ),
+        case("ReadTxn: 8 reads of all at an old revision", state, ReadTxn(reads)),
         case("FirstInQueue: all keys wait", state, FirstInQueue(queue)),
         case("EventsFrom: none matches", state, events),
         case("AuditRecords: page", state, audit),
@@ -133,37 +89,19 @@ fn catalog(state: &Rc<State>) -> Vec<Case> {
         datacenter: "dc1".into(),
         wall: WallTime(0),
     };
-    let chain = ChainOptions {
-        service: SERVICE.into(),
-        ..ChainOptions::default()
-    };
+    let chain = ChainOptions { service: SERVICE.into(), ..ChainOptions::default() };
     vec![
         case("Nodes", state, Nodes),
-        case(
-            "NodeServices: crowded node",
-            state,
-            NodeServices { node: CROWDED.into() },
-        ),
+        case("NodeServices: crowded node", state, NodeServices { node: CROWDED.into() }),
         case("NodeChecks: crowded node", state, NodeChecks(node(CROWDED))),
         case("Services", state, Services),
-        case(
-            "ServicesAfter: page",
-            state,
-            ServicesAfter {
-                after: None,
-                limit: 1_000,
-            },
-        ),
+        case("ServicesAfter: page", state, ServicesAfter { after: None, limit: 1_000 }),
         case("ServiceHealth: all instances", state, ServiceHealth(service())),
         case("ServiceChecks: all instances", state, ServiceChecks(service())),
         case("MeshEndpoints: all instances", state, MeshEndpoints(service())),
         case("AllEndpoints", state, AllEndpoints),
         case("AllChecks", state, AllChecks { status: None }),
-        case(
-            "ResolvePreparedQuery: longest name",
-            state,
-            ResolvePreparedQuery(name()),
-        ),
+        case("ResolvePreparedQuery: longest name", state, ResolvePreparedQuery(name())),
         case("ExecutePreparedQuery: all instances, 682 tags", state, execute),
         case("ChainOf: 10,000 routes, 6,000 targets", state, ChainOf(chain)),
     ]

@@ -21,8 +21,7 @@ pub fn registered_addresses(command: &Command, state: &State) -> Vec<Arc<str>> {
                     None
                 }
             });
-            rows.flat_map(|register| of_registration(&register, state))
-                .collect()
+            rows.flat_map(|register| of_registration(&register, state)).collect()
         }
         _ => Vec::new(),
     }

@@ -38,11 +38,8 @@ impl Authority {
 
     /// Root authority with this public key. It may grant everything, for any time.
     pub fn root(key: [u8; 32]) -> Self {
-        let everything = Resource::ALL.map(|resource| Rule {
-            resource,
-            names: NamePattern::ALL,
-            access: Access::Write,
-        });
+        let everything =
+            Resource::ALL.map(|resource| Rule { resource, names: NamePattern::ALL, access: Access::Write });
         Self {
             name: Self::ROOT.into(),
             key: Bytes::copy_from_slice(&key),

@@ -29,22 +29,14 @@ impl Authorization {
 /// Authorization that relies on no rights. It is enough while the registry is open.
 impl From<RequestAuthor> for Authorization {
     fn from(author: RequestAuthor) -> Self {
-        Self {
-            author,
-            ..Self::default()
-        }
+        Self { author, ..Self::default() }
     }
 }
 
 impl RequestAuthor {
     /// Author without a credential.
     pub fn new(dialect: Dialect, peer: Option<Arc<str>>) -> Self {
-        Self {
-            dialect,
-            peer,
-            is_cluster: dialect.is_cluster(),
-            ..Self::default()
-        }
+        Self { dialect, peer, is_cluster: dialect.is_cluster(), ..Self::default() }
     }
 }
 

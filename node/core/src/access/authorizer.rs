@@ -28,10 +28,7 @@ impl Authorizer {
             Ok(principal) => principal.decide(needs.iter().filter(|need| mode.requires(need))),
             Err(reason) => Decision::refused(reason),
         };
-        Decision {
-            allowed: decision.allowed || self.settings.dry_run,
-            ..decision
-        }
+        Decision { allowed: decision.allowed || self.settings.dry_run, ..decision }
     }
 
     /// Intervals of names on which an allowed request relies, for its log entry. They are in order and don't overlap, so
@@ -53,10 +50,7 @@ impl Authorizer {
         if principal.expires.is_some_and(has_expired) {
             return Err(Reason::Expired);
         }
-        if principal
-            .not_before
-            .is_some_and(|begins| begins.0 > now.0.saturating_add(skew))
-        {
+        if principal.not_before.is_some_and(|begins| begins.0 > now.0.saturating_add(skew)) {
             return Err(Reason::NotYetValid);
         }
         Ok(())
@@ -88,9 +82,6 @@ impl Principal {
         if first.is_none() && self.is_anonymous() && !self.rules.rules().iter().any(may_write) {
             return Decision::refused(Reason::NoCredential);
         }
-        Decision {
-            rule: first.cloned(),
-            ..Decision::granted(Reason::Granted)
-        }
+        Decision { rule: first.cloned(), ..Decision::granted(Reason::Granted) }
     }
 }

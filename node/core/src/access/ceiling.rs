@@ -15,9 +15,7 @@ impl RuleSet {
             NEEDED.into_iter().find_map(|access| {
                 let need = Need::one(access, resource, names.start.clone());
                 let verdict = self.judge(&need);
-                verdict
-                    .rule
-                    .filter(|_| verdict.allowed && !ceiling.judge(&need).allowed)
+                verdict.rule.filter(|_| verdict.allowed && !ceiling.judge(&need).allowed)
             })
         })
     }
@@ -38,10 +36,7 @@ impl RuleSet {
                 _ => kept.push((resource, names, allowed)),
             }
         }
-        Self::new(
-            kept.into_iter()
-                .flat_map(|(resource, names, allowed)| rules_for(resource, names, allowed)),
-        )
+        Self::new(kept.into_iter().flat_map(|(resource, names, allowed)| rules_for(resource, names, allowed)))
     }
 
     /// Intervals of names in which neither set has more than one deciding rule.
@@ -52,10 +47,7 @@ impl RuleSet {
         let ends = starts.iter().skip(1).map(Some).chain([None]);
         let interval = |((resource, start), next): (&(Resource, &Bytes), Option<&(Resource, &Bytes)>)| {
             let end = next.filter(|(of, _)| of == resource);
-            let names = KeyRange {
-                start: Bytes::clone(start),
-                end: end.map(|(_, end)| Bytes::clone(end)),
-            };
+            let names = KeyRange { start: Bytes::clone(start), end: end.map(|(_, end)| Bytes::clone(end)) };
             (*resource, names)
         };
         starts.iter().zip(ends).map(interval).collect()
@@ -64,11 +56,7 @@ impl RuleSet {
 
 /// Rules for an interval in which reading, listing and writing are allowed or not.
 fn rules_for(resource: Resource, names: KeyRange, allowed: [bool; 3]) -> Vec<Rule> {
-    let rule = |names, access| Rule {
-        resource,
-        names,
-        access,
-    };
+    let rule = |names, access| Rule { resource, names, access };
     match allowed {
         [_, true, true] => vec![rule(NamePattern::of(names), Access::Write)],
         [_, true, false] => vec![rule(NamePattern::of(names), Access::List)],

@@ -134,11 +134,7 @@ impl NodeIdentity {
             names: NamePattern::Exact(self.node.as_bytes().to_vec().into()),
             access: Access::Write,
         };
-        vec![
-            own,
-            for_all(Resource::Service, Access::Read),
-            for_all(Resource::Intention, Access::Read),
-        ]
+        vec![own, for_all(Resource::Service, Access::Read), for_all(Resource::Intention, Access::Read)]
     }
 }
 
@@ -150,52 +146,33 @@ pub(super) fn is_builtin_policy(id: &str) -> bool {
 /// Rules that allow reading everything but secrets.
 pub fn read_only_rules() -> impl Iterator<Item = Rule> {
     let resources = Resource::ALL.into_iter();
-    resources
-        .filter(|resource| *resource != Resource::Secret)
-        .map(|resource| for_all(resource, Access::Read))
+    resources.filter(|resource| *resource != Resource::Secret).map(|resource| for_all(resource, Access::Read))
 }
 
 /// Rules that allow everything.
 pub(super) fn management_rules() -> impl Iterator<Item = Rule> {
-    Resource::ALL
-        .into_iter()
-        .map(|resource| for_all(resource, Access::Write))
+    Resource::ALL.into_iter().map(|resource| for_all(resource, Access::Write))
 }
 
 /// Rules for names without a rule, if tokens allow by default. They are intervals, so every other rule takes
 /// precedence. As in Consul they don't include the governance tables.
 pub(super) fn default_rules() -> impl Iterator<Item = Rule> {
     let resources = Resource::ALL.into_iter();
-    resources
-        .filter(|resource| *resource != Resource::Governance)
-        .map(|resource| Rule {
-            resource,
-            names: NamePattern::Range(KeyRange::all()),
-            access: Access::Write,
-        })
+    resources.filter(|resource| *resource != Resource::Governance).map(|resource| Rule {
+        resource,
+        names: NamePattern::Range(KeyRange::all()),
+        access: Access::Write,
+    })
 }
 
 /// Rules for the mesh and for peerings where a token has none: Consul then uses those for the operator.
 pub(super) fn derived_rules(rules: &[Rule]) -> Vec<Rule> {
     let lacks = |resource| !rules.iter().any(|rule| rule.resource == resource);
     let operator = rules.iter().filter(|rule| rule.resource == Resource::Operator);
-    let derived = [Resource::Mesh, Resource::Peering]
-        .into_iter()
-        .filter(|resource| lacks(*resource));
-    derived
-        .flat_map(|resource| {
-            operator.clone().map(move |rule| Rule {
-                resource,
-                ..rule.clone()
-            })
-        })
-        .collect()
+    let derived = [Resource::Mesh, Resource::Peering].into_iter().filter(|resource| lacks(*resource));
+    derived.flat_map(|resource| operator.clone().map(move |rule| Rule { resource, ..rule.clone() })).collect()
 }
 
 fn for_all(resource: Resource, access: Access) -> Rule {
-    Rule {
-        resource,
-        names: NamePattern::ALL,
-        access,
-    }
+    Rule { resource, names: NamePattern::ALL, access }
 }

@@ -22,19 +22,11 @@ pub struct Decision {
 
 impl Decision {
     pub(super) fn granted(reason: Reason) -> Self {
-        Self {
-            allowed: true,
-            reason,
-            need: None,
-            rule: None,
-        }
+        Self { allowed: true, reason, need: None, rule: None }
     }
 
     pub(super) fn refused(reason: Reason) -> Self {
-        Self {
-            allowed: false,
-            ..Self::granted(reason)
-        }
+        Self { allowed: false, ..Self::granted(reason) }
     }
 }
 
@@ -203,18 +195,11 @@ impl Reason {
     const fn explanation(self) -> (&'static str, &'static str) {
         match self {
             Self::Open | Self::Granted => ("the request is allowed", ""),
-            Self::NoCredential => (
-                "the request has no credential, and needs one",
-                "send a token or a grant",
-            ),
-            Self::UnknownCredential => (
-                "there is no such token or user",
-                "check the token; it may have been deleted",
-            ),
-            Self::Malformed => (
-                "the credential can't be decoded",
-                "check that it was copied completely",
-            ),
+            Self::NoCredential => ("the request has no credential, and needs one", "send a token or a grant"),
+            Self::UnknownCredential => {
+                ("there is no such token or user", "check the token; it may have been deleted")
+            }
+            Self::Malformed => ("the credential can't be decoded", "check that it was copied completely"),
             Self::BadSignature => (
                 "the signature of the grant is wrong",
                 "check that the grant is for this cluster, and ask its authority for a new one",
@@ -229,38 +214,28 @@ impl Reason {
             ),
             Self::Revoked => ("the grant is revoked", "ask its authority for a new one"),
             Self::Expired => ("the credential has expired", "get a new one"),
-            Self::NotYetValid => (
-                "the credential isn't valid yet",
-                "wait, or check the clocks of the servers",
-            ),
-            Self::TooWide => (
-                "the grant allows more than its authority may grant",
-                "ask for a grant with fewer rights",
-            ),
+            Self::NotYetValid => {
+                ("the credential isn't valid yet", "wait, or check the clocks of the servers")
+            }
+            Self::TooWide => {
+                ("the grant allows more than its authority may grant", "ask for a grant with fewer rights")
+            }
             Self::TooLong => (
                 "the grant is valid for longer than its authority may grant",
                 "ask for a grant with an earlier end",
             ),
-            Self::TooManyRules => (
-                "the credential has more rules than are supported",
-                "link it to fewer policies",
-            ),
-            Self::Denied => (
-                "a rule of the credential refuses the access",
-                "ask for the right named",
-            ),
-            Self::NoRule => (
-                "no rule of the credential allows the access",
-                "ask for the right named",
-            ),
+            Self::TooManyRules => {
+                ("the credential has more rules than are supported", "link it to fewer policies")
+            }
+            Self::Denied => ("a rule of the credential refuses the access", "ask for the right named"),
+            Self::NoRule => ("no rule of the credential allows the access", "ask for the right named"),
             Self::WrongSource => (
                 "the grant can't be used from this network address",
                 "send the request from an address that `spine grant inspect` shows",
             ),
-            Self::WrongDialect => (
-                "the grant can't be used through this API",
-                "use an API that `spine grant inspect` shows",
-            ),
+            Self::WrongDialect => {
+                ("the grant can't be used through this API", "use an API that `spine grant inspect` shows")
+            }
             Self::WrongAddress => (
                 "the grant allows no instance at this address",
                 "register an IP address that lies in the ranges of the grant",
@@ -277,10 +252,9 @@ impl Reason {
                 "the signature, the audience or the algorithm of the JWT isn't accepted",
                 "get a JWT for the audience of the auth method",
             ),
-            Self::NoBindingRule => (
-                "no binding rule gives the holder of the JWT a right",
-                "ask an operator for a binding rule",
-            ),
+            Self::NoBindingRule => {
+                ("no binding rule gives the holder of the JWT a right", "ask an operator for a binding rule")
+            }
             Self::KeysUnavailable => (
                 "the keys of the JWT's issuer can't be fetched",
                 "try again later; the log of the server has the error",

@@ -210,9 +210,7 @@ impl Governance {
     }
 
     fn first_forgotten(&self) -> Option<(&(WallTime, Expiring), &())> {
-        self.expiring
-            .first()
-            .filter(|((expires, _), ())| *expires <= self.forgotten_before)
+        self.expiring.first().filter(|((expires, _), ())| *expires <= self.forgotten_before)
     }
 }
 
@@ -240,14 +238,7 @@ fn put<T: Clone + Serialize>(
         });
     }
     let create_index = before.map_or(index, |row| row.create_index);
-    table.put(
-        key.clone(),
-        Arc::new(GovernanceRow {
-            content,
-            create_index,
-            modify_index: index,
-        }),
-    );
+    table.put(key.clone(), Arc::new(GovernanceRow { content, create_index, modify_index: index }));
     Ok(())
 }
 

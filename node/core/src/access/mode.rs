@@ -46,10 +46,7 @@ impl Mode {
             Self::Open => false,
             Self::Writes => {
                 !access.is_reading()
-                    || matches!(
-                        resource,
-                        Resource::Secret | Resource::Governance | Resource::Keyring
-                    )
+                    || matches!(resource, Resource::Secret | Resource::Governance | Resource::Keyring)
             }
             Self::All => true,
         }

@@ -22,11 +22,7 @@ pub struct Need {
 impl Need {
     /// Need for access to one item.
     pub fn one(access: Access, resource: Resource, name: impl Into<Bytes>) -> Self {
-        Self {
-            resource,
-            names: NamePattern::Exact(name.into()),
-            access,
-        }
+        Self { resource, names: NamePattern::Exact(name.into()), access }
     }
 
     /// Need for access to one item that has a name in text.
@@ -36,20 +32,12 @@ impl Need {
 
     /// Need for access to every key of an interval.
     pub fn keys(access: Access, range: &KeyRange) -> Self {
-        Self {
-            resource: Resource::Key,
-            names: NamePattern::of(range.clone()),
-            access,
-        }
+        Self { resource: Resource::Key, names: NamePattern::of(range.clone()), access }
     }
 
     /// Need for access to all items of a resource.
     pub fn all(access: Access, resource: Resource) -> Self {
-        Self {
-            resource,
-            names: NamePattern::ALL,
-            access,
-        }
+        Self { resource, names: NamePattern::ALL, access }
     }
 
     /// Need for access to a resource without names.

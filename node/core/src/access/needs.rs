@@ -90,28 +90,16 @@ impl<'a> Needs<'a> {
 
     /// Begins with the needs that the rules in force check when a request is applied.
     pub(crate) fn at_apply(author: &'a RequestAuthor, state: &'a State) -> Self {
-        Self {
-            follows_effects: state.rules() >= NEEDS_FOLLOW_EFFECTS,
-            ..Self::of(author, state)
-        }
+        Self { follows_effects: state.rules() >= NEEDS_FOLLOW_EFFECTS, ..Self::of(author, state) }
     }
 
     /// Begins with the needs of rules before 8. They name no key that the command doesn't write or tie to others.
     pub(crate) fn of_written_keys(state: &'a State) -> Self {
-        Self {
-            follows_effects: false,
-            ..Self::new(state, None)
-        }
+        Self { follows_effects: false, ..Self::new(state, None) }
     }
 
     fn new(state: &'a State, author: Option<&'a RequestAuthor>) -> Self {
-        Self {
-            state,
-            author,
-            follows_effects: true,
-            found: Vec::new(),
-            tied: BTreeSet::new(),
-        }
+        Self { state, author, follows_effects: true, found: Vec::new(), tied: BTreeSet::new() }
     }
 
     /// Adds the needs of the earlier request with this id, whose outcome the author would get.
@@ -141,10 +129,7 @@ impl<'a> Needs<'a> {
             // Creating the first management token needs no right: see `needs_no_credential`. Whoever has the secret of a login
             // may end it.
             Command::Governance(update)
-                if matches!(
-                    update.change,
-                    GovernanceChange::Bootstrap(_) | GovernanceChange::LogOut(_)
-                ) => {}
+                if matches!(update.change, GovernanceChange::Bootstrap(_) | GovernanceChange::LogOut(_)) => {}
             // A snapshot has keys of everybody.
             Command::Governance(_) | Command::AuditKeep(_) | Command::KeysRestore(_) => {
                 self.add(Need::unnamed(Access::Write, Resource::Governance));

@@ -70,10 +70,7 @@ impl Owner {
         if subject.is_empty() {
             return Self::Token(accessor.clone());
         }
-        Self::Login {
-            method: method.clone(),
-            subject: subject.into(),
-        }
+        Self::Login { method: method.clone(), subject: subject.into() }
     }
 
     /// True if this owner may use what `other` owns. A grant is narrowed in order to be handed to somebody else, so the
@@ -81,11 +78,7 @@ impl Owner {
     pub(crate) fn acts_for(&self, other: &Self) -> bool {
         match (self, other) {
             (
-                Self::Grant {
-                    authority,
-                    subject,
-                    narrowings,
-                },
+                Self::Grant { authority, subject, narrowings },
                 Self::Grant {
                     authority: other_authority,
                     subject: other_subject,

@@ -40,10 +40,9 @@ impl NamePattern {
         match self {
             Self::Exact(name) => Self::Exact(folded(name)),
             Self::Prefix(prefix) => Self::Prefix(folded(prefix)),
-            Self::Range(KeyRange { start, end }) => Self::Range(KeyRange {
-                start: folded(start),
-                end: end.map(folded),
-            }),
+            Self::Range(KeyRange { start, end }) => {
+                Self::Range(KeyRange { start: folded(start), end: end.map(folded) })
+            }
         }
     }
 
@@ -60,23 +59,18 @@ impl NamePattern {
     pub(super) fn reaches(&self, name: &[u8], ignores_case: bool) -> bool {
         match self {
             Self::Exact(exact) => compare(name, exact, ignores_case).is_eq(),
-            Self::Prefix(prefix) => name
-                .get(..prefix.len())
-                .is_some_and(|start| compare(start, prefix, ignores_case).is_eq()),
-            Self::Range(range) => range
-                .end
-                .as_ref()
-                .is_none_or(|end| compare(name, end, ignores_case).is_lt()),
+            Self::Prefix(prefix) => {
+                name.get(..prefix.len()).is_some_and(|start| compare(start, prefix, ignores_case).is_eq())
+            }
+            Self::Range(range) => {
+                range.end.as_ref().is_none_or(|end| compare(name, end, ignores_case).is_lt())
+            }
         }
     }
 }
 
 fn folded(name: Bytes) -> Bytes {
-    if name.iter().any(u8::is_ascii_uppercase) {
-        name.to_ascii_lowercase().into()
-    } else {
-        name
-    }
+    if name.iter().any(u8::is_ascii_uppercase) { name.to_ascii_lowercase().into() } else { name }
 }
 
 /// Formats the pattern as in `"photo"`, `prefix "app/"` or `range "a".."b"`.

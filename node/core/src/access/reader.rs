@@ -21,11 +21,7 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Creates a reader with the rules of a credential. Without rules it may read only what the mode leaves open.
     pub fn new(mode: Mode, rules: Option<&'a RuleSet>) -> Self {
-        Self {
-            mode,
-            rules,
-            has_hidden: Cell::new(false),
-        }
+        Self { mode, rules, has_hidden: Cell::new(false) }
     }
 
     /// True if rows were left out of the answer.
@@ -44,9 +40,7 @@ impl<'a> Reader<'a> {
     /// True if the reader may read an item.
     pub fn may_read(&self, resource: Resource, name: &[u8]) -> bool {
         !self.mode.governs(Access::Read, resource)
-            || self
-                .rules
-                .is_some_and(|rules| rules.allows(Access::Read, resource, name))
+            || self.rules.is_some_and(|rules| rules.allows(Access::Read, resource, name))
     }
 
     /// Reads with the rules of another credential. Notes if rows are left out.

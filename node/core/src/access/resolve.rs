@@ -74,9 +74,7 @@ impl Governance {
     /// # Errors
     /// [`Reason::TooManyRules`].
     pub fn anonymous(&self, datacenter: &str) -> Result<Principal, Reason> {
-        self.resolve(&StoredCredential::Anonymous, datacenter, |origin| {
-            self.merge_rules(&origin)
-        })
+        self.resolve(&StoredCredential::Anonymous, datacenter, |origin| self.merge_rules(&origin))
     }
 
     /// Principal of a token, which is found by the hash of its secret. `datacenter` is the name of this one: policies
@@ -85,9 +83,7 @@ impl Governance {
     /// # Errors
     /// [`Reason::UnknownCredential`] or [`Reason::TooManyRules`].
     pub fn token(&self, secret: &SecretHash, datacenter: &str) -> Result<Principal, Reason> {
-        self.resolve(&StoredCredential::Token(*secret), datacenter, |origin| {
-            self.merge_rules(&origin)
-        })
+        self.resolve(&StoredCredential::Token(*secret), datacenter, |origin| self.merge_rules(&origin))
     }
 
     /// Principal of a verified credential of another system. It has the rights of the token that a login would give it.
@@ -159,15 +155,9 @@ impl Governance {
     /// The authority is unknown or revoked, a block is revoked, the grant was issued too early, or it exceeds what its
     /// authority may grant.
     pub fn grant(&self, claims: &GrantClaims) -> Result<Principal, Reason> {
-        let GrantClaims {
-            subject,
-            authority,
-            issued,
-            blocks,
-        } = claims;
-        let Some((signed, narrowed)) = blocks
-            .split_first()
-            .filter(|_| blocks.len() <= limits::GRANT_BLOCKS_MAX)
+        let GrantClaims { subject, authority, issued, blocks } = claims;
+        let Some((signed, narrowed)) =
+            blocks.split_first().filter(|_| blocks.len() <= limits::GRANT_BLOCKS_MAX)
         else {
             return Err(Reason::Malformed);
         };
@@ -201,10 +191,7 @@ impl Governance {
         }
         Ok(Principal {
             id: subject.clone(),
-            credentials: blocks
-                .iter()
-                .map(|block| CredentialId::Grant(block.id.clone()))
-                .collect(),
+            credentials: blocks.iter().map(|block| CredentialId::Grant(block.id.clone())).collect(),
             authority: Some(authority.clone()),
             rules: Arc::new(rules),
             not_before: blocks.iter().filter_map(|block| block.not_before).max(),

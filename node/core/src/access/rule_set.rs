@@ -88,10 +88,7 @@ impl RuleSet {
     /// Interval in which every name is allowed and which contains the needed names. `None` if the need isn't met.
     pub fn authorized(&self, need: &Need) -> Option<AuthorizedRange> {
         let touched = self.steps_of(need);
-        if !self
-            .judge_steps(&self.steps[touched.clone()], need.access)
-            .allowed
-        {
+        if !self.judge_steps(&self.steps[touched.clone()], need.access).allowed {
             return None;
         }
         let behind = self.steps.get(touched.end);
@@ -132,10 +129,7 @@ impl RuleSet {
             }
             first = first.or(rule);
         }
-        Verdict {
-            allowed: first.is_some(),
-            rule: first,
-        }
+        Verdict { allowed: first.is_some(), rule: first }
     }
 }
 
@@ -154,11 +148,7 @@ impl<'de> Deserialize<'de> for RuleSet {
 /// Rule with its names in the form in which they are compared. `None` if it matches no name.
 fn normalized(rule: Rule) -> Option<Rule> {
     let has_names = rule.resource.has_names();
-    let names = if rule.resource.ignores_case() {
-        rule.names.folded()
-    } else {
-        rule.names
-    };
+    let names = if rule.resource.ignores_case() { rule.names.folded() } else { rule.names };
     let names = match names {
         NamePattern::Range(range) if range.is_empty() => return None,
         NamePattern::Range(_) if !has_names => NamePattern::Range(KeyRange::all()),
@@ -186,11 +176,7 @@ mod tests {
     use super::*;
 
     fn rule(access: Access, name: &str) -> Rule {
-        Rule {
-            resource: Resource::Service,
-            names: NamePattern::Exact(name.to_owned().into()),
-            access,
-        }
+        Rule { resource: Resource::Service, names: NamePattern::Exact(name.to_owned().into()), access }
     }
 
     #[test]
@@ -210,10 +196,7 @@ mod tests {
     fn sets_are_bounded() {
         let many = |count: usize| (0..count).map(|n| rule(Access::Read, &n.to_string()));
         assert!(RuleSet::new(many(limits::RULES_MAX)).is_ok());
-        assert!(matches!(
-            RuleSet::new(many(limits::RULES_MAX + 1)),
-            Err(Rejection::TooMany { .. })
-        ));
+        assert!(matches!(RuleSet::new(many(limits::RULES_MAX + 1)), Err(Rejection::TooMany { .. })));
         let long = rule(Access::Read, &"x".repeat(limits::RULES_BYTES_MAX));
         assert!(matches!(RuleSet::new([long]), Err(Rejection::TooLarge { .. })));
     }

@@ -45,17 +45,9 @@ impl Governance {
                     origin.changed = origin.changed.max(policy.modify_index);
                 }
             }
-            let services = links
-                .services
-                .iter()
-                .filter(|identity| is_here(&identity.datacenters));
-            origin
-                .services
-                .extend(services.map(|identity| identity.service.clone()));
-            let nodes = links
-                .nodes
-                .iter()
-                .filter(|identity| *identity.datacenter == *datacenter);
+            let services = links.services.iter().filter(|identity| is_here(&identity.datacenters));
+            origin.services.extend(services.map(|identity| identity.service.clone()));
+            let nodes = links.nodes.iter().filter(|identity| *identity.datacenter == *datacenter);
             origin.nodes.extend(nodes.map(|identity| identity.node.clone()));
         }
         origin
@@ -99,18 +91,13 @@ impl Governance {
             let datacenter = "".into();
             rules.extend(NodeIdentity { node, datacenter }.rules());
         }
-        let roles = origin
-            .user_roles
-            .iter()
-            .filter_map(|name| self.user_roles().get(name));
+        let roles = origin.user_roles.iter().filter_map(|name| self.user_roles().get(name));
         let permissions = roles.flat_map(|role| &role.content.permissions);
         rules.extend(permissions.map(Permission::rule));
         rules.extend(derived_rules(&rules));
         if origin.allows_by_default {
             rules.extend(default_rules());
         }
-        RuleSet::new(rules)
-            .map(Arc::new)
-            .map_err(|_| Reason::TooManyRules)
+        RuleSet::new(rules).map(Arc::new).map_err(|_| Reason::TooManyRules)
     }
 }

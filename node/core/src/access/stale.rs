@@ -56,11 +56,7 @@ impl Governance {
         authorization: &Authorization,
         needs: impl FnOnce() -> N,
     ) -> Result<(), Stale> {
-        let Authorization {
-            author,
-            ranges,
-            governance_revision,
-        } = authorization;
+        let Authorization { author, ranges, governance_revision } = authorization;
         let settings = self.settings();
         if author.is_cluster || settings.content.mode == Mode::Open || settings.content.dry_run {
             return Ok(());
@@ -68,9 +64,7 @@ impl Governance {
         if settings.modify_index > *governance_revision {
             return Err(Stale::Settings);
         }
-        let is_forgotten = author
-            .expires
-            .is_some_and(|expires| expires <= self.forgotten_before());
+        let is_forgotten = author.expires.is_some_and(|expires| expires <= self.forgotten_before());
         let has_changed =
             self.revision() > *governance_revision && self.has_changed(author, *governance_revision);
         if is_forgotten || has_changed {
@@ -79,11 +73,7 @@ impl Governance {
         let is_covered = |need: &Need| {
             !settings.content.mode.requires(need) || ranges.iter().any(|range| range.covers(need))
         };
-        if needs().as_ref().iter().all(is_covered) {
-            Ok(())
-        } else {
-            Err(Stale::Needs)
-        }
+        if needs().as_ref().iter().all(is_covered) { Ok(()) } else { Err(Stale::Needs) }
     }
 
     /// True if a row that belongs to the author's credential has changed since a revision.

@@ -51,9 +51,7 @@ impl Step {
 pub(super) fn find(steps: &[Step], resource: Resource, name: &[u8]) -> Option<usize> {
     let behind = steps.partition_point(|step| {
         let order = step.resource.cmp(&resource);
-        order
-            .then_with(|| compare(&step.start, name, resource.ignores_case()))
-            .is_le()
+        order.then_with(|| compare(&step.start, name, resource.ignores_case())).is_le()
     });
     let position = behind.checked_sub(1)?;
     (steps[position].resource == resource).then_some(position)
@@ -62,10 +60,7 @@ pub(super) fn find(steps: &[Step], resource: Resource, name: &[u8]) -> Option<us
 /// Compares a name in lower case with one in any case, if the resource ignores the case. Copies nothing.
 pub(super) fn compare(stored: &[u8], name: &[u8], ignores_case: bool) -> Ordering {
     if ignores_case {
-        stored
-            .iter()
-            .copied()
-            .cmp(name.iter().map(u8::to_ascii_lowercase))
+        stored.iter().copied().cmp(name.iter().map(u8::to_ascii_lowercase))
     } else {
         stored.cmp(name)
     }
@@ -79,15 +74,8 @@ pub(super) fn of(rules: &[Rule]) -> Vec<Step> {
         for (start, deciders) in pieces(group, first) {
             let resource = group[0].resource;
             // The same rules may also decide about the interval before.
-            if steps
-                .last()
-                .is_none_or(|last| (last.resource, last.deciders) != (resource, deciders))
-            {
-                steps.push(Step {
-                    resource,
-                    start,
-                    deciders,
-                });
+            if steps.last().is_none_or(|last| (last.resource, last.deciders) != (resource, deciders)) {
+                steps.push(Step { resource, start, deciders });
             }
         }
         first += group.len();
@@ -172,10 +160,8 @@ fn cover(pieces: &mut BTreeMap<Bytes, Deciders>, range: KeyRange, position: usiz
     if let Some(end) = &range.end
         && !pieces.contains_key(end)
     {
-        let (_, behind) = pieces
-            .range::<Bytes, _>(..=end)
-            .next_back()
-            .expect("the first piece begins at the empty name");
+        let (_, behind) =
+            pieces.range::<Bytes, _>(..=end).next_back().expect("the first piece begins at the empty name");
         pieces.insert(end.clone(), *behind);
     }
     let end = range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -186,9 +172,6 @@ fn cover(pieces: &mut BTreeMap<Bytes, Deciders>, range: KeyRange, position: usiz
     for start in covered {
         pieces.remove(&start);
     }
-    let deciders = Deciders {
-        reading: Some(position),
-        writing: Some(position),
-    };
+    let deciders = Deciders { reading: Some(position), writing: Some(position) };
     pieces.insert(range.start, deciders);
 }

@@ -41,9 +41,7 @@ pub(crate) fn changed_items(
     {
         found.add(ItemKind::Server, server.as_str(), false);
     }
-    found
-        .exact
-        .extend(found.ranges.into_iter().map(ChangedItem::simplified));
+    found.exact.extend(found.ranges.into_iter().map(ChangedItem::simplified));
     found.exact
 }
 
@@ -91,10 +89,7 @@ impl Collector {
             Change::Key(key, delta) => self.add_bytes(ItemKind::Key, key.clone(), delta.after.is_none()),
             Change::KeysDeleted(keys) => {
                 let (first, last) = keys.span().into_inner();
-                let range = ItemRange {
-                    last: last.clone(),
-                    count: keys.len() as u64,
-                };
+                let range = ItemRange { last: last.clone(), count: keys.len() as u64 };
                 self.widen(ItemKind::Key, first.clone(), range, true);
             }
             Change::Node(name, delta) => self.add(ItemKind::Node, name.as_str(), delta.after.is_none()),
@@ -133,10 +128,7 @@ impl Collector {
             || self.bytes + name.len() > limits::AUDIT_NAMES_BYTES_MAX;
         if is_full {
             let name = Bytes::copy_from_slice(&kind.folded(&name));
-            let range = ItemRange {
-                last: name.clone(),
-                count: 1,
-            };
+            let range = ItemRange { last: name.clone(), count: 1 };
             self.widen(kind, name, range, is_removed);
             return;
         }
@@ -146,12 +138,7 @@ impl Collector {
             return;
         }
         self.bytes += name.len();
-        self.exact.push(ChangedItem {
-            kind,
-            name,
-            range: None,
-            is_removed,
-        });
+        self.exact.push(ChangedItem { kind, name, range: None, is_removed });
     }
 
     /// Adds several items to the range of their kind.
@@ -164,12 +151,7 @@ impl Collector {
             item.name = first.min(std::mem::take(&mut item.name));
             return;
         }
-        self.ranges.push(ChangedItem {
-            kind,
-            name: first,
-            range: Some(added),
-            is_removed,
-        });
+        self.ranges.push(ChangedItem { kind, name: first, range: Some(added), is_removed });
     }
 }
 

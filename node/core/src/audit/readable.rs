@@ -133,13 +133,7 @@ impl fmt::Display for ReadableItem {
 
 impl From<&LinkedRecord> for ReadableRecord {
     fn from(linked: &LinkedRecord) -> Self {
-        let AuditRecord {
-            index,
-            wall,
-            author,
-            command,
-            items,
-        } = &linked.record;
+        let AuditRecord { index, wall, author, command, items } = &linked.record;
         Self {
             index: index.0,
             time: wall.to_string(),
@@ -176,11 +170,7 @@ impl ReadableRecord {
     pub fn linked(&self) -> Option<LinkedRecord> {
         let mut author = RequestAuthor::new(dialect(&self.api)?, self.address.as_deref().map(Arc::from));
         author.principal = self.principal.as_str().into();
-        author.credentials = self
-            .credentials
-            .iter()
-            .map(|id| parse_credential(id))
-            .collect::<Option<_>>()?;
+        author.credentials = self.credentials.iter().map(|id| parse_credential(id)).collect::<Option<_>>()?;
         author.authority = self.authority.as_deref().map(Arc::from);
         author.expires = self.expires_ms.map(WallTime);
         author.is_cluster = self.by_cluster;
@@ -203,10 +193,7 @@ impl ReadableRecord {
 impl ReadableItem {
     fn item(&self) -> Option<ChangedItem> {
         let range = match (&self.last, self.count) {
-            (Some(last), Some(count)) => Some(ItemRange {
-                last: last.bytes()?,
-                count,
-            }),
+            (Some(last), Some(count)) => Some(ItemRange { last: last.bytes()?, count }),
             (None, None) => None,
             _ => return None,
         };
@@ -235,23 +222,14 @@ fn parse_credential(text: &str) -> Option<CredentialId> {
         ("grant", id) => CredentialId::Grant(from_hex(id)?.into()),
         ("identity", rest) => {
             let (accessor, method) = rest.split_once(':')?;
-            CredentialId::Identity {
-                method: method.into(),
-                accessor: accessor.into(),
-            }
+            CredentialId::Identity { method: method.into(), accessor: accessor.into() }
         }
         _ => return None,
     })
 }
 
 fn dialect(name: &str) -> Option<Dialect> {
-    let all = [
-        Dialect::Internal,
-        Dialect::Native,
-        Dialect::Consul,
-        Dialect::Etcd,
-        Dialect::Probe,
-    ];
+    let all = [Dialect::Internal, Dialect::Native, Dialect::Consul, Dialect::Etcd, Dialect::Probe];
     all.into_iter().find(|dialect| dialect.as_str() == name)
 }
 
@@ -272,6 +250,5 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
         .map(|digit| digit.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
         .collect::<Option<_>>()?;
     let (pairs, rest) = digits.as_chunks::<2>();
-    rest.is_empty()
-        .then(|| pairs.iter().map(|[high, low]| (high << 4) | low).collect())
+    rest.is_empty().then(|| pairs.iter().map(|[high, low]| (high << 4) | low).collect())
 }

@@ -69,10 +69,7 @@ pub struct AuditRetention {
 
 impl Default for AuditRetention {
     fn default() -> Self {
-        Self {
-            records: limits::AUDIT_RECORDS_DEFAULT as u64,
-            age: limits::AUDIT_AGE_DEFAULT,
-        }
+        Self { records: limits::AUDIT_RECORDS_DEFAULT as u64, age: limits::AUDIT_AGE_DEFAULT }
     }
 }
 
@@ -118,11 +115,7 @@ impl AuditTrail {
         let newest = self.records.iter().next_back();
         let previous = newest.map_or(self.scalars.dropped, |(_, row)| row.hash);
         let encoded = codec::encode_row(record);
-        let row = AuditRow {
-            time,
-            hash: previous.followed_by(&encoded),
-            record: encoded.into(),
-        };
+        let row = AuditRow { time, hash: previous.followed_by(&encoded), record: encoded.into() };
         self.records.put(record.index, Arc::new(row));
         self.scalars.newest = record.index;
     }

@@ -53,10 +53,7 @@ pub struct Instance {
 impl Instance {
     /// Identity of the instance.
     pub fn key(&self) -> InstanceKey {
-        InstanceKey {
-            node: self.node.clone(),
-            id: self.service.id.clone(),
-        }
+        InstanceKey { node: self.node.clone(), id: self.service.id.clone() }
     }
 }
 
@@ -72,13 +69,7 @@ impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (name, details, rest) = detailed_row::deserialize(deserializer)?;
         let (definition, create_index, modify_index) = rest;
-        Ok(Self {
-            name,
-            definition,
-            details,
-            create_index,
-            modify_index,
-        })
+        Ok(Self { name, definition, details, create_index, modify_index })
     }
 }
 
@@ -94,14 +85,7 @@ impl<'de> Deserialize<'de> for Instance {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (node, details, rest) = detailed_row::deserialize(deserializer)?;
         let (service, content, create_index, modify_index) = rest;
-        Ok(Self {
-            node,
-            service,
-            details,
-            content,
-            create_index,
-            modify_index,
-        })
+        Ok(Self { node, service, details, content, create_index, modify_index })
     }
 }
 
@@ -149,9 +133,7 @@ impl Catalog {
 
     /// Finds a node by its name in any case, or else by its id.
     pub fn find_node(&self, name_or_id: &str) -> Option<&Arc<Node>> {
-        let by_name = NodeName::parse(name_or_id)
-            .ok()
-            .and_then(|name| self.node_called(&name));
+        let by_name = NodeName::parse(name_or_id).ok().and_then(|name| self.node_called(&name));
         by_name.or_else(|| self.by_node_id.get(name_or_id))
     }
 
@@ -168,23 +150,13 @@ impl Catalog {
     /// Instances on a node, by id.
     pub fn on_node(&self, node: &NodeName) -> impl Iterator<Item = &Arc<Instance>> {
         let node = node.clone();
-        let start = InstanceKey {
-            node: node.clone(),
-            id: InstanceId::least(),
-        };
-        self.instances
-            .range(start..)
-            .take_while(move |(key, _)| key.node == node)
-            .map(|(_, row)| row)
+        let start = InstanceKey { node: node.clone(), id: InstanceId::least() };
+        self.instances.range(start..).take_while(move |(key, _)| key.node == node).map(|(_, row)| row)
     }
 
     /// Instances of a service, by node and id. The service's name is matched in any case.
     pub fn of_service(&self, name: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
-        self.keys_of(name).map(|key| {
-            self.instances
-                .get(key)
-                .expect("by_service names rows of instances")
-        })
+        self.keys_of(name).map(|key| self.instances.get(key).expect("by_service names rows of instances"))
     }
 
     /// Proxies that stand for a service, by node and id.
@@ -197,12 +169,7 @@ impl Catalog {
         let id = instance.service.id.as_str();
         self.proxies_from(instance.service.name.folded(), instance.node.clone())
             .take_while(|row| row.node == instance.node)
-            .filter(move |row| {
-                row.details
-                    .proxy
-                    .as_ref()
-                    .is_some_and(|proxy| *proxy.destination_id == *id)
-            })
+            .filter(move |row| row.details.proxy.as_ref().is_some_and(|proxy| *proxy.destination_id == *id))
     }
 
     fn proxies_from(&self, service: ServiceName, node: NodeName) -> impl Iterator<Item = &Arc<Instance>> {
@@ -210,11 +177,7 @@ impl Catalog {
         self.by_proxied
             .range((service.clone(), InstanceKey { node, id })..)
             .take_while(move |((proxied, _), ())| *proxied == service)
-            .map(|((_, key), ())| {
-                self.instances
-                    .get(key)
-                    .expect("by_proxied names rows of instances")
-            })
+            .map(|((_, key), ())| self.instances.get(key).expect("by_proxied names rows of instances"))
     }
 
     /// Nodes with instances of a service, by name.
@@ -226,10 +189,7 @@ impl Catalog {
 
     /// True if a service has an instance on a node.
     pub fn is_on(&self, name: &ServiceName, node: &NodeName) -> bool {
-        let least = InstanceKey {
-            node: node.clone(),
-            id: InstanceId::least(),
-        };
+        let least = InstanceKey { node: node.clone(), id: InstanceId::least() };
         let name = name.folded();
         let first = self.by_service.range((name.clone(), least)..).next();
         first.is_some_and(|((service, key), ())| *service == name && key.node == *node)
@@ -237,10 +197,7 @@ impl Catalog {
 
     fn keys_of(&self, name: &ServiceName) -> impl Iterator<Item = &InstanceKey> {
         let name = name.folded();
-        let least = InstanceKey {
-            node: NodeName::least(),
-            id: InstanceId::least(),
-        };
+        let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
         self.by_service
             .range((name.clone(), least)..)
             .take_while(move |((service, _), ())| *service == name)
@@ -249,24 +206,17 @@ impl Catalog {
 
     /// Instances of the services behind the given one, by service, node and id.
     pub fn instances_after(&self, service: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
-        let least = InstanceKey {
-            node: NodeName::least(),
-            id: InstanceId::least(),
-        };
+        let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
         let first = (service.folded().next(), least);
-        self.by_service.range(first..).map(|((_, key), ())| {
-            self.instances
-                .get(key)
-                .expect("by_service names rows of instances")
-        })
+        self.by_service
+            .range(first..)
+            .map(|((_, key), ())| self.instances.get(key).expect("by_service names rows of instances"))
     }
 
     /// All instances, by service, node and id.
     pub fn instances(&self) -> impl Iterator<Item = &Arc<Instance>> {
-        self.by_service.iter().map(|((_, key), ())| {
-            self.instances
-                .get(key)
-                .expect("by_service names rows of instances")
-        })
+        self.by_service
+            .iter()
+            .map(|((_, key), ())| self.instances.get(key).expect("by_service names rows of instances"))
     }
 }

@@ -19,10 +19,9 @@ impl Catalog {
         definition: &NodeDefinition,
     ) -> Result<(), Rejection> {
         match self.by_node_id.get(&definition.id) {
-            Some(owner) if owner.name != *name && !definition.id.is_empty() => Err(Rejection::NodeIdTaken {
-                id: definition.id.clone(),
-                owner: owner.name.clone(),
-            }),
+            Some(owner) if owner.name != *name && !definition.id.is_empty() => {
+                Err(Rejection::NodeIdTaken { id: definition.id.clone(), owner: owner.name.clone() })
+            }
             _ => Ok(()),
         }
     }
@@ -51,13 +50,7 @@ impl Catalog {
             modify_index: w.index,
         });
         self.load_node(node.clone());
-        w.emit(Change::Node(
-            name.clone(),
-            Delta {
-                before,
-                after: Some(node),
-            },
-        ));
+        w.emit(Change::Node(name.clone(), Delta { before, after: Some(node) }));
         true
     }
 
@@ -67,13 +60,7 @@ impl Catalog {
             return false;
         };
         self.forget_node(&before);
-        w.emit(Change::Node(
-            name.clone(),
-            Delta {
-                before: Some(before),
-                after: None,
-            },
-        ));
+        w.emit(Change::Node(name.clone(), Delta { before: Some(before), after: None }));
         true
     }
 
@@ -86,10 +73,7 @@ impl Catalog {
         details: &ServiceDetails,
         content: u64,
     ) -> bool {
-        let key = InstanceKey {
-            node: node.clone(),
-            id: service.id.clone(),
-        };
+        let key = InstanceKey { node: node.clone(), id: service.id.clone() };
         let before = self.instances.get(&key).cloned();
         let same = before
             .as_ref()
@@ -103,20 +87,11 @@ impl Catalog {
             details: details.clone(),
             content,
             create_index: before.as_ref().map_or(w.index, |instance| instance.create_index),
-            modify_index: before
-                .as_ref()
-                .filter(|_| same)
-                .map_or(w.index, |instance| instance.modify_index),
+            modify_index: before.as_ref().filter(|_| same).map_or(w.index, |instance| instance.modify_index),
         });
         self.load_instance(instance.clone());
         if !same {
-            w.emit(Change::Instance(
-                key,
-                Delta {
-                    before,
-                    after: Some(instance),
-                },
-            ));
+            w.emit(Change::Instance(key, Delta { before, after: Some(instance) }));
         }
         !same
     }
@@ -125,10 +100,7 @@ impl Catalog {
     /// is then applied as a registration, not as a renewal.
     pub(crate) fn forget_content(&mut self, key: &InstanceKey) {
         if let Some(instance) = self.instances.get(key).filter(|instance| instance.content != 0) {
-            let instance = Instance {
-                content: 0,
-                ..Instance::clone(instance)
-            };
+            let instance = Instance { content: 0, ..Instance::clone(instance) };
             self.instances.put(key.clone(), Arc::new(instance));
         }
     }
@@ -139,20 +111,13 @@ impl Catalog {
             return false;
         };
         self.forget_instance(&before);
-        w.emit(Change::Instance(
-            key.clone(),
-            Delta {
-                before: Some(before),
-                after: None,
-            },
-        ));
+        w.emit(Change::Instance(key.clone(), Delta { before: Some(before), after: None }));
         true
     }
 
     /// Removes an instance from the derived indexes.
     fn forget_instance(&mut self, instance: &Instance) {
-        self.by_service
-            .remove(&(instance.service.name.folded(), instance.key()));
+        self.by_service.remove(&(instance.service.name.folded(), instance.key()));
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.remove(&(service, instance.key()));
         }
@@ -161,22 +126,19 @@ impl Catalog {
     /// Removes a node from the derived indexes.
     fn forget_node(&mut self, node: &Node) {
         self.by_node_id.remove(&node.definition.id);
-        self.by_name
-            .remove(&(node.name.folded(), node.create_index, node.name.clone()));
+        self.by_name.remove(&(node.name.folded(), node.create_index, node.name.clone()));
     }
 
     pub(crate) fn load_node(&mut self, node: Arc<Node>) {
         if !node.definition.id.is_empty() {
             self.by_node_id.insert(node.definition.id.clone(), node.clone());
         }
-        self.by_name
-            .insert((node.name.folded(), node.create_index, node.name.clone()), ());
+        self.by_name.insert((node.name.folded(), node.create_index, node.name.clone()), ());
         self.nodes.put(node.name.clone(), node);
     }
 
     pub(crate) fn load_instance(&mut self, instance: Arc<Instance>) {
-        self.by_service
-            .insert((instance.service.name.folded(), instance.key()), ());
+        self.by_service.insert((instance.service.name.folded(), instance.key()), ());
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.insert((service, instance.key()), ());
         }

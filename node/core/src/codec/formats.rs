@@ -72,11 +72,7 @@ impl<'de> Deserialize<'de> for Request {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (author, _, _, id, command) =
             <(Author1, Rights1, u64, Option<RequestId>, Command)>::deserialize(deserializer)?;
-        Ok(Self {
-            authorization: author.into(),
-            id,
-            command,
-        })
+        Ok(Self { authorization: author.into(), id, command })
     }
 }
 
@@ -91,10 +87,7 @@ impl Serialize for RenewalRequest {
 impl<'de> Deserialize<'de> for RenewalRequest {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (author, _, renewal) = <(Author1, Rights1, Renewal)>::deserialize(deserializer)?;
-        Ok(Self {
-            authorization: author.into(),
-            renewal,
-        })
+        Ok(Self { authorization: author.into(), renewal })
     }
 }
 
@@ -114,11 +107,7 @@ pub(super) type Entry2 = EncodedEntry<Vec<Request2<Authorization, Command, Renew
 impl<'a> EncodedEntry<&'a Vec<Request>> {
     /// Entry in format 1.
     pub(super) fn format_1(entry: &'a Entry) -> Self {
-        Self {
-            time: entry.time,
-            wall: entry.wall,
-            requests: &entry.requests,
-        }
+        Self { time: entry.time, wall: entry.wall, requests: &entry.requests }
     }
 }
 
@@ -135,11 +124,7 @@ impl<'a> EncodedEntry<Vec<Request2<&'a Authorization, &'a Command, &'a Renewal>>
 
 impl From<Entry1> for Entry {
     fn from(entry: Entry1) -> Self {
-        Self {
-            time: entry.time,
-            wall: entry.wall,
-            requests: entry.requests,
-        }
+        Self { time: entry.time, wall: entry.wall, requests: entry.requests }
     }
 }
 
@@ -148,11 +133,7 @@ impl TryFrom<Entry2> for Entry {
 
     fn try_from(entry: Entry2) -> Result<Self, DecodeError> {
         let requests = entry.requests.into_iter().map(Request::try_from);
-        Ok(Self {
-            time: entry.time,
-            wall: entry.wall,
-            requests: requests.collect::<Result<_, _>>()?,
-        })
+        Ok(Self { time: entry.time, wall: entry.wall, requests: requests.collect::<Result<_, _>>()? })
     }
 }
 
@@ -182,11 +163,7 @@ impl<'a> Request2<&'a Authorization, &'a Command, &'a Renewal> {
             }
             command => Content2::Command(command),
         };
-        Self {
-            authorization: &request.authorization,
-            id: request.id,
-            content,
-        }
+        Self { authorization: &request.authorization, id: request.id, content }
     }
 }
 
@@ -201,17 +178,10 @@ impl TryFrom<Request2<Authorization, Command, Renewal>> for Request {
             }
             Content2::Command(command) => command,
             Content2::Renew(renewals) => {
-                let renewal = |(authorization, renewal)| RenewalRequest {
-                    authorization,
-                    renewal,
-                };
+                let renewal = |(authorization, renewal)| RenewalRequest { authorization, renewal };
                 Command::Renew(renewals.into_iter().map(renewal).collect())
             }
         };
-        Ok(Self {
-            authorization: request.authorization,
-            id: request.id,
-            command,
-        })
+        Ok(Self { authorization: request.authorization, id: request.id, command })
     }
 }

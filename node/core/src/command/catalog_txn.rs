@@ -83,9 +83,7 @@ impl CatalogTxn {
             CatalogOp::Set(row, guard) => CatalogOp::Set(row.for_rules(rules), guard),
             other => other,
         };
-        Self {
-            ops: self.ops.into_iter().map(known).collect(),
-        }
+        Self { ops: self.ops.into_iter().map(known).collect() }
     }
 
     /// First rules that support all operations of the transaction.
@@ -149,15 +147,11 @@ impl CatalogRow {
         match self {
             Self::Node(node, _) | Self::DetailedNode(node, ..) => CatalogKey::Node(node.clone()),
             Self::Instance(node, service) | Self::DetailedInstance(node, service, _) => {
-                CatalogKey::Instance(InstanceKey {
-                    node: node.clone(),
-                    id: service.id.clone(),
-                })
+                CatalogKey::Instance(InstanceKey { node: node.clone(), id: service.id.clone() })
             }
-            Self::Check(node, check) | Self::DetailedCheck(node, check, _) => CatalogKey::Check(CheckKey {
-                node: node.clone(),
-                id: check.id.clone(),
-            }),
+            Self::Check(node, check) | Self::DetailedCheck(node, check, _) => {
+                CatalogKey::Check(CheckKey { node: node.clone(), id: check.id.clone() })
+            }
         }
     }
 
@@ -187,18 +181,15 @@ impl CatalogRow {
             heartbeat: None,
         };
         match self {
-            Self::Node(node, definition) | Self::DetailedNode(node, definition, _) => Register {
-                node_update: Some(definition.clone()),
-                ..of(node)
-            },
-            Self::Instance(node, service) | Self::DetailedInstance(node, service, _) => Register {
-                service: Some(Service::clone(service)),
-                ..of(node)
-            },
-            Self::Check(node, check) | Self::DetailedCheck(node, check, _) => Register {
-                checks: vec![CheckDefinition::clone(check)],
-                ..of(node)
-            },
+            Self::Node(node, definition) | Self::DetailedNode(node, definition, _) => {
+                Register { node_update: Some(definition.clone()), ..of(node) }
+            }
+            Self::Instance(node, service) | Self::DetailedInstance(node, service, _) => {
+                Register { service: Some(Service::clone(service)), ..of(node) }
+            }
+            Self::Check(node, check) | Self::DetailedCheck(node, check, _) => {
+                Register { checks: vec![CheckDefinition::clone(check)], ..of(node) }
+            }
         }
     }
 }

@@ -161,11 +161,7 @@ impl Registration {
 
     /// Hash that recognizes a repeated registration. It doesn't depend on the command that carries the registration.
     pub(crate) fn content(&self) -> u64 {
-        if self.has_details() {
-            codec::content_hash(self)
-        } else {
-            codec::content_hash(&self.register)
-        }
+        if self.has_details() { codec::content_hash(self) } else { codec::content_hash(&self.register) }
     }
 
     /// Details of one check of the registration.

@@ -28,10 +28,7 @@ pub struct GovernanceUpdate {
 impl GovernanceUpdate {
     /// Update without a condition.
     pub fn always(change: GovernanceChange) -> Self {
-        Self {
-            change,
-            guard: Guard::Always,
-        }
+        Self { change, guard: Guard::Always }
     }
 }
 
@@ -201,11 +198,7 @@ impl GovernanceChange {
 
     /// First rules that support the change.
     pub(crate) fn rules(&self) -> u32 {
-        if matches!(self, Self::Auth(_)) {
-            ETCD_RULES
-        } else {
-            4
-        }
+        if matches!(self, Self::Auth(_)) { ETCD_RULES } else { 4 }
     }
 
     /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and revocations

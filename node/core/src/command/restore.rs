@@ -31,10 +31,7 @@ pub struct RestoredKey {
 impl KeysRestore {
     /// First rules that support all its values.
     pub(crate) fn rules(&self) -> u32 {
-        let has_large = self
-            .keys
-            .iter()
-            .any(|key| key.value.len() > limits::VALUE_BYTES_MAX);
+        let has_large = self.keys.iter().any(|key| key.value.len() > limits::VALUE_BYTES_MAX);
         if has_large { ETCD_RULES } else { 5 }
     }
 }

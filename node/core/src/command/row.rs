@@ -68,30 +68,21 @@ impl Command {
             Self::MemberRemove(_) => ("member_remove", 1, Never, None),
             Self::CatalogTxn(txn) => ("catalog_txn", txn.rules(), Growth::of(txn.grows()), None),
             Self::QuotaSet(_) => ("quota_set", 2, Never, None),
-            Self::Registration(registration) => (
-                "registration",
-                registration.rules(),
-                Always,
-                Some(Repeatable::Registration(registration)),
-            ),
+            Self::Registration(registration) => {
+                ("registration", registration.rules(), Always, Some(Repeatable::Registration(registration)))
+            }
             Self::HoldLimitSet(_) => ("hold_limit_set", 3, Never, None),
             Self::HoldRelease => ("hold_release", 3, Never, None),
             Self::MemberAddresses(_) => ("member_addresses", 3, Never, None),
-            Self::Governance(update) => (
-                "governance",
-                update.change.rules(),
-                Growth::of(update.change.grows()),
-                None,
-            ),
+            Self::Governance(update) => {
+                ("governance", update.change.rules(), Growth::of(update.change.grows()), None)
+            }
             Self::AuditKeep(_) => ("audit_keep", 4, Never, None),
             Self::Secret(update) => ("secret", 4, Growth::of(update.grows()), None),
             Self::PreparedQuery(update) => ("prepared_query", 5, Growth::of(update.query().is_some()), None),
-            Self::ConfigEntry(update) => (
-                "config_entry",
-                update.change.rules(),
-                Growth::of(update.change.grows()),
-                None,
-            ),
+            Self::ConfigEntry(update) => {
+                ("config_entry", update.change.rules(), Growth::of(update.change.grows()), None)
+            }
             // The number of events has a small bound.
             Self::EventFire(_) => ("event_fire", 5, Never, None),
             Self::AutopilotSet(_) => ("autopilot_set", 5, Never, None),
@@ -105,12 +96,7 @@ impl Command {
             Self::Etcd(_) => ("etcd", ETCD_RULES, Never, None),
             Self::Operation(_) => ("operation", OPERATIONS_AUDITED, Never, None),
         };
-        CommandRow {
-            name,
-            rules,
-            growth,
-            repeatable,
-        }
+        CommandRow { name, rules, growth, repeatable }
     }
 
     /// Label in metrics.

@@ -63,8 +63,7 @@ impl Announcement {
     }
 
     fn is_of(&self, node: u64, address: &str) -> bool {
-        self.node
-            .map_or_else(|| self.names(address), |joined| joined == node)
+        self.node.map_or_else(|| self.names(address), |joined| joined == node)
     }
 }
 
@@ -91,8 +90,7 @@ impl EtcdCluster {
     pub(crate) fn record_member(&mut self, before: Option<&Member>, after: Option<&Member>) {
         let is_gone = |before: &&Member| after.is_none_or(|after| after.id != before.id);
         if let Some(gone) = before.filter(is_gone) {
-            self.announced
-                .retain(|_, announcement| announcement.node != Some(gone.id));
+            self.announced.retain(|_, announcement| announcement.node != Some(gone.id));
         }
         let Some(member) = after else { return };
         let is_new = before.is_none_or(|before| before.id != member.id);

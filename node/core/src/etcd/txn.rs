@@ -116,10 +116,7 @@ pub enum KeyOpResult {
 
 impl From<KeyOp> for NestedTxn {
     fn from(op: KeyOp) -> Self {
-        Self {
-            then: vec![op],
-            ..Self::default()
-        }
+        Self { then: vec![op], ..Self::default() }
     }
 }
 
@@ -156,8 +153,7 @@ impl NestedTxn {
     }
 
     fn has(&self, is_wanted: fn(&KeyOp) -> bool) -> bool {
-        self.ops()
-            .any(|op| is_wanted(op) || matches!(op, KeyOp::Txn(inner) if inner.has(is_wanted)))
+        self.ops().any(|op| is_wanted(op) || matches!(op, KeyOp::Txn(inner) if inner.has(is_wanted)))
     }
 
     /// Validates both lists, regardless of the state.
@@ -171,9 +167,7 @@ impl NestedTxn {
     /// Writes of both lists. Inner transactions get the part of `ops_max` that the longest list leaves.
     fn writes(&self, ops_max: usize) -> Result<Writes<'_>, Rejection> {
         let longest = self.when.len().max(self.then.len()).max(self.otherwise.len());
-        let left = ops_max
-            .checked_sub(longest)
-            .ok_or(EtcdRejection::TooManyOperations)?;
+        let left = ops_max.checked_sub(longest).ok_or(EtcdRejection::TooManyOperations)?;
         // Only one of the lists is executed, so they may share keys.
         let mut writes = Writes::of(&self.then, left)?;
         writes.add(Writes::of(&self.otherwise, left)?);
@@ -199,11 +193,7 @@ impl<'a> Writes<'a> {
                 KeyOp::Read(_) => continue,
                 KeyOp::Put(put) => {
                     check_key(&put.key)?;
-                    if put
-                        .value
-                        .as_ref()
-                        .is_some_and(|value| value.len() > limits::LARGE_VALUE_BYTES_MAX)
-                    {
+                    if put.value.as_ref().is_some_and(|value| value.len() > limits::LARGE_VALUE_BYTES_MAX) {
                         return Err(EtcdRejection::RequestTooLarge.into());
                     }
                     next.put.insert(&put.key);
@@ -275,29 +265,17 @@ mod tests {
     fn op() -> impl Strategy<Value = KeyOp> {
         let key = || (1..40_u8).prop_map(|byte| Key::from(vec![byte]));
         let put = key().prop_map(|key| {
-            KeyOp::Put(KeyPut {
-                key,
-                value: None,
-                lease: LeaseChoice::Keep,
-                returns_previous: false,
-            })
+            KeyOp::Put(KeyPut { key, value: None, lease: LeaseChoice::Keep, returns_previous: false })
         });
         let delete = (key(), prop::option::weighted(0.95, 0..6_u8)).prop_map(|(start, length)| {
             let end = length.map(|length| vec![start[0] + length - 1].into());
-            KeyOp::Delete(KeyDelete {
-                range: KeyRange { start, end },
-                returns_previous: false,
-            })
+            KeyOp::Delete(KeyDelete { range: KeyRange { start, end }, returns_previous: false })
         });
         prop_oneof![1 => put, 3 => delete].prop_recursive(3, 20, 4, |op| {
             let list = || prop::collection::vec(op.clone(), 0..4);
             (list(), list()).prop_map(|(then, otherwise)| {
                 let when = Vec::new();
-                KeyOp::Txn(NestedTxn {
-                    when,
-                    then,
-                    otherwise,
-                })
+                KeyOp::Txn(NestedTxn { when, then, otherwise })
             })
         })
     }

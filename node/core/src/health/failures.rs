@@ -111,9 +111,7 @@ impl CheckFailures {
 
     /// Service with the most failed instances, and their number.
     pub(crate) fn worst_service(&self) -> Option<(&ServiceName, usize)> {
-        self.by_count
-            .last()
-            .map(|((count, service), ())| (service, *count))
+        self.by_count.last().map(|((count, service), ())| (service, *count))
     }
 
     /// Service for which the failure of a check is counted.
@@ -179,16 +177,10 @@ impl CheckFailures {
 }
 
 fn least_check() -> CheckKey {
-    CheckKey {
-        node: NodeName::least(),
-        id: CheckId::least(),
-    }
+    CheckKey { node: NodeName::least(), id: CheckId::least() }
 }
 
 fn instance_and_check(key: &CheckKey, failure: &CheckFailure) -> (InstanceKey, CheckId) {
-    let instance = InstanceKey {
-        node: key.node.clone(),
-        id: failure.instance.clone(),
-    };
+    let instance = InstanceKey { node: key.node.clone(), id: failure.instance.clone() };
     (instance, key.id.clone())
 }

@@ -53,10 +53,7 @@ pub struct Check {
 impl Check {
     /// Identity of the check.
     pub fn key(&self) -> CheckKey {
-        CheckKey {
-            node: self.node.clone(),
-            id: self.definition.id.clone(),
-        }
+        CheckKey { node: self.node.clone(), id: self.definition.id.clone() }
     }
 
     /// Node whose health the check copies, or on which its instance is. `None` if it is no alias.
@@ -157,10 +154,7 @@ impl Health {
         node: &NodeName,
         instance: Option<&InstanceId>,
     ) -> impl Iterator<Item = &CheckKey> {
-        let start = CheckKey {
-            node: NodeName::least(),
-            id: CheckId::least(),
-        };
+        let start = CheckKey { node: NodeName::least(), id: CheckId::least() };
         self.aliases
             .range((node.clone(), instance.cloned(), start)..)
             .take_while(move |((on, of, _), ())| {
@@ -172,29 +166,19 @@ impl Health {
     /// All checks on a node: its own and those of its instances.
     pub fn on_node(&self, node: &NodeName) -> impl Iterator<Item = &Arc<Check>> {
         let node = node.clone();
-        let start = CheckKey {
-            node: node.clone(),
-            id: CheckId::least(),
-        };
-        self.checks
-            .range(start..)
-            .take_while(move |(key, _)| key.node == node)
-            .map(|(_, check)| check)
+        let start = CheckKey { node: node.clone(), id: CheckId::least() };
+        self.checks.range(start..).take_while(move |(key, _)| key.node == node).map(|(_, check)| check)
     }
 
     /// Checks of an instance. With `None`, checks of the node itself.
     pub fn of(&self, node: &NodeName, instance: Option<&InstanceId>) -> impl Iterator<Item = &Arc<Check>> {
         let (node, instance) = (node.clone(), instance.cloned());
         let start = (node.clone(), instance.clone(), CheckId::least());
-        self.by_instance
-            .range(start..)
-            .take_while(move |((n, i, _), ())| *n == node && *i == instance)
-            .map(|((node, _, id), ())| {
-                let key = CheckKey {
-                    node: node.clone(),
-                    id: id.clone(),
-                };
+        self.by_instance.range(start..).take_while(move |((n, i, _), ())| *n == node && *i == instance).map(
+            |((node, _, id), ())| {
+                let key = CheckKey { node: node.clone(), id: id.clone() };
                 self.checks.get(&key).expect("by_instance names rows of checks")
-            })
+            },
+        )
     }
 }

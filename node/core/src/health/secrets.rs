@@ -13,9 +13,9 @@ impl Check {
             CheckKind::Http(probe) => {
                 !probe.header.is_empty() || !probe.body.is_empty() || password(&probe.url).is_some()
             }
-            CheckKind::External => [r#""Header":"#, r#""Body":"#, "@"]
-                .iter()
-                .any(|sign| monitor.contains(sign)),
+            CheckKind::External => {
+                [r#""Header":"#, r#""Body":"#, "@"].iter().any(|sign| monitor.contains(sign))
+            }
             CheckKind::Ttl(_) | CheckKind::Tcp(_) | CheckKind::Grpc(_) => false,
         }
     }
@@ -34,9 +34,7 @@ pub fn without_password(url: &str) -> Cow<'_, str> {
 fn password(url: &str) -> Option<Range<usize>> {
     let last_at = url.rfind('@')?;
     let rest = url.split_once(':').and_then(|(scheme, rest)| {
-        let is_http = ["http", "https"]
-            .iter()
-            .any(|known| scheme.trim().eq_ignore_ascii_case(known));
+        let is_http = ["http", "https"].iter().any(|known| scheme.trim().eq_ignore_ascii_case(known));
         (is_http || rest.starts_with("//")).then(|| rest.trim_start_matches('/'))
     });
     let rest = rest.unwrap_or(url);

@@ -28,11 +28,7 @@ impl Counter {
         }
         self.failures = 0;
         self.successes = self.successes.saturating_add(1);
-        if self.successes >= thresholds.success_before_passing.max(1) {
-            result
-        } else {
-            before
-        }
+        if self.successes >= thresholds.success_before_passing.max(1) { result } else { before }
     }
 
     /// Number of consecutive failures up to now.
@@ -47,33 +43,19 @@ mod tests {
 
     #[test]
     fn three_failures_make_it_critical_and_two_successes_passing() {
-        let thresholds = Thresholds {
-            success_before_passing: 2,
-            failures_before_warning: 2,
-            failures_before_critical: 3,
-        };
+        let thresholds =
+            Thresholds { success_before_passing: 2, failures_before_warning: 2, failures_before_critical: 3 };
         let mut counter = Counter::default();
         let mut status = Status::Passing;
         let mut seen = Vec::new();
-        for result in [
-            Status::Critical,
-            Status::Critical,
-            Status::Critical,
-            Status::Passing,
-            Status::Passing,
-        ] {
+        for result in [Status::Critical, Status::Critical, Status::Critical, Status::Passing, Status::Passing]
+        {
             status = counter.record(&thresholds, result, status);
             seen.push(status);
         }
         assert_eq!(
             seen,
-            [
-                Status::Passing,
-                Status::Warning,
-                Status::Critical,
-                Status::Critical,
-                Status::Passing
-            ]
+            [Status::Passing, Status::Warning, Status::Critical, Status::Critical, Status::Passing]
         );
     }
 }

@@ -25,8 +25,7 @@ impl Health {
             self.by_instance.remove(&index_key(before));
             self.with_secrets -= usize::from(before.may_have_secrets());
             if let Some(node) = before.aliased_node() {
-                self.aliases
-                    .remove(&(node.clone(), before.details.alias_service.clone(), key.clone()));
+                self.aliases.remove(&(node.clone(), before.details.alias_service.clone(), key.clone()));
             }
         }
         let after = after.map(Arc::new);
@@ -34,14 +33,7 @@ impl Health {
             self.load(after.clone());
         }
         if before.is_some() || after.is_some() {
-            w.emit(Change::Check(
-                key.clone(),
-                service,
-                Delta {
-                    before,
-                    after: after.clone(),
-                },
-            ));
+            w.emit(Change::Check(key.clone(), service, Delta { before, after: after.clone() }));
         }
         after
     }
@@ -50,10 +42,7 @@ impl Health {
         self.by_instance.insert(index_key(&check), ());
         self.with_secrets += usize::from(check.may_have_secrets());
         if let Some(node) = check.aliased_node() {
-            self.aliases.insert(
-                (node.clone(), check.details.alias_service.clone(), check.key()),
-                (),
-            );
+            self.aliases.insert((node.clone(), check.details.alias_service.clone(), check.key()), ());
         }
         self.checks.put(check.key(), check);
     }
@@ -67,16 +56,9 @@ impl Health {
         details: CheckDetails,
         existing: ExistingChecks,
     ) -> Option<Check> {
-        let key = CheckKey {
-            node: node.clone(),
-            id: definition.id.clone(),
-        };
+        let key = CheckKey { node: node.clone(), id: definition.id.clone() };
         // The stored definition has no status and output: these are only the initial values of the row's own fields.
-        let plain = CheckDefinition {
-            status: None,
-            output: Arc::from(""),
-            ..definition.clone()
-        };
+        let plain = CheckDefinition { status: None, output: Arc::from(""), ..definition.clone() };
         let Some(before) = self.checks.get(&key) else {
             let status = definition.status.unwrap_or(Status::Critical);
             return Some(Check {
@@ -103,10 +85,7 @@ impl Health {
             let status = definition.status.unwrap_or(Status::Critical);
             after = after.with_report(w, status, &definition.output);
         }
-        (after != **before).then_some(Check {
-            modify_index: w.index,
-            ..after
-        })
+        (after != **before).then_some(Check { modify_index: w.index, ..after })
     }
 }
 
@@ -117,21 +96,12 @@ impl Check {
             Status::Critical => self.critical_since.or(Some(w.time)),
             Status::Passing | Status::Warning => None,
         };
-        Self {
-            status,
-            output: cut(output),
-            critical_since,
-            ..self
-        }
+        Self { status, output: cut(output), critical_since, ..self }
     }
 }
 
 fn index_key(check: &Check) -> (NodeName, Option<crate::id::InstanceId>, crate::id::CheckId) {
-    (
-        check.node.clone(),
-        check.definition.service.clone(),
-        check.definition.id.clone(),
-    )
+    (check.node.clone(), check.definition.service.clone(), check.definition.id.clone())
 }
 
 /// Cuts an output to its limit, at a character boundary.

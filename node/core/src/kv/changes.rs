@@ -111,12 +111,7 @@ impl Kv {
         let present = self.count(range);
         let changed = self.changed_keys(at.next()).map(|(_, key)| key);
         let changed: BTreeSet<_> = changed.filter(|key| range.contains(key)).collect();
-        let existing = |at| {
-            changed
-                .iter()
-                .filter(|key| self.row_at(key, at).is_some())
-                .count() as u64
-        };
+        let existing = |at| changed.iter().filter(|key| self.row_at(key, at).is_some()).count() as u64;
         present + existing(at) - existing(self.revision)
     }
 

@@ -52,10 +52,7 @@ pub(crate) struct DeletionRow {
 
 impl DeletionRow {
     pub(crate) fn of(deletion: &Deletion) -> Self {
-        Self {
-            index: deletion.index,
-            keys: deletion.rows.len() as u64,
-        }
+        Self { index: deletion.index, keys: deletion.rows.len() as u64 }
     }
 }
 
@@ -114,14 +111,8 @@ impl DeletedKeys {
         let rows = self.rows.range(cover.bounds());
         let touched = rows.filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
         let event = |(key, row): (&Key, &Arc<KvRow>)| {
-            let delta = Delta {
-                before: Some(row.clone()),
-                after: None,
-            };
-            Event {
-                index,
-                change: Change::Key(key.clone(), delta),
-            }
+            let delta = Delta { before: Some(row.clone()), after: None };
+            Event { index, change: Change::Key(key.clone(), delta) }
         };
         touched.map(event).collect()
     }
@@ -169,10 +160,7 @@ impl Kv {
             }
         }
         let index = w.index;
-        w.emit(Change::KeysDeleted(DeletedKeys {
-            rows: rows.clone(),
-            bytes,
-        }));
+        w.emit(Change::KeysDeleted(DeletedKeys { rows: rows.clone(), bytes }));
         self.deletions.insert(position, Deletion { index, rows });
         count.into()
     }
@@ -208,8 +196,7 @@ impl Kv {
         if !self.history.contains(&tombstone) {
             self.history.put(tombstone, Version(None));
         }
-        self.history
-            .put((key.clone(), row.mod_revision), Version(Some(row)));
+        self.history.put((key.clone(), row.mod_revision), Version(Some(row)));
         let deleted_again = self.graves.by_key.get(&key).is_some_and(|later| *later > index);
         if !self.rows.contains(&key) && !deleted_again {
             self.graves.bury(key.clone(), index);
@@ -219,19 +206,14 @@ impl Kv {
 
     /// Loads a deletion from a snapshot.
     pub(crate) fn load_deletion(&mut self, position: (Revision, u32), row: DeletionRow) {
-        let deletion = Deletion {
-            index: row.index,
-            rows: Tree::new(),
-        };
+        let deletion = Deletion { index: row.index, rows: Tree::new() };
         self.deletions.insert(position, deletion);
     }
 
     /// Loads a row of the deletion that was loaded last.
     pub(crate) fn load_deleted(&mut self, key: Key, row: Arc<KvRow>) -> Result<(), DecodeError> {
         let Some((&position, last)) = self.deletions.last() else {
-            return Err(DecodeError::Malformed(
-                "a deleted key without its deletion".into(),
-            ));
+            return Err(DecodeError::Malformed("a deleted key without its deletion".into()));
         };
         let Deletion { index, mut rows } = last.clone();
         self.deletions.remove(&position);
@@ -281,28 +263,19 @@ mod tests {
     }
 
     fn delete(prefix: usize) -> Delete {
-        Delete {
-            range: KeyRange::prefix(format!("{prefix}/").into()),
-            guard: Guard::Always,
-        }
+        Delete { range: KeyRange::prefix(format!("{prefix}/").into()), guard: Guard::Always }
     }
 
     impl Kv {
         /// Number of deleted rows that are not archived yet.
         fn unarchived(&self) -> usize {
-            self.deletions
-                .iter()
-                .map(|(_, deletion)| deletion.rows.len())
-                .sum()
+            self.deletions.iter().map(|(_, deletion)| deletion.rows.len()).sum()
         }
     }
 
     /// Digests and sizes of the present rows and of the history.
     fn sums(kv: &Kv) -> [(u128, u64); 2] {
-        [
-            (kv.rows.digest(), kv.rows.bytes()),
-            (kv.history.digest(), kv.history.bytes()),
-        ]
+        [(kv.rows.digest(), kv.rows.bytes()), (kv.history.digest(), kv.history.bytes())]
     }
 
     fn writer(state: &State) -> Writer {
@@ -329,10 +302,7 @@ mod tests {
 
     #[test]
     fn a_very_large_deletion_past_the_limit_waits_since_rules_8() {
-        let (waiting, large) = (
-            limits::DELETIONS_UNARCHIVED_MAX,
-            limits::DELETE_ARCHIVED_IN_BACKLOG_MAX,
-        );
+        let (waiting, large) = (limits::DELETIONS_UNARCHIVED_MAX, limits::DELETE_ARCHIVED_IN_BACKLOG_MAX);
         let mut state = State::new();
         apply(&mut state, [Command::RulesRaise(7)]);
         let sizes = std::iter::repeat_n(MANY, waiting).chain([large, large + 1]);
@@ -341,11 +311,8 @@ mod tests {
         }
         let keys_with_events = |mut state: State| {
             let deletions = (0..waiting + 2).map(|prefix| Request::internal(Command::Delete(delete(prefix))));
-            let batch = state.apply(&Entry {
-                time: Time(0),
-                wall: WallTime(0),
-                requests: deletions.collect(),
-            });
+            let batch =
+                state.apply(&Entry { time: Time(0), wall: WallTime(0), requests: deletions.collect() });
             assert!(state.kv().is_empty());
             let changes = batch.events.iter().map(|event| &event.change);
             changes.filter(|change| matches!(change, Change::Key(..))).count()
@@ -363,18 +330,8 @@ mod tests {
         let (mut later, mut at_once) = (state.kv().clone(), state.kv().clone());
         let mut w = writer(&state);
         later.delete(&mut w, &delete(1));
-        assert!(matches!(
-            w.events[..],
-            [Event {
-                change: Change::KeysDeleted(_),
-                ..
-            }]
-        ));
-        let later_events: Vec<_> = w
-            .events
-            .iter()
-            .flat_map(|event| event.each(&[Topic::All]))
-            .collect();
+        assert!(matches!(w.events[..], [Event { change: Change::KeysDeleted(_), .. }]));
+        let later_events: Vec<_> = w.events.iter().flat_map(|event| event.each(&[Topic::All])).collect();
         w = writer(&state);
         w.archives_later = false;
         at_once.delete(&mut w, &delete(1));
@@ -397,18 +354,10 @@ mod tests {
         apply(&mut state, (0..MANY).map(|number| put(1, number)));
         let (mut kv, mut w, mut open_revision) =
             (state.kv().clone(), writer(&state), OpenRevision::default());
-        let Command::Put(again) = put(1, 0) else {
-            unreachable!("it is a put")
-        };
-        let again = Put {
-            repeat: Repeat::Write,
-            ..again
-        };
+        let Command::Put(again) = put(1, 0) else { unreachable!("it is a put") };
+        let again = Put { repeat: Repeat::Write, ..again };
         assert!(kv.put_within(&mut w, &mut open_revision, &again).is_ok());
-        assert_eq!(
-            kv.remove_range(&mut w, &mut open_revision, &delete(1).range),
-            MANY as u64
-        );
+        assert_eq!(kv.remove_range(&mut w, &mut open_revision, &delete(1).range), MANY as u64);
         assert_eq!(kv.unarchived(), 0);
     }
 
@@ -446,29 +395,19 @@ mod tests {
         fn new(archives_later: bool) -> Self {
             let mut w = Writer::new(Index(1), Time(0), WallTime(0));
             w.archives_later = archives_later;
-            Self {
-                kv: Kv::default(),
-                w,
-                open_revision: OpenRevision::default(),
-            }
+            Self { kv: Kv::default(), w, open_revision: OpenRevision::default() }
         }
 
         fn take(&mut self, step: &Step) {
             match *step {
                 Step::Put(number) => {
-                    let Command::Put(put) = put(0, number) else {
-                        unreachable!("it is a put")
-                    };
-                    let put = Put {
-                        repeat: Repeat::Write,
-                        ..put
-                    };
+                    let Command::Put(put) = put(0, number) else { unreachable!("it is a put") };
+                    let put = Put { repeat: Repeat::Write, ..put };
                     let done = self.kv.put_within(&mut self.w, &mut self.open_revision, &put);
                     assert!(done.is_ok());
                 }
                 Step::Delete(start, end) => {
-                    self.kv
-                        .remove_range(&mut self.w, &mut self.open_revision, &range(start, end));
+                    self.kv.remove_range(&mut self.w, &mut self.open_revision, &range(start, end));
                 }
                 Step::NextRequest => {
                     self.w.index = self.w.index.next();
@@ -492,10 +431,7 @@ mod tests {
             let (kv, all) = (&self.kv, KeyRange::all());
             for at in (kv.compacted().0..=kv.revision().0).map(Revision) {
                 let mut rows = BTreeMap::from_iter(kv.list_at(&all, at, None).unwrap().rows);
-                let read = RangeRead {
-                    revision: Some(at),
-                    ..RangeRead::of(all.clone())
-                };
+                let read = RangeRead { revision: Some(at), ..RangeRead::of(all.clone()) };
                 assert_eq!(kv.select(&read).unwrap().count, rows.len() as u64);
                 let mut through = at;
                 while through < kv.revision() {
@@ -506,11 +442,7 @@ mod tests {
                         rows.extend(change.after.map(|row| (change.key, row)));
                     }
                     through = batch.through;
-                    assert!(
-                        rows.clone()
-                            .into_iter()
-                            .eq(kv.list_at(&all, through, None).unwrap().rows)
-                    );
+                    assert!(rows.clone().into_iter().eq(kv.list_at(&all, through, None).unwrap().rows));
                 }
             }
         }
@@ -519,10 +451,8 @@ mod tests {
         fn check_past_reads(&self) {
             let kv = &self.kv;
             let reads = (kv.compacted().0..=kv.revision().0).flat_map(|at| {
-                [KeyRange::all(), range(2, 9), range(7, 3)].map(|range| RangeRead {
-                    revision: Some(Revision(at)),
-                    ..RangeRead::of(range)
-                })
+                [KeyRange::all(), range(2, 9), range(7, 3)]
+                    .map(|range| RangeRead { revision: Some(Revision(at)), ..RangeRead::of(range) })
             });
             let reads: Vec<_> = reads.collect();
             let index = PastIndex::new(kv, &reads.iter().collect::<Vec<_>>());
@@ -549,10 +479,7 @@ mod tests {
 
     fn range(start: usize, end: usize) -> KeyRange {
         let key = |number| Key::from(format!("0/{number:02}"));
-        KeyRange {
-            start: key(start),
-            end: Some(key(end)),
-        }
+        KeyRange { start: key(start), end: Some(key(end)) }
     }
 
     #[test]

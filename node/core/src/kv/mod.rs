@@ -60,10 +60,7 @@ pub struct KvRow {
 
 impl KvRow {
     fn without_value(&self) -> Self {
-        Self {
-            value: Bytes::new(),
-            ..*self
-        }
+        Self { value: Bytes::new(), ..*self }
     }
 }
 

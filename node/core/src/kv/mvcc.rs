@@ -157,31 +157,20 @@ impl Kv {
             Some(limit) if rows.len() == limit => self.count(range),
             _ => rows.len() as u64,
         };
-        Page {
-            more: count > rows.len() as u64,
-            rows,
-            count,
-            revision: self.revision,
-        }
+        Page { more: count > rows.len() as u64, rows, count, revision: self.revision }
     }
 
     /// Names of the keys with a prefix. With a separator, each name is cut after the first separator behind the prefix.
     pub fn names(&self, prefix: &Key, separator: Option<&[u8]>) -> Vec<Key> {
         let range = KeyRange::prefix(prefix.clone());
         let Some(separator) = separator.filter(|separator| !separator.is_empty()) else {
-            return self
-                .rows
-                .range(range.bounds())
-                .map(|(key, _)| key.clone())
-                .collect();
+            return self.rows.range(range.bounds()).map(|(key, _)| key.clone()).collect();
         };
         let mut names = Vec::new();
         let mut rest = range.clone();
         while let Some((key, _)) = self.rows.range(rest.bounds()).next() {
             let past = &key[prefix.len()..];
-            let found = past
-                .windows(separator.len())
-                .position(|window| window == separator);
+            let found = past.windows(separator.len()).position(|window| window == separator);
             // Skips all keys with the same cut name.
             let (name, next) = match found {
                 Some(at) => {
@@ -236,9 +225,7 @@ impl Kv {
     pub(crate) fn put(&mut self, w: &mut Writer, open_revision: &mut OpenRevision, put: &Put) -> Outcome {
         let before = self.rows.get(&put.key);
         if !put.guard.holds(before.map(|row| &**row)) {
-            return Outcome::GuardFailed {
-                revision: self.revision,
-            };
+            return Outcome::GuardFailed { revision: self.revision };
         }
         let content = RowContent {
             value: put.value.clone(),
@@ -247,10 +234,7 @@ impl Kv {
             lock: before.and_then(|row| row.lock),
         };
         let written = self.store(w, open_revision, &put.key, content, put.repeat);
-        Outcome::Put {
-            revision: self.revision,
-            written,
-        }
+        Outcome::Put { revision: self.revision, written }
     }
 
     /// Stores a row. Returns false if the key already has this content and `repeat` says that it isn't written again.
@@ -263,12 +247,7 @@ impl Kv {
         repeat: Repeat,
     ) -> bool {
         let before = self.rows.get(key).cloned();
-        let RowContent {
-            value,
-            flags,
-            lease,
-            lock,
-        } = content;
+        let RowContent { value, flags, lease, lock } = content;
         let unchanged = before.as_ref().is_some_and(|row| {
             row.value == value && row.flags == flags && row.lease == lease && row.lock == lock
         });
@@ -276,9 +255,7 @@ impl Kv {
             return false;
         }
         let revision = self.revision_for_write(open_revision);
-        let (held, taken) = before
-            .as_ref()
-            .map_or((None, 0), |row| (row.lock, row.lock_index));
+        let (held, taken) = before.as_ref().map_or((None, 0), |row| (row.lock, row.lock_index));
         let row = KvRow {
             value,
             flags,
@@ -297,25 +274,18 @@ impl Kv {
 
     pub(crate) fn delete(&mut self, w: &mut Writer, delete: &Delete) -> Outcome {
         if self.unmet_delete_guard(delete).is_some() {
-            return Outcome::GuardFailed {
-                revision: self.revision,
-            };
+            return Outcome::GuardFailed { revision: self.revision };
         }
         let count = self.remove_range(w, &mut OpenRevision::default(), &delete.range);
-        Outcome::Deleted {
-            count,
-            revision: self.revision,
-        }
+        Outcome::Deleted { count, revision: self.revision }
     }
 
     /// Reason why the guard of a deletion doesn't hold. With a guard the range is one key. A missing key counts as
     /// deleted, whatever the guard.
     pub(super) fn unmet_delete_guard(&self, delete: &Delete) -> Option<Unmet> {
         let row = self.rows.get(&delete.range.start)?;
-        (!delete.guard.holds(Some(row))).then_some(Unmet::Changed {
-            modify_index: row.modify_index,
-            mod_revision: row.mod_revision,
-        })
+        (!delete.guard.holds(Some(row)))
+            .then_some(Unmet::Changed { modify_index: row.modify_index, mod_revision: row.mod_revision })
     }
 
     pub(crate) fn remove_range(
@@ -330,11 +300,7 @@ impl Kv {
             let rows = self.rows.take_range(range.bounds());
             return self.delete_taken(w, open_revision, rows);
         }
-        let keys: Vec<_> = self
-            .rows
-            .range(range.bounds())
-            .map(|(key, _)| key.clone())
-            .collect();
+        let keys: Vec<_> = self.rows.range(range.bounds()).map(|(key, _)| key.clone()).collect();
         self.remove_each(w, open_revision, &keys)
     }
 
@@ -385,12 +351,8 @@ impl Kv {
         }
         for key in &locked {
             let Some(row) = self.rows.get(key) else { continue };
-            let content = RowContent {
-                value: row.value.clone(),
-                flags: row.flags,
-                lease: row.lease,
-                lock: None,
-            };
+            let content =
+                RowContent { value: row.value.clone(), flags: row.flags, lease: row.lease, lock: None };
             self.store(w, open_revision, key, content, Repeat::Skip);
         }
         (deleted, locked)
@@ -414,11 +376,9 @@ impl Kv {
         after: Option<Arc<KvRow>>,
     ) {
         if let Some(row) = &before {
-            self.history
-                .put((key.clone(), row.mod_revision), Version(Some(row.clone())));
+            self.history.put((key.clone(), row.mod_revision), Version(Some(row.clone())));
         }
-        self.revisions
-            .insert((self.revision, open_revision.0), key.clone());
+        self.revisions.insert((self.revision, open_revision.0), key.clone());
         open_revision.0 += 1;
         self.record_lock_change(w, key, before.as_deref(), after.as_deref());
         if let Some(lease) = before.as_ref().and_then(|row| row.lease) {
@@ -460,16 +420,10 @@ impl Kv {
 
     pub(crate) fn compact(&mut self, at: Revision) -> Result<Outcome, Rejection> {
         if at > self.revision {
-            return Err(Rejection::FutureRevision {
-                asked: at,
-                newest: self.revision,
-            });
+            return Err(Rejection::FutureRevision { asked: at, newest: self.revision });
         }
         if at <= self.compacted {
-            return Err(Rejection::Compacted {
-                asked: at,
-                oldest: self.compacted,
-            });
+            return Err(Rejection::Compacted { asked: at, oldest: self.compacted });
         }
         self.compacted = at;
         self.swept = (Revision(0), 0);
@@ -501,11 +455,7 @@ impl Kv {
                 self.history.remove(&version);
             } else if position.0 < self.compacted {
                 let version = (key, position.0);
-                if self
-                    .history
-                    .get(&version)
-                    .is_some_and(|version| version.0.is_none())
-                {
+                if self.history.get(&version).is_some_and(|version| version.0.is_none()) {
                     self.history.remove(&version);
                 }
                 self.revisions.remove(&position);

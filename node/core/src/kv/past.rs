@@ -27,11 +27,7 @@ type Versions<'a> = Box<dyn Iterator<Item = KeyVersion<'a>> + 'a>;
 
 impl<'a> KeyVersion<'a> {
     fn of_row(key: &'a Key, row: &'a Arc<KvRow>) -> Self {
-        Self {
-            key,
-            revision: row.mod_revision,
-            row: Some(row),
-        }
+        Self { key, revision: row.mod_revision, row: Some(row) }
     }
 }
 
@@ -48,12 +44,7 @@ impl Kv {
             Some(limit) if rows.len() == limit => self.count_at(range, at),
             _ => rows.len() as u64,
         };
-        Ok(Page {
-            more: count > rows.len() as u64,
-            rows,
-            count,
-            revision: self.revision,
-        })
+        Ok(Page { more: count > rows.len() as u64, rows, count, revision: self.revision })
     }
 
     /// First rows of an interval as they were at a revision. The remaining rows are not counted.
@@ -71,10 +62,8 @@ impl Kv {
     /// Versions of a key that a read at some revision returns, the newest first.
     pub(crate) fn history_of(&self, key: &Key) -> Vec<(Revision, Option<Arc<KvRow>>)> {
         let mut versions = BTreeMap::new();
-        for version in self
-            .versions(&KeyRange::one(key.clone()), self.revision, self.revision)
-            .into_iter()
-            .flatten()
+        for version in
+            self.versions(&KeyRange::one(key.clone()), self.revision, self.revision).into_iter().flatten()
         {
             versions.insert(version.revision, version.row.cloned());
         }
@@ -91,20 +80,11 @@ impl Kv {
         }
         // The same sources in the same order as in `versions`.
         let next = (at.next(), 0);
-        let deleted = self
-            .deletions
-            .range(..next)
-            .filter(|(_, deletion)| deletion.rows.contains_key(key));
+        let deleted = self.deletions.range(..next).filter(|(_, deletion)| deletion.rows.contains_key(key));
         let tombstones = deleted.map(|((revision, _), _)| (*revision, None));
-        let archived = self
-            .history
-            .range((key.clone(), Revision(0))..=(key.clone(), at))
-            .next_back();
+        let archived = self.history.range((key.clone(), Revision(0))..=(key.clone(), at)).next_back();
         let archived = archived.map(|((_, revision), version)| (*revision, version.0.as_ref()));
-        let deleted_later = self
-            .deletions
-            .range(next..)
-            .filter_map(|(_, deletion)| deletion.rows.get(key));
+        let deleted_later = self.deletions.range(next..).filter_map(|(_, deletion)| deletion.rows.get(key));
         tombstones
             .chain(archived)
             .chain(deleted_later.map(|row| (row.mod_revision, Some(row))))
@@ -119,25 +99,15 @@ impl Kv {
         range: &KeyRange,
         at: Revision,
     ) -> Box<dyn Iterator<Item = (&Key, &Arc<KvRow>)> + '_> {
-        if at == self.revision {
-            Box::new(self.rows(range))
-        } else {
-            Box::new(self.merged(range, at))
-        }
+        if at == self.revision { Box::new(self.rows(range)) } else { Box::new(self.merged(range, at)) }
     }
 
     pub(super) fn check_readable(&self, at: Revision) -> Result<(), Rejection> {
         if at > self.revision {
-            return Err(Rejection::FutureRevision {
-                asked: at,
-                newest: self.revision,
-            });
+            return Err(Rejection::FutureRevision { asked: at, newest: self.revision });
         }
         if at < self.compacted {
-            return Err(Rejection::Compacted {
-                asked: at,
-                oldest: self.compacted,
-            });
+            return Err(Rejection::Compacted { asked: at, oldest: self.compacted });
         }
         Ok(())
     }
@@ -179,9 +149,7 @@ impl Kv {
             };
             versions.clear();
             for source in &mut sources {
-                versions.extend(std::iter::from_fn(|| {
-                    source.next_if(|version| version.key == key)
-                }));
+                versions.extend(std::iter::from_fn(|| source.next_if(|version| version.key == key)));
             }
             // The sort is stable, so the last source counts.
             versions.sort_by_key(|version| version.revision);
@@ -196,10 +164,7 @@ impl Kv {
 
     /// Number of present rows, old versions and tombstones in an interval.
     pub(super) fn versions_in(&self, range: &KeyRange) -> u64 {
-        let deleted = self
-            .deletions
-            .iter()
-            .map(|(_, deletion)| deletion.rows.count(range.bounds()));
+        let deleted = self.deletions.iter().map(|(_, deletion)| deletion.rows.count(range.bounds()));
         (self.history.count(history_bounds(range)) + deleted.sum::<usize>()) as u64 + self.count(range)
     }
 
@@ -224,11 +189,7 @@ impl Kv {
         }
         let scan = self.scan_steps(&read.range);
         let count = scan.min(self.correction_steps(&read.range, at));
-        let rows = if read.content == ReadContent::Count {
-            0
-        } else {
-            scan
-        };
+        let rows = if read.content == ReadContent::Count { 0 } else { scan };
         count + rows + 2 * self.search_steps()
     }
 
@@ -242,11 +203,7 @@ impl Kv {
         let next = (at.next(), 0);
         let tombstones = self.deletions.range(..next).map(|(&(revision, _), deletion)| {
             let rows = deletion.rows.range(range.bounds());
-            let versions = rows.map(move |(key, _)| KeyVersion {
-                key,
-                revision,
-                row: None,
-            });
+            let versions = rows.map(move |(key, _)| KeyVersion { key, revision, row: None });
             up_to(at, versions)
         });
         let history = self.history.range(history_bounds(range));
@@ -255,10 +212,7 @@ impl Kv {
             revision: *revision,
             row: version.0.as_ref(),
         });
-        let deleted_later = self
-            .deletions
-            .range((from.next(), 0)..)
-            .map(|(_, deletion)| &deletion.rows);
+        let deleted_later = self.deletions.range((from.next(), 0)..).map(|(_, deletion)| &deletion.rows);
         let deleted_later = deleted_later.map(|rows| rows.range(range.bounds()));
         let rows = deleted_later.chain([self.rows.range(range.bounds())]);
         tombstones
@@ -271,8 +225,5 @@ impl Kv {
 /// Bounds of the versions of an interval in the history.
 fn history_bounds(range: &KeyRange) -> impl RangeBounds<(Key, Revision)> + use<> {
     let (start, end) = range.bounds();
-    (
-        start.map(|key| (key, Revision(0))),
-        end.map(|key| (key, Revision(0))),
-    )
+    (start.map(|key| (key, Revision(0))), end.map(|key| (key, Revision(0))))
 }

@@ -43,11 +43,7 @@ impl<'a> PastIndex<'a> {
         let mut revisions: Vec<_> = reads.iter().filter_map(|read| read.revision).collect();
         revisions.sort_unstable();
         revisions.dedup();
-        let mut index = Self {
-            nodes: vec![Vec::new(); 2 * revisions.len()],
-            revisions,
-            rows: Vec::new(),
-        };
+        let mut index = Self { nodes: vec![Vec::new(); 2 * revisions.len()], revisions, rows: Vec::new() };
         kv.each_lifetime(&cover(reads), |key, row, lifetime| index.add(key, row, lifetime));
         index
     }

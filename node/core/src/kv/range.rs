@@ -19,10 +19,7 @@ pub struct KeyRange {
 impl KeyRange {
     /// Interval of all keys.
     pub fn all() -> Self {
-        Self {
-            start: Bytes::new(),
-            end: None,
-        }
+        Self { start: Bytes::new(), end: None }
     }
 
     /// Interval of one key. It ends at the next possible key, which has one more zero byte.
@@ -30,10 +27,7 @@ impl KeyRange {
         let mut end = Vec::with_capacity(key.len() + 1);
         end.extend_from_slice(&key);
         end.push(0);
-        Self {
-            start: key,
-            end: Some(end.into()),
-        }
+        Self { start: key, end: Some(end.into()) }
     }
 
     /// Interval of all keys with a prefix.
@@ -74,10 +68,7 @@ impl KeyRange {
     pub fn bounds(&self) -> (Bound<Key>, Bound<Key>) {
         if self.is_empty() {
             // A map may panic if the start is behind the end.
-            return (
-                Bound::Included(self.start.clone()),
-                Bound::Excluded(self.start.clone()),
-            );
+            return (Bound::Included(self.start.clone()), Bound::Excluded(self.start.clone()));
         }
         let end = self.end.clone().map_or(Bound::Unbounded, Bound::Excluded);
         (Bound::Included(self.start.clone()), end)

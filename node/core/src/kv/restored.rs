@@ -16,10 +16,7 @@ impl Kv {
         let mut written = 0;
         for restored in &restore.keys {
             let before = self.get(&restored.key).cloned();
-            let lock_index = before
-                .as_ref()
-                .map_or(0, |row| row.lock_index)
-                .max(restored.lock_index);
+            let lock_index = before.as_ref().map_or(0, |row| row.lock_index).max(restored.lock_index);
             let is_same = |row: &Arc<KvRow>| {
                 row.value == restored.value
                     && row.flags == restored.flags

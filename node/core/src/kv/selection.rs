@@ -84,11 +84,7 @@ pub struct Selection {
 #[derive(Clone, Debug)]
 enum RowSource {
     Copied(std::vec::IntoIter<(Key, Arc<KvRow>)>),
-    Store {
-        kv: Box<Kv>,
-        rest: KeyRange,
-        at: Revision,
-    },
+    Store { kv: Box<Kv>, rest: KeyRange, at: Revision },
 }
 
 type RowRef<'a> = (&'a Key, &'a Arc<KvRow>);
@@ -118,13 +114,8 @@ impl RangeRead {
     }
 
     fn accepts(&self, row: &KvRow) -> bool {
-        self.created
-            .as_ref()
-            .is_none_or(|created| created.contains(&row.create_revision))
-            && self
-                .modified
-                .as_ref()
-                .is_none_or(|modified| modified.contains(&row.mod_revision))
+        self.created.as_ref().is_none_or(|created| created.contains(&row.create_revision))
+            && self.modified.as_ref().is_none_or(|modified| modified.contains(&row.mod_revision))
     }
 }
 
@@ -137,11 +128,7 @@ impl SortOrder {
             SortField::Modified => row.mod_revision.cmp(&other.mod_revision),
             SortField::Value => row.value.cmp(&other.value),
         };
-        if self.descending {
-            ascending.reverse()
-        } else {
-            ascending
-        }
+        if self.descending { ascending.reverse() } else { ascending }
     }
 }
 
@@ -177,16 +164,9 @@ impl Kv {
         if let Some(key) = read.range.single_key() {
             let found = self.row_at(key, at);
             let matching = found.filter(|row| read.accepts(row)).map(|row| (key, row));
-            return Ok(selection(
-                found.is_some().into(),
-                matching.is_some().into(),
-                copied(matching, limit),
-            ));
+            return Ok(selection(found.is_some().into(), matching.is_some().into(), copied(matching, limit)));
         }
-        let count = past.map_or_else(
-            || self.count_at(&read.range, at),
-            |past| past.count(&read.range, at),
-        );
+        let count = past.map_or_else(|| self.count_at(&read.range, at), |past| past.count(&read.range, at));
         allows(count)?;
         if count.min(limit) == 0 {
             return Ok(selection(count, count, copied(None, 0)));

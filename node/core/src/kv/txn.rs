@@ -127,8 +127,7 @@ impl Txn {
 
     /// True if no operation of the transaction can change the state.
     pub fn is_read_only(&self) -> bool {
-        self.ops()
-            .all(|op| matches!(op, TxnOp::Read(_) | TxnOp::Check(_)))
+        self.ops().all(|op| matches!(op, TxnOp::Read(_) | TxnOp::Check(_)))
     }
 
     /// True if the transaction makes the state grow.
@@ -145,9 +144,7 @@ impl Txn {
     /// First key that one list of operations puts twice, or both puts and deletes. Spine allows this, and the later
     /// operation wins. APIs whose revisions hold at most one change of a key reject it.
     pub fn repeated_key(&self) -> Option<&Key> {
-        [&self.then, &self.otherwise]
-            .into_iter()
-            .find_map(|ops| repeated_key(ops))
+        [&self.then, &self.otherwise].into_iter().find_map(|ops| repeated_key(ops))
     }
 }
 
@@ -164,10 +161,8 @@ fn repeated_key(ops: &[TxnOp]) -> Option<&Key> {
             return Some(key);
         }
     }
-    let deleted = |key: &&&Key| {
-        ops.iter()
-            .any(|op| matches!(op, TxnOp::Delete(delete) if delete.range.contains(key)))
-    };
+    let deleted =
+        |key: &&&Key| ops.iter().any(|op| matches!(op, TxnOp::Delete(delete) if delete.range.contains(key)));
     put.iter().find(deleted).copied()
 }
 
@@ -210,12 +205,7 @@ impl Default for TxnBudget {
 
 impl TxnBudget {
     pub(crate) fn new(rows_max: usize, bytes_max: usize) -> Self {
-        Self {
-            rows: 0,
-            rows_max,
-            bytes: 0,
-            bytes_max: bytes_max as u64,
-        }
+        Self { rows: 0, rows_max, bytes: 0, bytes_max: bytes_max as u64 }
     }
 
     /// Counts rows that are accessed.
@@ -250,11 +240,7 @@ impl TxnBudget {
 impl Kv {
     /// Evaluates a condition.
     pub(crate) fn holds(&self, compare: &Compare, budget: &mut TxnBudget) -> Result<bool, Rejection> {
-        let mut rows = self
-            .rows
-            .range(compare.range.bounds())
-            .map(|(_, row)| row)
-            .peekable();
+        let mut rows = self.rows.range(compare.range.bounds()).map(|(_, row)| row).peekable();
         if rows.peek().is_none() {
             budget.rows(1)?;
             return Ok(compare.meets(None));
@@ -275,9 +261,7 @@ impl Kv {
         budget: &mut TxnBudget,
     ) -> Result<Result<OpDone, Unmet>, Rejection> {
         let limit = read.limit.map(|limit| limit as usize);
-        let present = self
-            .count(&read.range)
-            .min(limit.map_or(u64::MAX, |limit| limit as u64));
+        let present = self.count(&read.range).min(limit.map_or(u64::MAX, |limit| limit as u64));
         budget.rows(usize::try_from(present).unwrap_or(usize::MAX).max(1))?;
         let page = match read.revision {
             None => self.list(&read.range, limit),
@@ -289,11 +273,7 @@ impl Kv {
         for (key, row) in &page.rows {
             budget.answer((row.value.len() + key.len()) as u64)?;
         }
-        Ok(Ok(OpDone::Read {
-            rows: page.rows,
-            count: page.count,
-            more: page.more,
-        }))
+        Ok(Ok(OpDone::Read { rows: page.rows, count: page.count, more: page.more }))
     }
 
     /// Executes a put operation. The caller has checked that the lease exists.
@@ -308,12 +288,7 @@ impl Kv {
             return Err(Unmet::of(before.map(|row| &**row)));
         }
         let lock = before.and_then(|row| row.lock);
-        let content = RowContent {
-            value: put.value.clone(),
-            flags: put.flags,
-            lease: put.lease,
-            lock,
-        };
+        let content = RowContent { value: put.value.clone(), flags: put.flags, lease: put.lease, lock };
         let written = self.store(w, open_revision, &put.key, content, put.repeat);
         Ok(self.put_result(&put.key, written))
     }
@@ -342,10 +317,7 @@ impl Kv {
         locking: &Locking,
     ) -> Result<OpDone, Unmet> {
         let before = self.rows.get(&locking.key);
-        if let Some(holder) = before
-            .and_then(|row| row.lock)
-            .filter(|&holder| holder != locking.lease)
-        {
+        if let Some(holder) = before.and_then(|row| row.lock).filter(|&holder| holder != locking.lease) {
             return Err(Unmet::Locked(holder));
         }
         let content = RowContent::of_locking(before.map(|row| &**row), locking, Some(locking.lease));
@@ -396,11 +368,7 @@ impl Kv {
 
     fn put_result(&self, key: &Key, written: bool) -> OpDone {
         let row = self.rows.get(key).expect("it was just stored");
-        OpDone::Put {
-            row: Arc::new(row.without_value()),
-            written,
-            fence: self.fence(key),
-        }
+        OpDone::Put { row: Arc::new(row.without_value()), written, fence: self.fence(key) }
     }
 }
 
@@ -409,12 +377,7 @@ impl RowContent {
         let (value, flags) = locking.content.clone().unwrap_or_else(|| {
             before.map_or_else(|| (Bytes::new(), 0), |row| (row.value.clone(), row.flags))
         });
-        Self {
-            value,
-            flags,
-            lease: before.and_then(|row| row.lease),
-            lock,
-        }
+        Self { value, flags, lease: before.and_then(|row| row.lease), lock }
     }
 }
 
@@ -434,12 +397,12 @@ impl Compare {
         match &self.operand {
             Operand::Value(value) => row.is_some_and(|row| self.relation.holds(&row.value, value)),
             Operand::Version(version) => self.relation.holds(&number(|row| row.version), version),
-            Operand::CreateRevision(revision) => self
-                .relation
-                .holds(&number(|row| row.create_revision.0), &revision.0),
-            Operand::ModRevision(revision) => self
-                .relation
-                .holds(&number(|row| row.mod_revision.0), &revision.0),
+            Operand::CreateRevision(revision) => {
+                self.relation.holds(&number(|row| row.create_revision.0), &revision.0)
+            }
+            Operand::ModRevision(revision) => {
+                self.relation.holds(&number(|row| row.mod_revision.0), &revision.0)
+            }
             Operand::CreateIndex(index) => self.relation.holds(&number(|row| row.create_index.0), &index.0),
             Operand::ModifyIndex(index) => self.relation.holds(&number(|row| row.modify_index.0), &index.0),
             Operand::Lease(lease) => self.relation.holds(&row.and_then(|row| row.lease), lease),

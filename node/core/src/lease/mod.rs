@@ -107,8 +107,7 @@ impl Leases {
 
     /// Number of leases that end with a node.
     pub(crate) fn count_on_node(&self, node: &NodeName) -> usize {
-        self.by_node
-            .count((node.clone(), LeaseId(0))..=(node.clone(), LeaseId(u128::MAX)))
+        self.by_node.count((node.clone(), LeaseId(0))..=(node.clone(), LeaseId(u128::MAX)))
     }
 
     /// True if the lease can be used: it exists and isn't doomed.
@@ -166,9 +165,6 @@ impl LeaseTerms {
             let node = self.node.clone()?;
             Some(CheckKey { node, id: id.clone() })
         };
-        self.node_checks
-            .iter()
-            .chain(&self.service_checks)
-            .filter_map(key)
+        self.node_checks.iter().chain(&self.service_checks).filter_map(key)
     }
 }

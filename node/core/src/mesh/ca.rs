@@ -93,10 +93,7 @@ impl CaView {
 
     /// Certificates of all trusted roots in PEM format.
     pub fn trusted_pem(&self) -> String {
-        self.roots
-            .iter()
-            .map(|view| &*view.root.certificate_pem)
-            .collect()
+        self.roots.iter().map(|view| &*view.root.certificate_pem).collect()
     }
 
     /// Cross certificates that lead from the active root to the older trusted ones, in PEM format.

@@ -69,10 +69,7 @@ impl ConfigEntries {
                 return Callers { named, others };
             }
         }
-        Callers {
-            named,
-            others: default,
-        }
+        Callers { named, others: default }
     }
 }
 
@@ -84,14 +81,10 @@ impl ConfigEntry {
             check_name("source of an intention", source)?;
             let is_partial = |name: &str| name != ANY_SERVICE && name.contains(ANY_SERVICE);
             if is_partial(source) || is_partial(&self.name) {
-                return Err(Rejection::invalid(
-                    "the wildcard '*' can't be a part of a name: write it alone",
-                ));
+                return Err(Rejection::invalid("the wildcard '*' can't be a part of a name: write it alone"));
             }
             if !seen.insert(source.to_ascii_lowercase()) {
-                return Err(Rejection::invalid(format!(
-                    "the source {source:?} is defined more than once"
-                )));
+                return Err(Rejection::invalid(format!("the source {source:?} is defined more than once")));
             }
         }
         Ok(())

@@ -69,15 +69,11 @@ impl Proxy {
     /// Validates the proxy together with its own instance, regardless of the state.
     pub(crate) fn check(&self, own: Option<&Service>) -> Result<(), Rejection> {
         let Some(own) = own.filter(|own| *own.kind == *PROXY_KIND) else {
-            return Err(Rejection::invalid(format!(
-                "a proxy must be a service of kind {PROXY_KIND:?}"
-            )));
+            return Err(Rejection::invalid(format!("a proxy must be a service of kind {PROXY_KIND:?}")));
         };
         check_name("destination service of a proxy", &self.destination)?;
         if *self.destination == *super::ANY_SERVICE || *self.destination_id == *own.id.as_str() {
-            return Err(Rejection::invalid(
-                "a proxy must stand for one service, and not for itself",
-            ));
+            return Err(Rejection::invalid("a proxy must stand for one service, and not for itself"));
         }
         if own.port == 0 {
             return Err(Rejection::invalid("a proxy needs a port"));
@@ -87,13 +83,7 @@ impl Proxy {
             return Err(Rejection::too_many("upstreams", limits::UPSTREAMS_MAX));
         }
         let mut bound = BTreeSet::new();
-        for Upstream {
-            service,
-            bind_address,
-            bind_port,
-            ..
-        } in &self.upstreams
-        {
+        for Upstream { service, bind_address, bind_port, .. } in &self.upstreams {
             check_name("service of an upstream", service)?;
             let address = local_ip("local bind address", bind_address)?;
             if *bind_port == 0 || !bound.insert((address, bind_port)) {
@@ -123,8 +113,7 @@ impl Proxy {
             self.local_port = default.map_or(from.port, |port| port.port);
         }
         if self.metrics_port != 0 && own.meta.len() < limits::META_PAIRS_MAX {
-            own.meta
-                .insert(METRICS_PORT_KEY.into(), self.metrics_port.to_string().into());
+            own.meta.insert(METRICS_PORT_KEY.into(), self.metrics_port.to_string().into());
         }
     }
 }

@@ -71,10 +71,7 @@ impl AuditFilter {
         };
         self.since.is_none_or(|since| since <= record.wall)
             && self.until.is_none_or(|until| record.wall < until)
-            && self
-                .principal
-                .as_ref()
-                .is_none_or(|name| *name == record.author.principal)
+            && self.principal.as_ref().is_none_or(|name| *name == record.author.principal)
             && items.iter().all(has_changed)
     }
 }

@@ -40,16 +40,8 @@ impl CheckView {
     fn of(state: &State, check: &Arc<Check>) -> Self {
         let judged = check.judged();
         let instance = judged.and_then(|key| state.catalog().instance(&key).cloned());
-        let node = state
-            .catalog()
-            .node(&check.node)
-            .expect("a check's node has a row")
-            .clone();
-        Self {
-            check: check.clone(),
-            instance,
-            node,
-        }
+        let node = state.catalog().node(&check.node).expect("a check's node has a row").clone();
+        Self { check: check.clone(), instance, node }
     }
 }
 
@@ -61,11 +53,8 @@ impl Query for NodeChecks {
     type Value = Vec<CheckView>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let checks = state
-            .health()
-            .on_node(&self.node(state))
-            .map(|check| CheckView::of(state, check))
-            .collect();
+        let checks =
+            state.health().on_node(&self.node(state)).map(|check| CheckView::of(state, check)).collect();
         self.head(state).with(checks)
     }
 
@@ -111,10 +100,8 @@ impl Query for ServiceChecks {
     /// The index covers only nodes with a check of the service: other instances are not in the answer.
     fn head(&self, state: &State) -> Answer<()> {
         let has_check = |node: &NodeName| {
-            let instances = state
-                .catalog()
-                .on_node(node)
-                .filter(|row| state.is_same_service(&row.service.name, &self.0));
+            let instances =
+                state.catalog().on_node(node).filter(|row| state.is_same_service(&row.service.name, &self.0));
             let mut checks = instances.flat_map(|row| state.health().of(node, Some(&row.service.id)));
             checks.next().is_some()
         };
@@ -162,12 +149,8 @@ impl Query for AllChecks {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let wanted = |check: &&Arc<Check>| self.status.is_none_or(|status| check.status == status);
-        let checks = state
-            .health()
-            .checks()
-            .filter(wanted)
-            .map(|check| CheckView::of(state, check))
-            .collect();
+        let checks =
+            state.health().checks().filter(wanted).map(|check| CheckView::of(state, check)).collect();
         self.head(state).with(checks)
     }
 
@@ -196,14 +179,8 @@ impl Query for OneCheck {
     type Value = Option<CheckView>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let check = state
-            .health()
-            .check(&self.0)
-            .map(|check| CheckView::of(state, check));
-        let interest = vec![
-            Topic::Node(self.0.node.clone()),
-            Topic::NodeServices(self.0.node.clone()),
-        ];
+        let check = state.health().check(&self.0).map(|check| CheckView::of(state, check));
+        let interest = vec![Topic::Node(self.0.node.clone()), Topic::NodeServices(self.0.node.clone())];
         Answer::new(state, interest, check)
     }
 

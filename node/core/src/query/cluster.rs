@@ -146,11 +146,7 @@ impl Query for MassFailure {
     type Value = MassFailureView;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let view = MassFailureView {
-            hold: state.hold(),
-            limit: state.hold_limit(),
-            now: state.time(),
-        };
+        let view = MassFailureView { hold: state.hold(), limit: state.hold_limit(), now: state.time() };
         Answer::new(state, vec![Topic::Checks, Topic::Instances], view)
     }
 

@@ -88,16 +88,11 @@ impl Query for ChainOf {
         let config = &state.stored().config;
         let (chain, sources) = config.compile_with_sources(&self.0);
         let services = chain.iter().flat_map(|chain| chain.targets.values());
-        let services = services
-            .map(|target| &target.target.to.service)
-            .chain([&self.0.service]);
+        let services = services.map(|target| &target.target.to.service).chain([&self.0.service]);
         let mut keys: Vec<_> = services
             .flat_map(|service| {
-                let kinds = [
-                    ConfigKind::ServiceDefaults,
-                    ConfigKind::ServiceRouter,
-                    ConfigKind::ServiceResolver,
-                ];
+                let kinds =
+                    [ConfigKind::ServiceDefaults, ConfigKind::ServiceRouter, ConfigKind::ServiceResolver];
                 kinds.map(|kind| ConfigKey::new(kind, service))
             })
             .collect();
@@ -107,21 +102,13 @@ impl Query for ChainOf {
         let view = ChainView {
             chain,
             entries: keys.iter().filter_map(|key| config.get(key).cloned()).collect(),
-            trust_domain: roots
-                .map(|root| root.root.trust_domain.clone())
-                .unwrap_or_default(),
+            trust_domain: roots.map(|root| root.root.trust_domain.clone()).unwrap_or_default(),
         };
         Answer::new(state, chain_interest(&sources), view)
     }
 
     fn is_large(&self, state: &State) -> bool {
-        let has = |kind| {
-            state
-                .stored()
-                .config
-                .get(&ConfigKey::new(kind, &self.0.service))
-                .is_some()
-        };
+        let has = |kind| state.stored().config.get(&ConfigKey::new(kind, &self.0.service)).is_some();
         SERVICE_KINDS[1..].iter().copied().any(has)
     }
 
@@ -136,14 +123,7 @@ fn chain_interest(services: &BTreeSet<Arc<str>>) -> Interest {
     if services.len() > WATCHED_SERVICES {
         return vec![Topic::ConfigEntries, Topic::CaRoots];
     }
-    let keys = services
-        .iter()
-        .flat_map(|service| SERVICE_KINDS.map(|kind| ConfigKey::new(kind, service)));
-    let keys: BTreeSet<_> = keys
-        .chain([ConfigKey::new(ConfigKind::ProxyDefaults, "global")])
-        .collect();
-    keys.into_iter()
-        .map(Topic::ConfigEntry)
-        .chain([Topic::CaRoots])
-        .collect()
+    let keys = services.iter().flat_map(|service| SERVICE_KINDS.map(|kind| ConfigKey::new(kind, service)));
+    let keys: BTreeSet<_> = keys.chain([ConfigKey::new(ConfigKind::ProxyDefaults, "global")]).collect();
+    keys.into_iter().map(Topic::ConfigEntry).chain([Topic::CaRoots]).collect()
 }

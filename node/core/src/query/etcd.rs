@@ -26,10 +26,7 @@ impl Query for RangeRead {
     type Value = Result<Selection, Rejection>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        answer(
-            state,
-            state.check_not_corrupt().and_then(|()| state.kv().select(self)),
-        )
+        answer(state, state.check_not_corrupt().and_then(|()| state.kv().select(self)))
     }
 
     fn is_large(&self, state: &State) -> bool {
@@ -48,12 +45,7 @@ impl Query for NestedTxn {
     type Value = Result<TxnResult, Rejection>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        answer(
-            state,
-            state
-                .check_not_corrupt()
-                .and_then(|()| state.read_nested_txn(self)),
-        )
+        answer(state, state.check_not_corrupt().and_then(|()| state.read_nested_txn(self)))
     }
 
     fn is_large(&self, state: &State) -> bool {
@@ -138,10 +130,7 @@ impl Query for TimedLeases {
                 keys: keys.cloned().collect(),
             })
         };
-        let all = state
-            .leases()
-            .behind(None)
-            .take_while(|id| u64::try_from(id.0).is_ok());
+        let all = state.leases().behind(None).take_while(|id| u64::try_from(id.0).is_ok());
         let leases = match self.only {
             Some(id) => timed(id).into_iter().collect(),
             None => all.filter_map(timed).collect(),

@@ -50,9 +50,7 @@ impl Query for EventsFrom {
 
     fn restrict(&self, batch: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         Ok(batch.map(|mut batch| {
-            batch
-                .events
-                .retain(|event| reader.sees(may_read(&event.change, reader)));
+            batch.events.retain(|event| reader.sees(may_read(&event.change, reader)));
             batch
         }))
     }
@@ -69,10 +67,7 @@ impl EventsFrom {
             return Err(Compacted { oldest });
         }
         let (events, through) = state.changes().since(self.from, &self.interest, self.limit);
-        Ok(EventBatch {
-            events,
-            through: through.unwrap_or_else(|| state.index()),
-        })
+        Ok(EventBatch { events, through: through.unwrap_or_else(|| state.index()) })
     }
 }
 

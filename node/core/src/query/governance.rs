@@ -104,10 +104,7 @@ impl Query for TokenBySecret {
         let row = token.and_then(|token| governance.tokens().get(&token.accessor));
         let row = row.map(|row| match &row.content.origin {
             None => row.clone(),
-            Some(_) => Arc::new(GovernanceRow {
-                content: row.content.of_secret(&self.0),
-                ..**row
-            }),
+            Some(_) => Arc::new(GovernanceRow { content: row.content.of_secret(&self.0), ..**row }),
         });
         let view = row.map(|row| TokenWithLinks::of(governance, &row));
         Answer::new(state, vec![Topic::Governance], view)
@@ -126,18 +123,12 @@ impl TokenWithLinks {
     /// Token with its links.
     pub fn of(governance: &Governance, token: &Arc<GovernanceRow<Token>>) -> Self {
         let roles = token.content.roles.iter();
-        let roles: Vec<_> = roles
-            .filter_map(|id| governance.roles().get(id).cloned())
-            .collect();
+        let roles: Vec<_> = roles.filter_map(|id| governance.roles().get(id).cloned()).collect();
         let links = std::iter::once(&token.content.links).chain(roles.iter().map(|role| &role.content.links));
         let mut ids: Vec<_> = links.flat_map(|links| &links.policies).collect();
         ids.sort_unstable();
         ids.dedup();
         let policies = ids.into_iter().filter_map(|id| governance.policies().get(id));
-        Self {
-            token: token.clone(),
-            policies: policies.cloned().collect(),
-            roles,
-        }
+        Self { token: token.clone(), policies: policies.cloned().collect(), roles }
     }
 }

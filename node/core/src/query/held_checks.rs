@@ -48,21 +48,14 @@ impl<T: HoldsChecks, E> HoldsChecks for Result<T, E> {
 
 impl HoldsChecks for CheckView {
     fn visit_checks(&mut self, visit: &mut CheckVisitor<'_>) {
-        visit(
-            &mut self.check,
-            self.instance.as_ref().map(|row| &row.service.name),
-        );
+        visit(&mut self.check, self.instance.as_ref().map(|row| &row.service.name));
     }
 }
 
 impl HoldsChecks for Endpoint {
     fn visit_checks(&mut self, visit: &mut CheckVisitor<'_>) {
         for check in &mut self.checks {
-            let service = check
-                .definition
-                .service
-                .is_some()
-                .then_some(&self.instance.service.name);
+            let service = check.definition.service.is_some().then_some(&self.instance.service.name);
             visit(check, service);
         }
     }
@@ -81,9 +74,7 @@ impl HoldsChecks for Event {
         };
         if let Some(before) = before {
             // The event names only the new service of a check that has moved to another instance.
-            let has_moved = after
-                .as_ref()
-                .is_some_and(|after| after.judged() != before.judged());
+            let has_moved = after.as_ref().is_some_and(|after| after.judged() != before.judged());
             visit(before, service.as_ref().filter(|_| !has_moved));
         }
         if let Some(after) = after {

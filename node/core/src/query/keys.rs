@@ -150,11 +150,7 @@ impl Query for CountKeys {
     type Value = u64;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        Answer::new(
-            state,
-            vec![Topic::Keys(self.0.clone())],
-            state.kv().count(&self.0),
-        )
+        Answer::new(state, vec![Topic::Keys(self.0.clone())], state.kv().count(&self.0))
     }
 
     fn restrict(&self, count: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

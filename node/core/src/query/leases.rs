@@ -132,10 +132,8 @@ impl Query for AllLeases {
             }
             None => Box::new(state.leases().behind(self.after)),
         };
-        let found = ids
-            .take(self.limit.unwrap_or(usize::MAX))
-            .filter_map(|id| LeaseView::of(state, id))
-            .collect();
+        let found =
+            ids.take(self.limit.unwrap_or(usize::MAX)).filter_map(|id| LeaseView::of(state, id)).collect();
         self.head(state).with(found)
     }
 

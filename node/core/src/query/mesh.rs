@@ -20,32 +20,21 @@ impl Query for MeshEndpoints {
     type Value = Vec<Endpoint>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let native = state
-            .instances_of(&self.0)
-            .filter(|row| row.details.is_mesh_native);
+        let native = state.instances_of(&self.0).filter(|row| row.details.is_mesh_native);
         let instances = state.catalog().proxies_of(&self.0).chain(native);
         let endpoints = instances.map(|instance| Endpoint::of(state, instance));
-        self.head(state)
-            .with(state.apply_hold_to_proxies(endpoints.collect()))
+        self.head(state).with(state.apply_hold_to_proxies(endpoints.collect()))
     }
 
     fn head(&self, state: &State) -> Answer<()> {
         let proxies = state.catalog().proxies_of(&self.0).map(|row| &row.service.name);
         let services: BTreeSet<_> = proxies.chain([&self.0]).map(ServiceName::folded).collect();
-        let interest = services
-            .into_iter()
-            .map(Topic::Endpoints)
-            .chain([Topic::Proxies(self.0.folded())]);
+        let interest = services.into_iter().map(Topic::Endpoints).chain([Topic::Proxies(self.0.folded())]);
         Answer::new(state, interest.collect(), ())
     }
 
     fn is_large(&self, state: &State) -> bool {
-        has_many_rows(
-            state
-                .catalog()
-                .proxies_of(&self.0)
-                .chain(state.instances_of(&self.0)),
-        )
+        has_many_rows(state.catalog().proxies_of(&self.0).chain(state.instances_of(&self.0)))
     }
 
     // The right to a service suffices for its proxies, whatever their own names are.
@@ -72,8 +61,7 @@ impl Query for IntentionsFor {
     fn ask(&self, state: &State) -> Answer<Callers> {
         let settings = &state.governance().settings().content;
         let default = settings.mode == Mode::Open || settings.dry_run || settings.tokens_allow_by_default;
-        self.head(state)
-            .with(state.stored().config.callers(&self.0, default))
+        self.head(state).with(state.stored().config.callers(&self.0, default))
     }
 
     fn head(&self, state: &State) -> Answer<()> {
@@ -91,9 +79,7 @@ impl Query for IntentionsFor {
 
 /// Keys of the entries with intentions for a destination.
 fn intention_keys(destination: &str) -> BTreeSet<ConfigKey> {
-    [destination, ANY_SERVICE]
-        .map(|name| ConfigKey::new(ConfigKind::ServiceIntentions, name))
-        .into()
+    [destination, ANY_SERVICE].map(|name| ConfigKey::new(ConfigKind::ServiceIntentions, name)).into()
 }
 
 /// Config entries `service-intentions` with an intention that matches a service, by name.

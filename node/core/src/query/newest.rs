@@ -28,17 +28,11 @@ impl<T> NewestRows<T> {
         let mut rows = Vec::new();
         for (index, request) in requests {
             if rows.len() >= limits::AUDIT_SCANNED_MAX {
-                return Self {
-                    rows,
-                    older_than: Some(index.next()),
-                };
+                return Self { rows, older_than: Some(index.next()) };
             }
             rows.extend(request);
         }
-        Self {
-            rows,
-            older_than: None,
-        }
+        Self { rows, older_than: None }
     }
 }
 
@@ -53,18 +47,14 @@ impl Query for NewestEvents {
     type Value = NewestRows<Event>;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let requests = state
-            .changes()
-            .before(self.before.unwrap_or(state.index().next()));
+        let requests = state.changes().before(self.before.unwrap_or(state.index().next()));
         let requests =
             requests.map(|(index, events)| (index, events.iter().take(EVENTS_PER_REQUEST).cloned()));
         Answer::new(state, vec![Topic::All], NewestRows::of(requests))
     }
 
     fn restrict(&self, mut events: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        events
-            .rows
-            .retain(|event| reader.sees(may_read(&event.change, reader)));
+        events.rows.retain(|event| reader.sees(may_read(&event.change, reader)));
         Ok(events)
     }
 
@@ -92,11 +82,7 @@ impl Query for NewestAuditRecords {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let records = state.audit().before(self.before.unwrap_or(state.index().next()));
-        Answer::new(
-            state,
-            vec![Topic::Audit],
-            NewestRows::of(records.map(|record| (record.index, [record]))),
-        )
+        Answer::new(state, vec![Topic::Audit], NewestRows::of(records.map(|record| (record.index, [record]))))
     }
 
     fn restrict(&self, records: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

@@ -92,23 +92,14 @@ impl Query for ResolvePreparedQuery {
 fn resolve(state: &State, asked: &str) -> Option<StoredRow<PreparedQuery>> {
     let row = state.stored().queries.find(asked)?;
     // A template that is found by its id answers to its own name.
-    let name = if row.content.id.eq_ignore_ascii_case(asked) {
-        &row.content.name
-    } else {
-        asked
-    };
-    Some(StoredRow {
-        content: row.content.resolved_with(name, &state.stored().queries.regexes),
-        ..**row
-    })
+    let name = if row.content.id.eq_ignore_ascii_case(asked) { &row.content.name } else { asked };
+    Some(StoredRow { content: row.content.resolved_with(name, &state.stored().queries.regexes), ..**row })
 }
 
 /// Requires the right to read a query with a name. Whoever knows the id of another one may read it.
 fn require_name(query: Option<&PreparedQuery>, reader: &Reader<'_>) -> Result<(), Need> {
     let name = query.and_then(PreparedQuery::governed_name);
-    name.map_or(Ok(()), |name| {
-        reader.require(Need::named(Access::Read, Resource::Query, name))
-    })
+    name.map_or(Ok(()), |name| reader.require(Need::named(Access::Read, Resource::Query, name)))
 }
 
 /// Execution of a prepared query: the healthy instances that it finds. Every API executes them with this query, DNS too.
@@ -172,11 +163,7 @@ impl Query for ExecutePreparedQuery {
                 _ => Ok(holder),
             }
         });
-        let execution = Execution {
-            query,
-            endpoints,
-            holder,
-        };
+        let execution = Execution { query, endpoints, holder };
         Answer::new(state, interest, Some(execution))
     }
 
@@ -213,11 +200,7 @@ impl Query for ExecutePreparedQuery {
 impl ExecutePreparedQuery {
     /// Node whose instances come first, in lower case.
     fn nearest_node(&self, state: &State, target: &QueryTarget) -> Option<NodeName> {
-        let near = if self.near.is_empty() {
-            &target.near
-        } else {
-            &self.near
-        };
+        let near = if self.near.is_empty() { &target.near } else { &self.near };
         match &**near {
             "" => None,
             "_agent" => Some(self.agent.folded()),
@@ -235,10 +218,7 @@ impl QueryTarget {
     /// True if the target includes an instance of its service.
     fn finds(&self, endpoint: &Endpoint, only_passing: bool) -> bool {
         let counts = |id| !self.ignored_checks.contains(id);
-        let checks = endpoint
-            .checks
-            .iter()
-            .filter(|check| counts(&check.definition.id));
+        let checks = endpoint.checks.iter().filter(|check| counts(&check.definition.id));
         let is_healthy = match worst(checks.map(|check| check.status)) {
             Status::Passing => true,
             Status::Warning => !(self.only_passing || only_passing),
@@ -265,9 +245,7 @@ fn includes(meta: &BTreeMap<Arc<str>, Arc<str>>, asked: &BTreeMap<Arc<str>, Arc<
 fn shuffle<T>(rows: &mut [T], mut seed: u64) {
     for length in (2..=rows.len()).rev() {
         // A linear congruential generator, whose upper bits are the better ones.
-        seed = seed
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let drawn = (seed >> 33) as usize % length;
         rows.swap(length - 1, drawn);
     }

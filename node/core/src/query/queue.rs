@@ -67,12 +67,7 @@ impl KeyQueue {
     fn rows<'a>(&self, state: &'a State) -> impl Iterator<Item = (&'a Key, &'a Arc<KvRow>)> {
         let (name, includes_deeper) = (self.prefix.len(), self.includes_deeper);
         let KeyRange { start, end } = KeyRange::prefix(self.prefix.clone());
-        let rows_from = move |start| {
-            state.kv().rows(&KeyRange {
-                start,
-                end: end.clone(),
-            })
-        };
+        let rows_from = move |start| state.kv().rows(&KeyRange { start, end: end.clone() });
         let mut rest = rows_from(start);
         std::iter::from_fn(move || {
             loop {
@@ -93,10 +88,7 @@ impl KeyQueue {
             if count == self.places_max {
                 return Err(self.too_many());
             }
-            each(QueuePlace {
-                key: key.clone(),
-                row: row.clone(),
-            });
+            each(QueuePlace { key: key.clone(), row: row.clone() });
         }
         Ok(())
     }
@@ -130,10 +122,7 @@ impl Query for FirstInQueue {
                 first = Some(place);
             }
         });
-        let front = read.map(|()| QueueFront {
-            first,
-            waiting: count.saturating_sub(1),
-        });
+        let front = read.map(|()| QueueFront { first, waiting: count.saturating_sub(1) });
         self.head(state).with(front)
     }
 
@@ -200,10 +189,7 @@ impl PlaceInQueue {
         let Some(row) = row.filter(|row| row.create_revision == self.created) else {
             return Ok(None);
         };
-        let place = QueuePlace {
-            key: self.key.clone(),
-            row: row.clone(),
-        };
+        let place = QueuePlace { key: self.key.clone(), row: row.clone() };
         let (mut before, mut ahead): (Option<QueuePlace>, usize) = (None, 0);
         self.queue.read(state, |other| {
             if other.age() >= place.age() {
@@ -214,11 +200,7 @@ impl PlaceInQueue {
                 before = Some(other);
             }
         })?;
-        Ok(Some(QueuePosition {
-            before: before.map(|before| before.key),
-            ahead,
-            place,
-        }))
+        Ok(Some(QueuePosition { before: before.map(|before| before.key), ahead, place }))
     }
 }
 

@@ -31,20 +31,11 @@ impl Query for OneSecret {
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let secrets = state.secrets();
         let found = secrets.get(&self.0).map(|secret| {
-            let mut ids: Vec<_> = secret
-                .versions
-                .iter()
-                .map(|version| &version.value.data_key)
-                .collect();
+            let mut ids: Vec<_> = secret.versions.iter().map(|version| &version.value.data_key).collect();
             ids.sort_unstable();
             ids.dedup();
-            let keys = ids
-                .into_iter()
-                .filter_map(|id| Some((id.clone(), secrets.data_key(id)?.clone())));
-            SecretWithKeys {
-                secret: secret.clone(),
-                data_keys: keys.collect(),
-            }
+            let keys = ids.into_iter().filter_map(|id| Some((id.clone(), secrets.data_key(id)?.clone())));
+            SecretWithKeys { secret: secret.clone(), data_keys: keys.collect() }
         });
         self.head(state).with(found)
     }
@@ -77,9 +68,7 @@ impl Query for ListSecrets {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let rows = state.secrets().list(&self.prefix, &self.after);
-        let rows = rows
-            .map(|(name, secret)| (name.clone(), secret.clone()))
-            .collect();
+        let rows = rows.map(|(name, secret)| (name.clone(), secret.clone())).collect();
         self.head(state).with(rows)
     }
 
@@ -120,9 +109,7 @@ impl Query for SealedKeys {
         let data_keys = secrets.data_keys();
         let roots = state.ca_roots().into_iter();
         let view = SealedKeysView {
-            data_keys: data_keys
-                .map(|(id, key)| (id.clone(), key.sealed.clone()))
-                .collect(),
+            data_keys: data_keys.map(|(id, key)| (id.clone(), key.sealed.clone())).collect(),
             newest_data_key: secrets.newest_data_key().map(|(id, _)| id.clone()),
             ca_roots: roots
                 .filter_map(|view| Some((view.root.id.clone(), view.root.sealed_key.clone()?)))

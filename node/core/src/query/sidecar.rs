@@ -28,10 +28,7 @@ const FIRST_PORT: u16 = 21_000;
 /// Name of the check whether a sidecar listens, as in Consul.
 const LISTENING: &str = "Connect Sidecar Listening";
 /// Pace of that check. A new sidecar gets no traffic before it has passed.
-const LISTENING_PACE: Pace = Pace {
-    interval: Ttl::seconds(3),
-    timeout: Ttl::seconds(3),
-};
+const LISTENING_PACE: Pace = Pace { interval: Ttl::seconds(3), timeout: Ttl::seconds(3) };
 /// Time after which a sidecar that doesn't listen is removed, unless it ends with its instance.
 const ABANDONED_AFTER: Ttl = Ttl::seconds(3600);
 
@@ -147,15 +144,8 @@ struct Draft {
 
 impl Draft {
     fn defined(defined: &Registration) -> Result<Self, Rejection> {
-        let Register {
-            service,
-            checks,
-            existing,
-            ..
-        } = &defined.register;
-        let service = service
-            .clone()
-            .ok_or_else(|| Rejection::invalid("a sidecar must be a service"))?;
+        let Register { service, checks, existing, .. } = &defined.register;
+        let service = service.clone().ok_or_else(|| Rejection::invalid("a sidecar must be a service"))?;
         let mut proxy = defined.service.proxy.as_deref().cloned().unwrap_or_default();
         proxy.ends_with_instance = true;
         proxy.follows_instance = service.tags.is_empty()
@@ -164,12 +154,7 @@ impl Draft {
             && proxy.local_port == 0;
         let detailed = |check: &CheckDefinition| (check.clone(), defined.check_details(&check.id));
         let checks = (!checks.is_empty()).then(|| checks.iter().map(detailed).collect());
-        Ok(Self {
-            service,
-            proxy,
-            checks,
-            existing: *existing,
-        })
+        Ok(Self { service, proxy, checks, existing: *existing })
     }
 
     fn changed(state: &State, instance: &Instance, changes: &SidecarChanges) -> Result<Self, Rejection> {
@@ -198,12 +183,7 @@ impl Draft {
         }
         let mut checks = state.health().of(&present.node, Some(&present.service.id));
         let has_default_checks = checks.any(|check| *check.definition.name == *LISTENING);
-        Self {
-            service,
-            proxy,
-            checks: (!has_default_checks).then(Vec::new),
-            existing: ExistingChecks::Keep,
-        }
+        Self { service, proxy, checks: (!has_default_checks).then(Vec::new), existing: ExistingChecks::Keep }
     }
 
     fn empty(of: &Service) -> Result<Self, Rejection> {
@@ -216,10 +196,7 @@ impl Draft {
                 socket_path: Arc::default(),
                 ..of.clone()
             },
-            proxy: Proxy {
-                follows_instance: true,
-                ..Proxy::default()
-            },
+            proxy: Proxy { follows_instance: true, ..Proxy::default() },
             checks: None,
             existing: ExistingChecks::Keep,
         })
@@ -249,14 +226,8 @@ impl Draft {
         on_host: bool,
     ) -> Result<[(CheckDefinition, CheckDetails); 2], Rejection> {
         let Service { id, port, .. } = &self.service;
-        let host = state
-            .effective_address(&instance.node, &self.service)
-            .unwrap_or_default();
-        let address = if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        };
+        let host = state.effective_address(&instance.node, &self.service).unwrap_or_default();
+        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let listening = CheckDefinition {
             id: CheckId::parse(&format!("service:{id}:1"))?,
             name: LISTENING.into(),
@@ -264,11 +235,7 @@ impl Draft {
             service: Some(id.clone()),
             status: None,
             output: Arc::default(),
-            kind: CheckKind::Tcp(TcpProbe {
-                address: address.into(),
-                tls: false,
-                pace: LISTENING_PACE,
-            }),
+            kind: CheckKind::Tcp(TcpProbe { address: address.into(), tls: false, pace: LISTENING_PACE }),
             deregister_after: (!self.proxy.ends_with_instance).then_some(ABANDONED_AFTER),
             thresholds: Thresholds::default(),
         };
@@ -279,10 +246,7 @@ impl Draft {
             deregister_after: None,
             ..listening.clone()
         };
-        let probe = CheckDetails {
-            on_host,
-            ..CheckDetails::default()
-        };
+        let probe = CheckDetails { on_host, ..CheckDetails::default() };
         let alias = CheckDetails {
             alias_service: Some(instance.service.id.clone()),
             monitor_kind: "alias".into(),
@@ -298,10 +262,7 @@ fn assigned_port(state: &State, instance: &Instance, sidecar: &Service) -> Resul
     if let Some(present) = present.find(|present| present.id == sidecar.id) {
         return Ok(present.port);
     }
-    let (taken, count) = (
-        state.ports_beside(&instance.node, sidecar),
-        limits::SIDECAR_PORTS_MAX,
-    );
+    let (taken, count) = (state.ports_beside(&instance.node, sidecar), limits::SIDECAR_PORTS_MAX);
     let free = (FIRST_PORT..).take(count).find(|port| !taken.contains(port));
     free.ok_or_else(|| {
         Rejection::invalid(format!(

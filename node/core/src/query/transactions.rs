@@ -26,9 +26,7 @@ impl Query for ReadTxn {
     }
 
     fn restrict(&self, outcome: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
-        self.0
-            .ranges()
-            .try_for_each(|range| reader.require(Need::keys(Access::Read, &range)))?;
+        self.0.ranges().try_for_each(|range| reader.require(Need::keys(Access::Read, &range)))?;
         Ok(outcome)
     }
 }
@@ -46,10 +44,7 @@ impl Query for ReadCatalogTxn {
             CatalogOp::Read(CatalogKey::Node(node)) => vec![Topic::Node(node.clone())],
             CatalogOp::Read(CatalogKey::Instance(key)) => vec![Topic::NodeServices(key.node.clone())],
             CatalogOp::Read(CatalogKey::Check(key)) => {
-                vec![
-                    Topic::Node(key.node.clone()),
-                    Topic::NodeServices(key.node.clone()),
-                ]
+                vec![Topic::Node(key.node.clone()), Topic::NodeServices(key.node.clone())]
             }
             CatalogOp::Set(..) | CatalogOp::Remove(..) | CatalogOp::EndLease(_) => Vec::new(),
         });

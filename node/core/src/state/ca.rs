@@ -49,13 +49,7 @@ impl State {
             return Err(Rejection::too_many("CA roots", limits::CA_ROOTS_MAX));
         }
         let root = Arc::new(root.clone());
-        self.ca_roots.put(
-            root.id.clone(),
-            Arc::new(StoredRoot {
-                root: root.clone(),
-                index: w.index,
-            }),
-        );
+        self.ca_roots.put(root.id.clone(), Arc::new(StoredRoot { root: root.clone(), index: w.index }));
         w.emit(Change::CaRoots(root));
         Ok(Outcome::CaRootSet)
     }
@@ -94,8 +88,7 @@ impl State {
         self.set_ca_root(w, root)?;
         // The second lifetime is for a server that is cut off, and goes on signing with the old root.
         let overlap = Ttl(2 * self.late.ca.longest_leaf_ttl().0);
-        self.deadlines
-            .set(DeadlineKey::CaRoot(link.replaced.clone()), w.time.after(overlap));
+        self.deadlines.set(DeadlineKey::CaRoot(link.replaced.clone()), w.time.after(overlap));
         self.late.ca.earlier_leaf_ttl = Ttl(0);
         Arc::make_mut(&mut self.late.ca.rotated).insert(root.id.clone(), link.clone());
         Ok(())

@@ -17,10 +17,7 @@ use crate::{
 };
 
 /// Weights that clients send if they mean none.
-const NO_WEIGHTS: Weights = Weights {
-    passing: 0,
-    warning: 0,
-};
+const NO_WEIGHTS: Weights = Weights { passing: 0, warning: 0 };
 
 impl State {
     /// Executes a client's registration.
@@ -46,10 +43,8 @@ impl State {
             && let Some(service) = &mut register.service
             && service.weights == NO_WEIGHTS
         {
-            service.weights = self.weights_of(&InstanceKey {
-                node: register.node.clone(),
-                id: service.id.clone(),
-            });
+            service.weights =
+                self.weights_of(&InstanceKey { node: register.node.clone(), id: service.id.clone() });
         }
     }
 
@@ -64,14 +59,12 @@ impl State {
     pub(super) fn resolve_row(&self, key: &CatalogKey) -> CatalogKey {
         match key {
             CatalogKey::Node(node) => CatalogKey::Node(self.resolve_node(node)),
-            CatalogKey::Instance(InstanceKey { node, id }) => CatalogKey::Instance(InstanceKey {
-                node: self.resolve_node(node),
-                id: id.clone(),
-            }),
-            CatalogKey::Check(CheckKey { node, id }) => CatalogKey::Check(CheckKey {
-                node: self.resolve_node(node),
-                id: id.clone(),
-            }),
+            CatalogKey::Instance(InstanceKey { node, id }) => {
+                CatalogKey::Instance(InstanceKey { node: self.resolve_node(node), id: id.clone() })
+            }
+            CatalogKey::Check(CheckKey { node, id }) => {
+                CatalogKey::Check(CheckKey { node: self.resolve_node(node), id: id.clone() })
+            }
         }
     }
 
@@ -95,16 +88,10 @@ impl State {
         }
         let is_kept = |key: CatalogKey| self.is_members_own_row(&key) && self.catalog_row(&key).is_some();
         register.service.take_if(|service| {
-            is_kept(CatalogKey::Instance(InstanceKey {
-                node: node.clone(),
-                id: service.id.clone(),
-            }))
+            is_kept(CatalogKey::Instance(InstanceKey { node: node.clone(), id: service.id.clone() }))
         });
         register.checks.retain(|check| {
-            !is_kept(CatalogKey::Check(CheckKey {
-                node: node.clone(),
-                id: check.id.clone(),
-            }))
+            !is_kept(CatalogKey::Check(CheckKey { node: node.clone(), id: check.id.clone() }))
         });
     }
 
@@ -116,10 +103,6 @@ impl State {
         };
         let is_old = instance.modify_index <= self.late.rules_3_since;
         let weights = instance.service.weights;
-        if is_old && weights == NO_WEIGHTS {
-            Weights::default()
-        } else {
-            weights
-        }
+        if is_old && weights == NO_WEIGHTS { Weights::default() } else { weights }
     }
 }

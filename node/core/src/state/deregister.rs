@@ -54,13 +54,9 @@ impl State {
         id: &InstanceId,
         scope: Scope,
     ) -> Result<Option<InstanceKey>, Rejection> {
-        let key = |node: &NodeName| InstanceKey {
-            node: node.clone(),
-            id: id.clone(),
-        };
-        let found = self.locate(node, scope, id.as_str(), |node| {
-            self.catalog.instance(&key(node)).is_some()
-        })?;
+        let key = |node: &NodeName| InstanceKey { node: node.clone(), id: id.clone() };
+        let found =
+            self.locate(node, scope, id.as_str(), |node| self.catalog.instance(&key(node)).is_some())?;
         Ok(found.map(|node| key(&node)))
     }
 
@@ -74,13 +70,8 @@ impl State {
         id: &CheckId,
         scope: Scope,
     ) -> Result<Option<CheckKey>, Rejection> {
-        let key = |node: &NodeName| CheckKey {
-            node: node.clone(),
-            id: id.clone(),
-        };
-        let found = self.locate(node, scope, id.as_str(), |node| {
-            self.health.check(&key(node)).is_some()
-        })?;
+        let key = |node: &NodeName| CheckKey { node: node.clone(), id: id.clone() };
+        let found = self.locate(node, scope, id.as_str(), |node| self.health.check(&key(node)).is_some())?;
         Ok(found.map(|node| key(&node)))
     }
 
@@ -97,17 +88,10 @@ impl State {
         if scope == Scope::Node {
             return Ok(None);
         }
-        let mut nodes: Vec<_> = self
-            .nodes_of_servers()
-            .filter(|name| has(name))
-            .cloned()
-            .collect();
+        let mut nodes: Vec<_> = self.nodes_of_servers().filter(|name| has(name)).cloned().collect();
         match nodes.len() {
             0 | 1 => Ok(nodes.pop()),
-            _ => Err(Rejection::Ambiguous {
-                id: Arc::from(id),
-                nodes,
-            }),
+            _ => Err(Rejection::Ambiguous { id: Arc::from(id), nodes }),
         }
     }
 
@@ -132,11 +116,7 @@ impl State {
         for key in &checks {
             self.drop_check(w, key);
         }
-        let instances: Vec<_> = self
-            .catalog
-            .on_node(node)
-            .map(|instance| instance.key())
-            .collect();
+        let instances: Vec<_> = self.catalog.on_node(node).map(|instance| instance.key()).collect();
         for key in &instances {
             self.drop_instance(w, key);
         }
@@ -161,11 +141,7 @@ impl State {
 
     /// Removes an instance with its checks, and leaves the alias checks of its node as they are.
     fn drop_instance(&mut self, w: &mut Writer, key: &InstanceKey) -> bool {
-        let checks: Vec<_> = self
-            .health
-            .of(&key.node, Some(&key.id))
-            .map(|check| check.key())
-            .collect();
+        let checks: Vec<_> = self.health.of(&key.node, Some(&key.id)).map(|check| check.key()).collect();
         for check in &checks {
             self.drop_check(w, check);
         }
@@ -174,10 +150,7 @@ impl State {
     }
 
     pub(super) fn remove_check(&mut self, w: &mut Writer, key: &CheckKey) -> bool {
-        let judged = self
-            .health
-            .check(key)
-            .and_then(|check| check.definition.service.clone());
+        let judged = self.health.check(key).and_then(|check| check.definition.service.clone());
         let found = self.drop_check(w, key);
         self.update_aliases(w, &key.node, judged.as_ref());
         found
@@ -188,19 +161,13 @@ impl State {
         let Some(check) = self.health.check(key).cloned() else {
             return false;
         };
-        for deadline in [
-            DeadlineKey::CheckTtl,
-            DeadlineKey::Critical,
-            DeadlineKey::Implicit,
-            DeadlineKey::Output,
-        ] {
+        for deadline in
+            [DeadlineKey::CheckTtl, DeadlineKey::Critical, DeadlineKey::Implicit, DeadlineKey::Output]
+        {
             self.deadlines.clear(&deadline(key.clone()));
         }
         if let Some(id) = check.definition.service.clone() {
-            self.catalog.forget_content(&InstanceKey {
-                node: key.node.clone(),
-                id,
-            });
+            self.catalog.forget_content(&InstanceKey { node: key.node.clone(), id });
         }
         let service = self.service_of(&check);
         self.health.write(w, key, service, None);

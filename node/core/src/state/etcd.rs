@@ -30,17 +30,10 @@ impl State {
     pub(super) fn update_etcd(&mut self, w: &mut Writer, update: &EtcdUpdate) -> Result<Outcome, Rejection> {
         match update {
             EtcdUpdate::GrantLongLease(grant) => return self.grant_lease(w, *grant),
-            EtcdUpdate::AnnounceMember {
-                id,
-                peer_urls,
-                is_learner,
-            } => {
+            EtcdUpdate::AnnounceMember { id, peer_urls, is_learner } => {
                 self.check_new_member(*id, *is_learner)?;
-                let announcement = Announcement {
-                    peer_urls: peer_urls.clone(),
-                    is_learner: *is_learner,
-                    node: None,
-                };
+                let announcement =
+                    Announcement { peer_urls: peer_urls.clone(), is_learner: *is_learner, node: None };
                 self.announce(*id, announcement)?;
             }
             EtcdUpdate::MoveMember { id, peer_urls } => {
@@ -54,15 +47,11 @@ impl State {
                     return Err(EtcdRejection::NotLearner.into());
                 }
                 announcement.node.ok_or(EtcdRejection::LearnerNotReady)?;
-                Arc::make_mut(&mut self.late.etcd)
-                    .announced
-                    .insert(*id, announcement);
+                Arc::make_mut(&mut self.late.etcd).announced.insert(*id, announcement);
             }
             EtcdUpdate::WithdrawMember(id) => {
                 if self.announcement(*id)?.node.is_some() {
-                    return Err(Rejection::invalid(
-                        "the member has joined meanwhile; remove it again",
-                    ));
+                    return Err(Rejection::invalid("the member has joined meanwhile; remove it again"));
                 }
                 Arc::make_mut(&mut self.late.etcd).announced.remove(id);
             }
@@ -81,8 +70,7 @@ impl State {
                     return Err(Rejection::too_many("tokens of users", limits::TOKENS_MAX));
                 }
                 self.user_tokens.put(*secret, login.clone());
-                self.deadlines
-                    .set(DeadlineKey::UserToken(*secret), w.time.after(*ttl));
+                self.deadlines.set(DeadlineKey::UserToken(*secret), w.time.after(*ttl));
             }
         }
         Ok(Outcome::EtcdUpdated)
@@ -93,10 +81,7 @@ impl State {
         let cluster = &self.late.etcd;
         let unannounced = || {
             let member = self.members().find(|member| cluster.member_id(member.id) == id)?;
-            Some(Announcement {
-                node: Some(member.id),
-                ..Announcement::default()
-            })
+            Some(Announcement { node: Some(member.id), ..Announcement::default() })
         };
         let found = cluster.announced.get(&id).cloned().or_else(unannounced);
         found.ok_or(EtcdRejection::MemberNotFound)
@@ -123,9 +108,7 @@ impl State {
     /// Stores an announcement, unless another member has one of its addresses.
     fn announce(&mut self, id: u64, announcement: Announcement) -> Result<(), EtcdRejection> {
         let announced = self.late.etcd.announced.iter().filter(|(other, _)| **other != id);
-        let running = self
-            .members()
-            .filter(|member| Some(member.id) != announcement.node);
+        let running = self.members().filter(|member| Some(member.id) != announcement.node);
         let is_taken = announced
             .flat_map(|(_, other)| other.addresses())
             .chain(running.map(|member| &*member.peer_address))
@@ -133,9 +116,7 @@ impl State {
         if is_taken {
             return Err(EtcdRejection::PeerUrlExists);
         }
-        Arc::make_mut(&mut self.late.etcd)
-            .announced
-            .insert(id, announcement);
+        Arc::make_mut(&mut self.late.etcd).announced.insert(id, announcement);
         Ok(())
     }
 

@@ -18,11 +18,7 @@ use crate::{
 impl State {
     /// Part of [`limits::PULSE_ROWS_MAX`] that a pulse spends on each row that it ends.
     pub fn pulse_row_cost(&self) -> usize {
-        if self.rules < ETCD_RULES {
-            1
-        } else {
-            limits::PULSE_ROW_COST
-        }
+        if self.rules < ETCD_RULES { 1 } else { limits::PULSE_ROW_COST }
     }
 
     pub(super) fn pulse(&mut self, w: &mut Writer) -> Outcome {
@@ -69,18 +65,11 @@ impl State {
 
     /// Makes a TTL check critical, because no report came in time.
     fn expire_ttl_check(&mut self, w: &mut Writer, key: &CheckKey) {
-        let check = self
-            .health
-            .check(key)
-            .expect("a check's deadlines are removed with the check")
-            .clone();
+        let check = self.health.check(key).expect("a check's deadlines are removed with the check").clone();
         let output = if check.output.is_empty() {
             "TTL expired".into()
         } else {
-            format!(
-                "TTL expired (last output before timeout follows): {}",
-                check.output
-            )
+            format!("TTL expired (last output before timeout follows): {}", check.output)
         };
         // The deadline of an implicit check counts from the last report, so it stays as it is.
         let forgotten = self.deadlines.get(&DeadlineKey::Implicit(key.clone()));
@@ -98,16 +87,12 @@ impl State {
     /// Deregisters the instance of a check that was critical for too long. The lease of a host agent stands for its whole
     /// node.
     fn deregister_critical(&mut self, w: &mut Writer, key: &CheckKey) {
-        let check = self
-            .health
-            .check(key)
-            .expect("a check's deadlines are removed with the check");
+        let check = self.health.check(key).expect("a check's deadlines are removed with the check");
         if let Some(after) = check.definition.deregister_after
             && self.is_suspect(key)
         {
             // The time starts again, because it isn't known whether the instance was really down.
-            self.deadlines
-                .set(DeadlineKey::Critical(key.clone()), w.time.after(after));
+            self.deadlines.set(DeadlineKey::Critical(key.clone()), w.time.after(after));
             return;
         }
         // Whoever writes the check of an instance may have no right to its node.
@@ -115,13 +100,7 @@ impl State {
         if check.details.host_lease && judges_node {
             self.remove_node(w, &key.node);
         } else if let Some(id) = check.definition.service.clone() {
-            self.remove_instance(
-                w,
-                &InstanceKey {
-                    node: key.node.clone(),
-                    id,
-                },
-            );
+            self.remove_instance(w, &InstanceKey { node: key.node.clone(), id });
             self.remove_node_if_unused(w, &key.node);
         }
     }

@@ -84,9 +84,7 @@ impl State {
     pub(super) fn release_hold(&mut self, w: &mut Writer) -> Outcome {
         let suspects = self.hold().map_or(0, |hold| hold.suspects);
         self.end_hold(w);
-        Outcome::HoldReleased {
-            suspects: suspects as u64,
-        }
+        Outcome::HoldReleased { suspects: suspects as u64 }
     }
 
     /// Records that a server found a check to be critical that wasn't critical before. Begins a hold if this makes a
@@ -99,8 +97,7 @@ impl State {
             return;
         }
         self.drop_old_failures(Time(w.time.0.saturating_sub(limits::MASS_FAILURE_WITHIN.0)));
-        self.check_failures
-            .add(check.key(), CheckFailure { at: w.time, instance });
+        self.check_failures.add(check.key(), CheckFailure { at: w.time, instance });
         if self.rules >= HOLDS_HAVE_A_SCOPE
             && let (Some(instance), Some(service)) = (check.judged(), self.service_of(check))
         {
@@ -151,15 +148,11 @@ impl State {
         let first_end = since.after(self.hold_limit());
         let end = self.deadlines.get(&DeadlineKey::Hold);
         if end.is_none() || (scope == HoldScope::Cluster && end == Some(first_end)) {
-            self.deadlines
-                .set(DeadlineKey::Hold, w.time.after(self.hold_limit()));
+            self.deadlines.set(DeadlineKey::Hold, w.time.after(self.hold_limit()));
         }
         self.late.held_service = match scope {
             HoldScope::Cluster => None,
-            HoldScope::Service(name) => Some(HeldService {
-                name,
-                dropped_before: Time(0),
-            }),
+            HoldScope::Service(name) => Some(HeldService { name, dropped_before: Time(0) }),
         };
         let after = self.held_services();
         for service in before.symmetric_difference(&after) {
@@ -187,9 +180,7 @@ impl State {
     fn hold_scope(&self) -> Option<HoldScope> {
         self.late.held_since?;
         let service = self.late.held_service.as_ref();
-        Some(service.map_or(HoldScope::Cluster, |service| {
-            HoldScope::Service(service.name.clone())
-        }))
+        Some(service.map_or(HoldScope::Cluster, |service| HoldScope::Service(service.name.clone())))
     }
 
     /// Scope of the hold that the recorded failures justify. `None` if they are no mass failure.
@@ -243,9 +234,7 @@ impl State {
         if self.late.held_since.is_none() {
             return endpoints;
         }
-        let left = endpoints
-            .iter()
-            .filter(|endpoint| endpoint.status() != Status::Critical);
+        let left = endpoints.iter().filter(|endpoint| endpoint.status() != Status::Critical);
         if left.count() * 2 < endpoints.len() {
             for endpoint in &mut endpoints {
                 self.show_failed_checks_as_passing(endpoint, through_aliases);
@@ -272,11 +261,8 @@ impl State {
                     "held as passing, because many instances turned critical at once; the check says: {}",
                     check.output
                 );
-                *check = Arc::new(Check {
-                    status: Status::Passing,
-                    output: output.into(),
-                    ..Check::clone(check)
-                });
+                *check =
+                    Arc::new(Check { status: Status::Passing, output: output.into(), ..Check::clone(check) });
                 endpoint.held = true;
             }
         }
@@ -291,7 +277,5 @@ fn is_mass(failed: usize, all: usize) -> bool {
 fn with_sidecars(service: &ServiceName) -> ServiceName {
     let service = service.folded();
     let proxied = service.as_str().strip_suffix(SIDECAR_SUFFIX);
-    proxied
-        .and_then(|name| ServiceName::parse(name).ok())
-        .unwrap_or(service)
+    proxied.and_then(|name| ServiceName::parse(name).ok()).unwrap_or(service)
 }

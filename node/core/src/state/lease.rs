@@ -29,10 +29,8 @@ impl State {
     /// Creates a lease with terms.
     pub(super) fn open_lease(&mut self, w: &mut Writer, open: &LeaseOpen) -> Result<Outcome, Rejection> {
         let LeaseOpen { id, ttl, terms } = open;
-        let terms = &LeaseTerms {
-            node: terms.node.as_ref().map(|node| self.resolve_node(node)),
-            ..terms.clone()
-        };
+        let terms =
+            &LeaseTerms { node: terms.node.as_ref().map(|node| self.resolve_node(node)), ..terms.clone() };
         self.check_new_lease(*id)?;
         if let Some(node) = &terms.node {
             if self.catalog.node(node).is_none() {
@@ -51,10 +49,7 @@ impl State {
         }
         let ttl = ttl.map(|ttl| ttl.max(limits::LEASE_TTL_MIN));
         self.begin_lease(w, *id, ttl);
-        let row = StoredTerms {
-            terms: terms.clone(),
-            doomed: false,
-        };
+        let row = StoredTerms { terms: terms.clone(), doomed: false };
         self.leases.load_terms(*id, row.into());
         if let Some(node) = &terms.node
             && ttl.is_none()
@@ -62,10 +57,7 @@ impl State {
         {
             self.set_orphans_deadline(w, node);
         }
-        Ok(Outcome::LeaseGranted {
-            id: *id,
-            ttl: ttl.unwrap_or_default(),
-        })
+        Ok(Outcome::LeaseGranted { id: *id, ttl: ttl.unwrap_or_default() })
     }
 
     fn check_new_lease(&self, id: LeaseId) -> Result<(), Rejection> {
@@ -79,10 +71,7 @@ impl State {
     }
 
     fn begin_lease(&mut self, w: &mut Writer, id: LeaseId, ttl: Option<Ttl>) {
-        let row = Lease {
-            ttl: ttl.unwrap_or_default(),
-            create_index: w.index,
-        };
+        let row = Lease { ttl: ttl.unwrap_or_default(), create_index: w.index };
         self.leases.rows.put(id, row);
         if let Some(ttl) = ttl {
             self.deadlines.set(DeadlineKey::Lease(id), w.time.after(ttl));
@@ -105,13 +94,7 @@ impl State {
         for event in events {
             match &event.change {
                 Change::Lease(id, true) => self.record_creator(*id, author),
-                Change::Key(
-                    _,
-                    Delta {
-                        before,
-                        after: Some(after),
-                    },
-                ) => {
+                Change::Key(_, Delta { before, after: Some(after) }) => {
                     let had = before.as_ref().map_or([None; 2], |row| [row.lease, row.lock]);
                     let ties = [after.lease, after.lock].into_iter().zip(had);
                     for lease in ties.filter_map(|(has, had)| has.filter(|_| has != had)) {
@@ -153,9 +136,7 @@ impl State {
             return Err(Rejection::UnknownLease(id));
         };
         self.deadlines.clear(&DeadlineKey::Lease(id));
-        let (keys, locked) = self
-            .kv
-            .end_lease(w, open_revision, id, terms.end == LeaseEnd::Delete);
+        let (keys, locked) = self.kv.end_lease(w, open_revision, id, terms.end == LeaseEnd::Delete);
         if terms.lock_delay > Ttl(0) {
             let until = w.time.after(terms.lock_delay);
             for key in locked {

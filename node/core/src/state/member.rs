@@ -36,11 +36,7 @@ const OUTPUT_DOWN: &str = "Agent not live or unreachable";
 impl State {
     /// Further addresses of a server.
     pub fn addresses_of(&self, member: &NodeName) -> Addresses {
-        self.late
-            .member_addresses
-            .get(member)
-            .cloned()
-            .unwrap_or_default()
+        self.late.member_addresses.get(member).cloned().unwrap_or_default()
     }
 
     /// Settings by which the leader judges the servers and changes the members.
@@ -81,10 +77,7 @@ impl State {
     /// Finds a member by its name. Fails if it has another id.
     fn find_member(&self, name: &NodeName, id: u64) -> Result<Arc<Member>, Rejection> {
         let member = self.members.get(name).filter(|member| member.id == id);
-        member.cloned().ok_or_else(|| Rejection::UnknownMember {
-            name: name.clone(),
-            id,
-        })
+        member.cloned().ok_or_else(|| Rejection::UnknownMember { name: name.clone(), id })
     }
 
     /// All members, by name.
@@ -100,16 +93,12 @@ impl State {
     /// Nodes of absent servers, by name. A server is absent if it is lost, or if it was removed and something that its
     /// clients registered is still on its node.
     pub(super) fn nodes_of_absent_servers(&self) -> impl Iterator<Item = &NodeName> {
-        self.liveness
-            .iter()
-            .filter(|(_, row)| row.status == MemberStatus::Failed)
-            .map(|(name, _)| name)
+        self.liveness.iter().filter(|(_, row)| row.status == MemberStatus::Failed).map(|(name, _)| name)
     }
 
     /// Nodes of removed servers on which something is still registered.
     pub(super) fn nodes_of_removed_servers(&self) -> impl Iterator<Item = &NodeName> {
-        self.nodes_of_absent_servers()
-            .filter(|name| !self.members.contains(name))
+        self.nodes_of_absent_servers().filter(|name| !self.members.contains(name))
     }
 
     /// Removes the node of a removed server if nothing is registered on it any more. Called after each removal of an
@@ -145,13 +134,7 @@ impl State {
         }
         if before.as_deref() != Some(member) {
             self.members.put(member.name.clone(), after.clone());
-            w.emit(Change::Member(
-                member.name.clone(),
-                Delta {
-                    before,
-                    after: Some(after.clone()),
-                },
-            ));
+            w.emit(Change::Member(member.name.clone(), Delta { before, after: Some(after.clone()) }));
         }
         self.set_liveness(w, &after, MemberStatus::Alive)?;
         if joins && self.rules >= JOINING_REPLACES_ASSIGNMENTS {
@@ -196,23 +179,12 @@ impl State {
         self.set_addresses(name, Addresses::new());
         if !is_node_empty && self.rules >= REMOVED_SERVERS_NODES_KEPT {
             // This row distinguishes the node from one that never belonged to a server.
-            let row = Liveness {
-                status: MemberStatus::Failed,
-                since: w.time,
-                wall: w.wall,
-                index: w.index,
-            };
+            let row = Liveness { status: MemberStatus::Failed, since: w.time, wall: w.wall, index: w.index };
             self.liveness.put(name.clone(), row);
         } else {
             self.liveness.remove(name);
         }
-        w.emit(Change::Member(
-            name.clone(),
-            Delta {
-                before: Some(member),
-                after: None,
-            },
-        ));
+        w.emit(Change::Member(name.clone(), Delta { before: Some(member), after: None }));
         self.replace_assignments(w);
         self.update_node_checks(w, name)?;
         self.update_orphans_deadline(w, name, MemberStatus::Failed);
@@ -229,10 +201,7 @@ impl State {
     }
 
     fn replace_assignments_of(&mut self, w: &Writer, member: &NodeName) {
-        let row = Liveness {
-            index: w.index,
-            ..self.liveness_of(member)
-        };
+        let row = Liveness { index: w.index, ..self.liveness_of(member) };
         self.liveness.put(member.clone(), row);
     }
 
@@ -246,20 +215,9 @@ impl State {
         if before.status == status {
             return Ok(false);
         }
-        let after = Liveness {
-            status,
-            since: w.time,
-            wall: w.wall,
-            index: w.index,
-        };
+        let after = Liveness { status, since: w.time, wall: w.wall, index: w.index };
         self.liveness.put(member.name.clone(), after);
-        w.emit(Change::MemberStatus(
-            member.clone(),
-            Delta {
-                before: Some(before),
-                after: Some(after),
-            },
-        ));
+        w.emit(Change::MemberStatus(member.clone(), Delta { before: Some(before), after: Some(after) }));
         self.update_node_checks(w, &member.name)?;
         self.update_orphans_deadline(w, &member.name, status);
         Ok(true)
@@ -298,22 +256,13 @@ impl State {
         status: Status,
         output: &Arc<str>,
     ) -> Result<(), Rejection> {
-        let key = CheckKey {
-            node: node.clone(),
-            id: CheckId::parse(NODE_CHECK)?,
-        };
+        let key = CheckKey { node: node.clone(), id: CheckId::parse(NODE_CHECK)? };
         let Some(before) = self.health.check(&key).cloned() else {
             return Ok(());
         };
         let after = Check::clone(&before).with_report(w, status, output);
         if after != *before {
-            self.put_check(
-                w,
-                Check {
-                    modify_index: w.index,
-                    ..after
-                },
-            );
+            self.put_check(w, Check { modify_index: w.index, ..after });
         }
         Ok(())
     }

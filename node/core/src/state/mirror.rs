@@ -34,10 +34,7 @@ impl State {
 
     /// Record of the mirror, if one holds the lock.
     pub(crate) fn running_mirror(&self) -> Option<&Mirror> {
-        self.late
-            .mirror
-            .as_deref()
-            .filter(|mirror| self.leases.holds(mirror.lease))
+        self.late.mirror.as_deref().filter(|mirror| self.leases.holds(mirror.lease))
     }
 
     pub(super) fn update_mirror(
@@ -51,11 +48,7 @@ impl State {
                 check_copies(&self.mirror_of(*lease)?.ownership, txn)?;
                 return self.txn(w, txn);
             }
-            MirrorUpdate::Report {
-                lease,
-                is_synced,
-                notes,
-            } => {
+            MirrorUpdate::Report { lease, is_synced, notes } => {
                 let mut mirror = self.mirror_of(*lease)?.clone();
                 mirror.synced = is_synced.then_some(w.wall).or(mirror.synced);
                 mirror.notes.clone_from(notes);
@@ -67,12 +60,7 @@ impl State {
                 begin_cutover(&mut mirror.ownership, cutover)?;
                 Some(mirror)
             }
-            MirrorUpdate::FinishCutover {
-                lease,
-                cutover,
-                is_equal,
-                notes,
-            } => {
+            MirrorUpdate::FinishCutover { lease, cutover, is_equal, notes } => {
                 let mut mirror = self.mirror_of(*lease)?.clone();
                 finish_cutover(&mut mirror.ownership, cutover, *is_equal)?;
                 mirror.cutover_notes.clone_from(notes);
@@ -82,24 +70,14 @@ impl State {
                 return Err(conflict("the mirror still runs: stop it first"));
             }
             MirrorUpdate::End => None,
-            MirrorUpdate::Remember {
-                lease,
-                subject,
-                safeguard,
-            } => {
+            MirrorUpdate::Remember { lease, subject, safeguard } => {
                 self.mirror_of(*lease)?;
                 return self.remember(subject, safeguard);
             }
             MirrorUpdate::Confirm { subject, plan } => return self.confirm(subject, plan),
         };
-        if next
-            .as_ref()
-            .is_some_and(|next| next.ownership.owners.len() > limits::MIRROR_PREFIXES_MAX)
-        {
-            return Err(Rejection::too_many(
-                "mirrored prefixes",
-                limits::MIRROR_PREFIXES_MAX,
-            ));
+        if next.as_ref().is_some_and(|next| next.ownership.owners.len() > limits::MIRROR_PREFIXES_MAX) {
+            return Err(Rejection::too_many("mirrored prefixes", limits::MIRROR_PREFIXES_MAX));
         }
         match &next {
             Some(next) => {
@@ -128,10 +106,8 @@ impl State {
         if next.by_subject.len() > count_max {
             return Err(Rejection::too_many("safeguards of the mirror", count_max));
         }
-        let (size, limit) = (
-            codec::encoded_len(&next.by_subject),
-            limits::MIRROR_SAFEGUARDS_BYTES_MAX as u64,
-        );
+        let (size, limit) =
+            (codec::encoded_len(&next.by_subject), limits::MIRROR_SAFEGUARDS_BYTES_MAX as u64);
         if size > limit {
             let what = "the mirror's memory".into();
             return Err(Rejection::TooLarge { what, size, limit });
@@ -145,9 +121,7 @@ impl State {
         if held.and_then(|held| held.plan.as_deref()) != Some(plan) {
             return Err(conflict(format!("no plan {plan:?} is held; it may have changed")));
         }
-        Arc::make_mut(&mut self.late.mirror_safeguards)
-            .confirmed
-            .insert(subject.clone());
+        Arc::make_mut(&mut self.late.mirror_safeguards).confirmed.insert(subject.clone());
         Ok(Outcome::MirrorUpdated)
     }
 
@@ -162,10 +136,7 @@ impl State {
         if !self.leases.holds(start.lease) {
             return Err(Rejection::UnknownLease(start.lease));
         }
-        if self
-            .running_mirror()
-            .is_some_and(|mirror| mirror.lease != start.lease)
-        {
+        if self.running_mirror().is_some_and(|mirror| mirror.lease != start.lease) {
             return Err(conflict("another mirror runs"));
         }
         let before = self.mirror();
@@ -203,10 +174,7 @@ impl State {
 
     fn has_unmirrored_keys(&self, ownership: &Ownership, prefix: &Key) -> bool {
         let count = |prefix| self.kv.count(&KeyRange::prefix(prefix));
-        let mirrored = ownership
-            .roots()
-            .into_iter()
-            .filter(|root| root.starts_with(prefix));
+        let mirrored = ownership.roots().into_iter().filter(|root| root.starts_with(prefix));
         count(prefix.clone()) > mirrored.map(count).sum()
     }
 
@@ -264,12 +232,7 @@ impl State {
         let nodes = self.catalog.nodes_of(&service.name);
         nodes
             .filter(|node| node.as_str().starts_with(NODE_PREFIX))
-            .filter_map(|node| {
-                self.catalog.instance(&InstanceKey {
-                    node: node.clone(),
-                    id: key.id.clone(),
-                })
-            })
+            .filter_map(|node| self.catalog.instance(&InstanceKey { node: node.clone(), id: key.id.clone() }))
             .filter(|copy| is_copy(copy) && self.is_same_service(&copy.service.name, &service.name))
             .map(|copy| Endpoint::of(self, copy))
             .filter(|copy| copy.address() == own.address() && copy.instance.service.port == service.port)

@@ -98,11 +98,7 @@ impl Execution<'_> {
             results.push((self.state.revision(), result));
         }
         let revision = self.state.revision();
-        Ok(TxnResult {
-            held,
-            results,
-            revision,
-        })
+        Ok(TxnResult { held, results, revision })
     }
 
     fn read(&mut self, read: &RangeRead) -> Result<KeyOpResult, Rejection> {
@@ -140,9 +136,7 @@ impl Execution<'_> {
             repeat: Repeat::Write,
         };
         self.state.check_attaching(&write)?;
-        let previous = previous
-            .filter(|_| put.returns_previous)
-            .map(|row| (put.key.clone(), row));
+        let previous = previous.filter(|_| put.returns_previous).map(|row| (put.key.clone(), row));
         self.budget.answer(codec::encoded_len(&previous))?;
         self.state.kv.put(self.w, &mut self.open_revision, &write);
         Ok(KeyOpResult::Put(previous))
@@ -154,17 +148,13 @@ impl Execution<'_> {
         } else {
             Vec::new()
         };
-        let count = self
-            .state
-            .kv
-            .remove_range(self.w, &mut self.open_revision, &delete.range);
+        let count = self.state.kv.remove_range(self.w, &mut self.open_revision, &delete.range);
         Ok(KeyOpResult::Deleted { count, previous })
     }
 
     /// Rows for the result, if they fit into the limits.
     fn returned(&mut self, mut selection: Selection) -> Result<Vec<(Key, Arc<KvRow>)>, Rejection> {
-        self.budget
-            .rows(usize::try_from(selection.remaining()).unwrap_or(usize::MAX))?;
+        self.budget.rows(usize::try_from(selection.remaining()).unwrap_or(usize::MAX))?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
         selection.take_rows(|key, row| {
             bytes += codec::encoded_len(&(key, row));
@@ -209,10 +199,7 @@ mod tests {
             };
             state.kv.put(&mut w, &mut OpenRevision::default(), &put);
         }
-        let txn = NestedTxn {
-            then: reads.map(KeyOp::Read).collect(),
-            ..NestedTxn::default()
-        };
+        let txn = NestedTxn { then: reads.map(KeyOp::Read).collect(), ..NestedTxn::default() };
         visits::during(|| state.execute_within(TxnBudget::new(rows_max, usize::MAX), &mut w, &txn))
     }
 
@@ -223,17 +210,12 @@ mod tests {
                 revision: Some(Revision(2 + number % 3)),
                 limit: Some(1),
                 content,
-                ..RangeRead::of(KeyRange {
-                    start: key(number / 2),
-                    end: None,
-                })
+                ..RangeRead::of(KeyRange { start: key(number / 2), end: None })
             };
             let (result, visited) = execute((0..KEYS).map(read), usize::MAX);
             assert!(visited < 20 * KEYS, "{visited}");
             for ((_, result), number) in result.unwrap().results.into_iter().zip(0..) {
-                let KeyOpResult::Read { rows, count, more } = result else {
-                    unreachable!("it is a read")
-                };
+                let KeyOpResult::Read { rows, count, more } = result else { unreachable!("it is a read") };
                 assert_eq!((count, rows.len()), (1 + number % 3, returned));
                 assert_eq!(more, returned == 1 && count > 1);
                 assert!(rows.iter().all(|(first, _)| *first == key(KEYS - count)));

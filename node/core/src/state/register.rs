@@ -29,37 +29,22 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let register = &registration.register;
         self.check_registration(registration)?;
-        let Register {
-            node,
-            node_update,
-            service,
-            checks,
-            existing,
-            heartbeat,
-        } = register;
+        let Register { node, node_update, service, checks, existing, heartbeat } = register;
         let mut changed = false;
         let is_new_node = self.catalog.node(node).is_none();
         if let Some(definition) = node_update {
             changed |= self.catalog.put_node(w, node, definition, &registration.node);
         }
         if let Some(service) = service {
-            let key = InstanceKey {
-                node: node.clone(),
-                id: service.id.clone(),
-            };
+            let key = InstanceKey { node: node.clone(), id: service.id.clone() };
             let content = registration.content();
             // A repeat counts as a heartbeat even if it came as a registration, because its renewal was lost.
-            let repeated = self
-                .catalog
-                .instance(&key)
-                .is_some_and(|instance| instance.content == content);
+            let repeated = self.catalog.instance(&key).is_some_and(|instance| instance.content == content);
             let previous = self.previous_registrations(register);
             if *existing == ExistingChecks::Replace {
                 changed |= self.drop_checks_not_in(w, &key, checks);
             }
-            changed |= self
-                .catalog
-                .put_instance(w, node, service, &registration.service, content);
+            changed |= self.catalog.put_instance(w, node, service, &registration.service, content);
             // A registration that replaces checks takes over only those that it names.
             let is_wanted = |check: &Check| {
                 *existing == ExistingChecks::Keep
@@ -87,13 +72,7 @@ impl State {
 
     /// Makes all checks that can reject the registration, before anything is written.
     fn check_registration(&self, registration: &Registration) -> Result<(), Rejection> {
-        let Register {
-            node,
-            node_update,
-            service,
-            checks,
-            ..
-        } = &registration.register;
+        let Register { node, node_update, service, checks, .. } = &registration.register;
         self.check_host_lease(registration)?;
         self.check_assigned_port(registration)?;
         match node_update {
@@ -106,10 +85,7 @@ impl State {
             return Err(Rejection::too_many("nodes", limits::NODES_MAX));
         }
         let new_instance = service.as_ref().is_some_and(|service| {
-            let key = InstanceKey {
-                node: node.clone(),
-                id: service.id.clone(),
-            };
+            let key = InstanceKey { node: node.clone(), id: service.id.clone() };
             self.catalog.instance(&key).is_none()
         });
         if new_instance && self.catalog.instances.len() >= limits::INSTANCES_MAX {
@@ -119,10 +95,7 @@ impl State {
         for check in checks {
             let Some(id) = &check.service else { continue };
             let registered_now = service.as_ref().is_some_and(|service| service.id == *id);
-            let key = InstanceKey {
-                node: node.clone(),
-                id: id.clone(),
-            };
+            let key = InstanceKey { node: node.clone(), id: id.clone() };
             if !registered_now && self.catalog.instance(&key).is_none() {
                 return Err(Rejection::UnknownInstance(id.clone()));
             }
@@ -172,12 +145,7 @@ impl State {
         registration: &Registration,
         owner: Option<&InstanceId>,
     ) -> bool {
-        let Register {
-            node,
-            checks,
-            existing,
-            ..
-        } = &registration.register;
+        let Register { node, checks, existing, .. } = &registration.register;
         let mut changed = false;
         for definition in checks {
             let details = registration.check_details(&definition.id);
@@ -186,19 +154,10 @@ impl State {
             };
             changed = true;
             let key = check.key();
-            let moved = self
-                .health
-                .check(&key)
-                .map(|before| before.definition.service.clone());
-            for id in [moved.flatten(), definition.service.clone()]
-                .into_iter()
-                .flatten()
-            {
+            let moved = self.health.check(&key).map(|before| before.definition.service.clone());
+            for id in [moved.flatten(), definition.service.clone()].into_iter().flatten() {
                 if owner != Some(&id) {
-                    let instance = InstanceKey {
-                        node: node.clone(),
-                        id,
-                    };
+                    let instance = InstanceKey { node: node.clone(), id };
                     self.catalog.forget_content(&instance);
                     // From now on the instance depends on its check, not on heartbeats.
                     self.forget_heartbeat(&instance);
@@ -250,23 +209,13 @@ impl State {
             None => this.deadlines.clear(&deadline),
         };
         let alive = check.status != Status::Critical;
-        let ttl = if let CheckKind::Ttl(ttl) = check.definition.kind {
-            Some(ttl)
-        } else {
-            None
-        };
+        let ttl = if let CheckKind::Ttl(ttl) = check.definition.kind { Some(ttl) } else { None };
         let silence = ttl.filter(|_| alive).map(|ttl| w.time.after(ttl));
         set(self, DeadlineKey::CheckTtl(key.clone()), silence);
         let doomed = check.critical_since.zip(check.definition.deregister_after);
-        set(
-            self,
-            DeadlineKey::Critical(key.clone()),
-            doomed.map(|(since, after)| since.after(after)),
-        );
+        set(self, DeadlineKey::Critical(key.clone()), doomed.map(|(since, after)| since.after(after)));
         // An implicit check is removed after ten times its time to live.
-        let forgotten = ttl
-            .filter(|_| check.implicit)
-            .map(|ttl| w.time.after(Ttl(ttl.0.saturating_mul(10))));
+        let forgotten = ttl.filter(|_| check.implicit).map(|ttl| w.time.after(Ttl(ttl.0.saturating_mul(10))));
         set(self, DeadlineKey::Implicit(key.clone()), forgotten);
     }
 
@@ -284,31 +233,19 @@ impl State {
         ttl: Option<Ttl>,
         repeated: bool,
     ) {
-        let has_checks = self
-            .health
-            .of(&key.node, Some(&key.id))
-            .any(|check| !check.implicit);
+        let has_checks = self.health.of(&key.node, Some(&key.id)).any(|check| !check.implicit);
         let Some(ttl) = ttl.filter(|_| !has_checks) else {
             self.forget_heartbeat(&key);
             return;
         };
-        let before = self
-            .heartbeats
-            .get(&key)
-            .copied()
-            .filter(|heartbeat| heartbeat.ttl == ttl);
+        let before = self.heartbeats.get(&key).copied().filter(|heartbeat| heartbeat.ttl == ttl);
         let row = match before {
             // An instance with established heartbeats keeps them when it is registered with other content.
             Some(before) if repeated || before.repeats >= HEARTBEATS_MIN => before.after_repeat(w),
-            _ => Heartbeat {
-                last: w.time,
-                repeats: 0,
-                ttl,
-            },
+            _ => Heartbeat { last: w.time, repeats: 0, ttl },
         };
         if row.repeats >= HEARTBEATS_MIN {
-            self.deadlines
-                .set(DeadlineKey::Heartbeat(key.clone()), w.time.after(ttl));
+            self.deadlines.set(DeadlineKey::Heartbeat(key.clone()), w.time.after(ttl));
         } else {
             self.deadlines.clear(&DeadlineKey::Heartbeat(key.clone()));
         }
@@ -329,17 +266,9 @@ impl Heartbeat {
             self
         } else if gap <= self.ttl || self.repeats >= HEARTBEATS_MIN {
             // A late repeat still counts if its lease hasn't ended yet.
-            Self {
-                last: w.time,
-                repeats: self.repeats.saturating_add(1),
-                ..self
-            }
+            Self { last: w.time, repeats: self.repeats.saturating_add(1), ..self }
         } else {
-            Self {
-                last: w.time,
-                repeats: 0,
-                ..self
-            }
+            Self { last: w.time, repeats: 0, ..self }
         }
     }
 }

@@ -42,10 +42,7 @@ impl State {
         if !self.previous_registrations(register).is_empty() {
             return None;
         }
-        let instance = InstanceKey {
-            node: register.node.clone(),
-            id: service.id.clone(),
-        };
+        let instance = InstanceKey { node: register.node.clone(), id: service.id.clone() };
         let row = self.catalog.instance(&instance)?;
         (row.content == content).then_some(Renewal::Instance { instance, content })
     }
@@ -58,8 +55,7 @@ impl State {
             return None;
         };
         let content = report_hash(update.status, &crate::health::cut(&update.output));
-        self.holds_report(&check, content)
-            .then_some(Renewal::Check { check, content })
+        self.holds_report(&check, content).then_some(Renewal::Check { check, content })
     }
 
     fn holds_report(&self, check: &CheckKey, content: u64) -> bool {
@@ -71,11 +67,7 @@ impl State {
 
     pub(super) fn apply_renewals(&mut self, renewals: &[RenewalRequest]) -> Outcome {
         let mut renewed = Vec::with_capacity(renewals.len());
-        for RenewalRequest {
-            authorization,
-            renewal,
-        } in renewals
-        {
+        for RenewalRequest { authorization, renewal } in renewals {
             let needs = || Needs::at_apply(&authorization.author, self).renewal(renewal);
             let checked = self.governance.check_authorization(authorization, needs);
             renewed.push(match checked {
@@ -105,11 +97,7 @@ impl State {
     }
 
     fn renew_instance(&mut self, w: &Writer, instance: &InstanceKey, content: u64) -> Renewed {
-        if self
-            .catalog
-            .instance(instance)
-            .is_none_or(|row| row.content != content)
-        {
+        if self.catalog.instance(instance).is_none_or(|row| row.content != content) {
             return Renewed::NotARenewal;
         }
         // An instance without heartbeats has no row here. It stays whether or not it is repeated.

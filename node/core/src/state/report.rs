@@ -43,10 +43,7 @@ impl State {
         } else if after.status == check.status && !created && self.rules >= OUTPUT_EVENTS_DELAYED {
             self.store_output(w, after);
         } else {
-            let after = Check {
-                modify_index: w.index,
-                ..after
-            };
+            let after = Check { modify_index: w.index, ..after };
             self.put_check(w, after.clone());
             let by_server = matches!(update.source, UpdateSource::Probe(_));
             if by_server && after.status == Status::Critical && !created {
@@ -65,22 +62,15 @@ impl State {
         self.outputs_changed += 1;
         let deadline = DeadlineKey::Output(key);
         if self.deadlines.get(&deadline).is_none() {
-            self.deadlines
-                .set(deadline, w.time.after(limits::OUTPUT_TOLD_AFTER));
+            self.deadlines.set(deadline, w.time.after(limits::OUTPUT_TOLD_AFTER));
         }
     }
 
     /// Emits the event of an output that was stored some time ago.
     pub(super) fn publish_output(&mut self, w: &mut Writer, key: &CheckKey) {
-        let check = self
-            .health
-            .check(key)
-            .expect("a check's deadlines are removed with the check");
+        let check = self.health.check(key).expect("a check's deadlines are removed with the check");
         let (service, check) = (self.service_of(check), Check::clone(check));
-        let check = Check {
-            modify_index: w.index,
-            ..check
-        };
+        let check = Check { modify_index: w.index, ..check };
         // This is no report: the deadlines of the check stay.
         self.health.write(w, key, service, Some(check));
     }
@@ -96,14 +86,9 @@ impl State {
             return Err(unknown());
         };
         let id = InstanceId::parse(update.check.as_str())?;
-        let instance = self
-            .locate_instance(&update.node, &id, update.scope)?
-            .ok_or_else(unknown)?;
+        let instance = self.locate_instance(&update.node, &id, update.scope)?.ok_or_else(unknown)?;
         let id = CheckId::parse(&format!("service:{id}"))?;
-        let key = CheckKey {
-            node: instance.node.clone(),
-            id: id.clone(),
-        };
+        let key = CheckKey { node: instance.node.clone(), id: id.clone() };
         Ok(match self.health.check(&key) {
             // The second check of the instance `web` is `service:web:2`, as is the only check of an instance `web:2`.
             Some(check)
@@ -139,10 +124,7 @@ impl State {
     pub fn assignment(&self, check: &Check) -> Option<Assignment> {
         check.definition.kind.interval()?;
         if check.details.on_host {
-            return Some(Assignment {
-                member: check.node.clone(),
-                since: check.definition_index,
-            });
+            return Some(Assignment { member: check.node.clone(), since: check.definition_index });
         }
         let ranked = ranking(&check.key(), self.members().map(|member| &member.name));
         let mut since = check.definition_index;
@@ -158,11 +140,8 @@ impl State {
     }
 
     fn implicit_check(&self, w: &Writer, instance: &InstanceKey, id: CheckId, ttl: Ttl) -> Check {
-        let name = self
-            .catalog
-            .instance(instance)
-            .map(|row| row.service.name.to_string())
-            .unwrap_or_default();
+        let name =
+            self.catalog.instance(instance).map(|row| row.service.name.to_string()).unwrap_or_default();
         Check {
             node: instance.node.clone(),
             definition: CheckDefinition {

@@ -62,9 +62,7 @@ impl State {
         steps.extend(self.queries_to_restore(saved));
         steps.extend(self.config_to_restore(saved));
         let restoration = Restoration { steps };
-        let rejected = restoration
-            .commands()
-            .find_map(|command| self.admits(command).err());
+        let rejected = restoration.commands().find_map(|command| self.admits(command).err());
         rejected.map_or(Ok(()), Err)?;
         Ok(restoration)
     }
@@ -72,12 +70,7 @@ impl State {
     /// Commands for the intervals of keys in which something differs. Together the intervals have all keys.
     fn keys_to_restore(&self, saved: &Self) -> Vec<Command> {
         let (mut commands, mut start) = (Vec::new(), Key::new());
-        let mut rows = saved
-            .kv
-            .rows
-            .iter()
-            .filter(|(_, row)| row.lease.is_none())
-            .peekable();
+        let mut rows = saved.kv.rows.iter().filter(|(_, row)| row.lease.is_none()).peekable();
         loop {
             let (mut keys, mut bytes) = (Vec::new(), 0);
             while bytes < KEY_BYTES_PER_COMMAND && keys.len() < limits::RESTORED_KEYS_MAX {
@@ -93,10 +86,7 @@ impl State {
             let end = rows.peek().map(|(key, _)| (*key).clone());
             let is_last = end.is_none();
             let next = end.clone().unwrap_or_default();
-            let range = KeyRange {
-                start: std::mem::replace(&mut start, next),
-                end,
-            };
+            let range = KeyRange { start: std::mem::replace(&mut start, next), end };
             if !self.has_keys(&range, &keys) {
                 commands.push(Command::KeysRestore(KeysRestore { range, keys }));
             }
@@ -122,11 +112,7 @@ impl State {
     /// Removals of nodes, instances and checks that the saved state doesn't have.
     fn rows_to_remove(&self, saved: &Self) -> Vec<Command> {
         let remove = |node: &NodeName, target| {
-            Command::Deregister(Deregister {
-                node: node.clone(),
-                target,
-                scope: Scope::Node,
-            })
+            Command::Deregister(Deregister { node: node.clone(), target, scope: Scope::Node })
         };
         let mut commands = Vec::new();
         for node in self.catalog.nodes() {
@@ -143,9 +129,7 @@ impl State {
             );
             let checks = self.health.on_node(&node.name).filter(|check| {
                 // The others go with their instance.
-                let judges_saved = check
-                    .judged()
-                    .is_none_or(|key| saved.catalog.instance(&key).is_some());
+                let judges_saved = check.judged().is_none_or(|key| saved.catalog.instance(&key).is_some());
                 saved.health.check(&check.key()).is_none() && judges_saved && !is_clusters_check(check)
             });
             commands
@@ -164,9 +148,7 @@ impl State {
                 });
             let checks: Vec<_> = saved.health.of(&node.name, None).collect();
             let instances = saved.catalog.on_node(&node.name);
-            let mut instances = instances
-                .filter(|instance| !is_clusters_instance(instance))
-                .peekable();
+            let mut instances = instances.filter(|instance| !is_clusters_instance(instance)).peekable();
             // A former server's node is only needed for what clients registered there.
             let was_server = checks.iter().any(|check| is_clusters_check(check));
             if was_server && !self.members.contains(&node.name) && instances.peek().is_none() {
@@ -184,10 +166,7 @@ impl State {
                 });
                 if !is_same || !checks.is_empty() {
                     let mut command = self.registration(node, Some(instance), checks);
-                    let heartbeat = saved
-                        .heartbeats
-                        .get(&instance.key())
-                        .map(|heartbeat| heartbeat.ttl);
+                    let heartbeat = saved.heartbeats.get(&instance.key()).map(|heartbeat| heartbeat.ttl);
                     if let Command::Register(register) = &mut command {
                         register.heartbeat = heartbeat;
                     } else if let Command::Registration(registration) = &mut command {
@@ -242,9 +221,7 @@ impl State {
             };
             (definition, check.details.clone())
         });
-        registration
-            .with_checks(checks.collect::<Vec<_>>())
-            .into_command(self.rules())
+        registration.with_checks(checks.collect::<Vec<_>>()).into_command(self.rules())
     }
 }
 
@@ -291,12 +268,7 @@ impl State {
         if self.rules >= WORK_IS_BOUNDED || self.stored.config.exceeds_limits(steps.iter().flatten()) {
             steps = self.config_changes(saved, ConfigChange::Restore);
         }
-        let command = |change| {
-            Command::ConfigEntry(Box::new(ConfigUpdate {
-                change,
-                guard: Guard::Always,
-            }))
-        };
+        let command = |change| Command::ConfigEntry(Box::new(ConfigUpdate { change, guard: Guard::Always }));
         let commands = |step: Vec<_>| step.into_iter().map(command).collect();
         steps.into_iter().map(commands).collect()
     }
@@ -305,30 +277,19 @@ impl State {
     fn config_changes(&self, saved: &Self, write: fn(ConfigEntry) -> ConfigChange) -> Vec<Vec<ConfigChange>> {
         let (present, wanted) = (&self.stored.config.rows, &saved.stored.config.rows);
         let removals = |is_step: &dyn Fn(ConfigKind) -> bool| {
-            let rows = present
-                .iter()
-                .filter(|(key, _)| is_step(key.kind) && !wanted.contains(key));
-            rows.map(|(key, _)| ConfigChange::Remove(key.clone()))
-                .collect::<Vec<_>>()
+            let rows = present.iter().filter(|(key, _)| is_step(key.kind) && !wanted.contains(key));
+            rows.map(|(key, _)| ConfigChange::Remove(key.clone())).collect::<Vec<_>>()
         };
         let changes = |is_step: &dyn Fn(ConfigKind) -> bool| {
             let rows = wanted.iter().filter(|(key, row)| {
-                let is_same = present
-                    .get(key)
-                    .is_some_and(|present| present.content == row.content);
+                let is_same = present.get(key).is_some_and(|present| present.content == row.content);
                 is_step(key.kind) && !is_same
             });
-            rows.map(|(_, row)| write(row.content.clone()))
-                .collect::<Vec<_>>()
+            rows.map(|(_, row)| write(row.content.clone())).collect::<Vec<_>>()
         };
         let is_other = |kind| !CHAINED_KINDS.contains(&kind);
         let mut steps = vec![removals(&is_other)];
-        steps.extend(
-            CHAINED_KINDS
-                .iter()
-                .rev()
-                .map(|step| removals(&|kind| kind == *step)),
-        );
+        steps.extend(CHAINED_KINDS.iter().rev().map(|step| removals(&|kind| kind == *step)));
         steps.extend(CHAINED_KINDS.iter().map(|step| changes(&|kind| kind == *step)));
         steps.push(changes(&is_other));
         steps
@@ -337,11 +298,7 @@ impl State {
 
 /// Definition and status of a check. Outputs are left out, because most of them differ in each run.
 fn content(check: &Check) -> CheckDefinition {
-    CheckDefinition {
-        status: Some(check.status),
-        output: "".into(),
-        ..check.definition.clone()
-    }
+    CheckDefinition { status: Some(check.status), output: "".into(), ..check.definition.clone() }
 }
 
 /// True for the service that each server registers on its node.
@@ -368,11 +325,7 @@ mod tests {
     };
 
     fn apply(state: &mut State, command: Command) {
-        let entry = Entry {
-            time: Time(1),
-            wall: WallTime(0),
-            requests: vec![Request::internal(command)],
-        };
+        let entry = Entry { time: Time(1), wall: WallTime(0), requests: vec![Request::internal(command)] };
         let applied = state.apply(&entry).applied;
         assert!(applied[0].result.is_ok(), "{applied:?}");
     }
@@ -389,15 +342,8 @@ mod tests {
     }
 
     fn lock(key: &str, lease: u128) -> Command {
-        let locking = Locking {
-            key: key.to_owned().into(),
-            lease: LeaseId(lease),
-            content: None,
-        };
-        Command::Txn(Txn {
-            then: vec![TxnOp::Lock(locking)],
-            ..Txn::default()
-        })
+        let locking = Locking { key: key.to_owned().into(), lease: LeaseId(lease), content: None };
+        Command::Txn(Txn { then: vec![TxnOp::Lock(locking)], ..Txn::default() })
     }
 
     fn register(node: &str, service: &str, status: Status) -> Command {
@@ -428,10 +374,7 @@ mod tests {
         };
         Command::Register(Box::new(Register {
             node: NodeName::parse(node).unwrap(),
-            node_update: Some(NodeDefinition {
-                address: "10.0.0.9".into(),
-                ..NodeDefinition::default()
-            }),
+            node_update: Some(NodeDefinition { address: "10.0.0.9".into(), ..NodeDefinition::default() }),
             service: Some(service),
             checks: vec![check],
             existing: ExistingChecks::Overwrite,
@@ -470,15 +413,12 @@ mod tests {
     fn keys(state: &State) -> Vec<(String, String, u64)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let rows = state.kv.rows(&KeyRange::all());
-        rows.map(|(key, row)| (text(key), text(&row.value), row.lock_index))
-            .collect()
+        rows.map(|(key, row)| (text(key), text(&row.value), row.lock_index)).collect()
     }
 
     fn services(state: &State) -> Vec<(String, Status)> {
         let checks = state.health.checks();
-        checks
-            .map(|check| (check.definition.id.to_string(), check.status))
-            .collect()
+        checks.map(|check| (check.definition.id.to_string(), check.status)).collect()
     }
 
     #[test]
@@ -488,12 +428,7 @@ mod tests {
         for key in ["a", "b", "c", "d"] {
             apply(&mut state, put(key, "old", None));
         }
-        let grant = |id| {
-            Command::LeaseGrant(LeaseGrant {
-                id: LeaseId(id),
-                ttl: Ttl::seconds(60),
-            })
-        };
+        let grant = |id| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl: Ttl::seconds(60) });
         apply(&mut state, grant(1));
         apply(&mut state, put("leased", "old", Some(1)));
         apply(&mut state, lock("a", 1));
@@ -506,13 +441,7 @@ mod tests {
         apply(&mut state, lock("a", 2));
         apply(&mut state, put("b", "new", None));
         apply(&mut state, put("x", "new", None));
-        apply(
-            &mut state,
-            Command::Delete(Delete {
-                range: KeyRange::one("d".into()),
-                guard: Guard::Always,
-            }),
-        );
+        apply(&mut state, Command::Delete(Delete { range: KeyRange::one("d".into()), guard: Guard::Always }));
         let remove = |node, target| {
             Command::Deregister(Deregister {
                 node: NodeName::parse(node).unwrap(),
@@ -545,43 +474,27 @@ mod tests {
             query
         };
         let update_query = |update| Command::PreparedQuery(Box::new(update));
-        let configure = |change| {
-            Command::ConfigEntry(Box::new(ConfigUpdate {
-                change,
-                guard: Guard::Always,
-            }))
-        };
+        let configure =
+            |change| Command::ConfigEntry(Box::new(ConfigUpdate { change, guard: Guard::Always }));
         let entry = |kind, part| {
             let mut entry = ConfigEntry::default();
             (entry.kind, entry.name, entry.part) = (kind, "web".into(), part);
             ConfigChange::Set(entry)
         };
         let protocol = |name: &str| entry(ConfigKind::ServiceDefaults, ChainPart::Protocol(name.into()));
-        let split = ServiceSplit {
-            weight: 10_000,
-            ..ServiceSplit::default()
-        };
+        let split = ServiceSplit { weight: 10_000, ..ServiceSplit::default() };
         let splitter = entry(ConfigKind::ServiceSplitter, ChainPart::Splitter(vec![split]));
         let mut state = cluster();
         // A splitter needs the protocol http.
         apply(&mut state, configure(protocol("http")));
         apply(&mut state, configure(splitter.clone()));
-        apply(
-            &mut state,
-            update_query(PreparedQueryUpdate::Create(query("q1", "find"))),
-        );
+        apply(&mut state, update_query(PreparedQueryUpdate::Create(query("q1", "find"))));
         let saved = state.clone();
 
         apply(&mut state, configure(ConfigChange::Remove(splitter.key())));
         apply(&mut state, configure(protocol("tcp")));
-        apply(
-            &mut state,
-            update_query(PreparedQueryUpdate::Replace(query("q1", "other"))),
-        );
-        apply(
-            &mut state,
-            update_query(PreparedQueryUpdate::Create(query("q2", "find"))),
-        );
+        apply(&mut state, update_query(PreparedQueryUpdate::Replace(query("q1", "other"))));
+        apply(&mut state, update_query(PreparedQueryUpdate::Create(query("q2", "find"))));
 
         assert!(restore(&mut state, &saved) > 0);
         let entries = |state: &State| -> Vec<_> {
@@ -606,10 +519,7 @@ mod tests {
         let mut state = cluster();
         apply(&mut state, Command::QuotaSet(limits::STATE_QUOTA_MIN));
         let refused = state.restoration(&saved);
-        assert!(
-            matches!(refused, Err(Rejection::QuotaExceeded { .. })),
-            "{refused:?}"
-        );
+        assert!(matches!(refused, Err(Rejection::QuotaExceeded { .. })), "{refused:?}");
     }
 
     #[test]
@@ -617,9 +527,6 @@ mod tests {
         let mut saved = cluster();
         apply(&mut saved, put("a", "x", None));
         let refused = State::new().restoration(&saved);
-        assert!(
-            matches!(refused, Err(Rejection::RulesTooLow { .. })),
-            "{refused:?}"
-        );
+        assert!(matches!(refused, Err(Rejection::RulesTooLow { .. })), "{refused:?}");
     }
 }

@@ -49,12 +49,7 @@ impl State {
     }
 
     fn restart_deadlines(&mut self) {
-        let deadlines: Vec<_> = self
-            .deadlines
-            .rows
-            .iter()
-            .map(|(key, row)| (key.clone(), row.at))
-            .collect();
+        let deadlines: Vec<_> = self.deadlines.rows.iter().map(|(key, row)| (key.clone(), row.at)).collect();
         for (key, at) in deadlines {
             if let Some(whole) = self.full_ttl(&key) {
                 self.deadlines.set(key, at.max(self.time.after(whole)));
@@ -134,10 +129,7 @@ mod tests {
         apply(&mut state, 0, put("a", "first"));
         apply(&mut state, 10, put("a", "second"));
         apply(&mut state, 20, put("b", "only"));
-        let grant = LeaseGrant {
-            id: LeaseId(7),
-            ttl: Ttl::seconds(10),
-        };
+        let grant = LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(10) };
         apply(&mut state, 1_000, Command::LeaseGrant(grant));
         apply(&mut state, 9_000, put("c", "later"));
         state
@@ -180,10 +172,8 @@ mod tests {
         assert_eq!(after.lease_deadline(LeaseId(7)), Some(Time(19_000)));
         // It is still an ordinary lease: it stays if it is renewed, and ends if not.
         let mut renewed = after.clone();
-        let renewal = RenewalRequest {
-            authorization: Authorization::internal(),
-            renewal: Renewal::Lease(LeaseId(7)),
-        };
+        let renewal =
+            RenewalRequest { authorization: Authorization::internal(), renewal: Renewal::Lease(LeaseId(7)) };
         apply(&mut renewed, 15_000, Command::Renew(vec![renewal]));
         apply(&mut renewed, 19_000, Command::Pulse);
         assert!(renewed.leases().get(LeaseId(7)).is_some());

@@ -94,8 +94,7 @@ impl Rows for ChangeLog {
     }
 
     fn encode(&self, table: TableNumber) -> impl Iterator<Item = Vec<u8>> {
-        self.events()
-            .map(move |(position, event)| encode_row(table, &position, &event))
+        self.events().map(move |(position, event)| encode_row(table, &position, &event))
     }
 }
 

@@ -45,14 +45,8 @@ impl State {
         else {
             return SecretDone::KeyConflict;
         };
-        let root = CaRoot {
-            sealed_key: Some(key.after.clone()),
-            ..CaRoot::clone(&stored.root)
-        };
-        let stored = StoredRoot {
-            root: Arc::new(root),
-            index: stored.index,
-        };
+        let root = CaRoot { sealed_key: Some(key.after.clone()), ..CaRoot::clone(&stored.root) };
+        let stored = StoredRoot { root: Arc::new(root), index: stored.index };
         self.ca_roots.put(key.id.clone(), stored.into());
         SecretDone::KeyStored
     }

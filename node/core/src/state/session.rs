@@ -123,10 +123,7 @@ impl State {
 
     /// Closes the least recently used session to make room for a new one. Fails if a retry may still use that session.
     fn evict_session(&mut self, limit: usize) -> Result<(), Rejection> {
-        let (ends, oldest) = self
-            .sessions
-            .oldest()
-            .expect("the number of sessions is at its limit");
+        let (ends, oldest) = self.sessions.oldest().expect("the number of sessions is at its limit");
         let idle = Ttl(limits::SESSION_IDLE.0.saturating_sub(ends.since(self.time).0));
         if idle < limits::SESSION_REPLACEABLE_AFTER {
             return Err(Rejection::too_many("request sessions", limit));
@@ -186,20 +183,14 @@ mod tests {
             })
         };
         let (id, ttl) = (lease, Ttl::seconds(60));
-        let commands = [
-            Command::RulesRaise(RULES_KNOWN),
-            Command::LeaseGrant(LeaseGrant { id, ttl }),
-        ];
+        let commands = [Command::RulesRaise(RULES_KNOWN), Command::LeaseGrant(LeaseGrant { id, ttl })];
         for command in commands.into_iter().chain((0..keys).map(put)) {
             let (applied, _) = state.apply_request(&Request::internal(command), WallTime(0));
             applied.result.unwrap();
         }
         let w = Writer::new(state.index, state.time, WallTime(0));
         state.open_session(&w, &RequestAuthor::new(opener, None)).unwrap();
-        let settings = AccessSettings {
-            mode: Mode::Writes,
-            ..AccessSettings::default()
-        };
+        let settings = AccessSettings { mode: Mode::Writes, ..AccessSettings::default() };
         state.governance.set_settings(Index(0), settings);
 
         let mut request = Request::internal(Command::LeaseRevoke(lease));
@@ -207,11 +198,7 @@ mod tests {
         let visited =
             |request: &Request| visits::during(|| state.clone().apply_request(request, WallTime(0))).1;
         let unnumbered = visited(&request);
-        request.id = Some(RequestId {
-            session: SessionId(w.index.0),
-            sequence: 1,
-            answered_up_to: 0,
-        });
+        request.id = Some(RequestId { session: SessionId(w.index.0), sequence: 1, answered_up_to: 0 });
         visited(&request) - unnumbered
     }
 

@@ -30,10 +30,8 @@ impl State {
         let (Some(service), Some(proxy)) = (&register.service, &registration.service.proxy) else {
             return Ok(());
         };
-        let before = self.catalog.instance(&InstanceKey {
-            node: register.node.clone(),
-            id: service.id.clone(),
-        });
+        let before =
+            self.catalog.instance(&InstanceKey { node: register.node.clone(), id: service.id.clone() });
         if proxy.has_assigned_port
             && register.existing != ExistingChecks::Overwrite
             && before.is_none_or(|before| before.service.port != service.port)
@@ -50,11 +48,7 @@ impl State {
     /// Updates the sidecars that follow an instance.
     pub(super) fn update_sidecars(&mut self, w: &mut Writer, key: &InstanceKey) {
         for sidecar in self.sidecars(key) {
-            let Instance {
-                mut service,
-                mut details,
-                ..
-            } = Instance::clone(&sidecar);
+            let Instance { mut service, mut details, .. } = Instance::clone(&sidecar);
             if let Some(proxy) = details.proxy.as_mut().filter(|proxy| proxy.follows_instance)
                 && let Some(instance) = self.catalog.instance(key)
             {
@@ -69,13 +63,9 @@ impl State {
     /// Moves the sidecars of an instance, with their checks, to the node that takes it over.
     pub(super) fn move_sidecars(&mut self, w: &mut Writer, from: &InstanceKey, to: &NodeName) {
         for sidecar in self.sidecars(from) {
-            let moved = InstanceKey {
-                node: to.clone(),
-                id: sidecar.service.id.clone(),
-            };
+            let moved = InstanceKey { node: to.clone(), id: sidecar.service.id.clone() };
             if self.catalog.instance(&moved).is_none() {
-                self.catalog
-                    .put_instance(w, to, &sidecar.service, &sidecar.details, 0);
+                self.catalog.put_instance(w, to, &sidecar.service, &sidecar.details, 0);
                 self.take_over_checks(w, &sidecar.key(), &moved, |_| true);
             }
             self.remove_instance(w, &sidecar.key());
@@ -85,20 +75,12 @@ impl State {
     /// Sidecars that are removed together with an instance.
     pub(super) fn dependent_sidecars(&self, key: &InstanceKey) -> Vec<Arc<Instance>> {
         let mut sidecars = self.sidecars(key);
-        sidecars.retain(|row| {
-            row.details
-                .proxy
-                .as_ref()
-                .is_some_and(|proxy| proxy.ends_with_instance)
-        });
+        sidecars.retain(|row| row.details.proxy.as_ref().is_some_and(|proxy| proxy.ends_with_instance));
         sidecars
     }
 
     fn sidecars(&self, key: &InstanceKey) -> Vec<Arc<Instance>> {
         let instance = self.catalog.instance(key).into_iter();
-        instance
-            .flat_map(|instance| self.catalog.sidecars_of(instance))
-            .cloned()
-            .collect()
+        instance.flat_map(|instance| self.catalog.sidecars_of(instance)).cloned().collect()
     }
 }

@@ -31,16 +31,10 @@ impl State {
         let before = queries.rows.get(update.id()).cloned();
         match update {
             PreparedQueryUpdate::Create(query) if before.is_some() => {
-                return Err(Rejection::invalid(format!(
-                    "a prepared query has ID '{}' already",
-                    query.id
-                )));
+                return Err(Rejection::invalid(format!("a prepared query has ID '{}' already", query.id)));
             }
             PreparedQueryUpdate::Create(_) if queries.rows.len() >= limits::PREPARED_QUERIES_MAX => {
-                return Err(Rejection::too_many(
-                    "prepared queries",
-                    limits::PREPARED_QUERIES_MAX,
-                ));
+                return Err(Rejection::too_many("prepared queries", limits::PREPARED_QUERIES_MAX));
             }
             PreparedQueryUpdate::Replace(_) | PreparedQueryUpdate::Remove(_) if before.is_none() => {
                 return Ok(Outcome::Stored(StoredDone::Missing));
@@ -68,10 +62,7 @@ impl State {
         }
         self.stored.queries.check_name(query)?;
         self.stored.queries.put(query, w.index);
-        let item = StoredItem::Query {
-            id: query.id.clone(),
-            name: query.name.clone(),
-        };
+        let item = StoredItem::Query { id: query.id.clone(), name: query.name.clone() };
         w.emit(Change::Stored(item, true));
         Ok(())
     }
@@ -124,10 +115,7 @@ impl State {
             }
         };
         self.stored.config = config;
-        w.emit(Change::Stored(
-            StoredItem::ConfigEntry(key),
-            done == StoredDone::Stored,
-        ));
+        w.emit(Change::Stored(StoredItem::ConfigEntry(key), done == StoredDone::Stored));
         Ok(Outcome::Stored(done))
     }
 

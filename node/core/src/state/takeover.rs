@@ -30,14 +30,9 @@ impl State {
                         == self.effective_address(&register.node, service)
             })
         };
-        let elsewhere = self
-            .nodes_of_absent_servers()
-            .filter(|node| **node != register.node);
+        let elsewhere = self.nodes_of_absent_servers().filter(|node| **node != register.node);
         elsewhere
-            .map(|node| InstanceKey {
-                node: node.clone(),
-                id: service.id.clone(),
-            })
+            .map(|node| InstanceKey { node: node.clone(), id: service.id.clone() })
             .filter(is_same_process)
             .collect()
     }

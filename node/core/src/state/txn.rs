@@ -59,17 +59,9 @@ impl State {
             }
         }
         Ok(if unmet.is_empty() {
-            Outcome::Txn {
-                held,
-                done,
-                revision: self.kv.revision(),
-            }
+            Outcome::Txn { held, done, revision: self.kv.revision() }
         } else {
-            Outcome::TxnUnmet {
-                held,
-                unmet,
-                revision: before,
-            }
+            Outcome::TxnUnmet { held, unmet, revision: before }
         })
     }
 

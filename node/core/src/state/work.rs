@@ -73,13 +73,7 @@ impl State {
 
 impl<'a> WorkCounter<'a> {
     pub(super) fn new(state: &'a State, limit: u64) -> Self {
-        Self {
-            state,
-            steps: 0,
-            limit,
-            exempt: 0,
-            rows_left: 0,
-        }
+        Self { state, steps: 0, limit, exempt: 0, rows_left: 0 }
     }
 
     /// Counts steps. The error also ends the counting, which so has a bound itself.
@@ -232,13 +226,11 @@ fn removal(state: &State, node: &NodeName, instance: Option<&InstanceId>) -> u64
 
 /// Steps to change or remove a check.
 fn check_change(state: &State, node: &NodeName, id: &CheckId) -> u64 {
-    let key = CheckKey {
-        node: state.resolve_node(node),
-        id: id.clone(),
-    };
-    let followers = state.health.check(&key).map_or(0, |check| {
-        aliases(state, &key.node, check.definition.service.as_ref())
-    });
+    let key = CheckKey { node: state.resolve_node(node), id: id.clone() };
+    let followers = state
+        .health
+        .check(&key)
+        .map_or(0, |check| aliases(state, &key.node, check.definition.service.as_ref()));
     CATALOG_WRITE + followers
 }
 

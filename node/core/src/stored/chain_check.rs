@@ -18,11 +18,8 @@ use crate::{
 };
 
 /// Kinds of entries that send requests to other services.
-const SENDERS: [ConfigKind; 3] = [
-    ConfigKind::ServiceRouter,
-    ConfigKind::ServiceSplitter,
-    ConfigKind::ServiceResolver,
-];
+const SENDERS: [ConfigKind; 3] =
+    [ConfigKind::ServiceRouter, ConfigKind::ServiceSplitter, ConfigKind::ServiceResolver];
 
 /// Names of services, in lower case.
 type Services = BTreeSet<Arc<str>>;
@@ -164,10 +161,7 @@ impl ConfigEntries {
     fn with_senders(&self, mut found: Services, check: &mut ChainCheck) -> Result<Services, String> {
         let mut open: Vec<_> = found.iter().cloned().collect();
         while let Some(service) = open.pop() {
-            for sender in SENDERS
-                .into_iter()
-                .flat_map(|kind| self.referring_to(&service, kind))
-            {
+            for sender in SENDERS.into_iter().flat_map(|kind| self.referring_to(&service, kind)) {
                 check.add(LOOKUP / 2)?;
                 if found.insert(sender.name.clone()) {
                     open.push(sender.name.clone());
@@ -197,9 +191,7 @@ impl ConfigEntries {
     }
 
     fn destinations_of(&self, key: &ConfigKey) -> impl Iterator<Item = &Arc<str>> {
-        self.get(key)
-            .into_iter()
-            .flat_map(|row| row.content.destinations())
+        self.get(key).into_iter().flat_map(|row| row.content.destinations())
     }
 }
 
@@ -226,37 +218,24 @@ mod tests {
             _ if name == "global" => ConfigKind::ProxyDefaults,
             _ => ConfigKind::ServiceDefaults,
         };
-        ConfigEntry {
-            kind,
-            name: name.into(),
-            part,
-            ..ConfigEntry::default()
-        }
+        ConfigEntry { kind, name: name.into(), part, ..ConfigEntry::default() }
     }
 
     fn with_http(entries: impl IntoIterator<Item = ConfigEntry>) -> ConfigEntries {
         let mut config = ConfigEntries::default();
-        for entry in entries
-            .into_iter()
-            .chain([entry("global", ChainPart::Protocol("http".into()))])
-        {
+        for entry in entries.into_iter().chain([entry("global", ChainPart::Protocol("http".into()))]) {
             config.put(&entry, Index(1));
         }
         config
     }
 
     fn options(service: &str) -> ChainOptions {
-        ChainOptions {
-            service: service.into(),
-            ..ChainOptions::default()
-        }
+        ChainOptions { service: service.into(), ..ChainOptions::default() }
     }
 
     fn resolver(name: &str, targets: usize) -> ConfigEntry {
-        let target = |number| ServiceTarget {
-            datacenter: format!("d{number}").into(),
-            ..ServiceTarget::default()
-        };
+        let target =
+            |number| ServiceTarget { datacenter: format!("d{number}").into(), ..ServiceTarget::default() };
         let resolver = ServiceResolver {
             failover: [("*".into(), (0..targets).map(target).collect())].into(),
             ..ServiceResolver::default()
@@ -266,10 +245,7 @@ mod tests {
 
     #[test]
     fn a_resolver_is_compiled_once_for_all_routes_and_chains() {
-        let to_web = ServiceSubset {
-            service: "web".into(),
-            subset: "".into(),
-        };
+        let to_web = ServiceSubset { service: "web".into(), subset: "".into() };
         let routers = (0..50).map(|n| entry(&format!("r{n}"), ChainPart::Router(vec![to_web.clone(); 100])));
         let config = with_http(routers.chain([resolver("web", 200)]));
         let (chain, visited) = visits::during(|| config.compile(&options("r0")));
@@ -290,10 +266,8 @@ mod tests {
 
     fn subset() -> impl Strategy<Value = ServiceSubset> {
         let services = select(&["", "a", "b", "c", "d", "B"][..]);
-        (services, select(&["", "", "", "", "v1", "v2"][..])).prop_map(|(service, subset)| ServiceSubset {
-            service: service.into(),
-            subset: subset.into(),
-        })
+        (services, select(&["", "", "", "", "v1", "v2"][..]))
+            .prop_map(|(service, subset)| ServiceSubset { service: service.into(), subset: subset.into() })
     }
 
     fn target() -> impl Strategy<Value = ServiceTarget> {

@@ -130,10 +130,7 @@ pub struct ConfigKey {
 impl ConfigKey {
     /// Key of the entry with a name, which may be in any case.
     pub fn new(kind: ConfigKind, name: &str) -> Self {
-        Self {
-            kind,
-            name: name.to_ascii_lowercase().into(),
-        }
+        Self { kind, name: name.to_ascii_lowercase().into() }
     }
 
     /// Need for writing the entry. Entries that concern the whole mesh need the right to that, as in Consul.
@@ -333,9 +330,7 @@ impl ConfigUpdate {
         if let Some(only) = kind.only_name()
             && *name != *only
         {
-            return Err(Rejection::invalid(format!(
-                "invalid name ({name:?}), only {only:?} is supported"
-            )));
+            return Err(Rejection::invalid(format!("invalid name ({name:?}), only {only:?} is supported")));
         }
         let size = codec::encoded_len(entry);
         if size > limits::CONFIG_ENTRY_BYTES_MAX as u64 {
@@ -389,10 +384,7 @@ impl ConfigEntry {
             return Err("subset defined with empty name".into());
         }
         if !is_known(&resolver.default_subset) {
-            return Err(format!(
-                "DefaultSubset {:?} is not a valid subset",
-                resolver.default_subset
-            ));
+            return Err(format!("DefaultSubset {:?} is not a valid subset", resolver.default_subset));
         }
         if let Some(ServiceTarget { to, datacenter, peer }) = &resolver.redirect {
             if !(resolver.subsets.is_empty() && resolver.failover.is_empty()) {
@@ -429,11 +421,7 @@ impl ConfigEntry {
         }
         let mut seen = BTreeSet::new();
         for ServiceSplit { to, .. } in splits {
-            let service = if to.service.is_empty() {
-                &self.name
-            } else {
-                &to.service
-            };
+            let service = if to.service.is_empty() { &self.name } else { &to.service };
             if !seen.insert((service.to_ascii_lowercase(), &to.subset)) {
                 return Err(format!(
                     "split destination occurs more than once: service={service:?}, subset={:?}",
@@ -461,10 +449,7 @@ impl ConfigEntry {
                 }
             };
         let targets = targets.into_iter().map(|target| &target.to);
-        let destinations = subsets
-            .iter()
-            .chain(splits.iter().map(|split| &split.to))
-            .chain(targets);
+        let destinations = subsets.iter().chain(splits.iter().map(|split| &split.to)).chain(targets);
         let services = destinations.map(|to| &to.service);
         services.filter(|service| !self.is_own(service))
     }
@@ -493,8 +478,7 @@ impl ConfigEntries {
     /// Entries of a kind, by name.
     pub fn of_kind(&self, kind: ConfigKind) -> impl Iterator<Item = &Arc<StoredRow<ConfigEntry>>> {
         let rows = self.rows.range(ConfigKey::new(kind, "")..);
-        rows.take_while(move |(key, _)| key.kind == kind)
-            .map(|(_, row)| row)
+        rows.take_while(move |(key, _)| key.kind == kind).map(|(_, row)| row)
     }
 
     /// Entries of a kind that refer to a service, by name.
@@ -504,11 +488,8 @@ impl ConfigEntries {
         kind: ConfigKind,
     ) -> impl Iterator<Item = &ConfigKey> + use<'_> {
         let service = Arc::<str>::from(service.to_ascii_lowercase());
-        let rows = self
-            .by_reference
-            .range((service.clone(), ConfigKey::new(kind, ""))..);
-        rows.take_while(move |((to, key), ())| *to == service && key.kind == kind)
-            .map(|((_, key), ())| key)
+        let rows = self.by_reference.range((service.clone(), ConfigKey::new(kind, ""))..);
+        rows.take_while(move |((to, key), ())| *to == service && key.kind == kind).map(|((_, key), ())| key)
     }
 
     /// Steps to update the derived table for a change.
@@ -539,8 +520,7 @@ impl ConfigEntries {
 
     pub(crate) fn load(&mut self, key: ConfigKey, row: Arc<StoredRow<ConfigEntry>>) {
         for service in row.content.references() {
-            self.by_reference
-                .insert((service.to_ascii_lowercase().into(), key.clone()), ());
+            self.by_reference.insert((service.to_ascii_lowercase().into(), key.clone()), ());
         }
         self.rows.put(key, row);
     }
@@ -548,8 +528,7 @@ impl ConfigEntries {
     pub(crate) fn remove(&mut self, key: &ConfigKey) -> Option<Arc<StoredRow<ConfigEntry>>> {
         let row = self.rows.remove(key)?;
         for service in row.content.references() {
-            self.by_reference
-                .remove(&(service.to_ascii_lowercase().into(), key.clone()));
+            self.by_reference.remove(&(service.to_ascii_lowercase().into(), key.clone()));
         }
         Some(row)
     }

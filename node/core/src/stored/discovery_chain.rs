@@ -13,10 +13,12 @@ use std::{
     sync::Arc,
 };
 
-use super::chain_check::{ChainCheck, FailoverUse};
-use super::config_entry::{
-    ChainPart, ConfigEntries, ConfigKind, ServiceResolver, ServiceSplit, ServiceSubset, ServiceTarget,
-    SubsetDefinition, WHOLE,
+use super::{
+    chain_check::{ChainCheck, FailoverUse},
+    config_entry::{
+        ChainPart, ConfigEntries, ConfigKind, ServiceResolver, ServiceSplit, ServiceSubset, ServiceTarget,
+        SubsetDefinition, WHOLE,
+    },
 };
 use crate::{
     limits,
@@ -123,17 +125,9 @@ pub struct ChainTarget {
 impl ServiceTarget {
     /// Id of the target in a chain, as in Consul: `SUBSET.SERVICE.default.default.DATACENTER`.
     fn id(&self) -> Arc<str> {
-        let ServiceTarget {
-            to: ServiceSubset { service, subset },
-            datacenter,
-            peer,
-        } = self;
+        let ServiceTarget { to: ServiceSubset { service, subset }, datacenter, peer } = self;
         let dot = if subset.is_empty() { "" } else { "." };
-        let place = if peer.is_empty() {
-            datacenter.to_string()
-        } else {
-            format!("external.{peer}")
-        };
+        let place = if peer.is_empty() { datacenter.to_string() } else { format!("external.{peer}") };
         format!("{subset}{dot}{service}.default.default.{place}").into()
     }
 }
@@ -204,10 +198,7 @@ impl ConfigEntries {
     /// Checks that the chain of a service compiles, without making its targets.
     pub(super) fn check_chain(&self, service: Arc<str>, check: &mut ChainCheck) -> Result<(), String> {
         check.add(2 * LOOKUP)?;
-        let options = ChainOptions {
-            service,
-            ..ChainOptions::default()
-        };
+        let options = ChainOptions { service, ..ChainOptions::default() };
         Compiler::new(self, &options, Some(check)).start().map(drop)
     }
 
@@ -218,8 +209,7 @@ impl ConfigEntries {
             _ => None,
         };
         let own = protocol(ConfigKind::ServiceDefaults, service);
-        own.or_else(|| protocol(ConfigKind::ProxyDefaults, "global"))
-            .unwrap_or(PROTOCOL_DEFAULT)
+        own.or_else(|| protocol(ConfigKind::ProxyDefaults, "global")).unwrap_or(PROTOCOL_DEFAULT)
     }
 }
 
@@ -297,10 +287,7 @@ impl<'a> Compiler<'a> {
             routes.push(ChainRoute { definition, next });
         }
         let next = self.splitter_or_resolver(service)?;
-        routes.push(ChainRoute {
-            definition: None,
-            next,
-        });
+        routes.push(ChainRoute { definition: None, next });
         let service = service.clone();
         self.add(ChainNode::Router { service, routes })
     }
@@ -350,10 +337,7 @@ impl<'a> Compiler<'a> {
     /// Target in this data centre.
     fn target(&self, service: &Arc<str>, subset: &str) -> ServiceTarget {
         ServiceTarget {
-            to: ServiceSubset {
-                service: service.clone(),
-                subset: subset.into(),
-            },
+            to: ServiceSubset { service: service.clone(), subset: subset.into() },
             datacenter: self.options.datacenter.clone(),
             peer: "".into(),
         }
@@ -386,10 +370,7 @@ impl<'a> Compiler<'a> {
         self.check_splittable()?;
         self.check_protocol(service)?;
         if self.open.iter().any(|open| open.eq_ignore_ascii_case(service)) {
-            return Err(format!(
-                "detected circular reference: [{} -> {service}]",
-                self.open.join(" -> ")
-            ));
+            return Err(format!("detected circular reference: [{} -> {service}]", self.open.join(" -> ")));
         }
         if self.open.len() >= limits::CHAIN_DEPTH_MAX {
             return Err(self.too_deep());
@@ -399,27 +380,18 @@ impl<'a> Compiler<'a> {
         let mut found = Vec::new();
         for ServiceSplit { weight, to } in splits {
             let is_other = !to.service.is_empty() && !to.service.eq_ignore_ascii_case(service);
-            let behind = if is_other && to.subset.is_empty() {
-                self.splits(&to.service)?
-            } else {
-                Vec::new()
-            };
+            let behind =
+                if is_other && to.subset.is_empty() { self.splits(&to.service)? } else { Vec::new() };
             if behind.is_empty() {
-                let to_service = if to.service.is_empty() {
-                    service
-                } else {
-                    &to.service
-                };
+                let to_service = if to.service.is_empty() { service } else { &to.service };
                 let next = self.resolver(self.target(to_service, &to.subset))?;
-                found.push(ChainSplit {
-                    weight: *weight,
-                    next,
-                });
+                found.push(ChainSplit { weight: *weight, next });
             }
-            found.extend(behind.into_iter().map(|split| ChainSplit {
-                weight: (split.weight * weight + WHOLE / 2) / WHOLE,
-                ..split
-            }));
+            found.extend(
+                behind
+                    .into_iter()
+                    .map(|split| ChainSplit { weight: (split.weight * weight + WHOLE / 2) / WHOLE, ..split }),
+            );
             if found.len() > limits::CHAIN_NODES_MAX {
                 return Err(self.too_large());
             }
@@ -469,10 +441,8 @@ impl<'a> Compiler<'a> {
         resolver: Option<&ServiceResolver>,
     ) -> Result<Vec<Arc<str>>, String> {
         let by_subset = resolver.map(|resolver| &resolver.failover);
-        let list = by_subset.and_then(|all| {
-            all.get_key_value(&target.to.subset)
-                .or_else(|| all.get_key_value("*"))
-        });
+        let list =
+            by_subset.and_then(|all| all.get_key_value(&target.to.subset).or_else(|| all.get_key_value("*")));
         self.targets += 1 + list.map_or(0, |(_, replacements)| replacements.len());
         if let Some(check) = &mut self.check {
             check.check_targets(&self.options.service, self.targets)?;
@@ -504,10 +474,7 @@ impl<'a> Compiler<'a> {
 
     fn connect_timeout(&self, resolver: Option<&ServiceResolver>) -> Ttl {
         let own = resolver.and_then(|resolver| resolver.connect_timeout);
-        self.options
-            .connect_timeout
-            .or(own)
-            .unwrap_or(CONNECT_TIMEOUT_DEFAULT)
+        self.options.connect_timeout.or(own).unwrap_or(CONNECT_TIMEOUT_DEFAULT)
     }
 
     /// Follows the redirects of a target and adds the last one. Returns it with the resolver of its service.
@@ -536,10 +503,7 @@ impl<'a> Compiler<'a> {
             }
             if seen.contains(&target) {
                 let names: Vec<_> = seen.iter().chain([&target]).map(ServiceTarget::id).collect();
-                return Err(format!(
-                    "detected circular resolver redirect: [{}]",
-                    names.join(" -> ")
-                ));
+                return Err(format!("detected circular resolver redirect: [{}]", names.join(" -> ")));
             }
         };
         if let (Some(check), Some(asked)) = (&mut self.check, seen.first()) {
@@ -558,9 +522,7 @@ impl<'a> Compiler<'a> {
                 subset = defined.clone();
             } else if !target.to.subset.is_empty() {
                 let ServiceSubset { service, subset } = &target.to;
-                return Err(format!(
-                    "service {service:?} does not have a subset named {subset:?}"
-                ));
+                return Err(format!("service {service:?} does not have a subset named {subset:?}"));
             }
         }
         if self.check.is_none() {
@@ -578,26 +540,11 @@ impl<'a> Compiler<'a> {
 /// Target that replaces another one. What the replacement doesn't name stays the same.
 fn redirected(from: &ServiceTarget, to: &ServiceTarget) -> ServiceTarget {
     let is_same_service = to.to.service.is_empty() || to.to.service.eq_ignore_ascii_case(&from.to.service);
-    let service = if is_same_service {
-        &from.to.service
-    } else {
-        &to.to.service
-    };
-    let subset = if is_same_service && to.to.subset.is_empty() {
-        &from.to.subset
-    } else {
-        &to.to.subset
-    };
-    let datacenter = if to.datacenter.is_empty() {
-        &from.datacenter
-    } else {
-        &to.datacenter
-    };
+    let service = if is_same_service { &from.to.service } else { &to.to.service };
+    let subset = if is_same_service && to.to.subset.is_empty() { &from.to.subset } else { &to.to.subset };
+    let datacenter = if to.datacenter.is_empty() { &from.datacenter } else { &to.datacenter };
     ServiceTarget {
-        to: ServiceSubset {
-            service: service.clone(),
-            subset: subset.clone(),
-        },
+        to: ServiceSubset { service: service.clone(), subset: subset.clone() },
         datacenter: datacenter.clone(),
         peer: to.peer.clone(),
     }

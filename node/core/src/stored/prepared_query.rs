@@ -226,10 +226,7 @@ impl PreparedQueries {
             }
             // A name that is a shorter prefix is also one of the name that comes before in the table.
             let ((before, _), ()) = self.by_name.range(..(prefix.into(), "".into())).next_back()?;
-            let shared = before
-                .bytes()
-                .zip(prefix.bytes())
-                .take_while(|(one, other)| one == other);
+            let shared = before.bytes().zip(prefix.bytes()).take_while(|(one, other)| one == other);
             prefix = &prefix[..prefix.floor_char_boundary(shared.count())];
         }
         None
@@ -259,10 +256,7 @@ impl PreparedQueries {
             return Ok(());
         };
         let folded = name.to_ascii_lowercase();
-        if self
-            .named(&folded)
-            .is_some_and(|other| other.content.id != query.id)
-        {
+        if self.named(&folded).is_some_and(|other| other.content.id != query.id) {
             return Err(Rejection::invalid(if name.is_empty() {
                 "a query template with an empty name already exists".to_owned()
             } else {
@@ -270,9 +264,7 @@ impl PreparedQueries {
             }));
         }
         if self.get(&folded).is_some() {
-            return Err(Rejection::invalid(format!(
-                "name '{name}' aliases an existing query ID"
-            )));
+            return Err(Rejection::invalid(format!("name '{name}' aliases an existing query ID")));
         }
         Ok(())
     }
@@ -290,8 +282,7 @@ impl PreparedQueries {
 
     pub(crate) fn load(&mut self, id: Arc<str>, row: Arc<StoredRow<PreparedQuery>>) {
         if let Some(name) = row.content.governed_name() {
-            self.by_name
-                .insert((name.to_ascii_lowercase().into(), id.clone()), ());
+            self.by_name.insert((name.to_ascii_lowercase().into(), id.clone()), ());
         }
         if let Some(session) = row.content.session {
             self.by_session.insert((session, id.clone()), ());
@@ -302,8 +293,7 @@ impl PreparedQueries {
     pub(crate) fn remove(&mut self, id: &Arc<str>) -> Option<Arc<StoredRow<PreparedQuery>>> {
         let row = self.rows.remove(id)?;
         if let Some(name) = row.content.governed_name() {
-            self.by_name
-                .remove(&(name.to_ascii_lowercase().into(), id.clone()));
+            self.by_name.remove(&(name.to_ascii_lowercase().into(), id.clone()));
         }
         if let Some(session) = row.content.session {
             self.by_session.remove(&(session, id.clone()));
@@ -344,24 +334,14 @@ mod tests {
 
     #[test]
     fn a_template_compiles_its_expression_once_and_within_bounds() {
-        let mut query = table([(&"x-".to_owned(), &true)])
-            .find("x-")
-            .unwrap()
-            .content
-            .clone();
+        let mut query = table([(&"x-".to_owned(), &true)]).find("x-").unwrap().content.clone();
         query.target.service = "${match(1)}".into();
         query.template.as_mut().unwrap().regex = r"^x-(\w{1,20})$".into();
         assert_eq!(query.check_regex(), Ok(()));
         let mut queries = PreparedQueries::default();
         queries.put(&query, Index(1));
         assert!(queries.needs_compiling("x-web"));
-        assert_eq!(
-            &*query
-                .resolved_with("x-web", &queries.clone().regexes)
-                .target
-                .service,
-            "web"
-        );
+        assert_eq!(&*query.resolved_with("x-web", &queries.clone().regexes).target.service, "web");
         assert!(!queries.needs_compiling("x-db"));
 
         // An expression that an earlier release has stored works beyond the limits on its text.

@@ -31,11 +31,7 @@ impl RegexCache {
             return user(None);
         }
         let compiled = self.lock().entry(text);
-        user(
-            compiled
-                .get_or_init(|| regex_bounds::compile_stored(text).ok())
-                .as_ref(),
-        )
+        user(compiled.get_or_init(|| regex_bounds::compile_stored(text).ok()).as_ref())
     }
 
     /// True if the next use of an expression compiles nothing.
@@ -72,11 +68,7 @@ mod tests {
     #[test]
     fn an_expression_is_compiled_once_until_too_many_others_were_used() {
         let cache = RegexCache::default();
-        let address = |text: &str| {
-            cache
-                .clone()
-                .with(&text.into(), |regex| regex.unwrap().as_str().as_ptr())
-        };
+        let address = |text: &str| cache.clone().with(&text.into(), |regex| regex.unwrap().as_str().as_ptr());
         let first = address("often");
         for number in 0..limits::QUERY_REGEXES_KEPT_MAX {
             address(&number.to_string());

@@ -29,13 +29,7 @@ impl<'a> MatchedName<'a> {
     pub(super) fn new(prefix: &'a str, full: &'a str, regex: Option<&Regex>) -> Self {
         let captures = regex.and_then(|regex| regex.captures(full));
         let groups = captures.iter().flat_map(|captures| captures.iter());
-        Self {
-            full,
-            prefix,
-            groups: groups
-                .map(|group| group.map_or("", |group| group.as_str()))
-                .collect(),
-        }
+        Self { full, prefix, groups: groups.map(|group| group.map_or("", |group| group.as_str())).collect() }
     }
 
     /// Checks the references in all texts of a target.
@@ -114,9 +108,7 @@ fn parse_reference(reference: &str) -> Result<Part<'_>, String> {
         "name.suffix" => return Ok(Part::Suffix),
         _ => {}
     }
-    let group = reference
-        .strip_prefix("match(")
-        .and_then(|rest| rest.strip_suffix(')'));
+    let group = reference.strip_prefix("match(").and_then(|rest| rest.strip_suffix(')'));
     let number = group.and_then(|number| number.trim().parse().ok());
     number
         .map(Part::Group)
@@ -141,10 +133,7 @@ mod tests {
             ("plain", "plain"),
             ("${name.full}", "geo-web-eu"),
             ("<${name.prefix}|${ name.suffix }>", "<geo-|web-eu>"),
-            (
-                "${match(0)} ${match(1)} ${match( 2 )} ${match(3)}.",
-                "geo-web-eu web eu .",
-            ),
+            ("${match(0)} ${match(1)} ${match( 2 )} ${match(3)}.", "geo-web-eu web eu ."),
             ("$${name.full} $5 ${name.suffix}$", "${name.full} $5 web-eu$"),
             ("", ""),
         ] {
@@ -154,15 +143,9 @@ mod tests {
 
     #[test]
     fn other_references_are_refused() {
-        for text in [
-            "${",
-            "${name.full",
-            "${}",
-            "${name}",
-            "${match(x)}",
-            "${match(1) + 1}",
-            "${agent.segment}",
-        ] {
+        for text in
+            ["${", "${name.full", "${}", "${name}", "${match(x)}", "${match(1) + 1}", "${agent.segment}"]
+        {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -57,11 +57,7 @@ pub(crate) struct UserEvents {
 impl UserEvents {
     /// Adds an event, and drops the oldest one if there are too many.
     pub(crate) fn push(&mut self, event: &UserEvent, index: Index) {
-        let row = StoredRow {
-            content: event.clone(),
-            create_index: index,
-            modify_index: index,
-        };
+        let row = StoredRow { content: event.clone(), create_index: index, modify_index: index };
         self.rows.put(index, row.into());
         while self.rows.len() > limits::USER_EVENTS_MAX {
             let oldest = self.rows.iter().next().map(|(index, _)| *index);

@@ -1,7 +1,6 @@
 //! Iterator over a tree from both ends, by rank.
 
-use std::iter::FusedIterator;
-use std::ops::Range;
+use std::{iter::FusedIterator, ops::Range};
 
 use super::node::{LeafEntries, TreeNode};
 
@@ -19,12 +18,7 @@ pub struct Iter<'a, K, V> {
 
 impl<'a, K, V> Iter<'a, K, V> {
     pub(super) fn new(root: &'a TreeNode<K, V>, ranks: Range<usize>) -> Self {
-        Self {
-            root,
-            ranks,
-            front: empty(),
-            back: empty(),
-        }
+        Self { root, ranks, front: empty(), back: empty() }
     }
 }
 

@@ -14,12 +14,7 @@
 //! its keys: these change only when a child is split or merged, which is rare, whereas the branch itself is copied by
 //! the first write below it after each clone.
 
-use std::borrow::Borrow;
-use std::cmp::Ordering;
-use std::iter::Zip;
-use std::ops::Range;
-use std::slice;
-use std::sync::Arc;
+use std::{borrow::Borrow, cmp::Ordering, iter::Zip, ops::Range, slice, sync::Arc};
 
 use super::Stamped;
 use crate::id::Index;
@@ -38,14 +33,8 @@ const GROWTH: usize = 4;
 const SEARCH_STEP: usize = 4;
 
 pub(super) enum TreeNode<K, V> {
-    Leaf {
-        keys: Vec<K>,
-        values: Vec<V>,
-    },
-    Branch {
-        lows: Arc<Vec<K>>,
-        children: Vec<Child<K, V>>,
-    },
+    Leaf { keys: Vec<K>, values: Vec<V> },
+    Branch { lows: Arc<Vec<K>>, children: Vec<Child<K, V>> },
 }
 
 /// Subtree with its summary, as its parent stores it.
@@ -95,19 +84,13 @@ impl Summary {
     }
 
     fn and(self, other: Self) -> Self {
-        Self {
-            count: self.count + other.count,
-            newest: self.newest.max(other.newest),
-        }
+        Self { count: self.count + other.count, newest: self.newest.max(other.newest) }
     }
 }
 
 impl<K, V> TreeNode<K, V> {
     pub(super) fn empty() -> Self {
-        Self::Leaf {
-            keys: Vec::new(),
-            values: Vec::new(),
-        }
+        Self::Leaf { keys: Vec::new(), values: Vec::new() }
     }
 
     /// Entries from this rank to the end of its leaf.
@@ -207,10 +190,7 @@ impl<K: Ord, V> TreeNode<K, V> {
                 }
                 Self::Branch { lows, children } => {
                     let at = route(lows, key);
-                    before += children[..at]
-                        .iter()
-                        .map(|child| child.summary.count)
-                        .sum::<usize>();
+                    before += children[..at].iter().map(|child| child.summary.count).sum::<usize>();
                     node = &children[at].node;
                 }
             }
@@ -224,10 +204,7 @@ impl<K, V: Stamped> TreeNode<K, V> {
             Self::Leaf { keys, .. } => keys.len(),
             Self::Branch { children, .. } => children.iter().map(|child| child.summary.count).sum(),
         };
-        Summary {
-            count,
-            newest: self.newest(),
-        }
+        Summary { count, newest: self.newest() }
     }
 
     fn newest(&self) -> Index {
@@ -270,14 +247,8 @@ impl<K, V: Stamped> TreeNode<K, V> {
 impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
     /// Creates a root over two subtrees of the same height.
     pub(super) fn root(left: Arc<Self>, (low, right): Split<K, V>) -> Self {
-        let left = Child {
-            summary: left.summarize(),
-            node: left,
-        };
-        Self::Branch {
-            lows: Arc::new(vec![low]),
-            children: vec![left, right],
-        }
+        let left = Child { summary: left.summarize(), node: left };
+        Self::Branch { lows: Arc::new(vec![low]), children: vec![left, right] }
     }
 
     /// Inserts the entry. Returns the replaced value, and the upper part of this node if it was split. `last` is true
@@ -299,10 +270,7 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
                     return (before, None);
                 };
                 child.summary = child.node.summarize();
-                (
-                    before,
-                    insert_child(Arc::make_mut(lows), children, at, split, last),
-                )
+                (before, insert_child(Arc::make_mut(lows), children, at, split, last))
             }
         }
     }
@@ -362,10 +330,7 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
                         drop_or_merge(lows, children, at);
                     }
                 }
-                Self::Branch {
-                    lows: Arc::new(taken.lows),
-                    children: taken.children,
-                }
+                Self::Branch { lows: Arc::new(taken.lows), children: taken.children }
             }
         }
     }
@@ -373,22 +338,13 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
     /// Appends the content of the right-hand neighbour, whose keys are at or above `low`.
     fn append(&mut self, low: K, right: Self) {
         match (self, right) {
-            (
-                Self::Leaf { keys, values },
-                Self::Leaf {
-                    keys: right_keys,
-                    values: right_values,
-                },
-            ) => {
+            (Self::Leaf { keys, values }, Self::Leaf { keys: right_keys, values: right_values }) => {
                 append(keys, right_keys);
                 append(values, right_values);
             }
             (
                 Self::Branch { lows, children },
-                Self::Branch {
-                    lows: right_lows,
-                    children: right_children,
-                },
+                Self::Branch { lows: right_lows, children: right_children },
             ) => {
                 let lows = Arc::make_mut(lows);
                 lows.push(low);
@@ -402,10 +358,7 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
 
 impl<K, V: Stamped> Child<K, V> {
     fn new(node: TreeNode<K, V>) -> Self {
-        Self {
-            summary: node.summarize(),
-            node: Arc::new(node),
-        }
+        Self { summary: node.summarize(), node: Arc::new(node) }
     }
 }
 
@@ -432,10 +385,7 @@ struct BranchBuilder<K, V> {
 
 impl<K, V> Default for BranchBuilder<K, V> {
     fn default() -> Self {
-        Self {
-            lows: Vec::new(),
-            children: Vec::new(),
-        }
+        Self { lows: Vec::new(), children: Vec::new() }
     }
 }
 
@@ -455,24 +405,17 @@ impl<K: Clone, V> BranchBuilder<K, V> {
 impl<K: Clone, V: Clone> Clone for TreeNode<K, V> {
     fn clone(&self) -> Self {
         match self {
-            Self::Leaf { keys, values } => Self::Leaf {
-                keys: copy(keys),
-                values: copy(values),
-            },
-            Self::Branch { lows, children } => Self::Branch {
-                lows: Arc::clone(lows),
-                children: children.clone(),
-            },
+            Self::Leaf { keys, values } => Self::Leaf { keys: copy(keys), values: copy(values) },
+            Self::Branch { lows, children } => {
+                Self::Branch { lows: Arc::clone(lows), children: children.clone() }
+            }
         }
     }
 }
 
 impl<K, V> Clone for Child<K, V> {
     fn clone(&self) -> Self {
-        Self {
-            summary: self.summary,
-            node: Arc::clone(&self.node),
-        }
+        Self { summary: self.summary, node: Arc::clone(&self.node) }
     }
 }
 
@@ -516,11 +459,7 @@ fn insert_entry<K: Clone, V: Stamped>(
         insert_at(values, at, value);
         return None;
     }
-    let middle = if last && at == LEAF_MAX {
-        LEAF_MAX
-    } else {
-        LEAF_MAX / 2
-    };
+    let middle = if last && at == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
     let (mut right_keys, mut right_values) = (keys.split_off(middle), values.split_off(middle));
     if at < middle {
         insert_at(keys, at, key);
@@ -529,13 +468,7 @@ fn insert_entry<K: Clone, V: Stamped>(
         insert_at(&mut right_keys, at - middle, key);
         insert_at(&mut right_values, at - middle, value);
     }
-    Some((
-        right_keys[0].clone(),
-        Child::new(TreeNode::Leaf {
-            keys: right_keys,
-            values: right_values,
-        }),
-    ))
+    Some((right_keys[0].clone(), Child::new(TreeNode::Leaf { keys: right_keys, values: right_values })))
 }
 
 /// Inserts the upper part of child `at` behind it. If the branch is then too wide, it is split, and the upper part is
@@ -553,10 +486,8 @@ fn insert_child<K, V: Stamped>(
         return None;
     }
     let middle = if last { BRANCH_MAX } else { BRANCH_MAX / 2 };
-    let right = TreeNode::Branch {
-        lows: Arc::new(lows.split_off(middle)),
-        children: children.split_off(middle),
-    };
+    let right =
+        TreeNode::Branch { lows: Arc::new(lows.split_off(middle)), children: children.split_off(middle) };
     lows.pop().map(|low| (low, Child::new(right)))
 }
 

@@ -1,7 +1,6 @@
 //! Compares the tree with a `BTreeMap`. Old versions are kept, and compared after later changes.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::{collections::BTreeMap, ops::Bound};
 
 use proptest::prelude::*;
 
@@ -67,10 +66,7 @@ struct TreeAndModel {
 
 impl TreeAndModel {
     fn insert(&mut self, key: u32, index: u64) {
-        assert_eq!(
-            self.tree.insert(key, Row(index)),
-            self.model.insert(key, Row(index))
-        );
+        assert_eq!(self.tree.insert(key, Row(index)), self.model.insert(key, Row(index)));
     }
 
     fn remove(&mut self, key: u32) {
@@ -117,21 +113,11 @@ impl TreeAndModel {
     }
 
     fn check_range(&self, range: (Bound<u32>, Bound<u32>), skip: usize) {
-        let model = || {
-            self.model
-                .iter()
-                .filter(|(key, _)| std::ops::RangeBounds::contains(&range, *key))
-        };
+        let model = || self.model.iter().filter(|(key, _)| std::ops::RangeBounds::contains(&range, *key));
         assert!(self.tree.range(range).eq(model()));
         assert!(self.tree.range(range).rev().eq(model().rev()));
         assert!(self.tree.range(range).skip(skip).eq(model().skip(skip)));
-        assert!(
-            self.tree
-                .range(range)
-                .rev()
-                .skip(skip)
-                .eq(model().rev().skip(skip))
-        );
+        assert!(self.tree.range(range).rev().skip(skip).eq(model().rev().skip(skip)));
         assert_eq!(self.tree.range(range).len(), model().count());
         assert_eq!(self.tree.count(range), model().count());
         assert_eq!(self.tree.newest(range), model().map(|(_, row)| row.index()).max());
@@ -202,11 +188,8 @@ fn a_range_whose_start_is_behind_its_end_is_empty() {
 #[test]
 fn borrowed_keys_find_owned_ones() {
     let names = ["app/a", "app/b", "web"];
-    let tree: Tree<String, Row> = names
-        .iter()
-        .zip(1..)
-        .map(|(name, index)| (name.to_string(), Row(index)))
-        .collect();
+    let tree: Tree<String, Row> =
+        names.iter().zip(1..).map(|(name, index)| (name.to_string(), Row(index))).collect();
     assert_eq!(tree.get("app/b"), Some(&Row(2)));
     let prefix = (Bound::Included("app/"), Bound::Excluded("app0"));
     assert_eq!(tree.count::<str>(prefix), 2);
@@ -230,9 +213,7 @@ fn ascending_keys_keep_the_tree_dense() {
 #[test]
 fn an_emptied_tree_equals_a_new_one() {
     let mut tree: Tree<u32, Row> = (0..5_000).map(|key| (key, Row(u64::from(key)))).collect();
-    (0..5_000)
-        .rev()
-        .for_each(|key| assert!(tree.remove(&key).is_some()));
+    (0..5_000).rev().for_each(|key| assert!(tree.remove(&key).is_some()));
     assert!(tree.is_empty());
     assert_eq!(tree.root.check(true, None, None), 0);
     assert_eq!(tree.newest::<u32>(..), None);

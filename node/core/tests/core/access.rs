@@ -72,10 +72,7 @@ fn rules_of(rules: &[Rule], resource: Resource) -> Vec<Rule> {
             names if resource.ignores_case() => names.folded(),
             names => names,
         };
-        Rule {
-            names,
-            ..rule.clone()
-        }
+        Rule { names, ..rule.clone() }
     };
     let rules = rules.iter().filter(|rule| rule.resource == resource);
     rules.map(compared).collect()
@@ -111,13 +108,8 @@ fn pattern() -> impl Strategy<Value = NamePattern> {
 }
 
 fn rules() -> impl Strategy<Value = Vec<Rule>> {
-    let rule = (resource(), pattern(), prop::sample::select(&Access::ALL[..])).prop_map(
-        |(resource, names, access)| Rule {
-            resource,
-            names,
-            access,
-        },
-    );
+    let rule = (resource(), pattern(), prop::sample::select(&Access::ALL[..]))
+        .prop_map(|(resource, names, access)| Rule { resource, names, access });
     prop::collection::vec(rule, 0..12)
 }
 
@@ -131,11 +123,7 @@ fn need() -> impl Strategy<Value = Need> {
 
 /// All judged names that a need includes. An empty interval counts as its first name.
 fn needed_names(need: &Need) -> Vec<Vec<u8>> {
-    let pattern = if need.resource.ignores_case() {
-        need.names.clone().folded()
-    } else {
-        need.names.clone()
-    };
+    let pattern = if need.resource.ignores_case() { need.names.clone().folded() } else { need.names.clone() };
     let first = match &pattern {
         NamePattern::Exact(name) | NamePattern::Prefix(name) => name,
         NamePattern::Range(range) => &range.start,
@@ -249,15 +237,8 @@ fn fuzz_row<T>(name: &str, set: impl FnOnce(&mut T))
 where
     T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug + Default,
 {
-    let row = GovernanceRow {
-        content: with(set),
-        create_index: Index(3),
-        modify_index: Index(300),
-    };
-    let corpus = [
-        codec::encode_row(&row),
-        codec::encode_row(&GovernanceRow::<T>::default()),
-    ];
+    let row = GovernanceRow { content: with(set), create_index: Index(3), modify_index: Index(300) };
+    let corpus = [codec::encode_row(&row), codec::encode_row(&GovernanceRow::<T>::default())];
     fuzz(name, &corpus, decoder::<GovernanceRow<T>>);
 }
 
@@ -268,11 +249,7 @@ fn some_rules() -> RuleSet {
         NamePattern::Range(KeyRange::all()),
     ];
     let rules = names.into_iter().zip(Access::ALL).flat_map(|(names, access)| {
-        RESOURCES.map(|resource| Rule {
-            resource,
-            names: names.clone(),
-            access,
-        })
+        RESOURCES.map(|resource| Rule { resource, names: names.clone(), access })
     });
     RuleSet::new(rules).expect("the rules are valid")
 }
@@ -286,14 +263,9 @@ fn decoders_of_tokens_take_anything() {
     fuzz_row("role", |role: &mut Role| {
         (role.id, role.name) = ("r".into(), "name".into());
         role.links.policies = vec!["p".into(), "q".into()];
-        role.links.services = vec![ServiceIdentity {
-            service: "web".into(),
-            datacenters: vec!["dc1".into()],
-        }];
-        role.links.nodes = vec![NodeIdentity {
-            node: "n1".into(),
-            datacenter: "dc1".into(),
-        }];
+        role.links.services =
+            vec![ServiceIdentity { service: "web".into(), datacenters: vec!["dc1".into()] }];
+        role.links.nodes = vec![NodeIdentity { node: "n1".into(), datacenter: "dc1".into() }];
     });
     fuzz_row("token", |token: &mut Token| {
         (token.accessor, token.secret) = ("t".into(), SecretHash([7; 32]));
@@ -312,24 +284,16 @@ fn decoders_of_users_and_grants_take_anything() {
     });
     fuzz_row("user role", |role: &mut UserRole| {
         role.name = "r".into();
-        role.permissions = vec![Permission {
-            kind: PermissionKind::ReadWrite,
-            keys: KeyRange::prefix("a".into()),
-        }];
+        role.permissions =
+            vec![Permission { kind: PermissionKind::ReadWrite, keys: KeyRange::prefix("a".into()) }];
     });
     fuzz_row("authority", |authority: &mut Authority| {
         (authority.name, authority.key, authority.parent) =
             ("a".into(), vec![1; 32].into(), Some("root".into()));
         (authority.ceiling, authority.longest_lifetime) = (some_rules(), Ttl::seconds(60));
     });
-    let revocation = Revocation {
-        expires: Some(WallTime(1 << 40)),
-    };
-    fuzz(
-        "revocation",
-        &[codec::encode_row(&revocation)],
-        decoder::<Revocation>,
-    );
+    let revocation = Revocation { expires: Some(WallTime(1 << 40)) };
+    fuzz("revocation", &[codec::encode_row(&revocation)], decoder::<Revocation>);
     let authorization = with(|authorization: &mut Authorization| {
         let author = &mut authorization.author;
         (author.principal, author.authority) = ("deploy".into(), Some("ci".into()));
@@ -342,9 +306,5 @@ fn decoders_of_users_and_grants_take_anything() {
         }];
         authorization.governance_revision = Index(300);
     });
-    fuzz(
-        "authorization",
-        &[codec::encode_row(&authorization)],
-        decoder::<Authorization>,
-    );
+    fuzz("authorization", &[codec::encode_row(&authorization)], decoder::<Authorization>);
 }

@@ -30,10 +30,7 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let retention = (select(vec![1_000, 1_200]), select(vec![DAY, 3 * DAY]));
-    let retention = retention.prop_map(|(records, age)| AuditRetention {
-        records,
-        age: Ttl::seconds(age),
-    });
+    let retention = retention.prop_map(|(records, age)| AuditRetention { records, age: Ttl::seconds(age) });
     prop_oneof![
         6 => (0..600_usize).prop_map(Step::Write),
         3 => (0..2 * DAY).prop_map(Step::Wait),
@@ -171,12 +168,7 @@ fn the_first_broken_link_is_named() {
         verify(&records)
     };
     let index = |at: usize| records[at].record.index;
-    let missing = |at: usize| {
-        Err(BrokenLink::Missing {
-            last: index(at - 1),
-            next: index(at),
-        })
-    };
+    let missing = |at: usize| Err(BrokenLink::Missing { last: index(at - 1), next: index(at) });
     let broken = [
         changed(2, &|linked| linked.record.author.principal = "somebody".into()),
         changed(2, &|linked| linked.record.wall.0 += 1),
@@ -184,17 +176,8 @@ fn the_first_broken_link_is_named() {
         changed(2, &|linked| linked.hash.0[31] ^= 1),
     ];
     assert_eq!(broken, [Err(BrokenLink::Changed(index(2))); 4]);
-    assert_eq!(
-        changed(0, &|linked| linked.previous.0[0] ^= 1),
-        Err(BrokenLink::Changed(index(0)))
-    );
+    assert_eq!(changed(0, &|linked| linked.previous.0[0] ^= 1), Err(BrokenLink::Changed(index(0))));
     assert_eq!(changed(2, &|linked| linked.previous.0[0] ^= 1), missing(2));
     let without = [&records[..2], &records[3..]].concat();
-    assert_eq!(
-        verify(&without),
-        Err(BrokenLink::Missing {
-            last: index(1),
-            next: index(3)
-        })
-    );
+    assert_eq!(verify(&without), Err(BrokenLink::Missing { last: index(1), next: index(3) }));
 }

@@ -29,17 +29,8 @@ use crate::script::requests_of;
 
 /// Rights that each token has. Tokens 0 and 1 are tenants, and the last one is an administrator.
 const OWN_RIGHTS: [&[&str]; 4] = [
-    &[
-        "write key a/*",
-        "write service a",
-        "write service a-sidecar-proxy",
-    ],
-    &[
-        "write key b/*",
-        "write service b",
-        "write session n1",
-        "write session s1",
-    ],
+    &["write key a/*", "write service a", "write service a-sidecar-proxy"],
+    &["write key b/*", "write service b", "write session n1", "write session s1"],
     &[],
     &[
         "write key *",
@@ -72,14 +63,8 @@ const OTHER_RIGHTS: [&str; 14] = [
 
 /// Rows with which a play may begin, so that few steps lead to a conflict. Each has the token that writes it.
 const FIRST_ROWS: [(usize, &str); 9] = [
-    (
-        1,
-        "register s1 service=b id=b 'service:b:1@b:ttl:60s,status=passing'",
-    ),
-    (
-        1,
-        "register n1 service=b id=b 'service:b@b:ttl:10s,status=passing'",
-    ),
+    (1, "register s1 service=b id=b 'service:b:1@b:ttl:60s,status=passing'"),
+    (1, "register n1 service=b id=b 'service:b@b:ttl:10s,status=passing'"),
     (0, "register s1 service=a id='b:1'"),
     (0, "register n1 service=a id=a 'c@a:ttl:60s,status=passing'"),
     (1, "lease_grant 1 60s"),
@@ -141,9 +126,7 @@ impl Play {
         }
         let principal = |token| {
             let row = state.governance().tokens().get(&format!("t{token}").into());
-            let principal = state
-                .governance()
-                .token_principal(&row.expect("it is stored").content, "dc1");
+            let principal = state.governance().token_principal(&row.expect("it is stored").content, "dc1");
             principal.expect("it has few rules")
         };
         Self {
@@ -189,11 +172,7 @@ impl Play {
         if let Some(id) = request.id {
             state.check_clients_session(id.session).ok()?;
         }
-        let needs = |author: &_| {
-            Needs::of(author, state)
-                .numbered(request.id)
-                .command(&request.command)
-        };
+        let needs = |author: &_| Needs::of(author, state).numbered(request.id).command(&request.command);
         request.authorization = self.authorization(token, needs)?;
         Some(request)
     }
@@ -201,10 +180,7 @@ impl Play {
     fn authorize_renewal(&self, token: usize, renewal: Renewal) -> Option<Request> {
         let authorization =
             self.authorization(token, |author| Needs::of(author, &self.state).renewal(&renewal))?;
-        Some(Request::internal(Command::Renew(vec![RenewalRequest {
-            authorization,
-            renewal,
-        }])))
+        Some(Request::internal(Command::Renew(vec![RenewalRequest { authorization, renewal }])))
     }
 
     fn authorization(
@@ -213,10 +189,7 @@ impl Play {
         needs: impl FnOnce(&RequestAuthor) -> Vec<Need>,
     ) -> Option<Authorization> {
         let (governance, principal) = (self.state.governance(), &self.principals[token]);
-        let (authorizer, author) = (
-            governance.authorizer(Ttl(0)),
-            principal.author(Dialect::Native, None),
-        );
+        let (authorizer, author) = (governance.authorizer(Ttl(0)), principal.author(Dialect::Native, None));
         let needs = needs(&author);
         let is_allowed = authorizer.decide(Ok(principal), &needs, WallTime(0)).allowed;
         is_allowed.then(|| Authorization {
@@ -230,20 +203,11 @@ impl Play {
     fn judge(&mut self, token: usize, request: Request, line: &str) {
         let (before, id) = (self.state.clone(), request.id);
         let applied = apply(&mut self.state, Ttl(0), request);
-        let code = applied
-            .result
-            .as_ref()
-            .err()
-            .map(|rejection| rejection.row().code);
+        let code = applied.result.as_ref().err().map(|rejection| rejection.row().code);
         assert_ne!(code, Some("stale_authorization"), "{line}");
         if applied.index <= before.index() {
-            let session = id
-                .expect("only a numbered request has an earlier outcome")
-                .session;
-            assert!(
-                self.sessions.contains(&(session, Some(token))),
-                "{line}: another's outcome"
-            );
+            let session = id.expect("only a numbered request has an earlier outcome").session;
+            assert!(self.sessions.contains(&(session, Some(token))), "{line}: another's outcome");
         }
         self.note_creation(Some(token), &applied);
         let effect = |old, new| Effect {
@@ -322,11 +286,7 @@ fn misdirected_calls(effect: &Effect<'_>) -> Option<String> {
             if instance(old) == Ok(Some(row.key())) && instance(new) != instance(old) {
                 return Some(format!("{:?} through {server}", row.key()));
             }
-            for key in old
-                .health()
-                .of(&row.node, Some(&row.service.id))
-                .map(|check| check.key())
-            {
+            for key in old.health().of(&row.node, Some(&row.service.id)).map(|check| check.key()) {
                 let check = |state: &State| state.locate_check(server, &key.id, Scope::Servers);
                 if check(old) == Ok(Some(key.clone())) && check(new) != check(old) {
                     return Some(format!("{key:?} through {server}"));
@@ -350,9 +310,7 @@ fn wrongly_held(effect: &Effect<'_>) -> Option<ServiceName> {
         endpoints.iter().any(|endpoint| endpoint.held)
     };
     let others: BTreeSet<_> = others.into_iter().collect();
-    others
-        .into_iter()
-        .find(|service| is_held(effect.new, service) && !is_held(effect.old, service))
+    others.into_iter().find(|service| is_held(effect.new, service) && !is_held(effect.old, service))
 }
 
 /// State after the short deadlines have passed.
@@ -367,16 +325,10 @@ fn later(state: &State) -> State {
 }
 
 fn parse(line: &str) -> Request {
-    requests_of(line)
-        .unwrap_or_else(|error| panic!("{line}: {error}"))
-        .remove(0)
+    requests_of(line).unwrap_or_else(|error| panic!("{line}: {error}")).remove(0)
 }
 
 fn apply(state: &mut State, after: Ttl, request: Request) -> Applied {
-    let entry = Entry {
-        time: state.time().after(after),
-        wall: WallTime(0),
-        requests: vec![request],
-    };
+    let entry = Entry { time: state.time().after(after), wall: WallTime(0), requests: vec![request] };
     state.apply(&entry).applied.remove(0)
 }

@@ -87,15 +87,11 @@ fn metadata(bytes: &[u8]) {
     service.expect("the registration has a service").meta = meta.clone();
     let is_valid = command.check_sent().is_ok();
     let mut state = State::new();
-    let applied = state
-        .apply(&entry_of(vec![Command::OpenSession, command]))
-        .applied;
+    let applied = state.apply(&entry_of(vec![Command::OpenSession, command])).applied;
     assert_eq!(applied[1].result.is_ok(), is_valid, "{applied:?}");
     let stored = state.catalog().nodes().map(|node| &node.definition.meta);
     let instances = state.catalog().instances();
-    let stored: Vec<_> = stored
-        .chain(instances.map(|instance| &instance.service.meta))
-        .collect();
+    let stored: Vec<_> = stored.chain(instances.map(|instance| &instance.service.meta)).collect();
     assert_eq!(stored, if is_valid { vec![&meta; 2] } else { Vec::new() });
 }
 
@@ -147,17 +143,12 @@ fn mutated(corpus: &[Vec<u8>], rng: &mut TestRng) -> Vec<u8> {
 #[test]
 fn entries() {
     let mut corpus = Vec::new();
-    for (command, rules) in commands()
-        .into_iter()
-        .flat_map(|command| [(command.clone(), 1), (command, RULES_KNOWN)])
+    for (command, rules) in
+        commands().into_iter().flat_map(|command| [(command.clone(), 1), (command, RULES_KNOWN)])
     {
         let bytes = codec::encode_entry(&entry_of(vec![command]), rules);
         let entry = codec::decode_entry(&bytes).expect("honest bytes");
-        assert_eq!(
-            codec::encode_entry(&entry, rules),
-            bytes,
-            "honest bytes come back as they were"
-        );
+        assert_eq!(codec::encode_entry(&entry, rules), bytes, "honest bytes come back as they were");
         corpus.push(bytes);
     }
     fuzz("entry", &corpus, entry);
@@ -257,11 +248,7 @@ fn lengths_are_bounded() {
 }
 
 fn entry_of(commands: Vec<Command>) -> Entry {
-    let id = RequestId {
-        session: SessionId(1),
-        sequence: 300,
-        answered_up_to: 2,
-    };
+    let id = RequestId { session: SessionId(1), sequence: 300, answered_up_to: 2 };
     let request = |command| Request {
         id: Some(id).filter(|_| command != Command::OpenSession),
         ..Request::internal(command)
@@ -277,10 +264,7 @@ fn entry_of(commands: Vec<Command>) -> Entry {
 fn full_state() -> State {
     let mut state = State::new();
     for command in commands() {
-        state.apply(&Entry {
-            requests: vec![Request::internal(command)],
-            ..entry_of(Vec::new())
-        });
+        state.apply(&Entry { requests: vec![Request::internal(command)], ..entry_of(Vec::new()) });
     }
     state
 }
@@ -299,23 +283,14 @@ fn state_while_archiving() -> State {
             repeat: Repeat::Write,
         }))
     };
-    let delete = Command::Delete(Delete {
-        range: KeyRange::all(),
-        guard: Guard::Always,
-    });
+    let delete = Command::Delete(Delete { range: KeyRange::all(), guard: Guard::Always });
     let mut state = State::new();
     state.apply(&Entry {
         requests: vec![Request::internal(Command::RulesRaise(RULES_KNOWN))],
         ..entry_of(Vec::new())
     });
-    state.apply(&Entry {
-        requests: (0..keys).map(put).collect(),
-        ..entry_of(Vec::new())
-    });
-    state.apply(&Entry {
-        requests: vec![Request::internal(delete)],
-        ..entry_of(Vec::new())
-    });
+    state.apply(&Entry { requests: (0..keys).map(put).collect(), ..entry_of(Vec::new()) });
+    state.apply(&Entry { requests: vec![Request::internal(delete)], ..entry_of(Vec::new()) });
     state
 }
 
@@ -332,10 +307,7 @@ fn commands() -> Vec<Command> {
         deregister_after: Some(Ttl::seconds(60)),
         thresholds: Thresholds::default(),
     };
-    let pace = Pace {
-        interval: Ttl::seconds(10),
-        timeout: Ttl::seconds(1),
-    };
+    let pace = Pace { interval: Ttl::seconds(10), timeout: Ttl::seconds(1) };
     let register = |heartbeat, checks| {
         Command::Register(Box::new(Register {
             node: node.clone(),
@@ -381,27 +353,14 @@ fn commands() -> Vec<Command> {
             None,
             vec![
                 check("c1", CheckKind::Ttl(Ttl::seconds(10))),
-                check(
-                    "c2",
-                    CheckKind::Tcp(TcpProbe {
-                        address: "127.0.0.1:1".into(),
-                        tls: false,
-                        pace,
-                    }),
-                ),
+                check("c2", CheckKind::Tcp(TcpProbe { address: "127.0.0.1:1".into(), tls: false, pace })),
             ],
         ),
-        Command::LeaseGrant(LeaseGrant {
-            id: lease,
-            ttl: Ttl::seconds(10),
-        }),
+        Command::LeaseGrant(LeaseGrant { id: lease, ttl: Ttl::seconds(10) }),
         put("a", Some(lease)),
         put("a", Some(lease)),
         put("b", None),
-        Command::Delete(Delete {
-            range: KeyRange::prefix("b".into()),
-            guard: Guard::Always,
-        }),
+        Command::Delete(Delete { range: KeyRange::prefix("b".into()), guard: Guard::Always }),
         session(&node),
         txn(),
         Command::RulesRaise(2),
@@ -440,10 +399,7 @@ fn deregister() -> Command {
 }
 
 fn catalog_txn(node: &NodeName) -> Command {
-    let key = InstanceKey {
-        node: node.clone(),
-        id: InstanceId::parse("web").expect("an id"),
-    };
+    let key = InstanceKey { node: node.clone(), id: InstanceId::parse("web").expect("an id") };
     Command::CatalogTxn(CatalogTxn {
         ops: vec![
             CatalogOp::Keys(TxnOp::Put(Put {
@@ -454,15 +410,9 @@ fn catalog_txn(node: &NodeName) -> Command {
                 guard: Guard::Absent,
                 repeat: Repeat::Skip,
             })),
-            CatalogOp::Set(
-                CatalogRow::Node(node.clone(), NodeDefinition::default()),
-                Guard::Always,
-            ),
+            CatalogOp::Set(CatalogRow::Node(node.clone(), NodeDefinition::default()), Guard::Always),
             CatalogOp::Read(CatalogKey::Instance(key.clone())),
-            CatalogOp::Remove(
-                CatalogKey::Instance(key),
-                Guard::ModifyIndex(spine_core::Index(300)),
-            ),
+            CatalogOp::Remove(CatalogKey::Instance(key), Guard::ModifyIndex(spine_core::Index(300))),
             CatalogOp::EndLease(LeaseId(1 << 90)),
         ],
     })

@@ -28,10 +28,7 @@ fn state(notes: &str, instance_address: &str) -> State {
     details.host_lease = true;
     let register = Register {
         node: host(),
-        node_update: Some(NodeDefinition {
-            address: "10.0.0.7".into(),
-            ..NodeDefinition::default()
-        }),
+        node_update: Some(NodeDefinition { address: "10.0.0.7".into(), ..NodeDefinition::default() }),
         service: Some(Service {
             id: InstanceId::parse("a").expect("an id"),
             name: ServiceName::parse("a").expect("a name"),
@@ -88,10 +85,7 @@ fn a_sidecar_that_registers_itself_cannot_probe_the_loopback_of_a_host() {
         ("localhost", false),
     ] {
         let plan = PlanSidecar {
-            instance: InstanceKey {
-                node: host(),
-                id: InstanceId::parse("a").expect("an id"),
-            },
+            instance: InstanceKey { node: host(), id: InstanceId::parse("a").expect("an id") },
             scope: Scope::Node,
             source: SidecarSource::Itself(SidecarChanges::default()),
         };

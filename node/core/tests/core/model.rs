@@ -48,10 +48,8 @@ fn run(rules: u32, steps: &[Step], range: &KeyRange) {
     let mut answers = answers::all(&state);
     let mut issued = BTreeMap::new();
     // The first request of a cluster is the leader's own, before any query. So no answer has an index below 1.
-    let first = [Command::Pulse, Command::RulesRaise(rules)].map(|command| PlannedRequest {
-        session: None,
-        command: PlannedCommand::Do(command),
-    });
+    let first = [Command::Pulse, Command::RulesRaise(rules)]
+        .map(|command| PlannedRequest { session: None, command: PlannedCommand::Do(command) });
     let first = Step::Entry(0, first.into());
     for step in std::iter::once(&first).chain(steps) {
         match step {
@@ -59,11 +57,7 @@ fn run(rules: u32, steps: &[Step], range: &KeyRange) {
             Step::Entry(advance, asks) => {
                 let time = Time(model.now + advance);
                 let requests: Vec<_> = asks.iter().map(|ask| request(&model, ask)).collect();
-                let entry = Entry {
-                    time,
-                    wall: WallTime(0),
-                    requests,
-                };
+                let entry = Entry { time, wall: WallTime(0), requests };
                 if let [request] = &entry.requests[..] {
                     check_renewal_has_the_same_effect(&state, time, request);
                 }
@@ -94,9 +88,7 @@ fn request(model: &Model, ask: &PlannedRequest) -> Request {
         PlannedCommand::Do(command) => resolved(model, command),
         PlannedCommand::Compact(before) => {
             let revision = model.keys.revision();
-            Command::Compact(Revision(
-                before.map_or(revision + 1, |before| revision.saturating_sub(before)),
-            ))
+            Command::Compact(Revision(before.map_or(revision + 1, |before| revision.saturating_sub(before))))
         }
         PlannedCommand::Renew(commands) => Command::Renew(commands.iter().filter_map(as_renewal).collect()),
     };
@@ -105,10 +97,7 @@ fn request(model: &Model, ask: &PlannedRequest) -> Request {
         sequence,
         answered_up_to,
     });
-    Request {
-        id,
-        ..Request::internal(command)
-    }
+    Request { id, ..Request::internal(command) }
 }
 
 fn resolved(model: &Model, command: &Command) -> Command {
@@ -128,10 +117,7 @@ fn resolved(model: &Model, command: &Command) -> Command {
         Command::Put(put) => guard(&mut put.guard, &put.key),
         Command::Delete(delete) => guard(&mut delete.guard, &delete.range.start),
         Command::CheckUpdate(CheckUpdate {
-            node,
-            check,
-            source: UpdateSource::Probe(assignment),
-            ..
+            node, check, source: UpdateSource::Probe(assignment), ..
         }) if assignment.since == Index(0) => {
             let key = (node.to_string(), check.to_string());
             if let Some(row) = model.checks.get(&key) {
@@ -164,17 +150,11 @@ fn resolved(model: &Model, command: &Command) -> Command {
 fn as_renewal(command: &Command) -> Option<RenewalRequest> {
     let renewal = match command {
         Command::Register(register) => Renewal::Instance {
-            instance: InstanceKey {
-                node: register.node.clone(),
-                id: register.service.as_ref()?.id.clone(),
-            },
+            instance: InstanceKey { node: register.node.clone(), id: register.service.as_ref()?.id.clone() },
             content: codec::content_hash(&Register::clone(register)),
         },
         Command::CheckUpdate(update) => Renewal::Check {
-            check: CheckKey {
-                node: update.node.clone(),
-                id: update.check.clone(),
-            },
+            check: CheckKey { node: update.node.clone(), id: update.check.clone() },
             content: codec::content_hash(&(update.status, &*update.output)),
         },
         Command::LeaseRevoke(id) => Renewal::Lease(*id),
@@ -184,10 +164,7 @@ fn as_renewal(command: &Command) -> Option<RenewalRequest> {
 }
 
 fn renewal_request(renewal: Renewal) -> RenewalRequest {
-    RenewalRequest {
-        authorization: Authorization::internal(),
-        renewal,
-    }
+    RenewalRequest { authorization: Authorization::internal(), renewal }
 }
 
 /// Checks that a command which can be sent as a renewal has the same effect as the renewal.
@@ -198,11 +175,7 @@ fn check_renewal_has_the_same_effect(state: &State, time: Time, request: &Reques
     let digest = |command: Command| {
         let mut state = state.clone();
         let events = state
-            .apply(&Entry {
-                time,
-                wall: WallTime(0),
-                requests: vec![Request::internal(command)],
-            })
+            .apply(&Entry { time, wall: WallTime(0), requests: vec![Request::internal(command)] })
             .events;
         assert!(events.is_empty(), "a repeat changes nothing: {events:?}");
         state.digest()
@@ -251,32 +224,20 @@ fn compare(state: &State, model: &Model) {
     assert!(nodes.keys().copied().eq(model.nodes.keys()));
     for (row, naive) in nodes.values().zip(model.nodes.values()) {
         assert_eq!(row.definition, naive.definition);
-        assert_eq!(
-            (row.create_index, row.modify_index),
-            (naive.created, naive.modified)
-        );
+        assert_eq!((row.create_index, row.modify_index), (naive.created, naive.modified));
     }
 
     let place = |node: &dyn ToString, id: &dyn ToString| -> RowKey { (node.to_string(), id.to_string()) };
-    let instances: BTreeMap<_, _> = state
-        .catalog()
-        .instances()
-        .map(|row| (place(&row.node, &row.service.id), row))
-        .collect();
+    let instances: BTreeMap<_, _> =
+        state.catalog().instances().map(|row| (place(&row.node, &row.service.id), row)).collect();
     assert!(instances.keys().eq(model.instances.keys()));
     for (row, naive) in instances.values().zip(model.instances.values()) {
         assert_eq!(row.service, naive.service);
-        assert_eq!(
-            (row.create_index, row.modify_index),
-            (naive.created, naive.modified)
-        );
+        assert_eq!((row.create_index, row.modify_index), (naive.created, naive.modified));
     }
 
-    let checks: BTreeMap<_, _> = state
-        .health()
-        .checks()
-        .map(|row| (place(&row.node, &row.definition.id), row))
-        .collect();
+    let checks: BTreeMap<_, _> =
+        state.health().checks().map(|row| (place(&row.node, &row.definition.id), row)).collect();
     assert!(checks.keys().eq(model.checks.keys()));
     for (row, naive) in checks.values().zip(model.checks.values()) {
         compare_check(row, naive);
@@ -285,14 +246,7 @@ fn compare(state: &State, model: &Model) {
     let leases: Vec<_> = state
         .leases()
         .iter()
-        .map(|(id, lease)| {
-            (
-                id,
-                lease.ttl.0,
-                state.lease_deadline(id),
-                state.leases().terms(id).cloned(),
-            )
-        })
+        .map(|(id, lease)| (id, lease.ttl.0, state.lease_deadline(id), state.leases().terms(id).cloned()))
         .collect();
     let naive = model.leases.iter();
     let naive: Vec<_> = naive
@@ -308,19 +262,12 @@ fn compare(state: &State, model: &Model) {
     }
 
     let servers: Vec<_> = state.members().map(|member| (&member.name, member.id)).collect();
-    let naive: Vec<_> = model
-        .members
-        .iter()
-        .map(|(name, server)| (name, server.id))
-        .collect();
+    let naive: Vec<_> = model.members.iter().map(|(name, server)| (name, server.id)).collect();
     assert_eq!(servers, naive);
     for (name, server) in &model.members {
         let row = state.liveness_of(name);
         let failed = row.status == MemberStatus::Failed;
-        assert_eq!(
-            (failed, row.since.0, row.index),
-            (server.failed, server.since, server.changed)
-        );
+        assert_eq!((failed, row.since.0, row.index), (server.failed, server.since, server.changed));
     }
 
     // A deadline that was moved ahead keeps its position in the queue. So a pulse may come early, but never late.
@@ -336,10 +283,7 @@ fn check_assignments(state: &State, model: &Model, issued: &mut BTreeMap<(RowKey
         let place = (check.node.to_string(), check.definition.id.to_string());
         let term = model.assignments.get(&place);
         let assignment = state.assignment(check);
-        assert_eq!(
-            assignment.as_ref().map(|now| &now.member),
-            term.map(|term| &term.0)
-        );
+        assert_eq!(assignment.as_ref().map(|now| &now.member), term.map(|term| &term.0));
         if let (Some(assignment), Some((.., number))) = (assignment, term) {
             let first = issued.entry((place, assignment)).or_insert(*number);
             if model.rules() < 2 {
@@ -363,12 +307,7 @@ fn compare_check(row: &spine_core::Check, naive: &naive::Check) {
     }
     assert_eq!(definition, expected);
     assert_eq!(
-        (
-            row.status,
-            &row.output,
-            row.critical_since.map(|time| time.0),
-            row.implicit
-        ),
+        (row.status, &row.output, row.critical_since.map(|time| time.0), row.implicit),
         (naive.status, &naive.output, naive.critical_since, naive.implicit)
     );
     assert_eq!(

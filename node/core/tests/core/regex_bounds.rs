@@ -49,16 +49,9 @@ fn folding_is_limited_however_the_class_is_written() {
     ] {
         let classes = class.repeat(times);
         assert!(compile(&classes).is_ok(), "{class}");
-        for pattern in [
-            format!("(?i){classes}"),
-            format!("(?i:a|({classes})+)"),
-            format!("a(?i)b|{classes}"),
-        ] {
-            assert_eq!(
-                compile(&pattern).err(),
-                Some(RegexError::TooMuchFolding),
-                "{pattern}"
-            );
+        for pattern in [format!("(?i){classes}"), format!("(?i:a|({classes})+)"), format!("a(?i)b|{classes}")]
+        {
+            assert_eq!(compile(&pattern).err(), Some(RegexError::TooMuchFolding), "{pattern}");
         }
     }
 }
@@ -75,10 +68,7 @@ fn an_expression_for_a_proxy_has_no_unicode_classes() {
 fn length_classes_and_size_are_limited() {
     let refusal = |pattern: String| compile(&pattern).err();
     assert_eq!(refusal("x".repeat(limits::REGEX_BYTES_MAX)), None);
-    assert_eq!(
-        refusal("x".repeat(limits::REGEX_BYTES_MAX + 1)),
-        Some(RegexError::TooLong)
-    );
+    assert_eq!(refusal("x".repeat(limits::REGEX_BYTES_MAX + 1)), Some(RegexError::TooLong));
     assert_eq!(refusal(r"\s".repeat(limits::REGEX_CLASSES_MAX)), None);
     assert_eq!(
         refusal(format!("[{}]", r"\s".repeat(limits::REGEX_CLASSES_MAX + 1))),
@@ -90,10 +80,7 @@ fn length_classes_and_size_are_limited() {
     );
     assert_eq!(refusal("(?:x{100}){1,100}".into()), Some(RegexError::TooLong));
     assert_eq!(refusal("(x)".repeat(limits::REGEX_GROUPS_MAX)), None);
-    assert_eq!(
-        refusal("(x)".repeat(limits::REGEX_GROUPS_MAX + 1)),
-        Some(RegexError::TooManyGroups)
-    );
+    assert_eq!(refusal("(x)".repeat(limits::REGEX_GROUPS_MAX + 1)), Some(RegexError::TooManyGroups));
     for wrong in ["(", r"\p{Nothing}", "[b-a]"] {
         assert!(matches!(refusal(wrong.into()), Some(RegexError::Syntax(_))));
     }

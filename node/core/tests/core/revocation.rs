@@ -66,10 +66,7 @@ impl Action {
 
     fn request(&self, authorization: Authorization) -> Request {
         match self {
-            Self::Command(command) => Request {
-                authorization,
-                ..Request::internal(command.clone())
-            },
+            Self::Command(command) => Request { authorization, ..Request::internal(command.clone()) },
             Self::Renewal(renewal) => Request::internal(Command::Renew(vec![RenewalRequest {
                 authorization,
                 renewal: renewal.clone(),
@@ -91,10 +88,7 @@ fn put(key: &str, lease: Option<LeaseId>) -> Command {
 
 fn action() -> impl Strategy<Value = Action> {
     let key = || select(&KEYS[..]);
-    let delete = |key: &str| Delete {
-        range: KeyRange::prefix(key.to_owned().into()),
-        guard: Guard::Always,
-    };
+    let delete = |key: &str| Delete { range: KeyRange::prefix(key.to_owned().into()), guard: Guard::Always };
     prop_oneof![
         4 => (key(), prop::option::of(Just(LeaseId(1)))).prop_map(|(key, lease)| Action::Command(put(key, lease))),
         2 => key().prop_map(move |key| Action::Command(Command::Delete(delete(key)))),
@@ -112,27 +106,15 @@ fn action() -> impl Strategy<Value = Action> {
 fn rules() -> impl Strategy<Value = RuleSet> {
     let pattern = (select(&KEYS[..]), any::<bool>()).prop_map(|(name, is_prefix)| {
         let name = Bytes::from(name);
-        if is_prefix {
-            NamePattern::Prefix(name)
-        } else {
-            NamePattern::Exact(name)
-        }
+        if is_prefix { NamePattern::Prefix(name) } else { NamePattern::Exact(name) }
     });
     let access = select(&[Access::Deny, Access::Read, Access::Write, Access::Write][..]);
-    let rule = (pattern, access).prop_map(|(names, access)| Rule {
-        resource: Resource::Key,
-        names,
-        access,
-    });
+    let rule = (pattern, access).prop_map(|(names, access)| Rule { resource: Resource::Key, names, access });
     prop::collection::vec(rule, 0..4).prop_map(|rules| RuleSet::new(rules).expect("few rules"))
 }
 
 fn everything() -> RuleSet {
-    let rule = Rule {
-        resource: Resource::Key,
-        names: NamePattern::ALL,
-        access: Access::Write,
-    };
+    let rule = Rule { resource: Resource::Key, names: NamePattern::ALL, access: Access::Write };
     RuleSet::new([rule]).expect("one rule")
 }
 
@@ -157,11 +139,7 @@ fn login_secret(number: u8) -> SecretHash {
 }
 
 fn origin(method_since: Index) -> TokenOrigin {
-    TokenOrigin {
-        method: "idp".into(),
-        method_since,
-        subject: "ci".into(),
-    }
+    TokenOrigin { method: "idp".into(), method_since, subject: "ci".into() }
 }
 
 /// Login by the newest tables: see [`change_tables`]. The first two share a token.
@@ -169,10 +147,7 @@ fn login(number: u8) -> Login {
     let mut token = token(number, vec!["p".into()], Vec::new());
     (token.accessor, token.secret) = (format!("l{}", number / 2).into(), login_secret(number));
     token.origin = Some(origin(Index(0)));
-    Login {
-        token,
-        decided_at: Index(u64::MAX),
-    }
+    Login { token, decided_at: Index(u64::MAX) }
 }
 
 fn change() -> impl Strategy<Value = GovernanceChange> {
@@ -183,13 +158,7 @@ fn change() -> impl Strategy<Value = GovernanceChange> {
         prop::option::of(name).prop_map(|name| name.into_iter().collect::<Vec<_>>())
     };
     let mode = select(&[Mode::Writes, Mode::Writes, Mode::All, Mode::Open][..]);
-    let permission = select(
-        &[
-            PermissionKind::Read,
-            PermissionKind::Write,
-            PermissionKind::ReadWrite,
-        ][..],
-    );
+    let permission = select(&[PermissionKind::Read, PermissionKind::Write, PermissionKind::ReadWrite][..]);
     prop_oneof![
         1 => (mode, any::<bool>()).prop_map(|(mode, allow)| Change::SetSettings(with(|settings: &mut AccessSettings| {
             (settings.mode, settings.tokens_allow_by_default) = (mode, allow);
@@ -257,10 +226,7 @@ fn principal(state: &State, holder: Holder) -> Result<Principal, Reason> {
         Holder::Identity => {
             let method = governance.auth_methods().get(&"idp".into());
             let method = method.ok_or(Reason::UnknownCredential)?;
-            governance
-                .binding_rules()
-                .get(&"b".into())
-                .ok_or(Reason::UnknownCredential)?;
+            governance.binding_rules().get(&"b".into()).ok_or(Reason::UnknownCredential)?;
             let identity = BoundIdentity {
                 origin: origin(method.create_index),
                 accessor: "l0".into(),
@@ -305,11 +271,7 @@ fn authorize(state: &State, holder: Holder, action: &Action) -> Option<Authoriza
 }
 
 fn apply(state: &mut State, request: Request) -> Applied {
-    let entry = Entry {
-        time: Time(0),
-        wall: WallTime(0),
-        requests: vec![request],
-    };
+    let entry = Entry { time: Time(0), wall: WallTime(0), requests: vec![request] };
     state.apply(&entry).applied.remove(0)
 }
 

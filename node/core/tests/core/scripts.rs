@@ -18,10 +18,7 @@ fn scripts_have_the_expected_output() {
 fn a_script_with_another_output_fails() {
     let output = goldenscript::generate(&mut script::Script::default(), "put a value=1\n---\nwrong\n")
         .expect("it runs");
-    assert!(
-        !output.contains("wrong") && output.contains("1: ok put revision=2"),
-        "{output}"
-    );
+    assert!(!output.contains("wrong") && output.contains("1: ok put revision=2"), "{output}");
 }
 
 #[test]
@@ -37,18 +34,12 @@ fn every_command_and_every_rejection_is_in_a_script() {
     let missing = |word: &&String, shape: &dyn Fn(&str) -> Vec<String>| {
         shape(word).iter().all(|shape| !scripts.contains(shape))
     };
-    let applied = |word: &str| {
-        ["\n", "\n(", "\"", "repeat "]
-            .map(|before| format!("{before}{word}"))
-            .to_vec()
-    };
+    let applied =
+        |word: &str| ["\n", "\n(", "\"", "repeat "].map(|before| format!("{before}{word}")).to_vec();
     let refused = |word: &str| vec![format!(": refused {word} ")];
     let commands: Vec<_> = commands.iter().filter(|word| missing(word, &applied)).collect();
     let codes: Vec<_> = codes.iter().filter(|word| missing(word, &refused)).collect();
-    assert!(
-        commands.is_empty() && codes.is_empty(),
-        "no script has {commands:?} {codes:?}"
-    );
+    assert!(commands.is_empty() && codes.is_empty(), "no script has {commands:?} {codes:?}");
 }
 
 /// First text of each row in the function `row`.
@@ -56,6 +47,5 @@ fn first_column(source: &str) -> Vec<String> {
     let (_, body) = source.split_once("fn row(&self)").expect("the function is there");
     let (body, _) = body.split_once("\n    }\n").expect("the function ends");
     let rows = body.split("=> (").skip(1);
-    rows.map(|row| row.split('"').nth(1).unwrap_or_default().to_owned())
-        .collect()
+    rows.map(|row| row.split('"').nth(1).unwrap_or_default().to_owned()).collect()
 }

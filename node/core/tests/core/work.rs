@@ -30,10 +30,7 @@ const OLD_RULES: u32 = 7;
 
 fn state_with(rules: u32, commands: impl IntoIterator<Item = Command>) -> State {
     let mut state = State::new();
-    run(
-        &mut state,
-        [Command::RulesRaise(rules)].into_iter().chain(commands),
-    );
+    run(&mut state, [Command::RulesRaise(rules)].into_iter().chain(commands));
     state
 }
 
@@ -50,10 +47,7 @@ fn result(state: &State, command: &Command) -> Result<Outcome, Rejection> {
 fn check_refusal(before: impl IntoIterator<Item = Command>, command: &Command, limit: &impl ToString) {
     let mut state = state_with(OLD_RULES, before);
     let refusal = state.check_work(command).unwrap_err();
-    assert!(
-        refusal.to_string().contains(&format!(" {} ", limit.to_string())),
-        "{refusal}"
-    );
+    assert!(refusal.to_string().contains(&format!(" {} ", limit.to_string())), "{refusal}");
     result(&state, command).unwrap();
     run(&mut state, [Command::RulesRaise(OLD_RULES + 1)]);
     assert_eq!(result(&state, command), Err(refusal));
@@ -79,10 +73,7 @@ fn the_worst_entries_stay_within_the_bound() {
 fn an_entry_takes_requests_up_to_its_bound_and_at_least_one() {
     let admitted = |steps: &[u64]| {
         let mut entry = EntryWork::default();
-        steps
-            .iter()
-            .take_while(|steps| entry.admit(Work(**steps)))
-            .count()
+        steps.iter().take_while(|steps| entry.admit(Work(**steps))).count()
     };
     assert_eq!(admitted(&[limits::ENTRY_WORK_MAX - 1, 1, 1]), 2);
     assert_eq!(admitted(&[limits::ENTRY_WORK_MAX + 1, 1]), 1);
@@ -103,24 +94,11 @@ fn plain_reads_at_an_old_revision_are_bounded() {
         limit: Some(1),
         required: false,
     });
-    let txn = Txn {
-        then: vec![read; limits::TXN_OPS_MAX],
-        ..Txn::default()
-    };
+    let txn = Txn { then: vec![read; limits::TXN_OPS_MAX], ..Txn::default() };
     check_refusal(keys(2_000), &Command::Txn(txn.clone()), &limits::COMMAND_WORK_MAX);
-    let of_catalog = spine_core::CatalogTxn {
-        ops: txn
-            .then
-            .iter()
-            .cloned()
-            .map(spine_core::CatalogOp::Keys)
-            .collect(),
-    };
-    check_refusal(
-        keys(2_000),
-        &Command::CatalogTxn(of_catalog),
-        &limits::COMMAND_WORK_MAX,
-    );
+    let of_catalog =
+        spine_core::CatalogTxn { ops: txn.then.iter().cloned().map(spine_core::CatalogOp::Keys).collect() };
+    check_refusal(keys(2_000), &Command::CatalogTxn(of_catalog), &limits::COMMAND_WORK_MAX);
 
     // Without writes the limit is wider. Each compared byte counts, too.
     let state = state_with(OLD_RULES, keys(3_000));
@@ -130,15 +108,9 @@ fn plain_reads_at_an_old_revision_are_bounded() {
         relation: spine_core::Relation::Equal,
         operand: spine_core::Operand::Value(fixture::bytes(limits::TXN_BYTES_MAX - 100)),
     };
-    let txn = Txn {
-        when: vec![compare],
-        ..Txn::default()
-    };
+    let txn = Txn { when: vec![compare], ..Txn::default() };
     let refusal = ReadTxn(txn).ask(&state).value.unwrap_err().to_string();
-    assert!(
-        refusal.contains(&limits::READ_TXN_WORK_MAX.to_string()),
-        "{refusal}"
-    );
+    assert!(refusal.contains(&limits::READ_TXN_WORK_MAX.to_string()), "{refusal}");
 }
 
 #[test]
@@ -147,10 +119,7 @@ fn usual_transactions_cost_the_same_in_any_state() {
         let state = state_with(OLD_RULES, keys(count));
         let newest = Revision(state.revision().0 - 1);
         let txn = NestedTxn {
-            then: vec![
-                key_put(key(1), Some(100)),
-                KeyOp::Read(count_at(KeyRange::all(), newest)),
-            ],
+            then: vec![key_put(key(1), Some(100)), KeyOp::Read(count_at(KeyRange::all(), newest))],
             ..NestedTxn::default()
         };
         state.check_work(&Command::NestedTxn(txn)).unwrap()
@@ -170,23 +139,12 @@ fn a_transaction_has_about_2000_puts_at_most() {
 fn full_transactions_and_steps_of_a_restore_are_accepted() {
     let ops = limits::TXN_OPS_MAX;
     let puts: Vec<_> = (0..ops).map(|n| TxnOp::Put(put(key(n), 4_000))).collect();
-    let plain = Txn {
-        then: puts.clone(),
-        otherwise: puts,
-        ..Txn::default()
-    };
+    let plain = Txn { then: puts.clone(), otherwise: puts, ..Txn::default() };
     let inner = |n: usize| {
         let puts = || (0..7).map(|at| key_put(key(7 * n + at), Some(100))).collect();
-        KeyOp::Txn(NestedTxn {
-            then: puts(),
-            otherwise: puts(),
-            ..NestedTxn::default()
-        })
+        KeyOp::Txn(NestedTxn { then: puts(), otherwise: puts(), ..NestedTxn::default() })
     };
-    let outer = NestedTxn {
-        then: (0..ops - 7).map(inner).collect(),
-        ..NestedTxn::default()
-    };
+    let outer = NestedTxn { then: (0..ops - 7).map(inner).collect(), ..NestedTxn::default() };
     let state = state_with(OLD_RULES + 1, []);
     let restoration = state.restoration(&state_with(OLD_RULES, keys(3_000))).unwrap();
     let transactions = [Command::Txn(plain), Command::NestedTxn(outer)];
@@ -201,15 +159,9 @@ fn deletions_are_never_refused() {
     let count = 7_000;
     let state = state_with(OLD_RULES + 1, keys(count));
     let each = (0..count).map(|number| {
-        KeyOp::Delete(KeyDelete {
-            range: KeyRange::one(key(number)),
-            returns_previous: false,
-        })
+        KeyOp::Delete(KeyDelete { range: KeyRange::one(key(number)), returns_previous: false })
     });
-    let all = Delete {
-        range: KeyRange::all(),
-        guard: Guard::Always,
-    };
+    let all = Delete { range: KeyRange::all(), guard: Guard::Always };
     for command in [Command::NestedTxn(nested(each)), Command::Delete(all)] {
         assert!(state.check_work(&command).unwrap() > Work(limits::COMMAND_WORK_MAX));
         result(&state, &command).unwrap();
@@ -234,10 +186,7 @@ fn a_chain_has_a_greatest_number_of_targets() {
 #[test]
 fn the_chains_of_one_change_have_a_bound_that_spares_removals() {
     let routers = (0..16).map(|n| router(&format!("r{n}"), vec!["a".into(); 10_000]));
-    let before: Vec<_> = [protocol("http"), resolver("a", 0)]
-        .into_iter()
-        .chain(routers)
-        .collect();
+    let before: Vec<_> = [protocol("http"), resolver("a", 0)].into_iter().chain(routers).collect();
     check_refusal(before.clone(), &resolver("a", 1), &limits::COMMAND_WORK_MAX);
     let mut state = state_with(OLD_RULES, before);
     run(&mut state, [Command::RulesRaise(OLD_RULES + 1)]);
@@ -250,17 +199,11 @@ fn the_chains_of_one_change_have_a_bound_that_spares_removals() {
 
 #[test]
 fn few_large_chains_depend_on_one_entry() {
-    let wide = |name: &str, count| {
-        router(
-            name,
-            (1..count).map(|n| format!("{name}-{n}")).chain(["a".into()]),
-        )
-    };
+    let wide =
+        |name: &str, count| router(name, (1..count).map(|n| format!("{name}-{n}")).chain(["a".into()]));
     let routers = (0..15).map(|n| wide(&format!("r{n}"), 990));
-    let before: Vec<_> = [protocol("http"), router("c", ["a".into(), "d".into()])]
-        .into_iter()
-        .chain(routers)
-        .collect();
+    let before: Vec<_> =
+        [protocol("http"), router("c", ["a".into(), "d".into()])].into_iter().chain(routers).collect();
     check_refusal(before.clone(), &wide("b", 990), &limits::COMMAND_WORK_MAX);
     // This entry doesn't refer to `a`, but makes a chain large that does.
     check_refusal(before.clone(), &resolver("d", 990), &limits::COMMAND_WORK_MAX);
@@ -276,10 +219,7 @@ fn few_large_chains_depend_on_one_entry() {
 fn an_old_chain_with_too_many_targets_does_not_stop_its_neighbours() {
     let half = limits::CHAIN_TARGETS_MAX / 2;
     let old = router("a", ["b".into(), "db".into()]);
-    let state = state_with(
-        OLD_RULES,
-        [protocol("http"), resolver("a", half), resolver("b", half), old],
-    );
+    let state = state_with(OLD_RULES, [protocol("http"), resolver("a", half), resolver("b", half), old]);
     let neighbour = router("c", (0..30).map(|n| format!("c-{n}")).chain(["db".into()]));
     state.check_work(&neighbour).unwrap();
 }
@@ -304,11 +244,7 @@ fn redirects_are_followed_once_for_all_chains() {
 #[test]
 fn a_backup_beyond_the_limits_is_restored() {
     let saved = |targets| {
-        let chain = [
-            resolver("a", targets),
-            resolver("b", targets),
-            router("a", ["b".into()]),
-        ];
+        let chain = [resolver("a", targets), resolver("b", targets), router("a", ["b".into()])];
         state_with(OLD_RULES, [protocol("http")].into_iter().chain(chain))
     };
     let (within, beyond) = (saved(1), saved(limits::CHAIN_TARGETS_MAX / 2));
@@ -316,10 +252,7 @@ fn a_backup_beyond_the_limits_is_restored() {
     // Under older rules the leader would refuse a step, so none is made.
     assert!(state.restoration(&within).is_ok());
     let refusal = state.restoration(&beyond).err();
-    assert!(
-        matches!(refusal, Some(Rejection::RulesTooLow { .. })),
-        "{refusal:?}"
-    );
+    assert!(matches!(refusal, Some(Rejection::RulesTooLow { .. })), "{refusal:?}");
 
     run(&mut state, [Command::RulesRaise(OLD_RULES + 1)]);
     for command in state.restoration(&beyond).unwrap().commands() {
@@ -337,10 +270,7 @@ fn many_alias_checks_change_without_recursion() {
     let fixture = Fixture::new(100);
     let mut state = fixture.after((100..140).map(|number| commands::aliases(number, 1)));
     run(&mut state, [commands::failure(1)]);
-    let critical = state
-        .health()
-        .checks()
-        .filter(|check| check.status == Status::Critical);
+    let critical = state.health().checks().filter(|check| check.status == Status::Critical);
     assert_eq!(critical.count(), 1 + 40 * limits::CHECKS_PER_REGISTRATION_MAX);
 }
 
@@ -377,9 +307,6 @@ fn derived_tables_follow_changes_and_snapshots() {
         let mut defaults = spine_core::ConfigEntry::default();
         (defaults.name, defaults.part) = ("b".into(), spine_core::stored::ChainPart::Protocol("tcp".into()));
         let refusal = result(&state, &config(ConfigChange::Set(defaults))).unwrap_err();
-        assert!(
-            refusal.to_string().contains("inconsistent protocols"),
-            "{refusal}"
-        );
+        assert!(refusal.to_string().contains("inconsistent protocols"), "{refusal}");
     }
 }

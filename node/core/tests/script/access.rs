@@ -73,19 +73,15 @@ impl AccessScript {
             "renewal_needs" => show_needs(&renewal_needs(&renewal(args)?, state)),
             "principal" => {
                 let who = pos(args)?;
-                self.principal(&self.governance, who)?.map_or_else(
-                    |reason| code(reason).into(),
-                    |principal| show_principal(&principal),
-                )
+                self.principal(&self.governance, who)?
+                    .map_or_else(|reason| code(reason).into(), |principal| show_principal(&principal))
             }
             "decide" => self.decide(args)?,
             "encoded" => self.encoded(args)?,
             "authorize" => self.authorize(args, state)?,
             "recheck" => {
                 let (authorization, command) = self.authorized.as_ref().ok_or("nothing is authorized")?;
-                let checked = self
-                    .governance
-                    .check_authorization(authorization, || needs(command, state));
+                let checked = self.governance.check_authorization(authorization, || needs(command, state));
                 checked.map_or_else(|stale| format!("stale: {stale:?}"), |()| "holds".into())
             }
             _ => return self.change(name, args),
@@ -204,16 +200,14 @@ impl AccessScript {
     fn authorize(&mut self, args: &mut ArgumentConsumer<'_>, state: &State) -> CommandOutput {
         let who = pos(args)?;
         let command = command(pos(args)?, args)?;
-        Ok(
-            match self.authorization(&self.governance, who, |_| needs(&command, state))? {
-                Ok(authorization) => {
-                    let ranges = show::lines(&authorization.ranges, show_range);
-                    self.authorized = Some((authorization, command));
-                    ranges
-                }
-                Err(refusal) => refusal,
-            },
-        )
+        Ok(match self.authorization(&self.governance, who, |_| needs(&command, state))? {
+            Ok(authorization) => {
+                let ranges = show::lines(&authorization.ranges, show_range);
+                self.authorized = Some((authorization, command));
+                ranges
+            }
+            Err(refusal) => refusal,
+        })
     }
 
     /// Authorization of a request with these needs, or the refusal.
@@ -224,9 +218,7 @@ impl AccessScript {
         needs: impl FnOnce(&RequestAuthor) -> Vec<Need>,
     ) -> Result<Result<Authorization, String>, Box<dyn Error>> {
         let (principal, authorizer) = (self.principal(governance, who)?, governance.authorizer(Ttl(0)));
-        let author = principal
-            .as_ref()
-            .map(|principal| principal.author(Dialect::Native, None));
+        let author = principal.as_ref().map(|principal| principal.author(Dialect::Native, None));
         let author = author.unwrap_or_default();
         let needs = &needs(&author);
         let decision = authorizer.decide(principal.as_ref().map_err(|reason| *reason), needs, WallTime(0));
@@ -251,9 +243,9 @@ impl AccessScript {
         let mut request = request(pos(args)?, args)?;
         if let Command::Renew(renewals) = &mut request.command {
             for one in renewals {
-                match self.authorization(governance, who, |author| {
-                    Needs::of(author, state).renewal(&one.renewal)
-                })? {
+                match self
+                    .authorization(governance, who, |author| Needs::of(author, state).renewal(&one.renewal))?
+                {
                     Ok(authorization) => one.authorization = authorization,
                     Err(refusal) => return Ok(Err(refusal)),
                 }
@@ -261,14 +253,9 @@ impl AccessScript {
             return Ok(Ok(request));
         }
         let authorized = self.authorization(governance, who, |author| {
-            Needs::of(author, state)
-                .numbered(request.id)
-                .command(&request.command)
+            Needs::of(author, state).numbered(request.id).command(&request.command)
         })?;
-        Ok(authorized.map(|authorization| Request {
-            authorization,
-            ..request
-        }))
+        Ok(authorized.map(|authorization| Request { authorization, ..request }))
     }
 }
 
@@ -276,11 +263,7 @@ impl AccessScript {
 fn identity(governance: &Governance, text: &str) -> Result<Principal, Reason> {
     let (method, policy) = text.split_once('/').unwrap_or((text, ""));
     let identity = BoundIdentity {
-        origin: TokenOrigin {
-            method: method.into(),
-            method_since: Index(0),
-            subject: "ci".into(),
-        },
+        origin: TokenOrigin { method: method.into(), method_since: Index(0), subject: "ci".into() },
         accessor: policy.into(),
         links: with(|links: &mut PolicyLinks| links.policies = vec![policy.into()]),
         roles: Vec::new(),
@@ -295,34 +278,20 @@ fn renewal(args: &mut ArgumentConsumer<'_>) -> Result<Renewal, Box<dyn Error>> {
     let content = 0;
     Ok(match pos(args)? {
         "lease" => Renewal::Lease(LeaseId(pos(args)?.parse()?)),
-        "instance" => Renewal::Instance {
-            instance: instance(args)?,
-            content,
-        },
-        "check" => Renewal::Check {
-            check: check_key(args)?,
-            content,
-        },
+        "instance" => Renewal::Instance { instance: instance(args)?, content },
+        "check" => Renewal::Check { check: check_key(args)?, content },
         other => return Err(format!("no renewal of {other:?}").into()),
     })
 }
 
 fn show_needs(needs: &[Need]) -> String {
-    if needs.is_empty() {
-        "none".into()
-    } else {
-        show::lines(needs, ToString::to_string)
-    }
+    if needs.is_empty() { "none".into() } else { show::lines(needs, ToString::to_string) }
 }
 
 fn stored_form<T: Serialize + DeserializeOwned + PartialEq + Debug>(row: Option<&T>) -> String {
     let row = row.expect("there is such a row");
     let bytes = codec::encode_row(row);
-    assert_eq!(
-        codec::decode_row::<T>(&bytes).as_ref(),
-        Ok(row),
-        "a row comes back"
-    );
+    assert_eq!(codec::decode_row::<T>(&bytes).as_ref(), Ok(row), "a row comes back");
     hex(&bytes)
 }
 
@@ -335,16 +304,8 @@ fn verdict(rules: &RuleSet, need: &Need) -> String {
 
 fn show_decision(decision: &Decision) -> String {
     let answer = if decision.allowed { "allowed" } else { "refused" };
-    let need = decision
-        .need
-        .as_ref()
-        .map(|need| format!(" for {need}"))
-        .unwrap_or_default();
-    let rule = decision
-        .rule
-        .as_ref()
-        .map(|rule| format!(" by {rule}"))
-        .unwrap_or_default();
+    let need = decision.need.as_ref().map(|need| format!(" for {need}")).unwrap_or_default();
+    let rule = decision.rule.as_ref().map(|rule| format!(" by {rule}")).unwrap_or_default();
     format!("{answer} {}{need}{rule}", code(decision.reason))
 }
 
@@ -366,11 +327,7 @@ fn show_principal(principal: &Principal) -> String {
     let time = |time: Option<WallTime>| time.map_or("-".into(), |time| time.0.to_string());
     let (begins, ends) = (time(principal.not_before), time(principal.expires));
     let rules = show::lines(principal.rules.rules(), ToString::to_string);
-    format!(
-        "{:?} [{}] from {begins} until {ends}\n{rules}",
-        principal.id,
-        ids.join(" ")
-    )
+    format!("{:?} [{}] from {begins} until {ends}\n{rules}", principal.id, ids.join(" "))
 }
 
 /// Code of a refusal, or the name of another reason.
@@ -384,11 +341,7 @@ fn code(reason: Reason) -> &'static str {
 
 pub(super) fn rules(args: &mut ArgumentConsumer<'_>) -> Result<Vec<Rule>, Box<dyn Error>> {
     let needs = parse_needs(args)?.into_iter();
-    let rule = |need: Need| Rule {
-        resource: need.resource,
-        names: need.names,
-        access: need.access,
-    };
+    let rule = |need: Need| Rule { resource: need.resource, names: need.names, access: need.access };
     Ok(needs.map(rule).collect())
 }
 
@@ -424,10 +377,7 @@ pub(crate) fn with<T: Default>(set: impl FnOnce(&mut T)) -> T {
 }
 
 pub(super) fn list(text: Option<&str>) -> Vec<Arc<str>> {
-    text.into_iter()
-        .flat_map(|text| text.split(','))
-        .map(Arc::from)
-        .collect()
+    text.into_iter().flat_map(|text| text.split(',')).map(Arc::from).collect()
 }
 
 /// Hash of a secret. In scripts it is the secret itself.

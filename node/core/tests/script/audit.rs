@@ -17,28 +17,18 @@ use super::{
 
 /// `RECORDS AGE`
 pub(super) fn retention(args: &mut ArgumentConsumer<'_>) -> Result<AuditRetention, Box<dyn Error>> {
-    Ok(AuditRetention {
-        records: pos(args)?.parse()?,
-        age: ttl(pos(args)?)?,
-    })
+    Ok(AuditRetention { records: pos(args)?.parse()?, age: ttl(pos(args)?)? })
 }
 
 /// `trail [key=K|prefix=P] [service=S] [principal=P] [since=TIME] [until=TIME] [from=INDEX] [limit=N]`: a page of records, and
 /// whether their hash chain holds.
 pub(super) fn trail(state: &State, args: &mut ArgumentConsumer<'_>, limit: Option<usize>) -> CommandOutput {
-    let key = args
-        .take_key("key")
-        .map(|key| KeyRange::one(key.to_owned().into()));
-    let prefix = args
-        .take_key("prefix")
-        .map(|prefix| KeyRange::prefix(prefix.to_owned().into()));
+    let key = args.take_key("key").map(|key| KeyRange::one(key.to_owned().into()));
+    let prefix = args.take_key("prefix").map(|prefix| KeyRange::prefix(prefix.to_owned().into()));
     let query = AuditRecords {
         filter: AuditFilter {
             keys: key.or(prefix),
-            service: args
-                .take_key("service")
-                .map(spine_core::ServiceName::parse)
-                .transpose()?,
+            service: args.take_key("service").map(spine_core::ServiceName::parse).transpose()?,
             principal: args.take_key("principal").map(Into::into),
             since: args.take_key("since").map(time).transpose()?,
             until: args.take_key("until").map(time).transpose()?,
@@ -53,10 +43,7 @@ pub(super) fn trail(state: &State, args: &mut ArgumentConsumer<'_>, limit: Optio
 fn page(page: &AuditPage, has_gaps: bool) -> String {
     let mut lines: Vec<_> = page.records.iter().map(|linked| record(&linked.record)).collect();
     let mut verifier = ChainVerifier::default();
-    let broken = page
-        .records
-        .iter()
-        .find_map(|linked| verifier.verify(linked).err());
+    let broken = page.records.iter().find_map(|linked| verifier.verify(linked).err());
     lines.extend(broken.filter(|_| !has_gaps).map(|broken| broken.to_string()));
     if page.more {
         lines.push(format!("more from {}", page.next));
@@ -66,19 +53,9 @@ fn page(page: &AuditPage, has_gaps: bool) -> String {
 
 fn record(record: &AuditRecord) -> String {
     let author = &record.author;
-    let principal: &str = if author.is_cluster {
-        "the cluster"
-    } else {
-        &author.principal
-    };
+    let principal: &str = if author.is_cluster { "the cluster" } else { &author.principal };
     let items: Vec<_> = record.items.iter().map(ToString::to_string).collect();
-    format!(
-        "{} at {} {principal}: {} {}",
-        record.index,
-        record.wall.0,
-        record.command,
-        items.join(", ")
-    )
+    format!("{} at {} {principal}: {} {}", record.index, record.wall.0, record.command, items.join(", "))
 }
 
 /// Parses `remove|force_remove|leave|agent_leave NAME`, `transfer [NAME]` and `rotate_seal`.

@@ -62,12 +62,7 @@ fn catalog_op(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<CatalogOp, 
 }
 
 fn detailed_row(registration: Registration) -> Result<CatalogRow, Box<dyn Error>> {
-    let Registration {
-        register,
-        node,
-        service,
-        mut checks,
-    } = registration;
+    let Registration { register, node, service, mut checks } = registration;
     Ok(match row(register)? {
         CatalogRow::Node(name, definition) => CatalogRow::DetailedNode(name, definition, node),
         CatalogRow::Instance(name, instance) => CatalogRow::DetailedInstance(name, instance, service),
@@ -89,13 +84,7 @@ fn key(what: &str, args: &mut ArgumentConsumer<'_>) -> Result<CatalogKey, Box<dy
 }
 
 fn row(register: Register) -> Result<CatalogRow, Box<dyn Error>> {
-    let Register {
-        node,
-        node_update,
-        service,
-        mut checks,
-        ..
-    } = register;
+    let Register { node, node_update, service, mut checks, .. } = register;
     match (node_update, service, checks.pop()) {
         (Some(definition), None, None) => Ok(CatalogRow::Node(node, definition)),
         (None, Some(service), None) => Ok(CatalogRow::Instance(node, Box::new(service))),
@@ -118,10 +107,7 @@ pub(crate) fn unmet(unmet: &[CatalogOpUnmet]) -> String {
 
 fn one_unmet(CatalogOpUnmet { op, why }: &CatalogOpUnmet) -> String {
     match why {
-        CatalogUnmet::Keys(why) => key_unmet(&OpUnmet {
-            op: *op,
-            why: why.clone(),
-        }),
+        CatalogUnmet::Keys(why) => key_unmet(&OpUnmet { op: *op, why: why.clone() }),
         CatalogUnmet::Absent => format!("{op}: absent"),
         CatalogUnmet::Changed(index) => format!("{op}: changed {index}"),
         CatalogUnmet::Refused(rejection) => {
@@ -136,9 +122,7 @@ fn one_done(done: &CatalogDone) -> String {
         CatalogDone::Node(node) => format!("node {}", show::node(node)),
         CatalogDone::Instance(row) => format!("instance {}", show::instance(row)),
         CatalogDone::Check(check, instance) => {
-            let of = instance
-                .as_ref()
-                .map_or(String::new(), |row| format!(" of {}", row.service.name));
+            let of = instance.as_ref().map_or(String::new(), |row| format!(" of {}", row.service.name));
             let key = check.key();
             format!(
                 "check {}/{}{of} {} modified={}",

@@ -31,11 +31,7 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<ConfigUpdate, Bo
             entry.text = expand(args.take_key("text").unwrap_or("{}")).into();
             entry.part = part(kind, args)?;
             entry.intentions = super::mesh::intentions(args);
-            if change == "set" {
-                ConfigChange::Set(entry)
-            } else {
-                ConfigChange::Restore(entry)
-            }
+            if change == "set" { ConfigChange::Set(entry) } else { ConfigChange::Restore(entry) }
         }
         "remove" => ConfigChange::Remove(ConfigKey::new(kind, &name)),
         other => return Err(format!("no change {other:?}").into()),
@@ -61,10 +57,7 @@ fn part(kind: ConfigKind, args: &mut ArgumentConsumer<'_>) -> Result<ChainPart, 
         ConfigKind::ServiceSplitter => {
             let splits = words(args, "splits").map(|text| {
                 let (weight, to) = text.split_once(':').ok_or("WEIGHT:TO")?;
-                Ok::<_, Box<dyn Error>>(ServiceSplit {
-                    weight: weight.parse()?,
-                    to: target(to).to,
-                })
+                Ok::<_, Box<dyn Error>>(ServiceSplit { weight: weight.parse()?, to: target(to).to })
             });
             ChainPart::Splitter(splits.collect::<Result<_, _>>()?)
         }
@@ -78,10 +71,7 @@ fn resolver(args: &mut ArgumentConsumer<'_>) -> Result<ServiceResolver, Box<dyn 
     resolver.default_subset = args.take_key("default").unwrap_or_default().into();
     for text in words(args, "subsets") {
         let (name, filter) = text.split_once(':').unwrap_or((text, ""));
-        let definition = SubsetDefinition {
-            filter: filter.into(),
-            only_passing: false,
-        };
+        let definition = SubsetDefinition { filter: filter.into(), only_passing: false };
         resolver.subsets.insert(name.into(), definition);
     }
     resolver.redirect = args.take_key("redirect").map(target);
@@ -105,10 +95,7 @@ fn target(text: &str) -> ServiceTarget {
     let (to, datacenter) = text.split_once('@').unwrap_or((text, ""));
     let (service, subset) = to.split_once('/').unwrap_or((to, ""));
     ServiceTarget {
-        to: ServiceSubset {
-            service: service.into(),
-            subset: subset.into(),
-        },
+        to: ServiceSubset { service: service.into(), subset: subset.into() },
         datacenter: datacenter.into(),
         peer: "".into(),
     }
@@ -124,10 +111,7 @@ pub(super) fn ask(
         "config" => show::answer(&ConfigEntriesOfKind(kind(args)?).ask(state), |rows| {
             show::lines(rows, |row| {
                 let ConfigEntry { name, text, .. } = &row.content;
-                format!(
-                    "{name} {text} created={} modified={}",
-                    row.create_index, row.modify_index
-                )
+                format!("{name} {text} created={} modified={}", row.create_index, row.modify_index)
             })
         }),
         "chain" => {
@@ -154,28 +138,19 @@ fn show_chain(chain: &DiscoveryChain) -> String {
             ChainNode::Router { routes, .. } => {
                 let route =
                     |position: Option<usize>| position.map_or("*".into(), |position| position.to_string());
-                routes
-                    .iter()
-                    .map(|next| format!("{}={}", route(next.definition), next.next))
-                    .collect()
+                routes.iter().map(|next| format!("{}={}", route(next.definition), next.next)).collect()
             }
-            ChainNode::Splitter { splits, .. } => splits
-                .iter()
-                .map(|split| format!("{}={}", split.weight, split.next))
-                .collect(),
+            ChainNode::Splitter { splits, .. } => {
+                splits.iter().map(|split| format!("{}={}", split.weight, split.next)).collect()
+            }
             ChainNode::Resolver(resolver) => {
                 let failover = resolver.failover.iter().map(|target| format!("else {target}"));
-                std::iter::once(resolver.connect_timeout.to_string())
-                    .chain(failover)
-                    .collect()
+                std::iter::once(resolver.connect_timeout.to_string()).chain(failover).collect()
             }
         };
         lines.push(format!("{id}: {}", next.join(" ")));
     }
-    let targets = chain
-        .targets
-        .iter()
-        .map(|(id, target)| format!("{id} {:?}", target.subset.filter));
+    let targets = chain.targets.iter().map(|(id, target)| format!("{id} {:?}", target.subset.filter));
     lines.extend(targets);
     lines.join("\n")
 }

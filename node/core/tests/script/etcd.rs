@@ -30,14 +30,8 @@ pub(super) fn nested_txn(args: &mut ArgumentConsumer<'_>) -> Result<NestedTxn, B
             lease: LeaseChoice::Set(put.lease),
             returns_previous: true,
         }),
-        TxnOp::Delete(delete) => KeyOp::Delete(KeyDelete {
-            range: delete.range,
-            returns_previous: true,
-        }),
-        TxnOp::Check(compare) => KeyOp::Txn(NestedTxn {
-            when: vec![compare],
-            ..NestedTxn::default()
-        }),
+        TxnOp::Delete(delete) => KeyOp::Delete(KeyDelete { range: delete.range, returns_previous: true }),
+        TxnOp::Check(compare) => KeyOp::Txn(NestedTxn { when: vec![compare], ..NestedTxn::default() }),
         TxnOp::Lock(_) | TxnOp::Unlock(_) => panic!("a nested transaction has no locks"),
     };
     let flat = txn::txn(args)?;
@@ -53,20 +47,10 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<EtcdUpdate, Box<
     let (what, id): (_, u64) = (pos(args)?, pos(args)?.parse()?);
     let rest = args.next_pos().unwrap_or_default();
     let peer_urls = vec![expand(rest).into()];
-    let alarm = Alarm {
-        member: id,
-        kind: AlarmKind::NoSpace,
-    };
+    let alarm = Alarm { member: id, kind: AlarmKind::NoSpace };
     Ok(match what {
-        "lease" => EtcdUpdate::GrantLongLease(LeaseGrant {
-            id: LeaseId(id.into()),
-            ttl: ttl(rest)?,
-        }),
-        "add" | "learner" => EtcdUpdate::AnnounceMember {
-            id,
-            peer_urls,
-            is_learner: what == "learner",
-        },
+        "lease" => EtcdUpdate::GrantLongLease(LeaseGrant { id: LeaseId(id.into()), ttl: ttl(rest)? }),
+        "add" | "learner" => EtcdUpdate::AnnounceMember { id, peer_urls, is_learner: what == "learner" },
         "move" => EtcdUpdate::MoveMember { id, peer_urls },
         "promote" => EtcdUpdate::PromoteMember(id),
         "withdraw" => EtcdUpdate::WithdrawMember(id),
@@ -74,10 +58,7 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<EtcdUpdate, Box<
         "disarm" => EtcdUpdate::DisarmAlarm(alarm),
         "token" => EtcdUpdate::KeepToken {
             secret: secret(&id.to_string()),
-            login: UserLogin {
-                user: "root".into(),
-                verified_at: Some(id),
-            },
+            login: UserLogin { user: "root".into(), verified_at: Some(id) },
             ttl: ttl(rest)?,
         },
         other => return Err(format!("no update {other:?}").into()),
@@ -120,10 +101,5 @@ pub(super) fn show_result(result: &TxnResult) -> String {
         KeyOpResult::Txn(inner) => show_result(inner),
     });
     let ops: Vec<_> = ops.collect();
-    format!(
-        "held={} revision={} [{}]",
-        result.held,
-        result.revision,
-        ops.join(", ")
-    )
+    format!("held={} revision={} [{}]", result.held, result.revision, ops.join(", "))
 }

@@ -22,10 +22,7 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<GovernanceUpdate
     let guard = guard(args)?;
     let name = pos(args)?;
     let change = change(name, args, &Governance::default())?;
-    Ok(GovernanceUpdate {
-        change: change.ok_or_else(|| format!("no change {name:?}"))?,
-        guard,
-    })
+    Ok(GovernanceUpdate { change: change.ok_or_else(|| format!("no change {name:?}"))?, guard })
 }
 
 /// Parses a change. Settings that it doesn't name stay as they are in `governance`. Returns `None` if `name` is no change.
@@ -106,20 +103,12 @@ fn links(args: &mut ArgumentConsumer<'_>) -> PolicyLinks {
     };
     let service = |text: &Arc<str>| {
         let (service, datacenter): (_, Arc<str>) = place(text);
-        let datacenters = if datacenter.is_empty() {
-            Vec::new()
-        } else {
-            vec![datacenter]
-        };
+        let datacenters = if datacenter.is_empty() { Vec::new() } else { vec![datacenter] };
         ServiceIdentity { service, datacenters }
     };
     let node = |text: &Arc<str>| {
         let (node, datacenter): (_, Arc<str>) = place(text);
-        let datacenter = if datacenter.is_empty() {
-            DATACENTER.into()
-        } else {
-            datacenter
-        };
+        let datacenter = if datacenter.is_empty() { DATACENTER.into() } else { datacenter };
         NodeIdentity { node, datacenter }
     };
     with(|links: &mut PolicyLinks| {
@@ -166,17 +155,14 @@ fn user_role(args: &mut ArgumentConsumer<'_>) -> Result<UserRole, Box<dyn Error>
             other => return Err(format!("no kind of permission {other:?}").into()),
         };
         let keys = match keys.split_once("..") {
-            Some((start, end)) => KeyRange {
-                start: bytes(start),
-                end: (!end.is_empty()).then(|| bytes(end)),
-            },
+            Some((start, end)) => {
+                KeyRange { start: bytes(start), end: (!end.is_empty()).then(|| bytes(end)) }
+            }
             None => KeyRange::one(bytes(keys)),
         };
         Ok::<_, Box<dyn Error>>(Permission { kind, keys })
     };
-    let permissions = std::iter::from_fn(|| args.next_pos())
-        .map(permission)
-        .collect::<Result<_, _>>()?;
+    let permissions = std::iter::from_fn(|| args.next_pos()).map(permission).collect::<Result<_, _>>()?;
     Ok(with(|role: &mut UserRole| {
         (role.name, role.permissions) = (name.into(), permissions);
     }))
@@ -186,11 +172,7 @@ fn user_role(args: &mut ArgumentConsumer<'_>) -> Result<UserRole, Box<dyn Error>
 /// is given.
 fn authority(args: &mut ArgumentConsumer<'_>) -> Result<Authority, Box<dyn Error>> {
     let name = pos(args)?;
-    let lifetime = args
-        .take_key("lifetime")
-        .map(ttl)
-        .transpose()?
-        .unwrap_or_default();
+    let lifetime = args.take_key("lifetime").map(ttl).transpose()?.unwrap_or_default();
     let key_bytes = args.take_key("bytes").unwrap_or("32").parse()?;
     let mut key = args.take_key("key").unwrap_or(name).as_bytes().to_vec();
     key.resize(key_bytes, 0);
@@ -233,10 +215,6 @@ fn login(args: &mut ArgumentConsumer<'_>) -> Result<Login, Box<dyn Error>> {
     let index = |text: Option<&str>| text.unwrap_or("0").parse().map(Index);
     let (method_since, decided_at) = (index(args.take_key("since"))?, index(args.take_key("at"))?);
     let mut token = token(args)?;
-    token.origin = Some(TokenOrigin {
-        method: method.into(),
-        method_since,
-        subject: subject.into(),
-    });
+    token.origin = Some(TokenOrigin { method: method.into(), method_since, subject: subject.into() });
     Ok(Login { token, decided_at })
 }

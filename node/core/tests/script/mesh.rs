@@ -82,11 +82,7 @@ pub(super) fn plan(state: &State, args: &mut ArgumentConsumer<'_>) -> Parsed<Res
             upstreams: upstreams(args)?,
         })
     };
-    let plan = PlanSidecar {
-        instance,
-        scope: Scope::Servers,
-        source,
-    };
+    let plan = PlanSidecar { instance, scope: Scope::Servers, source };
     Ok(plan.ask(state).value.map(|plan| plan.into_command(state.rules())))
 }
 
@@ -97,11 +93,7 @@ pub(super) fn ask(state: &State, question: &str, args: &mut ArgumentConsumer<'_>
             show::lines(all, |row| {
                 let proxy = row.instance.details.proxy.clone().unwrap_or_default();
                 let (meta, upstreams) = (&row.instance.service.meta, proxy.upstreams.len());
-                format!(
-                    "{} {meta:?} local={} upstreams={upstreams}",
-                    show::endpoint(row),
-                    proxy.local_port
-                )
+                format!("{} {meta:?} local={} upstreams={upstreams}", show::endpoint(row), proxy.local_port)
             })
         }),
         "callers" => {

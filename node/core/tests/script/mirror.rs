@@ -23,22 +23,10 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Bo
             overwrite: args.take_key("overwrite") == Some("yes"),
             prefixes: std::iter::from_fn(|| Some(args.next_pos()?.to_owned().into())).collect(),
         }),
-        "copy" => MirrorUpdate::Copy {
-            lease,
-            txn: super::txn::txn(args)?,
-        },
-        "report" => MirrorUpdate::Report {
-            lease,
-            is_synced: is_good,
-            notes,
-        },
+        "copy" => MirrorUpdate::Copy { lease, txn: super::txn::txn(args)? },
+        "report" => MirrorUpdate::Report { lease, is_synced: is_good, notes },
         "begin" => MirrorUpdate::BeginCutover(cutover(args)?),
-        "finish" => MirrorUpdate::FinishCutover {
-            lease,
-            cutover: cutover(args)?,
-            is_equal: is_good,
-            notes,
-        },
+        "finish" => MirrorUpdate::FinishCutover { lease, cutover: cutover(args)?, is_equal: is_good, notes },
         "end" => MirrorUpdate::End,
         "force" => MirrorUpdate::ForceCutover(cutover(args)?),
         "remember" => MirrorUpdate::Remember {
@@ -50,10 +38,7 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Bo
                 summary: args.take_key("summary").unwrap_or_default().into(),
             },
         },
-        "confirm" => MirrorUpdate::Confirm {
-            subject: subject(pos(args)?),
-            plan: pos(args)?.into(),
-        },
+        "confirm" => MirrorUpdate::Confirm { subject: subject(pos(args)?), plan: pos(args)?.into() },
         other => return Err(format!("a mirror has no request {other:?}").into()),
     })
 }
@@ -69,20 +54,13 @@ fn subject(word: &str) -> Subject {
 fn cutover(args: &mut ArgumentConsumer<'_>) -> Result<Cutover, Box<dyn Error>> {
     Ok(Cutover {
         prefix: pos(args)?.to_owned().into(),
-        to: if args.take_key("to") == Some("old") {
-            Side::Old
-        } else {
-            Side::Spine
-        },
+        to: if args.take_key("to") == Some("old") { Side::Old } else { Side::Spine },
     })
 }
 
 pub(super) fn show(MirrorView { mirror, is_running }: &MirrorView) -> String {
     let synced = mirror.synced.map(|at| at.0);
-    format!(
-        "running={is_running} synced={synced:?} notes={:?} {:?}",
-        mirror.notes, mirror.ownership
-    )
+    format!("running={is_running} synced={synced:?} notes={:?} {:?}", mirror.notes, mirror.ownership)
 }
 
 pub(super) fn show_safeguards(view: &SafeguardsView) -> String {

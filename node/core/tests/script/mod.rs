@@ -38,9 +38,11 @@ use spine_core::{
     snapshot::{self, Header, Restore},
 };
 
-use self::access::AccessScript;
-use self::parse::{
-    ParsedRequests, check_key, command, instance, interest, node, pos, range, request, service, ttl,
+use self::{
+    access::AccessScript,
+    parse::{
+        ParsedRequests, check_key, command, instance, interest, node, pos, range, request, service, ttl,
+    },
 };
 
 /// Output of a script's command.
@@ -140,22 +142,14 @@ impl Script {
     }
 
     fn apply(&mut self, requests: Vec<Request>) -> String {
-        let entry = Entry {
-            time: self.now,
-            wall: WallTime(self.now.0),
-            requests,
-        };
+        let entry = Entry { time: self.now, wall: WallTime(self.now.0), requests };
         // The entry is encoded and decoded first, as in the log.
         let entry = codec::decode_entry(&codec::encode_entry(&entry, self.state.rules()))
             .expect("an entry comes back");
         let batch = self.state.apply(&entry);
         let mut lines: Vec<_> = batch.applied.iter().map(show::applied).collect();
         lines.extend(
-            batch
-                .events
-                .iter()
-                .flat_map(|event| event.each(&[Topic::All]))
-                .map(|event| show::event(&event)),
+            batch.events.iter().flat_map(|event| event.each(&[Topic::All])).map(|event| show::event(&event)),
         );
         lines.join("\n")
     }
@@ -187,10 +181,7 @@ impl Script {
     fn hold(&self, args: &mut ArgumentConsumer<'_>) -> Result<Option<RenewalRequest>, Box<dyn Error>> {
         let name = pos(args)?;
         let renewal = self.state.as_renewal(&command(name, args)?);
-        Ok(renewal.map(|renewal| RenewalRequest {
-            authorization: Authorization::internal(),
-            renewal,
-        }))
+        Ok(renewal.map(|renewal| RenewalRequest { authorization: Authorization::internal(), renewal }))
     }
 
     fn renew(&mut self, renewals: Vec<RenewalRequest>) -> String {
@@ -235,46 +226,20 @@ impl Script {
         let limit = args.take_key("limit").map(str::parse).transpose()?;
         Ok(Some(match question {
             "get" => show::answer(&GetKey(pos(args)?.to_owned().into()).ask(state), show::row),
-            "list" => show::answer(
-                &ListKeys {
-                    range: range(args),
-                    limit,
-                }
-                .ask(state),
-                show::page,
-            ),
+            "list" => show::answer(&ListKeys { range: range(args), limit }.ask(state), show::page),
             "at" => {
                 let revision = Revision(pos(args)?.parse()?);
-                let answer = ListKeysAt {
-                    range: range(args),
-                    revision,
-                    limit,
-                }
-                .ask(state);
-                show::answer(&answer, |page| {
-                    page.as_ref().map_or_else(ToString::to_string, show::page)
-                })
+                let answer = ListKeysAt { range: range(args), revision, limit }.ask(state);
+                show::answer(&answer, |page| page.as_ref().map_or_else(ToString::to_string, show::page))
             }
             "count" => show::answer(&CountKeys(range(args)).ask(state), ToString::to_string),
             "names" => {
                 let prefix = args.next_pos().unwrap_or_default().to_owned().into();
-                let separator = args
-                    .take_key("separator")
-                    .map(|separator| separator.to_owned().into());
-                show::answer(&KeyNames { prefix, separator }.ask(state), |names| {
-                    show::keys(names)
-                })
+                let separator = args.take_key("separator").map(|separator| separator.to_owned().into());
+                show::answer(&KeyNames { prefix, separator }.ask(state), |names| show::keys(names))
             }
-            "nodes" => show::answer(&Nodes.ask(state), |nodes| {
-                show::lines(nodes, |node| show::node(node))
-            }),
-            "node" => show::answer(
-                &NodeServices {
-                    node: pos(args)?.into(),
-                }
-                .ask(state),
-                show::node_services,
-            ),
+            "nodes" => show::answer(&Nodes.ask(state), |nodes| show::lines(nodes, |node| show::node(node))),
+            "node" => show::answer(&NodeServices { node: pos(args)?.into() }.ask(state), show::node_services),
             "services" => show::answer(&Services.ask(state), show::services),
             "service" => show::answer(&ServiceHealth(service(args)?).ask(state), |all| {
                 show::lines(all, show::endpoint)
@@ -282,42 +247,30 @@ impl Script {
             "endpoints" => show::answer(&AllEndpoints.ask(state), |all| show::lines(all, show::endpoint)),
             "instance" => {
                 let answer = InstanceHealth(instance(args)?).ask(state);
-                show::answer(&answer, |found| {
-                    found.as_ref().map_or("none".into(), show::endpoint)
-                })
+                show::answer(&answer, |found| found.as_ref().map_or("none".into(), show::endpoint))
             }
             "find" => show::answer(&FindInstance(instance(args)?).ask(state), |found| match found {
                 Ok(Some(key)) => format!("{}/{}", key.node, key.id),
                 Ok(None) => "none".into(),
                 Err(rejection) => rejection.to_string(),
             }),
-            "node-checks" => show::answer(&NodeChecks(node(args)?).ask(state), |all| {
-                show::lines(all, show::check_view)
-            }),
+            "node-checks" => {
+                show::answer(&NodeChecks(node(args)?).ask(state), |all| show::lines(all, show::check_view))
+            }
             "service-checks" => show::answer(&ServiceChecks(service(args)?).ask(state), |all| {
                 show::lines(all, show::check_view)
             }),
             "checks" => {
-                let status = args
-                    .next_pos()
-                    .map(|word| Status::parse(word).ok_or("no such status"))
-                    .transpose()?;
-                show::answer(&AllChecks { status }.ask(state), |all| {
-                    show::lines(all, show::check_view)
-                })
+                let status =
+                    args.next_pos().map(|word| Status::parse(word).ok_or("no such status")).transpose()?;
+                show::answer(&AllChecks { status }.ask(state), |all| show::lines(all, show::check_view))
             }
             "check" => {
                 let answer = OneCheck(check_key(args)?).ask(state);
-                show::answer(&answer, |found| {
-                    found.as_ref().map_or("none".into(), show::check_view)
-                })
+                show::answer(&answer, |found| found.as_ref().map_or("none".into(), show::check_view))
             }
             "autopilot" => show::answer(&AutopilotSettings.ask(state), |stored| format!("{stored:?}\n")),
-            "mirror-status" => MirrorStatus
-                .ask(state)
-                .value
-                .as_ref()
-                .map_or("none".into(), mirror::show),
+            "mirror-status" => MirrorStatus.ask(state).value.as_ref().map_or("none".into(), mirror::show),
             "mirror-safeguards" => mirror::show_safeguards(&spine_core::MirrorSafeguards.ask(state).value),
             "members" => show::answer(&Members.ask(state), |all| show::lines(all, show::member)),
             "roots" => show::answer(&CaRoots.ask(state), |all| {
@@ -337,21 +290,14 @@ impl Script {
                 let id = LeaseId(pos(args)?.parse()?);
                 let keys: Vec<_> = state.kv().of_lease(id).cloned().collect();
                 let locks: Vec<_> = state.kv().locked_by(id).cloned().collect();
-                let locks = if locks.is_empty() {
-                    String::new()
-                } else {
-                    format!(" locks {}", show::keys(&locks))
-                };
-                let until = state
-                    .lease_deadline(id)
-                    .map_or("none".into(), |time| time.0.to_string());
+                let locks =
+                    if locks.is_empty() { String::new() } else { format!(" locks {}", show::keys(&locks)) };
+                let until = state.lease_deadline(id).map_or("none".into(), |time| time.0.to_string());
                 format!("until {until} keys {}{locks}", show::keys(&keys))
             }
             "usage" => {
-                let query = LeaseUsage {
-                    lease: LeaseId(pos(args)?.parse()?),
-                    limit: limit.unwrap_or(usize::MAX),
-                };
+                let query =
+                    LeaseUsage { lease: LeaseId(pos(args)?.parse()?), limit: limit.unwrap_or(usize::MAX) };
                 show::answer(&query.ask(state), show::usage)
             }
             "changes" => etcd::changes(state, args)?,
@@ -365,10 +311,7 @@ impl Script {
             }
             "leases" => {
                 let query = AllLeases {
-                    node: args
-                        .take_key("node")
-                        .map(spine_core::NodeName::parse)
-                        .transpose()?,
+                    node: args.take_key("node").map(spine_core::NodeName::parse).transpose()?,
                     after: args.take_key("after").map(str::parse).transpose()?.map(LeaseId),
                     limit,
                 };
@@ -393,11 +336,7 @@ impl Script {
 fn bytes(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
     let rules = args.take_key("rules").unwrap_or("1").parse()?;
     let requests = vec![request(pos(args)?, args)?];
-    let entry = Entry {
-        time: Time(1),
-        wall: WallTime(2),
-        requests,
-    };
+    let entry = Entry { time: Time(1), wall: WallTime(2), requests };
     let bytes = codec::encode_entry(&entry, rules);
     assert_eq!(codec::decode_entry(&bytes)?, entry, "an entry comes back");
     Ok(hex(&bytes))
@@ -406,11 +345,8 @@ fn bytes(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
 /// Decodes an entry that is given in hexadecimal.
 fn decode(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
     let text = pos(args)?;
-    let digits: Vec<_> = text
-        .chars()
-        .map(|digit| digit.to_digit(16))
-        .collect::<Option<_>>()
-        .ok_or("hexadecimal")?;
+    let digits: Vec<_> =
+        text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>().ok_or("hexadecimal")?;
     let bytes: Vec<_> = digits
         .chunks(2)
         .map(|pair| u8::try_from(pair.iter().fold(0, |sum, digit| sum * 16 + digit)))

@@ -70,16 +70,9 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
             flags: args.take_key("flags").unwrap_or("0").parse()?,
             lease: args.take_key("lease").map(str::parse).transpose()?.map(LeaseId),
             guard: guard(args)?,
-            repeat: if args.take_key("repeat") == Some("write") {
-                Repeat::Write
-            } else {
-                Repeat::Skip
-            },
+            repeat: if args.take_key("repeat") == Some("write") { Repeat::Write } else { Repeat::Skip },
         }),
-        "delete" => Command::Delete(Delete {
-            guard: guard(args)?,
-            range: range(args),
-        }),
+        "delete" => Command::Delete(Delete { guard: guard(args)?, range: range(args) }),
         "compact" => Command::Compact(Revision(pos(args)?.parse()?)),
         "register" => Command::Register(Box::new(register(args)?)),
         "registration" => Command::Registration(Box::new(registration(args)?)),
@@ -100,17 +93,12 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
                 (None, Some(id)) => Target::Check(unparsed(id)),
                 _ => Target::Node,
             };
-            Command::Deregister(Deregister {
-                node: node(args)?,
-                target,
-                scope,
-            })
+            Command::Deregister(Deregister { node: node(args)?, target, scope })
         }
         "check_update" => report(args)?,
-        "lease_grant" => Command::LeaseGrant(LeaseGrant {
-            id: LeaseId(pos(args)?.parse()?),
-            ttl: ttl(pos(args)?)?,
-        }),
+        "lease_grant" => {
+            Command::LeaseGrant(LeaseGrant { id: LeaseId(pos(args)?.parse()?), ttl: ttl(pos(args)?)? })
+        }
         "lease_open" => Command::LeaseOpen(Box::new(lease_open(args)?)),
         "txn" => Command::Txn(super::txn::txn(args)?),
         "catalog_txn" => Command::CatalogTxn(super::catalog_txn::txn(args)?),
@@ -119,10 +107,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
             let mut renewals = Vec::new();
             while let Some(id) = args.next_pos() {
                 let renewal = Renewal::Lease(LeaseId(id.parse()?));
-                renewals.push(RenewalRequest {
-                    authorization: Authorization::internal(),
-                    renewal,
-                });
+                renewals.push(RenewalRequest { authorization: Authorization::internal(), renewal });
             }
             Command::Renew(renewals)
         }
@@ -161,10 +146,7 @@ pub(crate) fn command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Com
 }
 
 fn member_name(args: &mut ArgumentConsumer<'_>) -> Result<MemberName, Box<dyn Error>> {
-    Ok(MemberName {
-        name: node(args)?,
-        id: args.take_key("id").unwrap_or("1").parse()?,
-    })
+    Ok(MemberName { name: node(args)?, id: args.take_key("id").unwrap_or("1").parse()? })
 }
 
 /// Parses `KEY=VALUE…` as the keys of an interval. Each lock was acquired `locked` times.
@@ -226,11 +208,7 @@ fn lease_open(args: &mut ArgumentConsumer<'_>) -> Result<LeaseOpen, Box<dyn Erro
             node: args.take_key("node").map(unparsed),
             node_checks: ids(args.take_key("check")),
             service_checks: ids(args.take_key("service-check")),
-            end: if args.take_key("end") == Some("delete") {
-                LeaseEnd::Delete
-            } else {
-                LeaseEnd::Release
-            },
+            end: if args.take_key("end") == Some("delete") { LeaseEnd::Delete } else { LeaseEnd::Release },
             lock_delay: args.take_key("delay").map(ttl).transpose()?.unwrap_or_default(),
         },
     })
@@ -240,9 +218,7 @@ pub(crate) fn member(args: &mut ArgumentConsumer<'_>) -> Result<Command, Box<dyn
     let name = node(args)?;
     Ok(Command::MemberUp(Member {
         id: args.take_key("id").unwrap_or("1").parse()?,
-        node_uuid: args
-            .take_key("uuid")
-            .map_or_else(|| format!("uuid-of-{name}").into(), Into::into),
+        node_uuid: args.take_key("uuid").map_or_else(|| format!("uuid-of-{name}").into(), Into::into),
         host: expand(args.take_key("host").unwrap_or("10.0.0.1")).into(),
         peer_address: "10.0.0.1:8300".into(),
         http_address: "10.0.0.1:8500".into(),
@@ -269,22 +245,12 @@ pub(crate) fn register(args: &mut ArgumentConsumer<'_>) -> Result<Register, Box<
         Some(other) => return Err(format!("existing={other}").into()),
     };
     let heartbeat = args.take_key("heartbeat").map(ttl).transpose()?;
-    let service = args
-        .take_key("service")
-        .map(|name| service_definition(name, args))
-        .transpose()?;
+    let service = args.take_key("service").map(|name| service_definition(name, args)).transpose()?;
     let mut checks = Vec::new();
     while let Some(text) = args.next_pos() {
         checks.push(check_definition(text)?);
     }
-    Ok(Register {
-        node,
-        node_update,
-        service,
-        checks,
-        existing,
-        heartbeat,
-    })
+    Ok(Register { node, node_update, service, checks, existing, heartbeat })
 }
 
 /// `register` syntax with details: `region=R` and `port-admin=N` of the instance, `node-region=R` of the node, and
@@ -292,26 +258,16 @@ pub(crate) fn register(args: &mut ArgumentConsumer<'_>) -> Result<Register, Box<
 pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registration, Box<dyn Error>> {
     let region = |args: &mut ArgumentConsumer<'_>, key| {
         let region = args.take_key(key).unwrap_or_default().into();
-        Locality {
-            region,
-            ..Locality::default()
-        }
+        Locality { region, ..Locality::default() }
     };
     // These structures are non-exhaustive. Other crates can't create them by literals, and the integration tests, which
     // include this file, are another crate.
-    let (mut node, mut service, mut check) = (
-        NodeDetails::default(),
-        ServiceDetails::default(),
-        CheckDetails::default(),
-    );
+    let (mut node, mut service, mut check) =
+        (NodeDetails::default(), ServiceDetails::default(), CheckDetails::default());
     node.locality = region(args, "node-region");
     service.locality = region(args, "region");
     if let Some(port) = args.take_key("port-admin") {
-        service.ports.push(ServicePort {
-            name: "admin".into(),
-            port: port.parse()?,
-            is_default: false,
-        });
+        service.ports.push(ServicePort { name: "admin".into(), port: port.parse()?, is_default: false });
     }
     check.follow_redirects = args.take_key("follow") == Some("yes");
     check.monitor = args.take_key("monitor").unwrap_or_default().into();
@@ -323,12 +279,7 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     service.is_mesh_native = args.take_key("native") == Some("yes");
     let register = register(args)?;
     let details = |definition: &CheckDefinition| (definition.id.clone(), check.clone());
-    Ok(Registration {
-        node,
-        service,
-        checks: register.checks.iter().map(details).collect(),
-        register,
-    })
+    Ok(Registration { node, service, checks: register.checks.iter().map(details).collect(), register })
 }
 
 pub(crate) fn service_definition(
@@ -337,17 +288,10 @@ pub(crate) fn service_definition(
 ) -> Result<Service, Box<dyn Error>> {
     let weights = args.take_key("weights").map(|text| {
         let (passing, warning) = text.split_once('/').ok_or("weights=PASSING/WARNING")?;
-        Ok::<_, Box<dyn Error>>(Weights {
-            passing: passing.parse()?,
-            warning: warning.parse()?,
-        })
+        Ok::<_, Box<dyn Error>>(Weights { passing: passing.parse()?, warning: warning.parse()? })
     });
-    let words = |text: Option<&str>| {
-        text.into_iter()
-            .flat_map(|text| text.split(','))
-            .map(Arc::from)
-            .collect()
-    };
+    let words =
+        |text: Option<&str>| text.into_iter().flat_map(|text| text.split(',')).map(Arc::from).collect();
     let meta: Vec<Arc<str>> = words(args.take_key("meta"));
     Ok(Service {
         id: unparsed(args.take_key("id").unwrap_or(name)),
@@ -381,10 +325,7 @@ pub(crate) fn check_definition(text: &str) -> Result<CheckDefinition, Box<dyn Er
     let service = place.contains('@').then_some(first);
     let kind = words.next().unwrap_or("external");
     let length = words.next().map(ttl).transpose()?.unwrap_or(Ttl::seconds(10));
-    let speed = Pace {
-        interval: length,
-        timeout: Ttl::seconds(1),
-    };
+    let speed = Pace { interval: length, timeout: Ttl::seconds(1) };
     let kind = match kind {
         "external" => CheckKind::External,
         "ttl" => CheckKind::Ttl(length),
@@ -398,11 +339,7 @@ pub(crate) fn check_definition(text: &str) -> Result<CheckDefinition, Box<dyn Er
             disable_redirects: false,
             pace: speed,
         }),
-        "tcp" => CheckKind::Tcp(TcpProbe {
-            address: "127.0.0.1:1".into(),
-            tls: false,
-            pace: speed,
-        }),
+        "tcp" => CheckKind::Tcp(TcpProbe { address: "127.0.0.1:1".into(), tls: false, pace: speed }),
         "grpc" => CheckKind::Grpc(GrpcProbe {
             address: "127.0.0.1:1".into(),
             service: "".into(),
@@ -435,11 +372,7 @@ pub(crate) fn check_definition(text: &str) -> Result<CheckDefinition, Box<dyn Er
 }
 
 pub(crate) fn report(args: &mut ArgumentConsumer<'_>) -> Result<Command, Box<dyn Error>> {
-    let source = match (
-        args.take_key("implicit"),
-        args.take_key("by"),
-        args.take_key("since"),
-    ) {
+    let source = match (args.take_key("implicit"), args.take_key("by"), args.take_key("since")) {
         (Some(length), ..) => UpdateSource::ServiceOrImplicit(ttl(length)?),
         (None, Some(member), since) => UpdateSource::Probe(spine_core::Assignment {
             member: unparsed(member),
@@ -451,14 +384,7 @@ pub(crate) fn report(args: &mut ArgumentConsumer<'_>) -> Result<Command, Box<dyn
     let output = expand(args.take_key("output").unwrap_or_default()).into();
     let key = check_key(args)?;
     let status = Status::parse(pos(args)?).ok_or("no such status")?;
-    Ok(Command::CheckUpdate(CheckUpdate {
-        node: key.node,
-        check: key.id,
-        status,
-        output,
-        source,
-        scope,
-    }))
+    Ok(Command::CheckUpdate(CheckUpdate { node: key.node, check: key.id, status, output, source, scope }))
 }
 
 pub(crate) fn guard(args: &mut ArgumentConsumer<'_>) -> Result<Guard, Box<dyn Error>> {
@@ -480,13 +406,9 @@ pub(crate) fn range(args: &mut ArgumentConsumer<'_>) -> KeyRange {
     }
     if let Some(start) = args.take_key("from") {
         let end = args.take_key("to").map(|end| end.to_owned().into());
-        return KeyRange {
-            start: start.to_owned().into(),
-            end,
-        };
+        return KeyRange { start: start.to_owned().into(), end };
     }
-    args.next_pos()
-        .map_or_else(KeyRange::all, |key| KeyRange::one(expand(key).into()))
+    args.next_pos().map_or_else(KeyRange::all, |key| KeyRange::one(expand(key).into()))
 }
 
 pub(crate) fn interest(args: &mut ArgumentConsumer<'_>) -> Vec<spine_core::Topic> {
@@ -519,9 +441,7 @@ pub(crate) fn value(args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn E
 /// Expands `x*N` to N letters. Returns any other text as it is.
 pub(crate) fn expand(text: &str) -> String {
     let times = |(letter, count): (&str, &str)| Some(letter.repeat(count.parse().ok()?));
-    text.split_once('*')
-        .and_then(times)
-        .unwrap_or_else(|| text.to_owned())
+    text.split_once('*').and_then(times).unwrap_or_else(|| text.to_owned())
 }
 
 /// Creates a name without validation, like one from the log.
@@ -531,18 +451,12 @@ fn unparsed<N: DeserializeOwned>(text: &str) -> N {
 
 pub(crate) fn instance(args: &mut ArgumentConsumer<'_>) -> Result<InstanceKey, Box<dyn Error>> {
     let (node, id) = pos(args)?.split_once('/').ok_or("NODE/ID")?;
-    Ok(InstanceKey {
-        node: unparsed(node),
-        id: unparsed(id),
-    })
+    Ok(InstanceKey { node: unparsed(node), id: unparsed(id) })
 }
 
 pub(crate) fn check_key(args: &mut ArgumentConsumer<'_>) -> Result<CheckKey, Box<dyn Error>> {
     let (node, id) = pos(args)?.split_once('/').ok_or("NODE/ID")?;
-    Ok(CheckKey {
-        node: unparsed(node),
-        id: unparsed(id),
-    })
+    Ok(CheckKey { node: unparsed(node), id: unparsed(id) })
 }
 
 pub(crate) fn service(args: &mut ArgumentConsumer<'_>) -> Result<ServiceName, Box<dyn Error>> {
@@ -562,9 +476,5 @@ pub(crate) fn ttl(text: &str) -> Result<Ttl, Box<dyn Error>> {
     if let Some(ms) = text.strip_suffix("ms") {
         return Ok(Ttl(ms.parse()?));
     }
-    Ok(Ttl::seconds(
-        text.strip_suffix('s')
-            .ok_or("a length of time ends in s or ms")?
-            .parse()?,
-    ))
+    Ok(Ttl::seconds(text.strip_suffix('s').ok_or("a length of time ends in s or ms")?.parse()?))
 }

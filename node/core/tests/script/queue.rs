@@ -52,16 +52,8 @@ pub(crate) fn position(
     let queue = queue(pos(args)?, limit);
     let key = pos(args)?.to_owned().into();
     let present = state.kv().get(&key).map(|row| row.create_revision);
-    let created = args
-        .take_key("created")
-        .map(str::parse)
-        .transpose()?
-        .map(Revision);
-    let query = PlaceInQueue {
-        queue,
-        key,
-        created: created.or(present).unwrap_or_default(),
-    };
+    let created = args.take_key("created").map(str::parse).transpose()?.map(Revision);
+    let query = PlaceInQueue { queue, key, created: created.or(present).unwrap_or_default() };
     Ok(show::answer(&query.ask(state), |position| match position {
         Ok(Some(position)) => format!(
             "behind {}, {} ahead",

@@ -76,10 +76,7 @@ pub(super) fn ask(
     Ok(Some(match question {
         "one_secret" => show::answer(&OneSecret(pos(args)?.into()).ask(state), |found| {
             let Some(found) = found else { return "none".into() };
-            let keys = found
-                .data_keys
-                .iter()
-                .map(|(id, key)| format!(" {id}={:?}", key.sealed));
+            let keys = found.data_keys.iter().map(|(id, key)| format!(" {id}={:?}", key.sealed));
             secret(&found.secret) + &keys.collect::<String>()
         }),
         "secrets" => {
@@ -97,11 +94,7 @@ pub(super) fn ask(
                 keys.collect::<String>()
             };
             let newest = keys.newest_data_key.as_deref().unwrap_or("-");
-            format!(
-                "newest {newest}{}\nroots{}",
-                list(&keys.data_keys),
-                list(&keys.ca_roots)
-            )
+            format!("newest {newest}{}\nroots{}", list(&keys.data_keys), list(&keys.ca_roots))
         }),
         _ => return Ok(None),
     }))
@@ -109,9 +102,7 @@ pub(super) fn ask(
 
 fn secret(secret: &Secret) -> String {
     let version = |version: &SecretVersion| {
-        let SecretVersion {
-            number, value, index, ..
-        } = version;
+        let SecretVersion { number, value, index, .. } = version;
         format!("{number}={:?} by {}@{index}", value.bytes, value.data_key)
     };
     let versions: Vec<_> = secret.versions.iter().map(version).collect();

@@ -14,22 +14,14 @@ use spine_core::{
 pub(crate) fn applied(applied: &Applied) -> String {
     match &applied.result {
         Ok(done) => format!("{}: ok {}", applied.index, outcome(done)),
-        Err(rejection) => format!(
-            "{}: refused {} — {rejection}",
-            applied.index,
-            rejection.row().code
-        ),
+        Err(rejection) => format!("{}: refused {} — {rejection}", applied.index, rejection.row().code),
     }
 }
 
 pub(crate) fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Txn { held, done, revision } => super::txn::executed(*held, done, *revision),
-        Outcome::TxnUnmet {
-            held,
-            unmet,
-            revision,
-        } => super::txn::unmet_conditions(*held, unmet, *revision),
+        Outcome::TxnUnmet { held, unmet, revision } => super::txn::unmet_conditions(*held, unmet, *revision),
         Outcome::CatalogTxn { done, revision } => super::catalog_txn::executed(done, *revision),
         Outcome::CatalogTxnUnmet { unmet } => super::catalog_txn::unmet(unmet),
         Outcome::Put { revision, written } => format!("put revision={revision}{}", unless_changed(*written)),
@@ -80,10 +72,7 @@ fn governance(done: GovernanceDone) -> String {
         GovernanceDone::Removed { found: true } => "removed".into(),
         GovernanceDone::Removed { found: false } => "removed nothing".into(),
         GovernanceDone::GuardFailed { modify_index } => {
-            format!(
-                "guard failed at {}",
-                modify_index.map_or("-".into(), |index| index.to_string())
-            )
+            format!("guard failed at {}", modify_index.map_or("-".into(), |index| index.to_string()))
         }
         GovernanceDone::Forgotten { more: true } => "forgotten, more are due".into(),
         GovernanceDone::Forgotten { more: false } => "forgotten".into(),
@@ -112,18 +101,14 @@ pub(crate) fn event(event: &Event) -> String {
                 change(delta, |row| format!("{}@{}", value(row), row.mod_revision))
             )
         }
-        Change::Node(name, delta) => format!(
-            "node {name} {}",
-            change(delta, |node| node.definition.address.to_string())
-        ),
+        Change::Node(name, delta) => {
+            format!("node {name} {}", change(delta, |node| node.definition.address.to_string()))
+        }
         Change::Instance(key, delta) => {
             format!("instance {}/{} {}", key.node, key.id, change(delta, instance))
         }
         Change::Check(key, service, delta) => {
-            let of = service
-                .as_ref()
-                .map(|name| format!(" of {name}"))
-                .unwrap_or_default();
+            let of = service.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
             format!("check {}/{}{of} {}", key.node, key.id, change(delta, check))
         }
         Change::Lease(id, begun) => format!("lease {id} {}", if *begun { "begun" } else { "ended" }),
@@ -143,12 +128,7 @@ pub(crate) fn event(event: &Event) -> String {
         Change::KeysDeleted(keys) => format!("{} keys deleted", keys.len()),
         Change::MemberStatus(member, delta) => {
             let side = |row: &Option<Liveness>| row.as_ref().map_or("-".into(), liveness);
-            format!(
-                "member {} {} -> {}",
-                member.name,
-                side(&delta.before),
-                side(&delta.after)
-            )
+            format!("member {} {} -> {}", member.name, side(&delta.before), side(&delta.after))
         }
     };
     format!("   {}| {change}", event.index)
@@ -160,10 +140,7 @@ fn change<T>(delta: &Delta<Arc<T>>, show: impl Fn(&T) -> String) -> String {
 }
 
 pub(crate) fn member(view: &MemberView) -> String {
-    let addresses = view
-        .addresses
-        .iter()
-        .map(|(name, address)| format!(" {name}={address}"));
+    let addresses = view.addresses.iter().map(|(name, address)| format!(" {name}={address}"));
     format!(
         "{} {} {}{}",
         view.member.name,
@@ -186,11 +163,7 @@ pub(crate) fn answer<T>(answer: &Answer<T>, show: impl Fn(&T) -> String) -> Stri
 fn topic(topic: &Topic) -> String {
     match topic {
         Topic::Keys(range) => {
-            format!(
-                "keys[{}, {})",
-                text(&range.start),
-                range.end.as_ref().map_or("∞".into(), text)
-            )
+            format!("keys[{}, {})", text(&range.start), range.end.as_ref().map_or("∞".into(), text))
         }
         Topic::Nodes => "nodes".into(),
         Topic::Node(node) => format!("node[{node}]"),
@@ -223,15 +196,8 @@ pub(crate) fn row(row: &Option<Arc<KvRow>>) -> String {
 }
 
 pub(crate) fn kv(row: &KvRow) -> String {
-    let lease = row
-        .lease
-        .map(|lease| format!(" lease={lease}"))
-        .unwrap_or_default();
-    let flags = if row.flags == 0 {
-        String::new()
-    } else {
-        format!(" flags={}", row.flags)
-    };
+    let lease = row.lease.map(|lease| format!(" lease={lease}")).unwrap_or_default();
+    let flags = if row.flags == 0 { String::new() } else { format!(" flags={}", row.flags) };
     let lock = match (row.lock, row.lock_index) {
         (None, 0) => String::new(),
         (None, times) => format!(" unlocked#{times}"),
@@ -280,11 +246,7 @@ pub(crate) fn usage(usage: &LeaseUsageView) -> String {
 
 pub(crate) fn page(page: &Page) -> String {
     let mut out = vec![format!("count={} more={}", page.count, page.more)];
-    out.extend(
-        page.rows
-            .iter()
-            .map(|(key, row)| format!("{} = {}", text(key), kv(row))),
-    );
+    out.extend(page.rows.iter().map(|(key, row)| format!("{} = {}", text(key), kv(row))));
     out.join("\n")
 }
 
@@ -293,25 +255,15 @@ pub(crate) fn keys(keys: &[Key]) -> String {
 }
 
 pub(crate) fn node(node: &Node) -> String {
-    let id = if node.definition.id.is_empty() {
-        String::new()
-    } else {
-        format!(" id={}", node.definition.id)
-    };
-    format!(
-        "{} {}{id} modified={}",
-        node.name, node.definition.address, node.modify_index
-    )
+    let id =
+        if node.definition.id.is_empty() { String::new() } else { format!(" id={}", node.definition.id) };
+    format!("{} {}{id} modified={}", node.name, node.definition.address, node.modify_index)
 }
 
 #[expect(clippy::ref_option, reason = "as answers hold it")]
 pub(crate) fn node_services(found: &Option<NodeWithInstances>) -> String {
     let Some(found) = found else { return "none".into() };
-    format!(
-        "{}\n{}",
-        node(&found.node),
-        lines(&found.instances, |row| instance(row))
-    )
+    format!("{}\n{}", node(&found.node), lines(&found.instances, |row| instance(row)))
 }
 
 pub(crate) fn instance(row: &Instance) -> String {
@@ -336,10 +288,7 @@ pub(crate) fn services(services: &BTreeMap<ServiceName, BTreeSet<Arc<str>>>) -> 
 }
 
 pub(crate) fn endpoint(endpoint: &Endpoint) -> String {
-    let checks = endpoint
-        .checks
-        .iter()
-        .map(|row| format!("{}={}", row.definition.id, row.status.as_str()));
+    let checks = endpoint.checks.iter().map(|row| format!("{}={}", row.definition.id, row.status.as_str()));
     format!(
         "{}/{} {} weight={} at {}:{} [{}]",
         endpoint.node.name,
@@ -353,11 +302,7 @@ pub(crate) fn endpoint(endpoint: &Endpoint) -> String {
 }
 
 pub(crate) fn check_view(view: &CheckView) -> String {
-    let of = view
-        .instance
-        .as_ref()
-        .map(|row| format!(" of {}", row.service.name))
-        .unwrap_or_default();
+    let of = view.instance.as_ref().map(|row| format!(" of {}", row.service.name)).unwrap_or_default();
     format!(
         "{}/{}{of} {} modified={}",
         view.check.node,

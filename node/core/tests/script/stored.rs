@@ -41,11 +41,7 @@ fn query(args: &mut ArgumentConsumer<'_>) -> Result<PreparedQuery, Box<dyn Error
     let mut query = PreparedQuery::default();
     query.id = pos(args)?.into();
     query.name = text(args, "name");
-    query.session = args
-        .take_key("ends-with")
-        .map(str::parse)
-        .transpose()?
-        .map(LeaseId);
+    query.session = args.take_key("ends-with").map(str::parse).transpose()?.map(LeaseId);
     query.token = args.take_key("token").map(super::access::secret);
     query.dns_ttl = args.take_key("dns-ttl").map(ttl).transpose()?;
     if let Some(regex) = args.take_key("template") {
@@ -98,9 +94,9 @@ pub(super) fn ask(
     args: &mut ArgumentConsumer<'_>,
 ) -> Result<Option<String>, Box<dyn Error>> {
     Ok(Some(match question {
-        "prepared_queries" => show::answer(&AllPreparedQueries.ask(state), |rows| {
-            show::lines(rows, |row| show_query(row))
-        }),
+        "prepared_queries" => {
+            show::answer(&AllPreparedQueries.ask(state), |rows| show::lines(rows, |row| show_query(row)))
+        }
         "one_prepared_query" => show::answer(&OnePreparedQuery(pos(args)?.into()).ask(state), |row| {
             row.as_ref().map_or("none".into(), |row| show_query(row))
         }),
@@ -143,10 +139,7 @@ pub(super) fn ask(
 fn show_query(row: &StoredRow<PreparedQuery>) -> String {
     let query = &row.content;
     let target = &query.target;
-    let session = query
-        .session
-        .map(|session| format!(" session={session}"))
-        .unwrap_or_default();
+    let session = query.session.map(|session| format!(" session={session}")).unwrap_or_default();
     let meta = |meta: &BTreeMap<Arc<str>, Arc<str>>| {
         let pairs = meta.iter().map(|(key, value)| format!(" {key}:{value}"));
         pairs.collect::<String>()

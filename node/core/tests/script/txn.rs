@@ -50,11 +50,7 @@ pub(crate) fn txn(args: &mut ArgumentConsumer<'_>) -> Result<Txn, Box<dyn Error>
         Some(then) => (then, parts.ops),
         None => (parts.ops, Vec::new()),
     };
-    Ok(Txn {
-        when: parts.when,
-        then,
-        otherwise,
-    })
+    Ok(Txn { when: parts.when, then, otherwise })
 }
 
 pub(crate) fn op(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<TxnOp, Box<dyn Error>> {
@@ -118,11 +114,7 @@ fn compare(args: &mut ArgumentConsumer<'_>) -> Result<Compare, Box<dyn Error>> {
         "lock" => Operand::Lock(lease()?),
         other => return Err(format!("nothing to compare: {other:?}").into()),
     };
-    Ok(Compare {
-        range,
-        relation,
-        operand,
-    })
+    Ok(Compare { range, relation, operand })
 }
 
 pub(crate) fn executed(held: bool, all: &[OpDone], revision: Revision) -> String {
@@ -145,9 +137,8 @@ fn list_name(held: bool) -> &'static str {
 pub(crate) fn done(done: &OpDone) -> String {
     match done {
         OpDone::Read { rows, count, more } => {
-            let rows = rows
-                .iter()
-                .map(|(key, row)| format!("\n      {} = {}", show::text(key), show::kv(row)));
+            let rows =
+                rows.iter().map(|(key, row)| format!("\n      {} = {}", show::text(key), show::kv(row)));
             format!("read count={count} more={more}{}", rows.collect::<String>())
         }
         OpDone::Put { row, written, fence } => {
@@ -157,11 +148,7 @@ pub(crate) fn done(done: &OpDone) -> String {
         }
         OpDone::Deleted { count } => format!("deleted {count}"),
         OpDone::Checked { row } => {
-            format!(
-                "holds{}",
-                row.as_ref()
-                    .map_or(String::new(), |row| format!(" for {}", show::kv(row)))
-            )
+            format!("holds{}", row.as_ref().map_or(String::new(), |row| format!(" for {}", show::kv(row))))
         }
     }
 }
@@ -169,10 +156,9 @@ pub(crate) fn done(done: &OpDone) -> String {
 pub(crate) fn unmet(OpUnmet { op, why }: &OpUnmet) -> String {
     match why {
         Unmet::Absent => format!("{op}: absent"),
-        Unmet::Changed {
-            modify_index,
-            mod_revision,
-        } => format!("{op}: changed {modify_index}@{mod_revision}"),
+        Unmet::Changed { modify_index, mod_revision } => {
+            format!("{op}: changed {modify_index}@{mod_revision}")
+        }
         Unmet::Unlocked => format!("{op}: unlocked"),
         Unmet::Locked(lease) => format!("{op}: locked by {lease}"),
         Unmet::LockDelay => format!("{op}: lock delay"),

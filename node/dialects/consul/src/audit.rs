@@ -26,10 +26,7 @@ struct PageWire {
 pub(crate) async fn list(call: Call) -> HandlerResult {
     if call.params.has("index") {
         // A page is large, so the wait itself doesn't check the right to it. This one is empty.
-        let none = AuditRecords {
-            from: Index(u64::MAX),
-            ..AuditRecords::default()
-        };
+        let none = AuditRecords { from: Index(u64::MAX), ..AuditRecords::default() };
         call.query_local(&none).await?;
     }
     let found = call.query(&query(&call)?).await?;
@@ -46,9 +43,7 @@ fn query(call: &Call) -> Result<AuditRecords, Failure> {
     let params = &call.params;
     params.at_most_one_of(&["key", "prefix"])?;
     let key = params.text("key").map(|key| KeyRange::one(key.to_owned().into()));
-    let prefix = params
-        .text("prefix")
-        .map(|prefix| KeyRange::prefix(prefix.to_owned().into()));
+    let prefix = params.text("prefix").map(|prefix| KeyRange::prefix(prefix.to_owned().into()));
     let service = params.text("service").map(ServiceName::parse);
     let limit = params.number("limit")?.map(usize::try_from);
     Ok(AuditRecords {

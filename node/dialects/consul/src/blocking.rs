@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use spine_core::{Answer, Index, Query};
-use tokio::time::Instant;
-
-use super::{call::Call, error::Failure};
-use crate::limits;
 use spine_registry::{
     read::{Blocking, Read, ViewFn},
     registry::{Consistency, Error, NodeStatus},
     view::View,
 };
+use tokio::time::Instant;
+
+use super::{call::Call, error::Failure};
+use crate::limits;
 
 /// Result of a query, with the response headers that describe it.
 #[derive(Debug)]
@@ -59,10 +59,7 @@ impl Call {
         let answer = requested.view.ask(query)?;
         let mut headers = requested.headers(answer.index, &self.registry().status());
         headers.extend(self.restriction(answer.is_restricted));
-        Ok(QueryResult {
-            value: answer.value,
-            headers,
-        })
+        Ok(QueryResult { value: answer.value, headers })
     }
 
     /// Runs a query on the current state of this server, leader or not, like the local state of a Consul agent. The
@@ -70,10 +67,7 @@ impl Call {
     pub(crate) async fn query_agent<Q: Query>(&self, query: &Q) -> Result<QueryResult<Q::Value>, Failure> {
         let cx = self.context(Consistency::Stale);
         let answer = self.registry().read(&cx, query, None).await?;
-        Ok(QueryResult {
-            value: answer.value,
-            headers: self.restriction(answer.is_restricted),
-        })
+        Ok(QueryResult { value: answer.value, headers: self.restriction(answer.is_restricted) })
     }
 
     /// Header of a response from which rows were left out that the sender may not read. As in Consul, a client without a
@@ -81,10 +75,7 @@ impl Call {
     pub(crate) fn restriction(&self, is_restricted: bool) -> HeaderMap {
         let has_token = || self.context(Consistency::Stale).credential.is_some();
         let header = (FILTERED_BY_ACLS, HeaderValue::from_static("true"));
-        (is_restricted && has_token())
-            .then_some(header)
-            .into_iter()
-            .collect()
+        (is_restricted && has_token()).then_some(header).into_iter().collect()
     }
 
     /// Applies the options of the request: where its result comes from, and whether it waits for a newer one. `head`
@@ -102,10 +93,8 @@ impl Call {
         }
         loop {
             let cx = self.context(source.consistency());
-            let blocking = wait.map(|(floor, wait)| Blocking {
-                floor,
-                until: Instant::now() + self.spread(wait),
-            });
+            let blocking =
+                wait.map(|(floor, wait)| Blocking { floor, until: Instant::now() + self.spread(wait) });
             let view = match self.registry().view_after(&cx, blocking, head).await {
                 Err(Error::NoLeader) if source == (Source::CacheMiss { or_hit: true }) => {
                     source = Source::CacheHit;
@@ -134,11 +123,7 @@ impl Call {
         }
         let last_contact = || self.registry().status().last_contact;
         let fresh_enough = max_age.is_none_or(|limit| last_contact().is_some_and(|age| age <= limit));
-        Ok(if stale && fresh_enough {
-            Source::Server
-        } else {
-            Source::Leader
-        })
+        Ok(if stale && fresh_enough { Source::Server } else { Source::Leader })
     }
 
     /// Index that the client has, and the time for which it waits for another. `None` if it doesn't wait.
@@ -184,9 +169,7 @@ impl RequestedView {
             Consistency::Stale => (status.last_contact.unwrap_or(Duration::MAX), "stale"),
         };
         // Clients read a signed number of milliseconds and convert it to nanoseconds, which must not overflow.
-        let age_ms = u64::try_from(age.as_millis())
-            .unwrap_or(u64::MAX)
-            .min(i64::MAX as u64 / 1_000_000);
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX).min(i64::MAX as u64 / 1_000_000);
         let known_leader = if status.leader.is_some() { "true" } else { "false" };
         let mut headers = HeaderMap::from_iter([
             (INDEX, HeaderValue::from(index.0.max(1))),

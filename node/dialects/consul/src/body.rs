@@ -118,10 +118,7 @@ fn fold_field((name, value): (String, Value)) -> Option<(String, Value)> {
     let value = match value {
         value if CLIENTS_MAPS.contains(&name.as_str()) => value,
         Value::Object(addresses) if name == TAGGED_ADDRESSES => {
-            let folded: Map<_, _> = addresses
-                .into_iter()
-                .map(|(key, value)| (key, fold(value)))
-                .collect();
+            let folded: Map<_, _> = addresses.into_iter().map(|(key, value)| (key, fold(value))).collect();
             Value::Object(folded)
         }
         value => fold(value),
@@ -333,18 +330,12 @@ mod tests {
     #[test]
     fn an_error_names_the_field_as_the_client_wrote_it() {
         let cases = [
-            (
-                r#"{"Port":"80"}"#,
-                "Port: invalid type: string \"80\", expected u16",
-            ),
+            (r#"{"Port":"80"}"#, "Port: invalid type: string \"80\", expected u16"),
             (
                 r#"{"checks":[{"ttl":"10s"},{"Time_out":"5"}]}"#,
                 "checks[1].Time_out: time: invalid duration \"5\"",
             ),
-            (
-                r#"{"Meta":{"a_B":2}}"#,
-                "Meta.a_B: invalid type: integer `2`, expected a string",
-            ),
+            (r#"{"Meta":{"a_B":2}}"#, "Meta.a_B: invalid type: integer `2`, expected a string"),
         ];
         for (body, wrong) in cases {
             let error = decode::<ServiceBody>(body.as_bytes()).unwrap_err();
@@ -375,10 +366,7 @@ mod tests {
             "{\"Check\":{\"TTL\":\"10\"}}",
         ] {
             let error = decode::<ServiceBody>(body.as_bytes()).unwrap_err();
-            assert!(
-                error.to_string().starts_with("Request decode failed: "),
-                "{body}: {error}"
-            );
+            assert!(error.to_string().starts_with("Request decode failed: "), "{body}: {error}");
         }
         assert!(decode::<ServiceBody>("[".repeat(100_000).as_bytes()).is_err());
     }

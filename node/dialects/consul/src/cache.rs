@@ -47,10 +47,7 @@ struct CacheControl {
 
 impl CacheControl {
     fn of(headers: &HeaderMap) -> Self {
-        let lines = headers
-            .get_all(header::CACHE_CONTROL)
-            .into_iter()
-            .filter_map(|line| line.to_str().ok());
+        let lines = headers.get_all(header::CACHE_CONTROL).into_iter().filter_map(|line| line.to_str().ok());
         let mut ages = Self::default();
         for part in lines.flat_map(|line| line.split(',')) {
             let (name, value) = part.trim().split_once('=').unwrap_or((part.trim(), ""));

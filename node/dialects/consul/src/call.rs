@@ -10,6 +10,10 @@ use spine_core::{
     Command, NodeName, Outcome, Query, Registration,
     access::{Access, Need, Resource},
 };
+use spine_registry::{
+    read::Read,
+    registry::{Consistency, Context, Credential, Registry},
+};
 
 use super::{
     Dialect, Settings,
@@ -18,10 +22,6 @@ use super::{
     params::Params,
     reply::Reply,
     wire::Encoding,
-};
-use spine_registry::{
-    read::Read,
-    registry::{Consistency, Context, Credential, Registry},
 };
 
 /// Result of a handler.
@@ -58,9 +58,7 @@ impl Call {
     /// Name at the end of the path, percent-decoded once. It may contain slashes.
     pub(crate) fn name(&self) -> Result<String, Failure> {
         let decoded = percent_decode_str(&self.rest).decode_utf8();
-        decoded
-            .map(std::borrow::Cow::into_owned)
-            .map_err(|_| Failure::PathEncoding)
+        decoded.map(std::borrow::Cow::into_owned).map_err(|_| Failure::PathEncoding)
     }
 
     /// Name at the end of the path. Fails with `missing` if it is empty.
@@ -93,10 +91,7 @@ impl Call {
 
     /// Proposes a command.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, Failure> {
-        let applied = self
-            .registry()
-            .propose(&self.context(Consistency::Linearizable), command)
-            .await?;
+        let applied = self.registry().propose(&self.context(Consistency::Linearizable), command).await?;
         Ok(applied.result?)
     }
 
@@ -116,11 +111,7 @@ impl Call {
 
     /// Compiles the `?filter` of the request, if there is one, for elements with these fields.
     pub(crate) fn filter(&self, fields: &'static Fields) -> Result<ElementFilter, Failure> {
-        let filter = self
-            .params
-            .filter
-            .as_ref()
-            .map(|filter| filter.for_fields(fields));
+        let filter = self.params.filter.as_ref().map(|filter| filter.for_fields(fields));
         Ok(ElementFilter(filter.transpose()?))
     }
 
@@ -131,10 +122,7 @@ impl Call {
 
     /// Response with a value as JSON, and another status code.
     pub(crate) fn json_with(&self, status: StatusCode, value: &impl Serialize) -> Reply {
-        let pretty = self
-            .params
-            .first("pretty")
-            .is_some_and(|value| !matches!(value, "0" | "false"));
+        let pretty = self.params.first("pretty").is_some_and(|value| !matches!(value, "0" | "false"));
         Reply::json(status, value, pretty)
     }
 }
@@ -169,22 +157,14 @@ mod tests {
     fn token(query: &str, headers: &[(&'static str, &'static str)]) -> Option<String> {
         let headers = headers
             .iter()
-            .map(|(name, value)| {
-                (
-                    (*name).parse().expect("a name"),
-                    (*value).parse().expect("a value"),
-                )
-            })
+            .map(|(name, value)| ((*name).parse().expect("a name"), (*value).parse().expect("a value")))
             .collect();
         credential(&Params::parse(query), &headers).map(|Credential(token)| token.to_string())
     }
 
     #[test]
     fn the_first_place_that_holds_a_token_wins() {
-        let all = [
-            ("x-consul-token", "of-header"),
-            ("authorization", "Bearer of-bearer"),
-        ];
+        let all = [("x-consul-token", "of-header"), ("authorization", "Bearer of-bearer")];
         assert_eq!(token("token=of-query", &all).as_deref(), Some("of-query"));
         assert_eq!(token("", &all).as_deref(), Some("of-header"));
         assert_eq!(token("token=", &all).as_deref(), Some("of-header"));

@@ -49,9 +49,7 @@ fn registration(body: RegisterBody) -> Result<Registration, Failure> {
     let service = body.service.map(catalog_service).transpose()?;
     let (service, details) = service.unzip();
     let checks = body.checks.into_iter().chain(body.check);
-    let checks = checks
-        .map(|check| catalog_check(&node, check))
-        .collect::<Result<Vec<_>, _>>()?;
+    let checks = checks.map(|check| catalog_check(&node, check)).collect::<Result<Vec<_>, _>>()?;
     let locality = definition::locality(&body.locality);
     let definition = NodeDefinition {
         id: body.id.into(),
@@ -92,11 +90,7 @@ pub(crate) fn catalog_check(node: &NodeName, body: CatalogCheckBody) -> Result<D
             node.as_str()
         )));
     }
-    let id = if body.checkid.is_empty() {
-        &body.name
-    } else {
-        &body.checkid
-    };
+    let id = if body.checkid.is_empty() { &body.name } else { &body.checkid };
     let mut details = CheckDetails::default();
     details.monitor = monitor(&body.definition).into();
     details.monitor_kind = body.kind.into();
@@ -104,11 +98,7 @@ pub(crate) fn catalog_check(node: &NodeName, body: CatalogCheckBody) -> Result<D
         id: CheckId::parse(id)?,
         name: body.name.into(),
         notes: body.notes.into(),
-        service: if body.serviceid.is_empty() {
-            None
-        } else {
-            Some(InstanceId::parse(&body.serviceid)?)
-        },
+        service: if body.serviceid.is_empty() { None } else { Some(InstanceId::parse(&body.serviceid)?) },
         status: definition::status(&body.status)?,
         output: body.output.into(),
         kind: CheckKind::External,
@@ -131,12 +121,7 @@ pub(crate) async fn deregister(call: Call) -> HandlerResult {
         (service, _) => Target::Instance(InstanceId::parse(service)?),
     };
     let node = NodeName::parse(&body.node)?;
-    call.propose(Command::Deregister(Deregister {
-        node,
-        target,
-        scope: Scope::Node,
-    }))
-    .await?;
+    call.propose(Command::Deregister(Deregister { node, target, scope: Scope::Node })).await?;
     Ok(call.json(&true))
 }
 
@@ -151,20 +136,12 @@ pub(crate) struct NodeMeta(BTreeSet<(String, String)>);
 impl NodeMeta {
     pub(crate) fn of(call: &Call) -> Self {
         let pairs = call.params.all("node-meta").filter(|pair| !pair.is_empty());
-        Self(
-            pairs
-                .map(|pair| pair.split_once(':').unwrap_or((pair, "")))
-                .map(owned)
-                .collect(),
-        )
+        Self(pairs.map(|pair| pair.split_once(':').unwrap_or((pair, ""))).map(owned).collect())
     }
 
     pub(crate) fn fits(&self, node: &Node) -> bool {
         self.0.iter().all(|(key, value)| {
-            node.definition
-                .meta
-                .get(key.as_str())
-                .is_some_and(|there| **there == **value)
+            node.definition.meta.get(key.as_str()).is_some_and(|there| **there == **value)
         })
     }
 }
@@ -178,19 +155,11 @@ pub(crate) struct Tags(BTreeSet<String>);
 
 impl Tags {
     pub(crate) fn of(call: &Call) -> Self {
-        Self(
-            call.params
-                .all("tag")
-                .filter(|tag| !tag.is_empty())
-                .map(str::to_lowercase)
-                .collect(),
-        )
+        Self(call.params.all("tag").filter(|tag| !tag.is_empty()).map(str::to_lowercase).collect())
     }
 
     pub(crate) fn fit(&self, service: &Service) -> bool {
-        self.0
-            .iter()
-            .all(|wanted| service.tags.iter().any(|tag| tag.to_lowercase() == *wanted))
+        self.0.iter().all(|wanted| service.tags.iter().any(|tag| tag.to_lowercase() == *wanted))
     }
 }
 
@@ -202,10 +171,8 @@ pub(crate) async fn nodes(call: Call) -> HandlerResult {
     let list = move |call: &Call, mut nodes: Vec<Arc<Node>>| {
         near::sort(origin.as_ref(), &mut nodes, |node| (node, None));
         let nodes = nodes.iter().filter(|node| meta.fits(node));
-        let nodes: Vec<_> = nodes
-            .map(|node| NodeWire::of(node, call.datacenter()))
-            .filter(|node| keep.holds(node))
-            .collect();
+        let nodes: Vec<_> =
+            nodes.map(|node| NodeWire::of(node, call.datacenter())).filter(|node| keep.holds(node)).collect();
         call.json(&nodes)
     };
     call.respond_near(near, Nodes, list).await
@@ -214,24 +181,15 @@ pub(crate) async fn nodes(call: Call) -> HandlerResult {
 /// Lists the names of all services with their tags.
 pub(crate) async fn services(call: Call) -> HandlerResult {
     if !call.params.has("filter") && !call.params.has("node-meta") {
-        return call
-            .respond(Services, |call, services| call.json(&by_name(&services)))
-            .await;
+        return call.respond(Services, |call, services| call.json(&by_name(&services))).await;
     }
     let (keep, meta) = (call.filter(&CATALOG_SERVICE)?, NodeMeta::of(&call));
     let list = move |call: &Call, endpoints: Vec<Endpoint>| {
         let mut services: BTreeMap<ServiceName, BTreeSet<Arc<str>>> = BTreeMap::new();
         for endpoint in endpoints.iter().filter(|endpoint| meta.fits(&endpoint.node)) {
-            if keep.holds(&CatalogServiceWire::of(
-                &endpoint.node,
-                &endpoint.instance,
-                call.datacenter(),
-            )) {
+            if keep.holds(&CatalogServiceWire::of(&endpoint.node, &endpoint.instance, call.datacenter())) {
                 let service = &endpoint.instance.service;
-                services
-                    .entry(service.name.clone())
-                    .or_default()
-                    .extend(service.tags.iter().cloned());
+                services.entry(service.name.clone()).or_default().extend(service.tags.iter().cloned());
             }
         }
         call.json(&by_name(&services))
@@ -240,12 +198,7 @@ pub(crate) async fn services(call: Call) -> HandlerResult {
 }
 
 fn by_name(services: &BTreeMap<ServiceName, BTreeSet<Arc<str>>>) -> InOrder<&str, &BTreeSet<Arc<str>>> {
-    InOrder(
-        services
-            .iter()
-            .map(|(name, tags)| (name.as_str(), tags))
-            .collect(),
-    )
+    InOrder(services.iter().map(|(name, tags)| (name.as_str(), tags)).collect())
 }
 
 /// Lists the instances of a service.
@@ -263,17 +216,11 @@ where
     Q: Query<Value = Vec<Endpoint>> + 'static,
 {
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
-    let (keep, meta, tags) = (
-        call.filter(&CATALOG_SERVICE)?,
-        NodeMeta::of(&call),
-        Tags::of(&call),
-    );
+    let (keep, meta, tags) = (call.filter(&CATALOG_SERVICE)?, NodeMeta::of(&call), Tags::of(&call));
     let near = Origin::of(&call).await?;
     let origin = near.clone();
     let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {
-        near::sort(origin.as_ref(), &mut endpoints, |row| {
-            (&row.node, Some(&row.instance))
-        });
+        near::sort(origin.as_ref(), &mut endpoints, |row| (&row.node, Some(&row.instance)));
         let instances: Vec<_> = endpoints
             .iter()
             .filter(|endpoint| meta.fits(&endpoint.node) && tags.fit(&endpoint.instance.service))
@@ -293,15 +240,12 @@ pub(crate) async fn node(call: Call) -> HandlerResult {
         node: NodeWire<'a>,
         services: InOrder<&'a str, ServiceWire<'a>>,
     }
-    let query = NodeServices {
-        node: call.name_or(Failure::MissingNodeName)?.into(),
-    };
+    let query = NodeServices { node: call.name_or(Failure::MissingNodeName)?.into() };
     let keep = call.filter(&SERVICE)?;
     let show = move |call: &Call, found: Option<NodeWithInstances>| {
         let wire = found.as_ref().map(|NodeWithInstances { node, instances }| {
-            let services = instances
-                .iter()
-                .map(|instance| (instance.service.id.as_str(), ServiceWire::of(instance)));
+            let services =
+                instances.iter().map(|instance| (instance.service.id.as_str(), ServiceWire::of(instance)));
             NodeServicesWire {
                 node: NodeWire::of(node, call.datacenter()),
                 services: InOrder(services.filter(|(_, service)| keep.holds(service)).collect()),
@@ -320,9 +264,7 @@ pub(crate) async fn node_services(call: Call) -> HandlerResult {
         node: NodeWire<'a>,
         services: Vec<ServiceWire<'a>>,
     }
-    let query = NodeServices {
-        node: call.name_or(Failure::MissingNodeName)?.into(),
-    };
+    let query = NodeServices { node: call.name_or(Failure::MissingNodeName)?.into() };
     let keep = call.filter(&SERVICE)?;
     let show = move |call: &Call, found: Option<NodeWithInstances>| {
         let wire = found.as_ref().map(|NodeWithInstances { node, instances }| {

@@ -13,6 +13,10 @@ use spine_core::{
     Command, ConfigEntriesOfKind, Guard, Index, OneConfigEntry, Outcome, Rejection, StoredDone, StoredRow,
     stored::{ConfigChange, ConfigEntry, ConfigKey, ConfigKind, ConfigUpdate},
 };
+use spine_registry::{
+    compiling,
+    registry::{Consistency, Error},
+};
 
 use super::{
     call::{Call, HandlerResult},
@@ -20,10 +24,6 @@ use super::{
     reply::Reply,
     routes::{Route, route_table},
     unsupported,
-};
-use spine_registry::{
-    compiling,
-    registry::{Consistency, Error},
 };
 
 pub(crate) static ROUTES: &[Route] = route_table! {
@@ -70,9 +70,7 @@ pub fn decode_config_entry(json: &[u8]) -> Result<ConfigEntry, Error> {
 
 /// Kind and name in the path. The name is missing in requests for a list.
 fn path(call: &Call) -> Result<(ConfigKind, String), Failure> {
-    let path = call.name_or(Failure::bad_request(
-        "Must provide either a kind or both kind and name",
-    ))?;
+    let path = call.name_or(Failure::bad_request("Must provide either a kind or both kind and name"))?;
     let (kind, name) = path.split_once('/').unwrap_or((&path, ""));
     Ok((parse_kind(kind)?, name.to_owned()))
 }
@@ -107,9 +105,7 @@ async fn get(call: Call) -> HandlerResult {
 /// Creates or replaces an entry. With `?cas`, only if it was last changed at that index; 0 stands for a new entry.
 async fn put(call: Call) -> HandlerResult {
     if !call.rest.is_empty() {
-        return Err(Failure::bad_request(
-            "Kind and name of a config entry are in the body",
-        ));
+        return Err(Failure::bad_request("Kind and name of a config entry are in the body"));
     }
     let cx = call.context(Consistency::Linearizable);
     let entry = compiling::config_entry(call.registry(), &cx, call.body.clone(), body::entry).await?;
@@ -138,14 +134,9 @@ async fn change_entry(call: &Call, change: ConfigChange) -> Result<StoredDone, F
         Some(0) => Guard::Absent,
         Some(index) => Guard::ModifyIndex(Index(index)),
     };
-    match call
-        .propose(Command::ConfigEntry(Box::new(ConfigUpdate { change, guard })))
-        .await?
-    {
+    match call.propose(Command::ConfigEntry(Box::new(ConfigUpdate { change, guard }))).await? {
         Outcome::Stored(done) => Ok(done),
         // The result of a repeated request isn't known any more.
-        _ => Err(Failure::Refused(Rejection::Invalid(
-            "the change was applied before".into(),
-        ))),
+        _ => Err(Failure::Refused(Rejection::Invalid("the change was applied before".into()))),
     }
 }

@@ -29,15 +29,7 @@ pub(crate) fn service(body: ServiceBody) -> Result<Service, Failure> {
         tagged_addresses: body
             .taggedaddresses
             .into_iter()
-            .map(|(name, at)| {
-                (
-                    name.into(),
-                    ServiceAddress {
-                        address: at.address.into(),
-                        port: at.port,
-                    },
-                )
-            })
+            .map(|(name, at)| (name.into(), ServiceAddress { address: at.address.into(), port: at.port }))
             .collect(),
         port: body.port,
         socket_path: body.socketpath.into(),
@@ -59,10 +51,7 @@ pub(crate) fn tag_address(service: &mut Service) {
     };
     for tag in tags {
         let tagged = service.tagged_addresses.entry(tag.into());
-        tagged.or_insert_with(|| ServiceAddress {
-            address: service.address.clone(),
-            port: service.port,
-        });
+        tagged.or_insert_with(|| ServiceAddress { address: service.address.clone(), port: service.port });
     }
 }
 
@@ -90,27 +79,20 @@ pub(crate) fn service_details(body: &ServiceBody) -> Result<ServiceDetails, Fail
 }
 
 pub(crate) fn locality(body: &LocalityBody) -> Locality {
-    Locality {
-        region: body.region.as_str().into(),
-        zone: body.zone.as_str().into(),
-    }
+    Locality { region: body.region.as_str().into(), zone: body.zone.as_str().into() }
 }
 
 /// Parses a status. `None` if it is empty, which selects the initial status of a check.
 pub(crate) fn status(word: &str) -> Result<Option<Status>, Failure> {
     match word {
         "" => Ok(None),
-        word => Status::parse(word)
-            .map(Some)
-            .ok_or_else(|| Failure::InvalidStatus(word.to_owned())),
+        word => Status::parse(word).map(Some).ok_or_else(|| Failure::InvalidStatus(word.to_owned())),
     }
 }
 
 /// Converts a map whose keys are chosen by the client.
 pub(crate) fn text_map(map: BTreeMap<String, String>) -> BTreeMap<Arc<str>, Arc<str>> {
-    map.into_iter()
-        .map(|(key, value)| (key.into(), value.into()))
-        .collect()
+    map.into_iter().map(|(key, value)| (key.into(), value.into())).collect()
 }
 
 /// Converts the checks that are registered with a service. A check without an ID gets `service:ID`, with a
@@ -150,12 +132,8 @@ pub(crate) fn check(body: CheckBody) -> Result<DetailedCheck, Failure> {
         // This is an alias check: clients define no other of this kind.
         CheckKind::External => {
             let named = |name: &str| (!name.is_empty()).then_some(name.to_owned());
-            details.alias_service = named(&body.aliasservice)
-                .map(|id| InstanceId::parse(&id))
-                .transpose()?;
-            details.alias_node = named(&body.aliasnode)
-                .map(|name| NodeName::parse(&name))
-                .transpose()?;
+            details.alias_service = named(&body.aliasservice).map(|id| InstanceId::parse(&id)).transpose()?;
+            details.alias_node = named(&body.aliasnode).map(|name| NodeName::parse(&name)).transpose()?;
             details.monitor_kind = "alias".into();
         }
     }
@@ -164,18 +142,12 @@ pub(crate) fn check(body: CheckBody) -> Result<DetailedCheck, Failure> {
             "FailuresBeforeWarning can't be higher than FailuresBeforeCritical",
         ));
     }
-    let id = [&body.checkid, &body.id, &body.name]
-        .into_iter()
-        .find(|id| !id.is_empty());
+    let id = [&body.checkid, &body.id, &body.name].into_iter().find(|id| !id.is_empty());
     let definition = CheckDefinition {
         id: CheckId::parse(id.map_or("", String::as_str))?,
         name: body.name.into(),
         notes: body.notes.into(),
-        service: if body.serviceid.is_empty() {
-            None
-        } else {
-            Some(InstanceId::parse(&body.serviceid)?)
-        },
+        service: if body.serviceid.is_empty() { None } else { Some(InstanceId::parse(&body.serviceid)?) },
         status: status(&body.status)?,
         output: "".into(),
         kind,
@@ -212,40 +184,26 @@ fn kind(body: &CheckBody) -> Result<CheckKind, Failure> {
     if !body.aliasnode.is_empty() || !body.aliasservice.is_empty() {
         return Ok(CheckKind::External);
     }
-    let probes = [&body.http, &body.tcp, &body.grpc]
-        .into_iter()
-        .filter(|target| !target.is_empty())
-        .count();
+    let probes = [&body.http, &body.tcp, &body.grpc].into_iter().filter(|target| !target.is_empty()).count();
     match (probes, body.ttl.ttl(), body.interval.ttl()) {
         (_, Some(_), Some(_)) => Err(Failure::InvalidCheck("Interval and TTL cannot both be specified")),
         (0, Some(ttl), None) => Ok(CheckKind::Ttl(ttl)),
         (0, None, _) => Err(Failure::InvalidCheck("TTL must be > 0 for TTL checks")),
         (1, None, Some(interval)) => {
             let timeout = body.timeout.ttl().unwrap_or(TIMEOUT_DEFAULT);
-            Ok(probe(
-                body,
-                Pace {
-                    interval: interval.max(INTERVAL_MIN),
-                    timeout,
-                },
-            ))
+            Ok(probe(body, Pace { interval: interval.max(INTERVAL_MIN), timeout }))
         }
         (1, _, None) => Err(Failure::InvalidCheck(
             "Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or OSService checks",
         )),
-        (_, _, _) => Err(Failure::InvalidCheck(
-            "only one of HTTP, TCP and GRPC can be specified",
-        )),
+        (_, _, _) => Err(Failure::InvalidCheck("only one of HTTP, TCP and GRPC can be specified")),
     }
 }
 
 fn probe(body: &CheckBody, pace: Pace) -> CheckKind {
     if !body.http.is_empty() {
         let header = body.header.iter().map(|(name, lines)| {
-            (
-                Arc::from(name.as_str()),
-                lines.iter().map(|line| Arc::from(line.as_str())).collect(),
-            )
+            (Arc::from(name.as_str()), lines.iter().map(|line| Arc::from(line.as_str())).collect())
         });
         CheckKind::Http(HttpProbe {
             url: body.http.as_str().into(),
@@ -258,11 +216,7 @@ fn probe(body: &CheckBody, pace: Pace) -> CheckKind {
             pace,
         })
     } else if !body.tcp.is_empty() {
-        CheckKind::Tcp(TcpProbe {
-            address: body.tcp.as_str().into(),
-            tls: body.tcpusetls,
-            pace,
-        })
+        CheckKind::Tcp(TcpProbe { address: body.tcp.as_str().into(), tls: body.tcpusetls, pace })
     } else {
         // `HOST:PORT/SERVICE`: without a service, the health of the whole server is queried.
         let (address, service) = body.grpc.split_once('/').unwrap_or((&body.grpc, ""));

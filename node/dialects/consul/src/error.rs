@@ -12,9 +12,9 @@ use spine_core::{
     Index, NameError, NodeName, Rejection,
     access::{Reason, Refusal},
 };
+use spine_registry::registry;
 
 use super::{acl::RulesError, filter::FilterError, forbidden, reply::Reply};
-use spine_registry::registry;
 
 /// Reason for which a request fails.
 #[derive(Debug, thiserror::Error)]
@@ -325,10 +325,7 @@ impl From<Rejection> for Failure {
             Rejection::UnknownCheck(id) => Self::UnknownCheckId(id.to_string()),
             Rejection::NotTtl(id) => Self::NotTtl(id.to_string()),
             Rejection::Forbidden(refusal) => Self::Forbidden(refusal),
-            Rejection::Ambiguous { id, nodes } => Self::Ambiguous {
-                id: id.to_string(),
-                nodes,
-            },
+            Rejection::Ambiguous { id, nodes } => Self::Ambiguous { id: id.to_string(), nodes },
             Rejection::AlreadyBootstrapped { reset_index } => Self::AlreadyBootstrapped(reset_index),
             other => Self::Refused(other),
         }
@@ -434,61 +431,28 @@ mod tests {
                 500,
                 "outcome unknown: no answer in 5s",
             ),
+            (registry::Error::Deadline("reading".into()).into(), 500, "deadline exceeded while reading"),
+            (registry::Error::ShuttingDown.into(), 500, "the node is shutting down"),
             (
-                registry::Error::Deadline("reading".into()).into(),
-                500,
-                "deadline exceeded while reading",
-            ),
-            (
-                registry::Error::ShuttingDown.into(),
-                500,
-                "the node is shutting down",
-            ),
-            (
-                registry::Error::Overloaded {
-                    what: "waiting requests".into(),
-                    limit: 7,
-                }
-                .into(),
+                registry::Error::Overloaded { what: "waiting requests".into(), limit: 7 }.into(),
                 429,
                 "too many waiting requests: at most 7 at once",
             ),
-            (
-                registry::Error::Unsupported("x".into()).into(),
-                501,
-                "not supported by this Spine release: x",
-            ),
+            (registry::Error::Unsupported("x".into()).into(), 501, "not supported by this Spine release: x"),
             (
                 registry::Error::Refused(Rejection::UnknownInstance(instance)).into(),
                 404,
                 "Unknown service ID \"web\". Ensure that the service ID is passed, not the service name.",
             ),
+            (Rejection::NotTtl(check).into(), 400, "CheckID \"web\" does not have associated TTL"),
+            (Rejection::Invalid("invalid service address".into()).into(), 400, "Invalid service address"),
             (
-                Rejection::NotTtl(check).into(),
-                400,
-                "CheckID \"web\" does not have associated TTL",
-            ),
-            (
-                Rejection::Invalid("invalid service address".into()).into(),
-                400,
-                "Invalid service address",
-            ),
-            (
-                Rejection::TooLarge {
-                    what: "key".into(),
-                    size: 9,
-                    limit: 8,
-                }
-                .into(),
+                Rejection::TooLarge { what: "key".into(), size: 9, limit: 8 }.into(),
                 413,
                 "Key is 9 bytes long, at most 8 are allowed",
             ),
             (
-                Rejection::TooMany {
-                    what: "nodes".into(),
-                    limit: 8,
-                }
-                .into(),
+                Rejection::TooMany { what: "nodes".into(), limit: 8 }.into(),
                 429,
                 "Too many nodes: at most 8 are allowed",
             ),

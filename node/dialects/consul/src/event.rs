@@ -11,6 +11,12 @@ use spine_core::{
     regex_bounds,
     stored::UserEvent,
 };
+use spine_registry::{
+    access::Demand,
+    read::Read,
+    registry::{Consistency, Error},
+    view::View,
+};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -18,12 +24,6 @@ use super::{
     call::{Call, HandlerResult},
     error::Failure,
     routes::{Route, route_table},
-};
-use spine_registry::{
-    access::Demand,
-    read::Read,
-    registry::{Consistency, Error},
-    view::View,
 };
 
 pub(crate) static ROUTES: &[Route] = route_table! {
@@ -76,20 +76,12 @@ async fn fire(call: Call) -> HandlerResult {
     event.service_filter = filter(&call, "service").await?;
     event.tag_filter = filter(&call, "tag").await?;
     if event.service_filter.is_empty() && !event.tag_filter.is_empty() {
-        return Err(Failure::bad_request(
-            "Cannot provide tag filter without service filter",
-        ));
+        return Err(Failure::bad_request("Cannot provide tag filter without service filter"));
     }
     let bits = call.settings().host.random_bits();
-    event.id = uuid::Builder::from_random_bytes(bits.to_be_bytes())
-        .into_uuid()
-        .to_string()
-        .into();
+    event.id = uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string().into();
     let command = Command::EventFire(Box::new(event.clone()));
-    let applied = call
-        .registry()
-        .propose(&call.context(Consistency::Linearizable), command)
-        .await?;
+    let applied = call.registry().propose(&call.context(Consistency::Linearizable), command).await?;
     applied.result?;
     Ok(call.json(&UserEventWire::of(&event, applied.index.0)))
 }
@@ -108,9 +100,7 @@ async fn filter(call: &Call, name: &str) -> Result<Arc<str>, Failure> {
 /// Lists the newest events, with `?name` those of one name. With `?index`, waits until the newest one isn't the one that the
 /// client has: the index is made from its id.
 async fn list(call: Call) -> HandlerResult {
-    let query = NewestUserEvents {
-        name: call.params.text("name").unwrap_or_default().into(),
-    };
+    let query = NewestUserEvents { name: call.params.text("name").unwrap_or_default().into() };
     let known: u64 = match call.params.text("index") {
         Some(text) => text.parse().map_err(|_| Failure::InvalidIndex)?,
         None => 0,
@@ -130,21 +120,15 @@ async fn list(call: Call) -> HandlerResult {
     };
     let found = view.ask(&query)?;
     let events = found.value.iter();
-    let events: Vec<_> = events
-        .map(|row| UserEventWire::of(&row.content, row.create_index.0))
-        .collect();
+    let events: Vec<_> = events.map(|row| UserEventWire::of(&row.content, row.create_index.0)).collect();
     let index = HeaderValue::from(index_of_newest(&found.value));
-    let reply = call
-        .json(&events)
-        .with(HeaderName::from_static("x-consul-index"), index);
+    let reply = call.json(&events).with(HeaderName::from_static("x-consul-index"), index);
     Ok(reply.with_all(call.restriction(found.is_restricted)))
 }
 
 /// Index of a list of events. Clients calculate the same number from the id of an event.
 fn index_of_newest(events: &[Arc<StoredRow<UserEvent>>]) -> u64 {
-    let newest = events
-        .last()
-        .and_then(|row| Uuid::try_parse(&row.content.id).ok());
+    let newest = events.last().and_then(|row| Uuid::try_parse(&row.content.id).ok());
     let (upper, lower) = newest.unwrap_or_default().as_u64_pair();
     (upper ^ lower).max(1)
 }

@@ -46,10 +46,7 @@ impl FieldNames {
     fn written_fields(&self, fields: Map<String, Value>) -> Map<String, Value> {
         let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
         let fields = fields.map(|(name, value)| {
-            let known = self
-                .names
-                .split_ascii_whitespace()
-                .find(|known| is_same(known, &name));
+            let known = self.names.split_ascii_whitespace().find(|known| is_same(known, &name));
             let name = known.map_or(name, str::to_owned);
             let value = match value {
                 value if self.opaque.contains(&name.as_str()) => value,
@@ -67,10 +64,7 @@ impl FieldNames {
     fn written(&self, value: Value) -> Value {
         match value {
             Value::Object(fields) => Value::Object(self.written_fields(fields)),
-            Value::Array(elements) => elements
-                .into_iter()
-                .map(|element| self.written(element))
-                .collect(),
+            Value::Array(elements) => elements.into_iter().map(|element| self.written(element)).collect(),
             other => other,
         }
     }

@@ -5,12 +5,12 @@ use spine_core::{
     Dialect, GovernanceStatus, GovernanceStatusView,
     access::{Access, Mode, NamePattern, Need, Reason, Refusal, Resource},
 };
-
-use super::error::Failure;
 use spine_registry::{
     read::Read,
     registry::{Context, Registry},
 };
+
+use super::error::Failure;
 
 /// Text of a refusal.
 pub(super) fn text(refusal: &Refusal) -> String {
@@ -18,10 +18,7 @@ pub(super) fn text(refusal: &Refusal) -> String {
     match (refusal.reason, &refusal.need) {
         (Reason::UnknownCredential, _) => "ACL not found".into(),
         (Reason::NoCredential, Some(need)) => {
-            format!(
-                "Permission denied: anonymous token lacks permission {}. {ANONYMOUS}",
-                permission(need)
-            )
+            format!("Permission denied: anonymous token lacks permission {}. {ANONYMOUS}", permission(need))
         }
         (Reason::NoCredential, None) => {
             format!("Permission denied: the request needs a token. {ANONYMOUS}")
@@ -38,15 +35,9 @@ pub(super) fn text(refusal: &Refusal) -> String {
             | Reason::NoBindingRule
             | Reason::NoRule),
             None,
-        ) => format!(
-            "Permission denied: {}",
-            reason.row().map_or("refused", |row| row.meaning)
-        ),
+        ) => format!("Permission denied: {}", reason.row().map_or("refused", |row| row.meaning)),
         // Consul forgets such a token, so its clients expect this text.
-        (reason, None) => format!(
-            "ACL not found: {}",
-            reason.row().map_or("refused", |row| row.meaning)
-        ),
+        (reason, None) => format!("ACL not found: {}", reason.row().map_or("refused", |row| row.meaning)),
     }
 }
 
@@ -89,11 +80,7 @@ pub(super) fn default_policy(registry: &dyn Registry) -> &'static str {
     let allows = |status: GovernanceStatusView| {
         status.settings.mode == Mode::Open || status.settings.tokens_allow_by_default
     };
-    if status(registry).is_none_or(allows) {
-        "allow"
-    } else {
-        "deny"
-    }
+    if status(registry).is_none_or(allows) { "allow" } else { "deny" }
 }
 
 fn status(registry: &dyn Registry) -> Option<GovernanceStatusView> {
@@ -124,12 +111,7 @@ mod tests {
                 key(),
                 "Permission denied: token with AccessorID 'A' lacks permission 'key:write' on \"foo\"",
             ),
-            (
-                Reason::Expired,
-                "A",
-                None,
-                "ACL not found: the credential has expired",
-            ),
+            (Reason::Expired, "A", None, "ACL not found: the credential has expired"),
             (
                 Reason::WrongAddress,
                 "deploy",
@@ -138,11 +120,7 @@ mod tests {
             ),
         ];
         for (reason, principal, need, expected) in cases {
-            let refusal = Refusal {
-                reason,
-                principal: principal.into(),
-                need,
-            };
+            let refusal = Refusal { reason, principal: principal.into(), need };
             assert_eq!(text(&refusal), expected);
         }
     }

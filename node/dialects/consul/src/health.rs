@@ -38,9 +38,7 @@ pub(crate) async fn state(call: Call) -> HandlerResult {
     let keep = call.filter(&CHECK)?;
     if status.is_none() && word != "any" {
         // No check ever has an unknown status.
-        return call
-            .respond(HeadOf(AllChecks { status }), |call, ()| call.json(&[(); 0]))
-            .await;
+        return call.respond(HeadOf(AllChecks { status }), |call, ()| call.json(&[(); 0])).await;
     }
     let near = Origin::of(&call).await?;
     let list = sorted_list(keep, near.clone());
@@ -50,9 +48,7 @@ pub(crate) async fn state(call: Call) -> HandlerResult {
 /// Encodes checks, those close to a node first.
 fn sorted_list(keep: ElementFilter, near: Option<Origin>) -> impl FnOnce(&Call, Vec<CheckView>) -> Reply {
     move |call, mut checks| {
-        near::sort(near.as_ref(), &mut checks, |view| {
-            (&view.node, view.instance.as_deref())
-        });
+        near::sort(near.as_ref(), &mut checks, |view| (&view.node, view.instance.as_deref()));
         list(call, &keep, &checks)
     }
 }
@@ -60,10 +56,7 @@ fn sorted_list(keep: ElementFilter, near: Option<Origin>) -> impl FnOnce(&Call, 
 fn list(call: &Call, keep: &ElementFilter, checks: &[CheckView]) -> Reply {
     let meta = NodeMeta::of(call);
     let fitting = checks.iter().filter(|view| meta.fits(&view.node));
-    let checks: Vec<_> = fitting
-        .map(CheckWire::of_view)
-        .filter(|check| keep.holds(check))
-        .collect();
+    let checks: Vec<_> = fitting.map(CheckWire::of_view).filter(|check| keep.holds(check)).collect();
     call.json(&checks)
 }
 
@@ -87,9 +80,7 @@ where
     let near = Origin::of(&call).await?;
     let origin = near.clone();
     let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {
-        near::sort(origin.as_ref(), &mut endpoints, |row| {
-            (&row.node, Some(&row.instance))
-        });
+        near::sort(origin.as_ref(), &mut endpoints, |row| (&row.node, Some(&row.instance)));
         let wanted = |endpoint: &&Endpoint| {
             meta.fits(&endpoint.node)
                 && tags.fit(&endpoint.instance.service)
@@ -109,6 +100,5 @@ where
 pub(crate) async fn none(call: Call) -> HandlerResult {
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
     // The query still runs, so that blocking queries wait.
-    call.respond(HeadOf(ServiceHealth(name)), |call, ()| call.json(&[(); 0]))
-        .await
+    call.respond(HeadOf(ServiceHealth(name)), |call, ()| call.json(&[(); 0])).await
 }

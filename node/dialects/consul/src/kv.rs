@@ -45,50 +45,28 @@ pub(crate) async fn get(mut call: Call) -> HandlerResult {
 /// from running it as a page of this server.
 fn raw(value: Bytes) -> Reply {
     Reply::bytes(StatusCode::OK, "text/plain", value)
-        .with(
-            header::X_CONTENT_TYPE_OPTIONS,
-            HeaderValue::from_static("nosniff"),
-        )
-        .with(
-            header::CONTENT_SECURITY_POLICY,
-            HeaderValue::from_static("sandbox"),
-        )
+        .with(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"))
+        .with(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"))
 }
 
 async fn below(call: Call, prefix: Key) -> HandlerResult {
-    let query = ListKeys {
-        range: KeyRange::prefix(prefix),
-        limit: None,
-    };
+    let query = ListKeys { range: KeyRange::prefix(prefix), limit: None };
     let show = |call: &Call, page: Page| {
         let rows = page.rows.iter();
-        let rows: Vec<_> = rows
-            .map(|(key, row)| KvWire::of(key, row, call.encoding))
-            .collect();
-        if rows.is_empty() {
-            Reply::empty(StatusCode::NOT_FOUND)
-        } else {
-            call.json(&rows)
-        }
+        let rows: Vec<_> = rows.map(|(key, row)| KvWire::of(key, row, call.encoding)).collect();
+        if rows.is_empty() { Reply::empty(StatusCode::NOT_FOUND) } else { call.json(&rows) }
     };
     call.respond(query, show).await
 }
 
 async fn names(call: Call, prefix: Key) -> HandlerResult {
     // Some clients misspell the parameter.
-    let separator = call
-        .params
-        .text("separator")
-        .or_else(|| call.params.text("seperator"));
+    let separator = call.params.text("separator").or_else(|| call.params.text("seperator"));
     let separator = separator.map(|separator| Bytes::from(separator.to_owned()));
     let everything = prefix.is_empty();
     let show = move |call: &Call, names: Vec<Key>| {
         let names: Vec<_> = names.iter().map(key_text).collect();
-        if names.is_empty() && !everything {
-            Reply::empty(StatusCode::NOT_FOUND)
-        } else {
-            call.json(&names)
-        }
+        if names.is_empty() && !everything { Reply::empty(StatusCode::NOT_FOUND) } else { call.json(&names) }
     };
     call.respond(KeyNames { prefix, separator }, show).await
 }
@@ -145,18 +123,11 @@ async fn unlock(call: Call, key: Key, session: &str) -> HandlerResult {
 
 fn locking(call: &Call, key: Key, lease: LeaseId) -> Result<Locking, Failure> {
     let flags = call.params.number("flags")?.unwrap_or(0);
-    Ok(Locking {
-        key,
-        lease,
-        content: Some((value(call)?, flags)),
-    })
+    Ok(Locking { key, lease, content: Some((value(call)?, flags)) })
 }
 
 async fn locked(call: &Call, op: TxnOp) -> HandlerResult {
-    let txn = Txn {
-        then: vec![op],
-        ..Txn::default()
-    };
+    let txn = Txn { then: vec![op], ..Txn::default() };
     let outcome = call.propose(Command::Txn(txn)).await?;
     Ok(call.json(&matches!(outcome, Outcome::Txn { .. })))
 }
@@ -181,16 +152,9 @@ pub(crate) async fn delete(call: Call) -> HandlerResult {
     if key.is_empty() && !recurse {
         return Err(Failure::MissingKey);
     }
-    let range = if recurse {
-        KeyRange::prefix(key)
-    } else {
-        KeyRange::one(key)
-    };
+    let range = if recurse { KeyRange::prefix(key) } else { KeyRange::one(key) };
     // No row has index 0, so 0 deletes nothing, as in Consul.
-    let guard = call
-        .params
-        .number("cas")?
-        .map_or(Guard::Always, |index| Guard::ModifyIndex(Index(index)));
+    let guard = call.params.number("cas")?.map_or(Guard::Always, |index| Guard::ModifyIndex(Index(index)));
     let outcome = call.propose(Command::Delete(Delete { range, guard })).await?;
     Ok(call.json(&done(&outcome)))
 }

@@ -60,6 +60,7 @@ use std::{
 use axum::{Router, extract::Request, response::Response};
 use futures::{FutureExt, future::BoxFuture};
 use spine_core::{LeaseId, NodeName, Ttl, WallTime};
+use spine_registry::{draw::LeaseIdGenerator, duration, mesh::ca::Leaves, registry::Registry};
 use tokio::sync::Semaphore;
 
 pub use self::{
@@ -77,7 +78,6 @@ pub use self::{
 use self::{
     cache::Cache, error::Failure, shared::SharedResponses, snapshot::SnapshotPermits, wire::Encoding,
 };
-use spine_registry::{draw::LeaseIdGenerator, duration, mesh::ca::Leaves, registry::Registry};
 
 /// Release of Consul whose behaviour this API reproduces. Clients depend on it.
 pub const CONSUL_VERSION: &str = "1.22.0";
@@ -229,11 +229,8 @@ impl Dialect {
     /// are repeatable.
     fn draw(&self) -> u64 {
         // One step of SplitMix64.
-        let n = self
-            .drawn
-            .fetch_add(1, Ordering::Relaxed)
-            .wrapping_add(1)
-            .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let n =
+            self.drawn.fetch_add(1, Ordering::Relaxed).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         n ^ (n >> 31)

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use spine_core::limits::VALUE_BYTES_MAX;
 pub(crate) use spine_registry::limits::{
     BODY_BYTES_MAX, BODY_TIME_MAX, PAGE_ROWS_MAX, SNAPSHOT_PAUSE_MAX, SNAPSHOTS_SENT_MAX,
     UNCHECKED_BYTES_MAX, WAITERS_MAX,
 };
-
-use spine_core::limits::VALUE_BYTES_MAX;
 
 /// Size limit of a body on the mount `/hex`, in bytes: the largest value in hexadecimal, with the JSON around
 /// it.

@@ -45,11 +45,7 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     let host = &call.settings().host;
     if call.params.first("format") == Some("prometheus") {
         let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-        return Ok(Reply::bytes(
-            StatusCode::OK,
-            media_type,
-            Bytes::from(host.metrics()),
-        ));
+        return Ok(Reply::bytes(StatusCode::OK, media_type, Bytes::from(host.metrics())));
     }
     let metrics = host.metric_values();
     let mut body = MetricsWire {
@@ -75,13 +71,8 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
 
 /// Memory gauge under its Consul name, by which clients recognize the response as Consul's.
 fn memory<'a>(gauges: &[GaugeWire<'a>], node: &str) -> Option<GaugeWire<'a>> {
-    let memory = gauges
-        .iter()
-        .find(|gauge| gauge.name == "process_resident_memory_bytes")?;
-    Some(GaugeWire {
-        name: format!("consul.{node}.runtime.alloc_bytes").into(),
-        ..*memory
-    })
+    let memory = gauges.iter().find(|gauge| gauge.name == "process_resident_memory_bytes")?;
+    Some(GaugeWire { name: format!("consul.{node}.runtime.alloc_bytes").into(), ..*memory })
 }
 
 #[derive(Serialize)]
@@ -105,11 +96,7 @@ struct GaugeWire<'a> {
 impl<'a> GaugeWire<'a> {
     /// `None` if the value isn't finite, because JSON has no such numbers.
     fn of(metric: &'a Metric, value: f64) -> Option<Self> {
-        value.is_finite().then(|| Self {
-            name: metric.name.into(),
-            value,
-            labels: &metric.labels,
-        })
+        value.is_finite().then(|| Self { name: metric.name.into(), value, labels: &metric.labels })
     }
 }
 

@@ -7,12 +7,13 @@ mod autopilot;
 mod health;
 mod raft;
 
+use spine_registry::registry::{AdminCommand, AdminOutcome, Consistency, ServersReport};
+
 use super::{
     call::Call,
     error::Failure,
     routes::{Route, route_table},
 };
-use spine_registry::registry::{AdminCommand, AdminOutcome, Consistency, ServersReport};
 
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = route_table! {

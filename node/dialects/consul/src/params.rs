@@ -21,10 +21,7 @@ impl Params {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             (unescape(name), unescape(value))
         });
-        Self {
-            pairs: pairs.collect(),
-            filter: None,
-        }
+        Self { pairs: pairs.collect(), filter: None }
     }
 
     /// True if there is a filter that must not be evaluated on the threads that serve requests.
@@ -44,10 +41,7 @@ impl Params {
 
     /// First value of a parameter; empty if it has none.
     pub(crate) fn first(&self, name: &str) -> Option<&str> {
-        self.pairs
-            .iter()
-            .find(|(there, _)| there == name)
-            .map(|(_, value)| value.as_str())
+        self.pairs.iter().find(|(there, _)| there == name).map(|(_, value)| value.as_str())
     }
 
     /// First value of a parameter, unless it is empty.
@@ -57,17 +51,12 @@ impl Params {
 
     /// All values of a parameter, in their order.
     pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.pairs
-            .iter()
-            .filter(move |(there, _)| there == name)
-            .map(|(_, value)| value.as_str())
+        self.pairs.iter().filter(move |(there, _)| there == name).map(|(_, value)| value.as_str())
     }
 
     /// All parameters, in their order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.pairs
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()))
+        self.pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Parses a boolean parameter: `None` if it is absent, and true if it has no value.
@@ -75,9 +64,7 @@ impl Params {
         match self.first(name) {
             None => Ok(None),
             Some("") => Ok(Some(true)),
-            Some(value) => parse_bool(value)
-                .map(Some)
-                .ok_or(Failure::InvalidParameter { name }),
+            Some(value) => parse_bool(value).map(Some).ok_or(Failure::InvalidParameter { name }),
         }
     }
 
@@ -91,9 +78,7 @@ impl Params {
     /// Parses a duration that is not negative.
     pub(crate) fn duration(&self, name: &str) -> Option<Result<std::time::Duration, ()>> {
         self.text(name).map(|value| {
-            let nanos = GoDuration::parse(value)
-                .ok()
-                .and_then(|span| u64::try_from(span.0).ok());
+            let nanos = GoDuration::parse(value).ok().and_then(|span| u64::try_from(span.0).ok());
             nanos.map(std::time::Duration::from_nanos).ok_or(())
         })
     }
@@ -101,18 +86,12 @@ impl Params {
     /// Fails if more than one of `names` is present.
     pub(crate) fn at_most_one_of(&self, names: &[&str]) -> Result<(), Failure> {
         let given: Vec<_> = names.iter().copied().filter(|name| self.has(name)).collect();
-        if given.len() > 1 {
-            Err(Failure::ConflictingFlags(given.join(", ")))
-        } else {
-            Ok(())
-        }
+        if given.len() > 1 { Err(Failure::ConflictingFlags(given.join(", "))) } else { Ok(()) }
     }
 }
 
 fn unescape(text: &str) -> String {
-    percent_decode_str(&text.replace('+', " "))
-        .decode_utf8_lossy()
-        .into_owned()
+    percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }
 
 /// Parses exactly what Go's `strconv.ParseBool` accepts.
@@ -145,9 +124,6 @@ mod tests {
         assert_eq!(params.switch("b").unwrap(), Some(true));
         assert_eq!(params.switch("c").unwrap(), Some(false));
         assert_eq!(params.switch("e").unwrap(), None);
-        assert_eq!(
-            params.switch("d").unwrap_err().to_string(),
-            "Invalid value for ?d"
-        );
+        assert_eq!(params.switch("d").unwrap_err().to_string(), "Invalid value for ?d");
     }
 }

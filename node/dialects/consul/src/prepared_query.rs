@@ -12,6 +12,12 @@ use spine_core::{
     access::{Access, Mode, Need, Resource},
     limits::QUERY_NAME_BYTES_MAX,
 };
+use spine_registry::{
+    access::{Demand, hash_secret},
+    compiling,
+    read::Read,
+    registry::Context,
+};
 use uuid::Uuid;
 
 use self::wire::{DnsWire, PreparedQueryWire, REDACTED};
@@ -23,12 +29,6 @@ use super::{
     routes::{Route, route_table},
     session,
     wire::{EndpointWire, session_text},
-};
-use spine_registry::{
-    access::{Demand, hash_secret},
-    compiling,
-    read::Read,
-    registry::Context,
 };
 
 pub(crate) static ROUTES: &[Route] = route_table! {
@@ -60,11 +60,7 @@ async fn get(call: Call) -> HandlerResult {
 
 async fn list(call: &Call) -> HandlerResult {
     let found = call.query(&AllPreparedQueries).await?;
-    let queries: Vec<_> = found
-        .value
-        .iter()
-        .map(|row| PreparedQueryWire::from(&**row))
-        .collect();
+    let queries: Vec<_> = found.value.iter().map(|row| PreparedQueryWire::from(&**row)).collect();
     Ok(call.json(&queries).with_all(found.headers))
 }
 
@@ -74,18 +70,14 @@ async fn read(call: &Call, id: &str) -> HandlerResult {
     let Some(row) = found.value else {
         return Ok(not_found(found.headers));
     };
-    Ok(call
-        .json(&[PreparedQueryWire::from(&*row)])
-        .with_all(found.headers))
+    Ok(call.json(&[PreparedQueryWire::from(&*row)]).with_all(found.headers))
 }
 
 /// Finds the instances of a prepared query that clients should use, in the order in which they should try them.
 async fn execute(call: &Call, name: &str) -> HandlerResult {
     let limit = call.params.number("limit")?.unwrap_or_default();
     let peer = call.peer.as_deref().unwrap_or_default();
-    let client = peer
-        .parse()
-        .map(|address: std::net::SocketAddr| address.ip().to_canonical().to_string());
+    let client = peer.parse().map(|address: std::net::SocketAddr| address.ip().to_canonical().to_string());
     let query = ExecutePreparedQuery {
         name: name.into(),
         near: call.params.text("near").unwrap_or_default().into(),
@@ -100,17 +92,11 @@ async fn execute(call: &Call, name: &str) -> HandlerResult {
     let Some(execution) = found.value else {
         return check_name(name).map(|()| not_found(found.headers));
     };
-    let limit = if limit == 0 {
-        usize::MAX
-    } else {
-        usize::try_from(limit).unwrap_or(usize::MAX)
-    };
+    let limit = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
     let endpoints = execution.endpoints.iter().take(limit);
     let reply = call.json(&ExecutionWire {
         service: &execution.query.target.service,
-        nodes: endpoints
-            .map(|endpoint| EndpointWire::of(endpoint, call.datacenter()))
-            .collect(),
+        nodes: endpoints.map(|endpoint| EndpointWire::of(endpoint, call.datacenter())).collect(),
         dns: DnsWire::of(&execution.query),
         datacenter: call.datacenter(),
         failovers: 0,
@@ -134,9 +120,7 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
     let Some(row) = found.value else {
         return check_name(name).map(|()| not_found(found.headers));
     };
-    let explanation = ExplanationWire {
-        query: PreparedQueryWire::from(&row),
-    };
+    let explanation = ExplanationWire { query: PreparedQueryWire::from(&row) };
     Ok(call.json(&explanation).with_all(found.headers))
 }
 
@@ -183,15 +167,11 @@ async fn create(call: Call) -> HandlerResult {
     }
     let body = PreparedQueryWire::parse(&call.body)?;
     if !body.id.is_empty() {
-        return Err(Failure::bad_request(
-            "ID must be empty when creating a new prepared query",
-        ));
+        return Err(Failure::bad_request("ID must be empty when creating a new prepared query"));
     }
     // Whoever knows the id of a query without a name can use it, so nobody must be able to guess it.
     let bits = call.settings().host.random_bits();
-    let id = uuid::Builder::from_random_bytes(bits.to_be_bytes())
-        .into_uuid()
-        .to_string();
+    let id = uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string();
     let query = definition(&call, &id, body).await?;
     change(&call, PreparedQueryUpdate::Create(query)).await?;
     Ok(call.json(&CreatedWire { id }))
@@ -213,9 +193,7 @@ async fn delete(call: Call) -> HandlerResult {
 /// Id in the path, as it is stored.
 fn id(call: &Call) -> Result<String, Failure> {
     let id = call.name_or(Failure::bad_request("Missing prepared query ID"))?;
-    Uuid::parse_str(&id)
-        .map(|id| id.to_string())
-        .map_err(|_| Failure::QueryNotFound)
+    Uuid::parse_str(&id).map(|id| id.to_string()).map_err(|_| Failure::QueryNotFound)
 }
 
 async fn change(call: &Call, update: PreparedQueryUpdate) -> Result<(), Failure> {
@@ -256,11 +234,7 @@ async fn definition(call: &Call, id: &str, body: PreparedQueryWire) -> Result<Pr
             Some(token)
         }
     };
-    if query
-        .template
-        .as_ref()
-        .is_none_or(|template| template.regex.is_empty())
-    {
+    if query.template.as_ref().is_none_or(|template| template.regex.is_empty()) {
         return Ok(query);
     }
     let need = Need::named(Access::Write, Resource::Query, &query.name);
@@ -281,9 +255,6 @@ impl Call {
         };
         let mut headers = requested.headers(answer.index, &self.registry().status());
         headers.extend(self.restriction(answer.is_restricted));
-        Ok(QueryResult {
-            value: answer.value,
-            headers,
-        })
+        Ok(QueryResult { value: answer.value, headers })
     }
 }

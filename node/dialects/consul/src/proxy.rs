@@ -8,6 +8,7 @@ use spine_core::{
     ServiceDetails,
     mesh::{PROXY_KIND, Proxy, SIDECAR_SUFFIX, Upstream},
 };
+use spine_registry::mesh::settings::UpstreamSettings;
 
 use super::{
     body::{ServiceBody, says_nothing},
@@ -16,7 +17,6 @@ use super::{
     wire::Empty,
 };
 use crate::config_entry::body::Check;
-use spine_registry::mesh::settings::UpstreamSettings;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -93,13 +93,9 @@ pub(crate) struct SidecarBody {
 
 /// Takes `Connect.SidecarService` out of a service.
 pub(crate) fn take_sidecar(body: &mut ServiceBody) -> Result<Option<SidecarBody>, Failure> {
-    let sidecar = body
-        .connect
-        .as_mut()
-        .and_then(|connect| connect.get_mut("sidecarservice"));
-    let Some(sidecar) = sidecar
-        .map(Value::take)
-        .filter(|sidecar| sidecar.is_object() || !says_nothing(sidecar))
+    let sidecar = body.connect.as_mut().and_then(|connect| connect.get_mut("sidecarservice"));
+    let Some(sidecar) =
+        sidecar.map(Value::take).filter(|sidecar| sidecar.is_object() || !says_nothing(sidecar))
     else {
         return Ok(None);
     };
@@ -112,10 +108,7 @@ pub(crate) fn take_sidecar(body: &mut ServiceBody) -> Result<Option<SidecarBody>
     if service.name.is_empty() {
         service.name = format!("{}{SIDECAR_SUFFIX}", body.name);
     }
-    Ok(Some(SidecarBody {
-        service,
-        is_empty: says_nothing(&sidecar),
-    }))
+    Ok(Some(SidecarBody { service, is_empty: says_nothing(&sidecar) }))
 }
 
 /// Reads a structure. An empty value of any type counts as a missing one.
@@ -131,10 +124,7 @@ fn read<T: Default + DeserializeOwned>(name: &str, value: Option<&Value>) -> Res
 fn proxy(body: ProxyBody) -> Result<Proxy, Failure> {
     refuse([
         (!matches!(&*body.mode, "" | "direct"), "transparent proxies"),
-        (
-            !body.localservicesocketpath.is_empty(),
-            "proxies for Unix sockets",
-        ),
+        (!body.localservicesocketpath.is_empty(), "proxies for Unix sockets"),
         (!says_nothing(&body.expose), "Proxy.Expose"),
         (!says_nothing(&body.envoyextensions), "Proxy.EnvoyExtensions"),
     ])?;
@@ -143,9 +133,7 @@ fn proxy(body: ProxyBody) -> Result<Proxy, Failure> {
         Value::Array(list) => list.as_slice(),
         one => std::slice::from_ref(one),
     };
-    let upstreams = upstreams
-        .iter()
-        .map(|value| upstream(read("Proxy.Upstreams", Some(value))?));
+    let upstreams = upstreams.iter().map(|value| upstream(read("Proxy.Upstreams", Some(value))?));
     let metrics = body.config.get("envoy_prometheus_bind_addr");
     let metrics_port = metrics.and_then(|address| address.as_str()?.rsplit_once(':')?.1.parse().ok());
     let mut proxy = Proxy::default();
@@ -161,10 +149,7 @@ fn proxy(body: ProxyBody) -> Result<Proxy, Failure> {
 
 fn upstream(body: UpstreamBody) -> Result<Upstream, Failure> {
     refuse([
-        (
-            !matches!(&*body.destinationtype, "" | "service"),
-            "upstreams that aren't services",
-        ),
+        (!matches!(&*body.destinationtype, "" | "service"), "upstreams that aren't services"),
         (!body.destinationpeer.is_empty(), "upstreams at peers"),
         (!body.localbindsocketpath.is_empty(), "upstreams on Unix sockets"),
     ])?;
@@ -192,11 +177,7 @@ fn refuse<const N: usize>(features: [(bool, &str); N]) -> Result<(), Failure> {
 }
 
 fn config_text(config: Map<String, Value>) -> Arc<str> {
-    if config.is_empty() {
-        Arc::default()
-    } else {
-        Value::Object(config).to_string().into()
-    }
+    if config.is_empty() { Arc::default() } else { Value::Object(config).to_string().into() }
 }
 
 /// Proxy of a service. Consul shows the last fields also for a service that is none.

@@ -38,12 +38,7 @@ pub(crate) struct Reply {
 impl Reply {
     /// Response without a body.
     pub(crate) fn empty(status: StatusCode) -> Self {
-        Self {
-            status,
-            headers: HeaderMap::new(),
-            body: Bytes::new(),
-            stream: None,
-        }
+        Self { status, headers: HeaderMap::new(), body: Bytes::new(), stream: None }
     }
 
     /// Plain text response.
@@ -53,12 +48,7 @@ impl Reply {
 
     /// Response with a body of this content type.
     pub(crate) fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Self {
-        let reply = Self {
-            status,
-            headers: HeaderMap::new(),
-            body,
-            stream: None,
-        };
+        let reply = Self { status, headers: HeaderMap::new(), body, stream: None };
         reply.with(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
@@ -68,10 +58,7 @@ impl Reply {
         body: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Self {
         let stream = Some(Arc::new(Mutex::new(Body::from_stream(body))));
-        let reply = Self {
-            stream,
-            ..Self::empty(StatusCode::OK)
-        };
+        let reply = Self { stream, ..Self::empty(StatusCode::OK) };
         reply.with(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
@@ -138,9 +125,7 @@ impl Reply {
         *response.status_mut() = self.status;
         *response.headers_mut() = self.headers;
         response.headers_mut().insert(header::CONTENT_LENGTH, length);
-        response
-            .headers_mut()
-            .insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+        response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
         response
     }
 }
@@ -167,16 +152,10 @@ fn in_turns(body: Bytes, turns: Arc<Semaphore>) -> Body {
 
 /// Returns true if the client accepts a gzip body.
 pub(crate) fn accepts_gzip(request: &HeaderMap) -> bool {
-    let offers = request
-        .get_all(header::ACCEPT_ENCODING)
-        .into_iter()
-        .filter_map(|value| value.to_str().ok());
+    let offers = request.get_all(header::ACCEPT_ENCODING).into_iter().filter_map(|value| value.to_str().ok());
     offers.flat_map(|line| line.split(',')).any(|offer| {
         let (coding, quality) = offer.split_once(';').unwrap_or((offer, "q=1"));
-        let refused = quality
-            .trim()
-            .strip_prefix("q=")
-            .is_some_and(|q| q.trim().parse() == Ok(0.0));
+        let refused = quality.trim().strip_prefix("q=").is_some_and(|q| q.trim().parse() == Ok(0.0));
         coding.trim().eq_ignore_ascii_case("gzip") && !refused
     })
 }
@@ -201,11 +180,7 @@ mod tests {
         }
         for accept in ["", "br", "gzip;q=0", "identity, gzip; q=0.0"] {
             assert!(
-                long()
-                    .packed(accepts_gzip(&request(accept)))
-                    .headers
-                    .get(header::CONTENT_ENCODING)
-                    .is_none(),
+                long().packed(accepts_gzip(&request(accept))).headers.get(header::CONTENT_ENCODING).is_none(),
                 "{accept}"
             );
         }

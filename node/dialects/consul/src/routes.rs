@@ -10,6 +10,11 @@ use axum::{body::Body, extract::Request};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt;
+use spine_registry::{
+    access::{Demand, precheck},
+    client_address,
+    registry::Consistency,
+};
 
 use super::{
     Dialect, acl, agent, audit,
@@ -26,11 +31,6 @@ use super::{
     wire::Encoding,
 };
 use crate::limits;
-use spine_registry::{
-    access::{Demand, precheck},
-    client_address,
-    registry::Consistency,
-};
 
 /// Path with its handlers. A path that ends with a slash also matches everything below it.
 pub(super) struct Route {
@@ -194,15 +194,9 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         let allow = HeaderValue::from_str(&route.allow()).expect("names of methods");
         return Ok(Reply::empty(StatusCode::OK).with(header::ALLOW, allow));
     }
-    let handler = route
-        .methods
-        .iter()
-        .find(|(method, _)| *method == parts.method.as_str());
+    let handler = route.methods.iter().find(|(method, _)| *method == parts.method.as_str());
     let Some((_, handler)) = handler else {
-        return Err(Failure::MethodNotAllowed {
-            method: parts.method.clone(),
-            allow: route.allow(),
-        });
+        return Err(Failure::MethodNotAllowed { method: parts.method.clone(), allow: route.allow() });
     };
     let params = Params::parse(parts.uri.query().unwrap_or_default());
     check_realm(&dialect, &params)?;
@@ -247,11 +241,7 @@ async fn handle_costly(
     let is_decoded = route.path != "/v1/kv/" || call.encoding == Encoding::Hex;
     if call.body.len() > limits::UNCHECKED_BYTES_MAX && is_decoded {
         let may_be_read = method == http::Method::GET || READS_WITH_BODY.contains(&route.path);
-        let demand = if may_be_read {
-            Demand::AnyAccess
-        } else {
-            Demand::AnyWrite
-        };
+        let demand = if may_be_read { Demand::AnyAccess } else { Demand::AnyWrite };
         call.precheck(&demand).await?;
     }
     let Some(text) = call.params.text("filter") else {
@@ -282,10 +272,7 @@ impl Call {
 fn find(path: &str) -> Option<(&'static Route, &str)> {
     static BY_STEM: LazyLock<HashMap<&str, &Route>> =
         LazyLock::new(|| all_routes().map(|route| (route.stem(), route)).collect());
-    let parents = path
-        .match_indices('/')
-        .take(ROUTE_SLASHES_MAX)
-        .map(|(at, _)| &path[..at]);
+    let parents = path.match_indices('/').take(ROUTE_SLASHES_MAX).map(|(at, _)| &path[..at]);
     let stems = parents.chain([path]);
     let routes = stems.filter_map(|stem| BY_STEM.get(stem).copied());
     routes.filter_map(|route| Some((route, route.rest(path)?))).last()
@@ -309,10 +296,7 @@ impl Route {
 
     fn allow(&self) -> String {
         let methods = self.methods.iter().map(|(method, _)| *method);
-        std::iter::once("OPTIONS")
-            .chain(methods)
-            .collect::<Vec<_>>()
-            .join(",")
+        std::iter::once("OPTIONS").chain(methods).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -320,10 +304,7 @@ impl Route {
 fn check_realm(dialect: &Dialect, params: &Params) -> Result<(), Failure> {
     dialect.check_datacenter(params.text("dc").unwrap_or_default())?;
     for (name, feature) in [("ns", "Namespaces"), ("partition", "Partitions")] {
-        if params
-            .text(name)
-            .is_some_and(|value| !value.eq_ignore_ascii_case("default"))
-        {
+        if params.text(name).is_some_and(|value| !value.eq_ignore_ascii_case("default")) {
             return Err(Failure::Enterprise { name, feature });
         }
     }
@@ -339,14 +320,9 @@ fn check_realm(dialect: &Dialect, params: &Params) -> Result<(), Failure> {
 /// A client that sends `Expect` gets the error before it sends the body, and so does one that announces a
 /// body far above the limit.
 async fn read_body(mut body: Body, headers: &HeaderMap, limit: usize) -> Result<Bytes, Failure> {
-    let too_large = |size: u64| Failure::BodyTooLarge {
-        size,
-        limit: limit as u64,
-    };
+    let too_large = |size: u64| Failure::BodyTooLarge { size, limit: limit as u64 };
     // The body itself doesn't know its length any more.
-    let length = headers
-        .get(header::CONTENT_LENGTH)
-        .and_then(|length| length.to_str().ok());
+    let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
     let length = length.and_then(|length| length.parse().ok()).unwrap_or(0);
     let expects_answer = headers.contains_key(header::EXPECT);
     if length > limit as u64 && (expects_answer || length > (limit * limits::BODY_DRAINED_TIMES) as u64) {
@@ -393,14 +369,8 @@ mod tests {
 
     #[test]
     fn the_longest_route_wins() {
-        assert_eq!(
-            path_of("/v1/agent/service/register"),
-            Some(("/v1/agent/service/register", ""))
-        );
-        assert_eq!(
-            path_of("/v1/agent/service/web"),
-            Some(("/v1/agent/service/", "web"))
-        );
+        assert_eq!(path_of("/v1/agent/service/register"), Some(("/v1/agent/service/register", "")));
+        assert_eq!(path_of("/v1/agent/service/web"), Some(("/v1/agent/service/", "web")));
         assert_eq!(
             path_of("/v1/agent/service/deregister/a/b"),
             Some(("/v1/agent/service/deregister/", "a/b"))
@@ -417,10 +387,7 @@ mod tests {
     async fn a_body_that_does_not_arrive_times_out() {
         let body = Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>());
         let failure = read_body(body, &HeaderMap::new(), 10).await.unwrap_err();
-        assert_eq!(
-            failure.to_string(),
-            "Request body could not be read: it took too long"
-        );
+        assert_eq!(failure.to_string(), "Request body could not be read: it took too long");
     }
 
     #[tokio::test]
@@ -428,10 +395,7 @@ mod tests {
         let chunk = || Ok::<_, std::io::Error>(Bytes::from_static(b"1234567"));
         let body = Body::from_stream(futures::stream::repeat_with(chunk));
         let failure = read_body(body, &HeaderMap::new(), 10).await.unwrap_err();
-        assert_eq!(
-            failure.to_string(),
-            "Request body(84 bytes) too large, max size: 10 bytes"
-        );
+        assert_eq!(failure.to_string(), "Request body(84 bytes) too large, max size: 10 bytes");
     }
 
     #[tokio::test]
@@ -441,10 +405,7 @@ mod tests {
         headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("11"));
         let failure = read_body(unsent, &headers, 10).await.unwrap_err();
-        assert_eq!(
-            failure.to_string(),
-            "Request body(11 bytes) too large, max size: 10 bytes"
-        );
+        assert_eq!(failure.to_string(), "Request body(11 bytes) too large, max size: 10 bytes");
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("10"));
         let sent = read_body(Body::from("1234567890"), &headers, 10).await;
         assert_eq!(sent.unwrap(), "1234567890");

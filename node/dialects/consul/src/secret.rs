@@ -4,6 +4,10 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 use spine_core::ListSecrets;
+use spine_registry::{
+    registry::Consistency,
+    secrets::{self, NewValue, Written},
+};
 
 use super::{
     call::{Call, HandlerResult},
@@ -11,10 +15,6 @@ use super::{
     reply::Reply,
 };
 use crate::limits;
-use spine_registry::{
-    registry::Consistency,
-    secrets::{self, NewValue, Written},
-};
 
 /// Version of a secret with its value.
 #[derive(Serialize)]
@@ -73,11 +73,7 @@ pub(crate) async fn get(call: Call) -> HandlerResult {
 pub(crate) async fn put(call: Call) -> HandlerResult {
     call.params.at_most_one_of(&["rotate", "cas"])?;
     let (name, expected) = (name(&call)?, call.params.number("cas")?);
-    let value = if call.params.has("rotate") {
-        NewValue::Random
-    } else {
-        NewValue::Given(&call.body)
-    };
+    let value = if call.params.has("rotate") { NewValue::Random } else { NewValue::Given(&call.body) };
     let cx = call.context(Consistency::Linearizable);
     match secrets::write(call.registry(), &cx, &name, value, expected).await? {
         Written::Version(version) => Ok(call.json(&WrittenWire { version })),
@@ -98,20 +94,14 @@ pub(crate) async fn delete(call: Call) -> HandlerResult {
 /// Lists the secrets that the sender may read: those whose names begin with `?prefix` and follow `?after`.
 pub(crate) async fn list(call: Call) -> HandlerResult {
     let text = |name| call.params.text(name).unwrap_or_default().into();
-    let query = ListSecrets {
-        prefix: text("prefix"),
-        after: text("after"),
-    };
+    let query = ListSecrets { prefix: text("prefix"), after: text("after") };
     let rows = call.query_local(&query).await?;
     let secrets = rows.iter().take(limits::PAGE_ROWS_MAX);
     let secrets = secrets.map(|(name, secret)| SummaryWire {
         name,
         versions: secret.versions.iter().map(|version| version.number).collect(),
     });
-    Ok(call.json(&PageWire {
-        secrets: secrets.collect(),
-        more: rows.len() > limits::PAGE_ROWS_MAX,
-    }))
+    Ok(call.json(&PageWire { secrets: secrets.collect(), more: rows.len() > limits::PAGE_ROWS_MAX }))
 }
 
 fn name(call: &Call) -> Result<String, Failure> {

@@ -9,6 +9,7 @@ use spine_core::{
     AllLeases, CheckId, Command, LeaseEnd, LeaseId, LeaseOpen, LeaseTerms, LeaseView, NodeName, OneLease,
     Outcome, Rejection, Renewal, Renewed, Ttl, limits,
 };
+use spine_registry::{draw::LEASE_ID_ATTEMPTS, registry::Consistency};
 
 use super::{
     body,
@@ -18,7 +19,6 @@ use super::{
     reply::Reply,
     wire::session_text,
 };
-use spine_registry::{draw::LEASE_ID_ATTEMPTS, registry::Consistency};
 
 /// Default time for which a lock can't be taken after its session was lost.
 const LOCK_DELAY_DEFAULT: Ttl = Ttl::seconds(15);
@@ -56,26 +56,16 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     struct Created {
         id: String,
     }
-    let body: SessionBody = if call.body.is_empty() {
-        SessionBody::default()
-    } else {
-        body::decode(&call.body)?
-    };
+    let body: SessionBody =
+        if call.body.is_empty() { SessionBody::default() } else { body::decode(&call.body)? };
     let ttl = ttl(&body.ttl)?;
     let terms = terms(&call, body)?;
     for _ in 0..LEASE_ID_ATTEMPTS {
         let id = call.dialect.draw_lease();
-        let open = LeaseOpen {
-            id,
-            ttl,
-            terms: terms.clone(),
-        };
+        let open = LeaseOpen { id, ttl, terms: terms.clone() };
         match call
             .registry()
-            .propose(
-                &call.context(Consistency::Linearizable),
-                Command::LeaseOpen(Box::new(open)),
-            )
+            .propose(&call.context(Consistency::Linearizable), Command::LeaseOpen(Box::new(open)))
             .await?
             .result
         {
@@ -216,10 +206,7 @@ pub(crate) async fn info(call: Call) -> HandlerResult {
 /// Lists the sessions of a node.
 pub(crate) async fn node(call: Call) -> HandlerResult {
     let node = NodeName::parse(&call.name_or(Failure::MissingNodeName)?)?;
-    let query = AllLeases {
-        node: Some(node),
-        ..AllLeases::default()
-    };
+    let query = AllLeases { node: Some(node), ..AllLeases::default() };
     listed(&call, &query).await
 }
 
@@ -277,10 +264,7 @@ impl SessionWire {
     /// Converts a lease; `None` if it has no node and so isn't a session.
     fn of(view: &LeaseView) -> Option<Self> {
         let terms = view.terms.as_ref()?;
-        let service_check = |id: &CheckId| ServiceCheckWire {
-            id: id.clone(),
-            namespace: "",
-        };
+        let service_check = |id: &CheckId| ServiceCheckWire { id: id.clone(), namespace: "" };
         Some(Self {
             id: session_text(view.id),
             name: terms.name.clone(),

@@ -19,6 +19,13 @@ use std::{
 
 use parking_lot::Mutex;
 use spine_core::{Answer, Index, Interest, Query};
+use spine_registry::{
+    access::RightsId,
+    compiling::{self, WorkQueue},
+    read::Read,
+    registry::{Consistency, Error},
+    view::View,
+};
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::{
@@ -29,13 +36,6 @@ use super::{
     wire::Encoding,
 };
 use crate::limits;
-use spine_registry::{
-    access::RightsId,
-    compiling::{self, WorkQueue},
-    read::Read,
-    registry::{Consistency, Error},
-    view::View,
-};
 
 /// Key of a shared response: everything in the request that determines its bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -51,27 +51,14 @@ struct ResponseKey {
 }
 
 /// Parameters that don't affect the content. The token does only through its rights.
-const READ_PARAMETERS: [&str; 7] = [
-    "index",
-    "wait",
-    "token",
-    "stale",
-    "consistent",
-    "max_stale",
-    "cached",
-];
+const READ_PARAMETERS: [&str; 7] = ["index", "wait", "token", "stale", "consistent", "max_stale", "cached"];
 
 impl ResponseKey {
     fn of(call: &Call, near: Option<Origin>) -> Self {
-        let params = call
-            .params
-            .iter()
-            .filter(|(name, _)| !READ_PARAMETERS.contains(name));
+        let params = call.params.iter().filter(|(name, _)| !READ_PARAMETERS.contains(name));
         Self {
             path: call.path.clone(),
-            params: params
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
+            params: params.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             encoding: call.encoding,
             packed: accepts_gzip(&call.headers),
             near,
@@ -84,10 +71,7 @@ impl ResponseKey {
         if rights.is_none() {
             return Cow::Borrowed(self);
         }
-        Cow::Owned(Self {
-            rights,
-            ..self.clone()
-        })
+        Cow::Owned(Self { rights, ..self.clone() })
     }
 
     fn bytes(&self) -> usize {
@@ -130,12 +114,7 @@ impl SharedResponse {
 
     /// Answer to the query without its value.
     fn head(&self) -> Answer<()> {
-        Answer {
-            value: (),
-            index: self.index,
-            interest: self.interest.clone(),
-            is_restricted: false,
-        }
+        Answer { value: (), index: self.index, interest: self.interest.clone(), is_restricted: false }
     }
 }
 
@@ -317,11 +296,7 @@ impl Call {
                 Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
             };
             let reply = if has_costly_filter {
-                let queue = if newest {
-                    &answers.filtering
-                } else {
-                    &answers.filtering_woken
-                };
+                let queue = if newest { &answers.filtering } else { &answers.filtering_woken };
                 queue.run(make).await??
             } else if is_large {
                 answers.make(Box::new(make)).await?
@@ -339,9 +314,9 @@ impl Call {
 mod tests {
     use http::StatusCode;
     use spine_core::{Command, Dialect, GetKey, Guard, NodeName, Put, Repeat, Topic};
+    use spine_registry::{Context, Registry, local::Local};
 
     use super::*;
-    use spine_registry::{Context, Registry, local::Local};
 
     fn key(number: usize) -> ResponseKey {
         ResponseKey {

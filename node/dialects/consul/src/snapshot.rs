@@ -15,6 +15,13 @@ use spine_core::{
     Answer, Index, StateSnapshot, WholeState,
     access::{Access, Need, Resource},
 };
+use spine_registry::{
+    read::Read,
+    registry::{Consistency, Error},
+    restore,
+    snapshot_file::{Head, Writer},
+    view::View,
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -26,13 +33,6 @@ use super::{
     routes::{Route, route_table},
 };
 use crate::limits;
-use spine_registry::{
-    read::Read,
-    registry::{Consistency, Error},
-    restore,
-    snapshot_file::{Head, Writer},
-    view::View,
-};
 
 /// Path of the endpoint, whose `PUT` has a body of any length.
 pub(super) const PATH: &str = "/v1/snapshot";
@@ -61,10 +61,7 @@ fn permit(permits: &Arc<Semaphore>, what: &str, limit: usize) -> Result<OwnedSem
     permits
         .clone()
         .try_acquire_owned()
-        .map_err(|_| Error::Overloaded {
-            what: what.into(),
-            limit: limit as u64,
-        })
+        .map_err(|_| Error::Overloaded { what: what.into(), limit: limit as u64 })
 }
 
 /// Parts of a file that wait for the connection.
@@ -77,19 +74,13 @@ async fn save(call: Call) -> HandlerResult {
     // The snapshot is the state at one moment, whatever changes later, so nothing waits for a change.
     let is_new = |view: &View| {
         let head = view.head(&WholeState)?;
-        Ok(Answer {
-            index: Index(u64::MAX),
-            ..head
-        })
+        Ok(Answer { index: Index(u64::MAX), ..head })
     };
     let requested = call.requested_view(&is_new).await?;
     let Answer { value: state, .. } = requested.view.ask(&WholeState)?;
     // Taken after the rights are checked, so that no stranger holds one.
-    let permit = permit(
-        &call.dialect.snapshots.sending,
-        "snapshots in progress",
-        limits::SNAPSHOTS_SENT_MAX,
-    )?;
+    let permit =
+        permit(&call.dialect.snapshots.sending, "snapshots in progress", limits::SNAPSHOTS_SENT_MAX)?;
     let header = state.header();
     let status = call.registry().status();
     let head = Head {
@@ -120,10 +111,7 @@ async fn send_all(call: &Call, state: &StateSnapshot, head: &Head, parts: &mut P
     let mut writer = Writer::new(Vec::new(), head)?;
     let cx = call.context(Consistency::Stale);
     for chunk in state.chunks() {
-        call.registry()
-            .newest_view(&cx)
-            .ask(&WholeState)
-            .map_err(io::Error::other)?;
+        call.registry().newest_view(&cx).ask(&WholeState).map_err(io::Error::other)?;
         writer.chunk(&chunk)?;
         send_part(parts, writer.take()).await?;
     }

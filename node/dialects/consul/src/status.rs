@@ -8,9 +8,7 @@ use super::call::{Call, HandlerResult};
 pub(crate) async fn leader(call: Call) -> HandlerResult {
     let members = call.query_local(&Members).await?;
     let leader = call.registry().status().leader;
-    let address = members
-        .iter()
-        .find(|view| Some(&view.member.name) == leader.as_ref());
+    let address = members.iter().find(|view| Some(&view.member.name) == leader.as_ref());
     Ok(call.json(&address.map_or("", |view| &view.member.peer_address)))
 }
 

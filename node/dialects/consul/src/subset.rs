@@ -20,8 +20,6 @@ impl SubsetFilter {
 
     /// True if an instance belongs to the subset.
     pub fn matches(&self, endpoint: &Endpoint, datacenter: &str) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|filter| filter.holds(&EndpointWire::of(endpoint, datacenter)))
+        self.0.as_ref().is_none_or(|filter| filter.holds(&EndpointWire::of(endpoint, datacenter)))
     }
 }

@@ -16,6 +16,7 @@ use spine_core::{
     CatalogDone, CatalogOp, CatalogOpUnmet, CatalogTxn, CatalogUnmet, Check, Command, HoldsChecks, Instance,
     Key, KvRow, Node, OpUnmet, Outcome, ReadCatalogTxn, ReadTxn, Rejection, Txn, TxnOp, Unmet, limits,
 };
+use spine_registry::{read::Read, registry::Consistency};
 
 use self::{
     catalog::{CheckOpBody, NodeBody, RequestedRow, ServiceOpBody, TxnSession},
@@ -27,7 +28,6 @@ use super::{
     error::Failure,
     wire::{CheckWire, KvWire, NodeWire, ServiceWire},
 };
-use spine_registry::{read::Read, registry::Consistency};
 
 /// Element of the body: an object with one field, which names the kind of the operation.
 #[derive(Debug, Default, Deserialize)]
@@ -96,10 +96,7 @@ pub(crate) async fn apply(call: Call) -> HandlerResult {
 }
 
 async fn apply_to_keys(call: &Call, asked: &[RequestedOp], then: Vec<TxnOp>) -> HandlerResult {
-    let txn = Txn {
-        then,
-        ..Txn::default()
-    };
+    let txn = Txn { then, ..Txn::default() };
     if txn.is_read_only() {
         let found = call.query(&ReadTxn(txn)).await?;
         let reply = answer(call, asked, found.value.map_err(Failure::from))?;
@@ -141,10 +138,9 @@ fn answer(call: &Call, asked: &[RequestedOp], outcome: Result<Outcome, Failure>)
         // session.
         Err(Failure::Refused(Rejection::UnknownLease(id))) => {
             let error = |(op_index, asked): (usize, &RequestedOp)| match asked {
-                RequestedOp::Key(asked) if asked.names(id) => Some(ErrorWire {
-                    op_index,
-                    what: asked.invalid_session(),
-                }),
+                RequestedOp::Key(asked) if asked.names(id) => {
+                    Some(ErrorWire { op_index, what: asked.invalid_session() })
+                }
                 RequestedOp::Key(_) | RequestedOp::Row(_) => None,
             };
             let errors = asked.iter().enumerate().filter_map(error);
@@ -162,10 +158,7 @@ fn carried_out(
 ) -> super::reply::Reply {
     let found = asked.iter().zip(done);
     let found: Vec<_> = found.flat_map(|(asked, done)| found_by(asked, done)).collect();
-    call.json(&Answer {
-        results: Some(found.iter().map(|found| found.wire(call)).collect()),
-        errors: None,
-    })
+    call.json(&Answer { results: Some(found.iter().map(|found| found.wire(call)).collect()), errors: None })
 }
 
 impl ResultRow {
@@ -198,10 +191,7 @@ fn found_by(asked: &RequestedOp, done: CatalogDone) -> Vec<ResultRow> {
 }
 
 fn rolled_back(call: &Call, errors: Vec<ErrorWire>) -> super::reply::Reply {
-    let answer = Answer {
-        results: None,
-        errors: Some(errors),
-    };
+    let answer = Answer { results: None, errors: Some(errors) };
     call.json_with(StatusCode::CONFLICT, &answer)
 }
 
@@ -223,17 +213,12 @@ fn compile(body: &Bytes) -> Result<Compiled, Failure> {
             }
             Err(InvalidOp::Body(error)) => return Err(parse(error)),
             Err(InvalidOp::Operation(failure @ Failure::Unsupported(_))) => return Err(failure),
-            Err(InvalidOp::Operation(failure)) => errors.push(ErrorWire {
-                op_index,
-                what: failure.to_string(),
-            }),
+            Err(InvalidOp::Operation(failure)) => {
+                errors.push(ErrorWire { op_index, what: failure.to_string() })
+            }
         }
     }
-    Ok(if errors.is_empty() {
-        Ok((asked, ops))
-    } else {
-        Err(errors)
-    })
+    Ok(if errors.is_empty() { Ok((asked, ops)) } else { Err(errors) })
 }
 
 /// Error in an element of the body.
@@ -253,17 +238,9 @@ impl OpBody {
                 return Ok((RequestedOp::Key(asked), CatalogOp::Keys(op)));
             }
             Self { node: Some(node), .. } => node.compile(),
-            Self {
-                service: Some(service),
-                ..
-            } => service.compile(),
-            Self {
-                check: Some(check), ..
-            } => check.compile(),
-            Self {
-                session: Some(session),
-                ..
-            } => session.compile(),
+            Self { service: Some(service), .. } => service.compile(),
+            Self { check: Some(check), .. } => check.compile(),
+            Self { session: Some(session), .. } => session.compile(),
             Self { .. } => Err(Failure::bad_request("unknown operation type")),
         };
         let (asked, op) = row.map_err(InvalidOp::Operation)?;

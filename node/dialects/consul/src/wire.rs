@@ -141,13 +141,7 @@ struct PortWire<'a> {
 
 fn ports(service: &ServiceDetails) -> Vec<PortWire<'_>> {
     let ports = service.ports.iter();
-    ports
-        .map(|port| PortWire {
-            name: &port.name,
-            port: port.port,
-            default: port.is_default,
-        })
-        .collect()
+    ports.map(|port| PortWire { name: &port.name, port: port.port, default: port.is_default }).collect()
 }
 
 /// Weights of an instance, by status.
@@ -160,10 +154,7 @@ pub(crate) struct WeightsWire {
 
 impl From<Weights> for WeightsWire {
     fn from(weights: Weights) -> Self {
-        Self {
-            passing: weights.passing,
-            warning: weights.warning,
-        }
+        Self { passing: weights.passing, warning: weights.warning }
     }
 }
 
@@ -178,15 +169,7 @@ pub(crate) struct AddressWire<'a> {
 fn tagged(addresses: &BTreeMap<Arc<str>, ServiceAddress>) -> BTreeMap<&str, AddressWire<'_>> {
     addresses
         .iter()
-        .map(|(name, at)| {
-            (
-                &**name,
-                AddressWire {
-                    address: &at.address,
-                    port: at.port,
-                },
-            )
-        })
+        .map(|(name, at)| (&**name, AddressWire { address: &at.address, port: at.port }))
         .collect()
 }
 
@@ -441,11 +424,8 @@ pub(crate) fn monitor(body: &CheckBody) -> String {
         return String::new();
     }
     let lines = |lines: &Vec<String>| lines.iter().map(|line| line.as_str().into()).collect();
-    let header: BTreeMap<Arc<str>, Vec<Arc<str>>> = body
-        .header
-        .iter()
-        .map(|(name, values)| (name.as_str().into(), lines(values)))
-        .collect();
+    let header: BTreeMap<Arc<str>, Vec<Arc<str>>> =
+        body.header.iter().map(|(name, values)| (name.as_str().into(), lines(values))).collect();
     let text = |duration: GoDuration| (duration != GoDuration::default()).then(|| duration.to_string());
     let definition = DefinitionWire {
         interval: text(body.interval),
@@ -557,10 +537,7 @@ impl<'a> DefinitionWire<'a> {
         };
         match &definition.kind {
             CheckKind::External => common,
-            CheckKind::Ttl(ttl) => Self {
-                ttl: Some(go(*ttl)),
-                ..common
-            },
+            CheckKind::Ttl(ttl) => Self { ttl: Some(go(*ttl)), ..common },
             CheckKind::Http(probe) => Self {
                 http: &probe.url,
                 header: (!probe.header.is_empty()).then_some(&probe.header),
@@ -619,11 +596,7 @@ impl<'a> EndpointWire<'a> {
 /// Checks of an instance and its node. The node's checks belong to no service.
 pub(crate) fn checks_of(endpoint: &Endpoint) -> Vec<CheckWire<'_>> {
     let judged = |check: &Check| check.definition.service.is_some().then_some(&*endpoint.instance);
-    endpoint
-        .checks
-        .iter()
-        .map(|check| CheckWire::of(check, judged(check)))
-        .collect()
+    endpoint.checks.iter().map(|check| CheckWire::of(check, judged(check))).collect()
 }
 
 /// Health of an instance as its agent shows it: `agent/health/service`.
@@ -656,11 +629,7 @@ pub(crate) fn aggregated(endpoint: &Endpoint) -> &'static str {
         let id = check.definition.id.as_str();
         check.status == Status::Critical && (id == NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE))
     });
-    if maintained {
-        "maintenance"
-    } else {
-        endpoint.status().as_str()
-    }
+    if maintained { "maintenance" } else { endpoint.status().as_str() }
 }
 
 /// Map that is serialized in the given order.

@@ -21,12 +21,7 @@ pub struct Unresolved {
 
 impl Unresolved {
     pub(super) fn new(question: Vec<u8>, response: Message, found: Found, limits: Limits) -> Self {
-        Self {
-            question,
-            response,
-            found,
-            limits,
-        }
+        Self { question, response, found, limits }
     }
 
     /// Message that asks a recursor for the address.

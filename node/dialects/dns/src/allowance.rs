@@ -37,10 +37,7 @@ impl Allowance {
     /// Creates the allowances, of which nothing is used.
     pub fn new(seed: u64, now: Instant) -> Self {
         let unused = Used { bytes: 0, at: now };
-        Self {
-            used: Mutex::new(vec![unused; DNS_ALLOWANCES].into()),
-            seed,
-        }
+        Self { used: Mutex::new(vec![unused; DNS_ALLOWANCES].into()), seed }
     }
 
     /// Returns true if an answer of this length may be sent to an address, and counts it. This machine can always be
@@ -54,15 +51,10 @@ impl Allowance {
         let mut all = self.used.lock();
         let used = &mut all[self.slot(client)];
         let elapsed = now.saturating_duration_since(used.at).as_millis();
-        let regained = u64::try_from(elapsed)
-            .unwrap_or(u64::MAX)
-            .saturating_mul(DNS_ALLOWANCE_BYTES_PER_SECOND)
-            / 1_000;
+        let regained =
+            u64::try_from(elapsed).unwrap_or(u64::MAX).saturating_mul(DNS_ALLOWANCE_BYTES_PER_SECOND) / 1_000;
         if regained > 0 {
-            *used = Used {
-                bytes: used.bytes.saturating_sub(regained),
-                at: now,
-            };
+            *used = Used { bytes: used.bytes.saturating_sub(regained), at: now };
         }
         let is_covered = used.bytes + excess <= DNS_ALLOWANCE_BYTES_MAX;
         if is_covered {

@@ -44,11 +44,7 @@ impl Limits {
             // No more than this fit.
             _ => usize::from(bytes / RECORD_BYTES_MIN),
         };
-        Self {
-            bytes,
-            items,
-            truncate,
-        }
+        Self { bytes, items, truncate }
     }
 }
 
@@ -69,13 +65,7 @@ pub(super) fn set_edns(request: &Message, response: &mut Message) {
 /// Encodes what was found. If it is too long, the last items are left out, and the client is told to ask over TCP. It isn't
 /// for addresses, unless the settings want that: each of them will do.
 pub(super) fn found(mut response: Message, found: Found, limits: Limits) -> Vec<u8> {
-    let Found {
-        exists,
-        items,
-        authorities,
-        is_cut,
-        ..
-    } = found;
+    let Found { exists, items, authorities, is_cut, .. } = found;
     response.metadata.authoritative = true;
     if !exists {
         response.metadata.response_code = ResponseCode::NXDomain;
@@ -111,17 +101,9 @@ pub(super) fn found(mut response: Message, found: Found, limits: Limits) -> Vec<
 
 /// Encodes a message without records, which always fits.
 pub(super) fn bytes(response: &Message) -> Vec<u8> {
-    let failed = || {
-        Message::error_msg(
-            response.metadata.id,
-            response.metadata.op_code,
-            ResponseCode::ServFail,
-        )
-    };
-    response
-        .to_vec()
-        .or_else(|_| failed().to_vec())
-        .expect("a header can be encoded")
+    let failed =
+        || Message::error_msg(response.metadata.id, response.metadata.op_code, ResponseCode::ServFail);
+    response.to_vec().or_else(|_| failed().to_vec()).expect("a header can be encoded")
 }
 
 /// Encodes a message with these items. `None` if it is longer than the limit.
@@ -140,7 +122,5 @@ fn encoded(response: &Message, items: &[Item], limit: u16) -> Option<Vec<u8>> {
         &mut encoder,
     );
     // The encoder leaves out records that don't fit, and says so in the header.
-    header
-        .is_ok_and(|header| !header.metadata.truncation)
-        .then_some(bytes)
+    header.is_ok_and(|header| !header.metadata.truncation).then_some(bytes)
 }

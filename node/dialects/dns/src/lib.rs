@@ -36,6 +36,11 @@ use hickory_proto::{
     rr::{Name, RecordType},
 };
 use spine_core::{Dialect, NodeName, Rejection};
+use spine_registry::{
+    compiling,
+    read::Read,
+    registry::{Consistency, Context, Error, Registry},
+};
 
 pub use self::{
     alias::Unresolved,
@@ -43,7 +48,6 @@ pub use self::{
     message::{ask_over_tcp, outcome, unavailable},
     settings::{Domain, DomainError, ServiceTtls, Settings},
 };
-
 use self::{
     encode::Limits,
     lookup::{Found, Lookup},
@@ -51,11 +55,6 @@ use self::{
     question::Question,
 };
 use crate::limits::DNS_ALIASES_MAX;
-use spine_registry::{
-    compiling,
-    read::Read,
-    registry::{Consistency, Context, Error, Registry},
-};
 
 /// DNS over a registry.
 pub struct Dns {
@@ -107,8 +106,7 @@ impl Dns {
     /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that serves other
     /// clients calls [`try_answer`](Self::try_answer) instead.
     pub fn answer(&self, message: &[u8], transport: Transport) -> Reply {
-        self.reply(message, transport, true)
-            .unwrap_or_else(|| unavailable(message))
+        self.reply(message, transport, true).unwrap_or_else(|| unavailable(message))
     }
 
     /// Answers a message unless that would compile a template. Then [`answer_in_turn`](Self::answer_in_turn) answers it.

@@ -7,6 +7,7 @@ use spine_core::{
     Endpoint, ExecutePreparedQuery, Members, Node, NodeName, NodeServices, ServiceHealth, ServiceName,
     Status, Ttl, member::MemberStatus,
 };
+use spine_registry::{registry::Error, view::View};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
@@ -16,7 +17,6 @@ use super::{
     settings::Settings,
 };
 use crate::limits::DNS_SERVERS_MAX;
-use spine_registry::{registry::Error, view::View};
 
 /// Question to the registry.
 pub(super) struct Lookup<'a> {
@@ -41,10 +41,7 @@ pub(super) struct Lookup<'a> {
 
 /// Answer of the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "independent properties of an answer"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of an answer")]
 pub(super) struct Found {
     /// True if the name exists.
     pub(super) exists: bool,
@@ -68,10 +65,7 @@ pub(super) struct Item {
 
 impl From<Record> for Item {
     fn from(answer: Record) -> Self {
-        Self {
-            answer,
-            additional: None,
-        }
+        Self { answer, additional: None }
     }
 }
 
@@ -140,10 +134,7 @@ impl Lookup<'_> {
             // Checks the credential, and compiles nothing.
             self.view.head(&query)?;
             if !self.may_compile {
-                return Ok(Found {
-                    needs_compiling: true,
-                    ..Found::default()
-                });
+                return Ok(Found { needs_compiling: true, ..Found::default() });
             }
         }
         let Some(execution) = self.view.ask(&query)?.value else {
@@ -199,12 +190,7 @@ impl Lookup<'_> {
         } else {
             taken.retain(|item| !is_alias(item));
         }
-        Found {
-            exists: true,
-            items: taken,
-            is_cut,
-            ..Found::default()
-        }
+        Found { exists: true, items: taken, is_cut, ..Found::default() }
     }
 
     /// Address record of an instance.
@@ -219,12 +205,7 @@ impl Lookup<'_> {
     }
 
     fn node_location(&self, node: &Node, ttl: Duration) -> Option<Record> {
-        let tagged = |key: &str| {
-            node.definition
-                .tagged_addresses
-                .get(key)
-                .map(|address| &**address)
-        };
+        let tagged = |key: &str| node.definition.tagged_addresses.get(key).map(|address| &**address);
         self.record(&node.definition.address, tagged, ttl)
     }
 
@@ -242,9 +223,7 @@ impl Lookup<'_> {
             _ => None,
         };
         let of_family = of_family.and_then(|address| address.parse::<IpAddr>().ok());
-        let location = of_family
-            .map(Location::Address)
-            .or_else(|| Location::of(address))?;
+        let location = of_family.map(Location::Address).or_else(|| Location::of(address))?;
         match location {
             Location::Address(address) if self.wanted != RecordType::SRV => {
                 records::is_wanted(self.wanted, address).then(|| records::address(&self.name, ttl, address))
@@ -309,9 +288,7 @@ impl Lookup<'_> {
         };
         let (node, ttl) = (found.node, self.settings.node_ttl);
         let address = self.node_location(&node, ttl);
-        let is_alias = address
-            .as_ref()
-            .is_some_and(|record| record.record_type() == RecordType::CNAME);
+        let is_alias = address.as_ref().is_some_and(|record| record.record_type() == RecordType::CNAME);
         let describes = matches!(self.wanted, RecordType::TXT | RecordType::ANY) && !is_alias;
         let meta = node.definition.meta.iter().filter(|_| describes);
         let meta = meta.filter_map(|(key, value)| records::text(&self.name, ttl, &attribute(key, value)));
@@ -345,9 +322,7 @@ impl Lookup<'_> {
         }
         if matches!(self.wanted, RecordType::NS | RecordType::ANY) {
             let members = self.view.ask(&Members)?.value;
-            let alive = members
-                .iter()
-                .filter(|view| view.liveness.status == MemberStatus::Alive);
+            let alive = members.iter().filter(|view| view.liveness.status == MemberStatus::Alive);
             let servers = alive.filter_map(|view| {
                 let name = self.node_name(view.member.name.as_str())?;
                 let address = view.member.host.parse().ok();
@@ -359,11 +334,7 @@ impl Lookup<'_> {
             });
             items.extend(servers.take(DNS_SERVERS_MAX));
         }
-        Ok(Found {
-            exists: true,
-            items,
-            ..Found::default()
-        })
+        Ok(Found { exists: true, items, ..Found::default() })
     }
 }
 
@@ -378,11 +349,7 @@ impl Found {
 
     /// Answer about a name that exists, with these records.
     fn existing(records: impl IntoIterator<Item = Record>) -> Self {
-        Self {
-            exists: true,
-            items: records.into_iter().map(Item::from).collect(),
-            ..Self::default()
-        }
+        Self { exists: true, items: records.into_iter().map(Item::from).collect(), ..Self::default() }
     }
 }
 
@@ -402,9 +369,7 @@ impl Location {
 
 /// Text of an attribute as in RFC 1464. That of a key that begins with `rfc1035-` is the value alone.
 fn attribute(key: &str, value: &str) -> String {
-    let is_raw = key
-        .get(..8)
-        .is_some_and(|start| start.eq_ignore_ascii_case("rfc1035-"));
+    let is_raw = key.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("rfc1035-"));
     if is_raw {
         return value.to_owned();
     }

@@ -8,9 +8,8 @@ use std::{
 
 use parking_lot::Mutex;
 use spine_core::{AllEndpoints, Index, NodeName, Nodes, ServiceName};
-use tokio::time::Instant;
-
 use spine_registry::{registry::Error, view::View};
+use tokio::time::Instant;
 
 /// Time after which a change of the catalog shows in the names. Each change would otherwise cost a look at the whole catalog,
 /// however many questions there are.
@@ -64,10 +63,6 @@ impl Names {
             let service = &endpoint.instance.service;
             add(&service.address, Holder::Service(service.name.clone()));
         }
-        Ok(Self {
-            holders,
-            index: view.index(),
-            read: Instant::now(),
-        })
+        Ok(Self { holders, index: view.index(), read: Instant::now() })
     }
 }

@@ -42,9 +42,7 @@ impl Question {
     /// Reads the name of a question. `None` if it isn't in a domain that is answered here.
     pub(super) fn of(name: &Name, wanted: RecordType, settings: &Settings) -> Option<Self> {
         let domains = settings.domains.iter().map(|Domain(domain)| domain);
-        let domain = domains
-            .filter(|domain| domain.zone_of(name))
-            .max_by_key(|domain| domain.num_labels());
+        let domain = domains.filter(|domain| domain.zone_of(name)).max_by_key(|domain| domain.num_labels());
         let Some(domain) = domain else {
             let address = reverse(name).filter(|_| matches!(wanted, RecordType::PTR | RecordType::ANY))?;
             return Some(Self {
@@ -54,11 +52,8 @@ impl Question {
             });
         };
         let below = usize::from(name.num_labels() - domain.num_labels());
-        let labels: Option<Vec<&str>> = name
-            .iter()
-            .take(below)
-            .map(|label| str::from_utf8(label).ok())
-            .collect();
+        let labels: Option<Vec<&str>> =
+            name.iter().take(below).map(|label| str::from_utf8(label).ok()).collect();
         Some(Self {
             name: name.clone(),
             domain: name.trim_to(domain.num_labels().into()),
@@ -94,11 +89,7 @@ fn kind(label: &str) -> Option<Kind> {
 
 /// Finds out what the labels below the domain stand for.
 fn subject(labels: &[&str], datacenter: &str) -> Subject {
-    let Some((at, kind)) = labels
-        .iter()
-        .enumerate()
-        .rev()
-        .find_map(|(at, label)| Some((at, kind(label)?)))
+    let Some((at, kind)) = labels.iter().enumerate().rev().find_map(|(at, label)| Some((at, kind(label)?)))
     else {
         return without_kind(labels, datacenter);
     };
@@ -146,20 +137,14 @@ fn service(names: &[&str]) -> Subject {
     if let [name, tag] = names
         && let (Some(name), Some(tag)) = (name.strip_prefix('_'), tag.strip_prefix('_'))
     {
-        let is_protocol = ["tcp", "udp"]
-            .iter()
-            .any(|protocol| protocol.eq_ignore_ascii_case(tag));
-        return Subject::Service {
-            name: name.to_owned(),
-            tag: (!is_protocol).then(|| tag.to_owned()),
-        };
+        let is_protocol = ["tcp", "udp"].iter().any(|protocol| protocol.eq_ignore_ascii_case(tag));
+        return Subject::Service { name: name.to_owned(), tag: (!is_protocol).then(|| tag.to_owned()) };
     }
     match names {
         [protocol] if protocol.starts_with('_') => Subject::Parent,
-        [tag @ .., name] => Subject::Service {
-            name: (*name).to_owned(),
-            tag: (!tag.is_empty()).then(|| tag.join(".")),
-        },
+        [tag @ .., name] => {
+            Subject::Service { name: (*name).to_owned(), tag: (!tag.is_empty()).then(|| tag.join(".")) }
+        }
         [] => Subject::Parent,
     }
 }
@@ -168,8 +153,7 @@ fn service(names: &[&str]) -> Subject {
 fn hex_address(label: &str) -> Option<IpAddr> {
     let bytes = hex::decode(label).ok()?;
     let v4 = <[u8; 4]>::try_from(&bytes[..]).map(|bytes| Ipv4Addr::from(bytes).into());
-    v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(|bytes| Ipv6Addr::from(bytes).into()))
-        .ok()
+    v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(|bytes| Ipv6Addr::from(bytes).into())).ok()
 }
 
 /// Address of a name below `in-addr.arpa` or `ip6.arpa`. `None` for a network.

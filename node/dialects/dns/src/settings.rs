@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
 
 use hickory_proto::rr::Name;
-
 use spine_registry::registry::Credential;
 
 /// Settings of the DNS interface.
@@ -31,9 +30,7 @@ impl Settings {
     /// Settings with the domains `consul` and `spine`, and without caching.
     pub fn new(datacenter: &str) -> Self {
         Self {
-            domains: ["consul", "spine"]
-                .map(|domain| domain.parse().expect("both are valid domains"))
-                .into(),
+            domains: ["consul", "spine"].map(|domain| domain.parse().expect("both are valid domains")).into(),
             datacenter: datacenter.into(),
             only_passing: false,
             service_ttls: ServiceTtls::default(),
@@ -88,10 +85,7 @@ impl ServiceTtls {
             return *ttl;
         }
         let mut beginnings = (0..=service.len()).rev().filter_map(|end| service.get(..end));
-        beginnings
-            .find_map(|beginning| self.0.get(&format!("{beginning}*")))
-            .copied()
-            .unwrap_or_default()
+        beginnings.find_map(|beginning| self.0.get(&format!("{beginning}*"))).copied().unwrap_or_default()
     }
 }
 
@@ -99,14 +93,7 @@ impl fmt::Display for ServiceTtls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = self.0.iter().map(|(name, ttl)| format!("{name}={ttl:?}"));
         let shown: Vec<_> = shown.collect();
-        f.write_str(
-            if shown.is_empty() {
-                "0s".to_owned()
-            } else {
-                shown.join(",")
-            }
-            .as_str(),
-        )
+        f.write_str(if shown.is_empty() { "0s".to_owned() } else { shown.join(",") }.as_str())
     }
 }
 
@@ -127,10 +114,7 @@ mod tests {
             .map(|(name, seconds)| (name.to_owned(), Duration::from_secs(seconds)));
         let ttls = ServiceTtls::from_iter(ttls);
         let of = |service| ttls.of(service).as_secs();
-        assert_eq!(
-            [of("db"), of("web"), of("Web-x"), of("web-API"), of("web-api2")],
-            [1, 2, 2, 3, 2]
-        );
+        assert_eq!([of("db"), of("web"), of("Web-x"), of("web-API"), of("web-api2")], [1, 2, 2, 3, 2]);
         assert_eq!(ServiceTtls::default().of("db"), Duration::ZERO);
     }
 

@@ -36,10 +36,7 @@ use tower::ServiceExt;
 #[test]
 fn scripts_match_their_output() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let mut found: Vec<_> = std::fs::read_dir(scripts)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
+    let mut found: Vec<_> = std::fs::read_dir(scripts).unwrap().map(|entry| entry.unwrap().path()).collect();
     found.sort();
     assert!(found.len() > 3, "{found:?}");
     for path in found {
@@ -91,10 +88,7 @@ impl Runner for Script {
             "set" => self.set(&mut args)?,
             // Adds a server: member NAME ADDRESS
             "member" => {
-                let (name, address) = (
-                    args.next_pos().ok_or("name?")?,
-                    args.next_pos().ok_or("address?")?,
-                );
+                let (name, address) = (args.next_pos().ok_or("name?")?, args.next_pos().ok_or("address?")?);
                 self.member(name, address)?
             }
             // Makes the leader lose a server: lose NAME
@@ -212,11 +206,7 @@ fn shown(reply: &Reply) -> String {
         Reply::Resolve(unresolved) => {
             let question = Message::from_vec(unresolved.question()).unwrap();
             let answer = unresolved.clone().answer(None);
-            return format!(
-                "resolves {}\n{}",
-                question.queries[0],
-                shown(&Reply::Answer(answer))
-            );
+            return format!("resolves {}\n{}", question.queries[0], shown(&Reply::Answer(answer)));
         }
     };
     let header = &answer.metadata;
@@ -226,16 +216,10 @@ fn shown(reply: &Reply) -> String {
         ("truncated", header.truncation),
         ("recursive", header.recursion_available),
     ];
-    let flags = flags
-        .iter()
-        .filter(|(_, is_set)| *is_set)
-        .map(|(flag, _)| format!(" {flag}"));
+    let flags = flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| format!(" {flag}"));
     let mut text = format!("{:?}{}\n", header.response_code, flags.collect::<String>());
     let mut section = |title: &str, records: &[Record]| {
-        let mut lines: Vec<_> = records
-            .iter()
-            .map(|record| format!("{title}{record}\n"))
-            .collect();
+        let mut lines: Vec<_> = records.iter().map(|record| format!("{title}{record}\n")).collect();
         lines.sort();
         text.push_str(&lines.concat());
     };
@@ -274,13 +258,8 @@ fn with_instances(count: usize) -> Script {
             number / 250,
             number % 250 + 1
         );
-        let request = Request::put("/v1/catalog/register")
-            .body(Body::from(body))
-            .unwrap();
-        let response = script
-            .runtime
-            .block_on(script.http.clone().oneshot(request))
-            .unwrap();
+        let request = Request::put("/v1/catalog/register").body(Body::from(body)).unwrap();
+        let response = script.runtime.block_on(script.http.clone().oneshot(request)).unwrap();
         assert!(response.status().is_success());
     }
     script
@@ -292,14 +271,9 @@ fn a_template_is_compiled_in_turn_and_once() {
     let template = r#"{"Name": "of-", "Template": {"Type": "name_prefix_match", "Regexp": "of-(.*)"},
                        "Service": {"Service": "${match(1)}"}}"#;
     let alias = r#"{"Node": "alias", "Address": "of-web.query.consul"}"#;
-    for (method, path, body) in [
-        ("POST", "/v1/query", template),
-        ("PUT", "/v1/catalog/register", alias),
-    ] {
+    for (method, path, body) in [("POST", "/v1/query", template), ("PUT", "/v1/catalog/register", alias)] {
         let request = Request::builder().method(method).uri(path).body(Body::from(body));
-        let response = script
-            .runtime
-            .block_on(script.http.clone().oneshot(request.unwrap()));
+        let response = script.runtime.block_on(script.http.clone().oneshot(request.unwrap()));
         assert!(response.unwrap().status().is_success());
     }
     let question = |name| request(name, RecordType::A).to_vec().unwrap();
@@ -308,13 +282,8 @@ fn a_template_is_compiled_in_turn_and_once() {
     for message in [&direct, &by_alias, &direct] {
         assert_eq!(dns.try_answer(message, Transport::Udp), None);
     }
-    let first = script
-        .runtime
-        .block_on(dns.clone().answer_in_turn(&direct, Transport::Udp));
-    assert!(
-        shown(&first).contains("of-web.query.consul. 0 IN A "),
-        "{first:?}"
-    );
+    let first = script.runtime.block_on(dns.clone().answer_in_turn(&direct, Transport::Udp));
+    assert!(shown(&first).contains("of-web.query.consul. 0 IN A "), "{first:?}");
     assert_eq!(dns.try_answer(&direct, Transport::Udp), Some(first));
 }
 
@@ -340,10 +309,7 @@ fn an_answer_is_as_long_as_client_and_transport_allow() {
         let (length, plain) = ask(kind, None, Transport::Udp);
         assert!(length <= spine_dns::limits::DNS_PLAIN_BYTES_MAX.into());
         assert_eq!(plain.answers.len(), spine_dns::limits::DNS_PLAIN_ANSWERS_MAX);
-        assert_eq!(
-            plain.metadata.truncation, is_cut,
-            "any address will do, a list has to be whole"
-        );
+        assert_eq!(plain.metadata.truncation, is_cut, "any address will do, a list has to be whole");
         for (bytes, limit) in [
             (100, spine_dns::limits::DNS_PLAIN_BYTES_MAX),
             (1_232, 1_232),
@@ -351,24 +317,14 @@ fn an_answer_is_as_long_as_client_and_transport_allow() {
         ] {
             let (length, answer) = ask(kind, Some(bytes), Transport::Udp);
             let limit = usize::from(limit);
-            assert!(
-                length <= limit && length + 100 > limit,
-                "{length} of {limit} for {kind}"
-            );
+            assert!(length <= limit && length + 100 > limit, "{length} of {limit} for {kind}");
             assert_eq!(answer.metadata.truncation, is_cut);
             if is_cut {
-                assert_eq!(
-                    answer.answers.len(),
-                    answer.additionals.len(),
-                    "each place with its address"
-                );
+                assert_eq!(answer.answers.len(), answer.additionals.len(), "each place with its address");
             }
         }
         let (_, extended) = ask(kind, Some(1_232), Transport::Udp);
-        assert_eq!(
-            extended.edns.unwrap().max_payload(),
-            spine_dns::limits::DNS_REQUEST_BYTES_MAX
-        );
+        assert_eq!(extended.edns.unwrap().max_payload(), spine_dns::limits::DNS_REQUEST_BYTES_MAX);
         let (_, whole) = ask(kind, None, Transport::Tcp);
         assert_eq!((whole.answers.len(), whole.metadata.truncation), (600, false));
     }
@@ -387,10 +343,7 @@ fn the_order_of_the_answers_spreads_clients() {
     let mut firsts: Vec<_> = (0..400).map(first).collect();
     firsts.sort();
     let counts: Vec<_> = firsts.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
-    assert!(
-        counts.len() == 4 && counts.iter().all(|count| (60..140).contains(count)),
-        "{counts:?}"
-    );
+    assert!(counts.len() == 4 && counts.iter().all(|count| (60..140).contains(count)), "{counts:?}");
 }
 
 #[test]
@@ -404,20 +357,12 @@ fn messages_that_ask_nothing_get_a_code_or_silence() {
     let encoded = |message: &Message| message.to_vec().unwrap();
     let good = request("web.service.consul.", RecordType::A);
     assert_eq!(code(&encoded(&good)), Some(ResponseCode::NXDomain));
-    assert_eq!(
-        code(&encoded(&good)[..20]),
-        Some(ResponseCode::FormErr),
-        "cut in the name"
-    );
+    assert_eq!(code(&encoded(&good)[..20]), Some(ResponseCode::FormErr), "cut in the name");
     assert_eq!(code(&encoded(&good)[..11]), None, "no whole header");
 
     let mut response = good.clone();
     response.metadata.message_type = MessageType::Response;
-    assert_eq!(
-        code(&encoded(&response)),
-        None,
-        "two servers would answer each other for ever"
-    );
+    assert_eq!(code(&encoded(&response)), None, "two servers would answer each other for ever");
     assert_eq!(code(&encoded(&response)[..20]), None);
     let mut two = good.clone();
     two.add_query(good.queries[0].clone());
@@ -427,14 +372,8 @@ fn messages_that_ask_nothing_get_a_code_or_silence() {
     assert_eq!(code(&encoded(&update)), Some(ResponseCode::NotImp));
     let mut newer = good.clone();
     newer.set_edns(Edns::new().set_version(1).clone());
-    assert_eq!(
-        code(&encoded(&newer)).map(u16::from),
-        Some(ResponseCode::BADVERS.into())
-    );
-    assert_eq!(
-        code(&encoded(&request("consul.", RecordType::AXFR))),
-        Some(ResponseCode::Refused)
-    );
+    assert_eq!(code(&encoded(&newer)).map(u16::from), Some(ResponseCode::BADVERS.into()));
+    assert_eq!(code(&encoded(&request("consul.", RecordType::AXFR))), Some(ResponseCode::Refused));
 }
 
 #[test]
@@ -443,13 +382,8 @@ fn the_address_behind_an_alias_comes_from_a_recursor() {
     script.settings.has_recursors = true;
     let dns = Dns::new(script.local.clone(), script.settings.clone());
     let body = r#"{"Node":"out","Address":"db.example.com","Service":{"Service":"db"}}"#;
-    let request_to_register = Request::put("/v1/catalog/register")
-        .body(Body::from(body))
-        .unwrap();
-    script
-        .runtime
-        .block_on(script.http.clone().oneshot(request_to_register))
-        .unwrap();
+    let request_to_register = Request::put("/v1/catalog/register").body(Body::from(body)).unwrap();
+    script.runtime.block_on(script.http.clone().oneshot(request_to_register)).unwrap();
     let message = request("db.service.consul.", RecordType::A).to_vec().unwrap();
     let Reply::Resolve(unresolved) = dns.answer(&message, Transport::Udp) else {
         panic!("the registry has no address");
@@ -462,10 +396,7 @@ fn the_address_behind_an_alias_comes_from_a_recursor() {
     let answers: Vec<_> = answer.answers.iter().map(ToString::to_string).collect();
     assert_eq!(
         answers,
-        [
-            "db.service.consul. 0 IN CNAME db.example.com.",
-            "db.example.com. 60 IN A 192.0.2.1"
-        ]
+        ["db.service.consul. 0 IN CNAME db.example.com.", "db.example.com. 60 IN A 192.0.2.1"]
     );
 }
 
@@ -496,22 +427,13 @@ fn long_answers_to_one_address_end_when_its_allowance_is_used() {
     let now = Instant::now();
     let (allowance, client) = (Allowance::new(1, now), IpAddr::from([192, 0, 2, 1]));
     let is_nearly = |bytes: u64, limit: u64| bytes <= limit && bytes + 4_000 > limit;
-    assert!(is_nearly(
-        flood(&allowance, client, now),
-        spine_dns::limits::DNS_ALLOWANCE_BYTES_MAX
-    ));
+    assert!(is_nearly(flood(&allowance, client, now), spine_dns::limits::DNS_ALLOWANCE_BYTES_MAX));
     let free = 50 * spine_dns::limits::DNS_AMPLIFICATION_FREE;
     assert!(allowance.covers(client, 50, free, now), "short ones go on");
-    assert!(
-        flood(&allowance, IpAddr::from([192, 0, 2, 2]), now) > 0,
-        "others have their own"
-    );
+    assert!(flood(&allowance, IpAddr::from([192, 0, 2, 2]), now) > 0, "others have their own");
     let later = now + Duration::from_secs(1);
     let regained = flood(&allowance, client, later);
-    assert!(
-        regained.abs_diff(spine_dns::limits::DNS_ALLOWANCE_BYTES_PER_SECOND) < 4_000,
-        "{regained}"
-    );
+    assert!(regained.abs_diff(spine_dns::limits::DNS_ALLOWANCE_BYTES_PER_SECOND) < 4_000, "{regained}");
 }
 
 #[test]
@@ -522,9 +444,8 @@ fn any_number_of_addresses_shares_the_allowances() {
     let clients = (0..10 * u32::try_from(spine_dns::limits::DNS_ALLOWANCES).unwrap())
         .map(|number| IpAddr::from(number.to_be_bytes()));
     // Each answer uses a whole allowance.
-    let covered = clients
-        .filter(|client| !client.is_loopback() && allowance.covers(*client, 0, answer, now))
-        .count();
+    let covered =
+        clients.filter(|client| !client.is_loopback() && allowance.covers(*client, 0, answer, now)).count();
     assert!(
         (spine_dns::limits::DNS_ALLOWANCES * 9 / 10..=spine_dns::limits::DNS_ALLOWANCES).contains(&covered),
         "{covered}"

@@ -47,14 +47,9 @@ async fn change(call: &Call, change: AuthChange) -> Result<Option<pb::ResponseHe
 async fn tables(call: &Call, is_own: impl FnOnce(&User) -> bool) -> Result<Governance> {
     let view = call.consistent_view().await?;
     let tables = call.api.own(&GovernanceTables);
-    let login = call
-        .cx
-        .credential
-        .as_ref()
-        .and_then(|credential| credential.login(call.cx.dialect));
-    let user = login
-        .filter(|login| tables.login(login).is_ok())
-        .and_then(|login| tables.users().get(&login.user));
+    let login = call.cx.credential.as_ref().and_then(|credential| credential.login(call.cx.dialect));
+    let user =
+        login.filter(|login| tables.login(login).is_ok()).and_then(|login| tables.users().get(&login.user));
     if user.is_some_and(|user| is_own(&user.content)) {
         return Ok(tables);
     }
@@ -93,18 +88,10 @@ pub(crate) async fn authenticate(
     // If the password changes from here on, the login is void, because it names this revision.
     let tables = api.own(&GovernanceTables);
     let verified_at = Some(tables.auth_revision());
-    let hash = tables
-        .users()
-        .get(&user)
-        .and_then(|row| row.content.password.clone());
+    let hash = tables.users().get(&user).and_then(|row| row.content.password.clone());
     if !api.logins.hasher.verify(request.password, hash).await? {
-        return Err(status::invalid(
-            "authentication failed, invalid user ID or password",
-        ));
+        return Err(status::invalid("authentication failed, invalid user ID or password"));
     }
     let token = tokens::issue(&call, UserLogin { user, verified_at }).await?;
-    Ok(pb::AuthenticateResponse {
-        header: call.header(),
-        token,
-    })
+    Ok(pb::AuthenticateResponse { header: call.header(), token })
 }

@@ -78,16 +78,10 @@ impl Api {
         if let Some(id) = self.member_id.get() {
             return *id;
         }
-        if !self
-            .own(&Members)
-            .iter()
-            .any(|view| view.member.id == self.node_id)
-        {
+        if !self.own(&Members).iter().any(|view| view.member.id == self.node_id) {
             return self.node_id;
         }
-        *self
-            .member_id
-            .get_or_init(|| self.store().cluster.member_id(self.node_id))
+        *self.member_id.get_or_init(|| self.store().cluster.member_id(self.node_id))
     }
 
     /// Random id of a lease or a member: positive as a signed number, too.
@@ -121,22 +115,14 @@ impl Call {
         if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
             return Err(status::invalid("invalid client api version"));
         }
-        let wish = headers
-            .get("hasleader")
-            .or_else(|| headers.get("grpc-metadata-hasleader"));
+        let wish = headers.get("hasleader").or_else(|| headers.get("grpc-metadata-hasleader"));
         let needs_leader = wish.is_some_and(|wish| wish == "true");
         if needs_leader && (api.host.raft().leader.is_none() || !*api.registry.ready().borrow()) {
             return Err(status::no_leader().into());
         }
         let mut cx = Context::new(Dialect::Etcd);
         cx.peer.clone_from(&connection.address);
-        Ok(Self {
-            api,
-            cx,
-            token: token_of(headers),
-            method,
-            needs_leader,
-        })
+        Ok(Self { api, cx, token: token_of(headers), method, needs_leader })
     }
 
     /// Refuses the call on a server without a vote.
@@ -149,9 +135,7 @@ impl Call {
 
     /// Refuses the call unless its sender may administer the cluster.
     pub(crate) fn require_operator(&self) -> Result<()> {
-        Ok(self
-            .newest()
-            .require(Need::unnamed(Access::Write, Resource::Operator))?)
+        Ok(self.newest().require(Need::unnamed(Access::Write, Resource::Operator))?)
     }
 
     /// Refuses the call before costly work for it, unless its credential meets the demand.
@@ -218,10 +202,7 @@ impl Call {
         self.header_at(self.newest().revision())
     }
 
-    #[expect(
-        clippy::unnecessary_wraps,
-        reason = "every message has the field in this form"
-    )]
+    #[expect(clippy::unnecessary_wraps, reason = "every message has the field in this form")]
     pub(crate) fn header_at(&self, revision: Revision) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.api.cluster_id,

@@ -29,10 +29,7 @@ fn listed(api: &Api) -> Vec<ListedMember> {
             continue;
         };
         let id = cluster.member_id(view.member.id);
-        let announced = cluster
-            .announced
-            .get(&id)
-            .map(|announced| texts(&announced.peer_urls));
+        let announced = cluster.announced.get(&id).map(|announced| texts(&announced.peer_urls));
         let own = || vec![format!("http://{}", view.member.peer_address)];
         let member = pb::Member {
             id,
@@ -43,11 +40,7 @@ fn listed(api: &Api) -> Vec<ListedMember> {
         };
         members.push((member, Some(view.member.id)));
     }
-    for (id, announced) in cluster
-        .announced
-        .iter()
-        .filter(|(_, announced)| announced.node.is_none())
-    {
+    for (id, announced) in cluster.announced.iter().filter(|(_, announced)| announced.node.is_none()) {
         let member = pb::Member {
             id: *id,
             peer_ur_ls: texts(&announced.peer_urls),
@@ -77,20 +70,12 @@ async fn find(call: &Call, id: u64) -> Result<Option<ListedMember>> {
 fn peer_urls(urls: &[String]) -> Result<Vec<Arc<str>>> {
     let is_valid = |text: &&str| {
         url::Url::parse(text).is_ok_and(|url| {
-            let (host, port) = (
-                url.host_str().unwrap_or_default(),
-                url.port_or_known_default().unwrap_or(0),
-            );
+            let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(0));
             matches!(url.scheme(), "http" | "https")
                 && text.eq_ignore_ascii_case(&format!("{}://{host}:{port}", url.scheme()))
         })
     };
-    let valid: Vec<_> = urls
-        .iter()
-        .map(|url| url.trim())
-        .filter(is_valid)
-        .map(Arc::from)
-        .collect();
+    let valid: Vec<_> = urls.iter().map(|url| url.trim()).filter(is_valid).map(Arc::from).collect();
     if valid.is_empty() || valid.len() < urls.len() {
         return Err(status::invalid("given member URLs are invalid"));
     }
@@ -98,11 +83,7 @@ fn peer_urls(urls: &[String]) -> Result<Vec<Arc<str>>> {
 }
 
 pub(crate) async fn list(call: Call, request: pb::MemberListRequest) -> Result<pb::MemberListResponse> {
-    let view = if request.linearizable {
-        call.consistent_view().await?
-    } else {
-        call.newest()
-    };
+    let view = if request.linearizable { call.consistent_view().await? } else { call.newest() };
     view.require_credential()?;
     let (header, members) = listing(&call);
     Ok(pb::MemberListResponse { header, members })
@@ -118,37 +99,22 @@ pub(crate) async fn add(call: Call, request: pb::MemberAddRequest) -> Result<pb:
     call.propose(Command::Etcd(update)).await?;
     let (header, members) = listing(&call);
     let member = members.iter().find(|member| member.id == id).cloned();
-    Ok(pb::MemberAddResponse {
-        header,
-        member,
-        members,
-    })
+    Ok(pb::MemberAddResponse { header, member, members })
 }
 
 pub(crate) async fn update(call: Call, request: pb::MemberUpdateRequest) -> Result<pb::MemberUpdateResponse> {
     let (id, peer_urls) = (request.id, peer_urls(&request.peer_ur_ls)?);
-    call.propose(Command::Etcd(EtcdUpdate::MoveMember { id, peer_urls }))
-        .await?;
+    call.propose(Command::Etcd(EtcdUpdate::MoveMember { id, peer_urls })).await?;
     let (header, members) = listing(&call);
     Ok(pb::MemberUpdateResponse { header, members })
 }
 
 pub(crate) async fn remove(call: Call, request: pb::MemberRemoveRequest) -> Result<pb::MemberRemoveResponse> {
-    match find(&call, request.id)
-        .await?
-        .ok_or(EtcdRejection::MemberNotFound)?
-    {
-        (_, None) => drop(
-            call.propose(Command::Etcd(EtcdUpdate::WithdrawMember(request.id)))
-                .await?,
-        ),
+    match find(&call, request.id).await?.ok_or(EtcdRejection::MemberNotFound)? {
+        (_, None) => drop(call.propose(Command::Etcd(EtcdUpdate::WithdrawMember(request.id))).await?),
         (_, Some(id)) => {
             let is_self = request.id == call.api.member_id();
-            let command = if is_self {
-                AdminCommand::Leave
-            } else {
-                AdminCommand::RemoveServer { id }
-            };
+            let command = if is_self { AdminCommand::Leave } else { AdminCommand::RemoveServer { id } };
             match call.api.registry.admin(&call.cx, command).await {
                 Err(Error::Unsafe(_)) => return Err(EtcdRejection::Unhealthy.into()),
                 removed => drop(removed?),
@@ -164,26 +130,18 @@ pub(crate) async fn promote(
     call: Call,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse> {
-    let (member, node) = find(&call, request.id)
-        .await?
-        .ok_or(EtcdRejection::MemberNotFound)?;
+    let (member, node) = find(&call, request.id).await?.ok_or(EtcdRejection::MemberNotFound)?;
     if !member.is_learner {
         return Err(EtcdRejection::NotLearner.into());
     }
     let node = node.ok_or(EtcdRejection::LearnerNotReady)?;
-    let report = call
-        .api
-        .registry
-        .admin(&call.cx, AdminCommand::ReportServers)
-        .await?;
+    let report = call.api.registry.admin(&call.cx, AdminCommand::ReportServers).await?;
     let is_ready = |server: &ServerReport| server.id == node && server.healthy;
     if !matches!(report, AdminOutcome::Servers(report) if report.servers.iter().any(is_ready)) {
         return Err(EtcdRejection::LearnerNotReady.into());
     }
-    call.propose(Command::Etcd(EtcdUpdate::PromoteMember(request.id)))
-        .await?;
-    call.poll_until(|api| api.registry.votes().get(&node) != Some(&false))
-        .await?;
+    call.propose(Command::Etcd(EtcdUpdate::PromoteMember(request.id))).await?;
+    call.poll_until(|api| api.registry.votes().get(&node) != Some(&false)).await?;
     let (header, members) = listing(&call);
     Ok(pb::MemberPromoteResponse { header, members })
 }
@@ -200,12 +158,7 @@ pub(crate) async fn move_leader(
     let (voter, _) = voter.ok_or_else(|| status::unmet("bad leader transferee"))?;
     if voter.id != call.api.member_id() {
         let name = Some(voter.name.into());
-        call.api
-            .registry
-            .admin(&call.cx, AdminCommand::Transfer { name })
-            .await?;
+        call.api.registry.admin(&call.cx, AdminCommand::Transfer { name }).await?;
     }
-    Ok(pb::MoveLeaderResponse {
-        header: call.header(),
-    })
+    Ok(pb::MoveLeaderResponse { header: call.header() })
 }

@@ -22,10 +22,7 @@ pub(crate) fn interval(start: Key, end: Key) -> KeyRange {
     match &end[..] {
         [] => KeyRange::one(start),
         [0] => KeyRange { start, end: None },
-        _ => KeyRange {
-            start,
-            end: Some(end),
-        },
+        _ => KeyRange { start, end: Some(end) },
     }
 }
 
@@ -52,11 +49,7 @@ pub(crate) fn revision(number: i64) -> Option<Revision> {
 
 /// Filter on revisions. A bound of 0 is none.
 fn revisions(min: i64, max: i64) -> Option<RangeInclusive<Revision>> {
-    let last = if max == 0 {
-        Revision(u64::MAX)
-    } else {
-        revision(max).unwrap_or_default()
-    };
+    let last = if max == 0 { Revision(u64::MAX) } else { revision(max).unwrap_or_default() };
     (min != 0 || max != 0).then(|| revision(min).unwrap_or_default()..=last)
 }
 
@@ -100,20 +93,13 @@ pub(crate) fn put(request: pb::PutRequest) -> Result<KeyPut> {
     Ok(KeyPut {
         key,
         value: (!request.ignore_value).then_some(request.value),
-        lease: if request.ignore_lease {
-            LeaseChoice::Keep
-        } else {
-            LeaseChoice::Set(lease(request.lease))
-        },
+        lease: if request.ignore_lease { LeaseChoice::Keep } else { LeaseChoice::Set(lease(request.lease)) },
         returns_previous: request.prev_kv,
     })
 }
 
 pub(crate) fn delete(request: pb::DeleteRangeRequest) -> Result<KeyDelete> {
-    Ok(KeyDelete {
-        range: interval(key(request.key)?, request.range_end),
-        returns_previous: request.prev_kv,
-    })
+    Ok(KeyDelete { range: interval(key(request.key)?, request.range_end), returns_previous: request.prev_kv })
 }
 
 pub(crate) fn txn(request: pb::TxnRequest) -> Result<NestedTxn> {
@@ -166,10 +152,7 @@ fn compare(compare: pb::Compare) -> Result<Compare> {
         })
     };
     // An operand that is missing or of another target counts as zero.
-    let operand = match (
-        CompareTarget::try_from(compare.target).map_err(unknown)?,
-        compare.target_union,
-    ) {
+    let operand = match (CompareTarget::try_from(compare.target).map_err(unknown)?, compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(version))) => Operand::Version(counter(version)),
         (CompareTarget::Version, _) => Operand::Version(0),
         (CompareTarget::Create, Some(TargetUnion::CreateRevision(at))) => {
@@ -185,9 +168,5 @@ fn compare(compare: pb::Compare) -> Result<Compare> {
         (CompareTarget::Lease, Some(TargetUnion::Lease(id))) => Operand::Lease(lease(id)),
         (CompareTarget::Lease, _) => Operand::Lease(None),
     };
-    Ok(Compare {
-        range,
-        relation,
-        operand,
-    })
+    Ok(Compare { range, relation, operand })
 }

@@ -25,17 +25,7 @@ const DEFAULT_TTL_SECONDS: i64 = 60;
 async fn become_first(call: &Call, name: &[u8], lease: i64, value: Option<Bytes>) -> Result<QueuePlace> {
     let queue = Queue::new(name)?.with_deeper_keys();
     let lease = decode::lease_id(match lease {
-        0 => {
-            lease::grant(
-                call.clone(),
-                LeaseGrantRequest {
-                    ttl: DEFAULT_TTL_SECONDS,
-                    id: 0,
-                },
-            )
-            .await?
-            .id
-        }
+        0 => lease::grant(call.clone(), LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id,
         id => id,
     });
     let mut attempt =
@@ -56,25 +46,17 @@ async fn become_first(call: &Call, name: &[u8], lease: i64, value: Option<Bytes>
 }
 
 fn deletion(key: Bytes) -> KeyOp {
-    KeyOp::Delete(KeyDelete {
-        range: KeyRange::one(key),
-        returns_previous: false,
-    })
+    KeyOp::Delete(KeyDelete { range: KeyRange::one(key), returns_previous: false })
 }
 
 pub(crate) async fn lock(call: Call, request: v3lockpb::LockRequest) -> Result<v3lockpb::LockResponse> {
     let QueuePlace { key, .. } = become_first(&call, &request.name, request.lease, None).await?;
-    Ok(v3lockpb::LockResponse {
-        header: call.header(),
-        key,
-    })
+    Ok(v3lockpb::LockResponse { header: call.header(), key })
 }
 
 pub(crate) async fn unlock(call: Call, request: v3lockpb::UnlockRequest) -> Result<v3lockpb::UnlockResponse> {
     let result = kv::execute(&call, deletion(decode::key(request.key)?).into()).await?;
-    Ok(v3lockpb::UnlockResponse {
-        header: call.header_at(result.revision),
-    })
+    Ok(v3lockpb::UnlockResponse { header: call.header_at(result.revision) })
 }
 
 pub(crate) async fn campaign(call: Call, request: pb::CampaignRequest) -> Result<pb::CampaignResponse> {
@@ -86,10 +68,7 @@ pub(crate) async fn campaign(call: Call, request: pb::CampaignRequest) -> Result
         rev: row.create_revision.0.cast_signed(),
         lease: row.lease.map_or(0, encode::lease_id),
     });
-    Ok(pb::CampaignResponse {
-        header: call.header(),
-        leader,
-    })
+    Ok(pb::CampaignResponse { header: call.header(), leader })
 }
 
 /// Executes an operation on the leader's key if that still exists. The first place stays the first until then.
@@ -122,16 +101,12 @@ pub(crate) async fn proclaim(call: Call, request: pb::ProclaimRequest) -> Result
     if !result.held {
         return Err(Status::unknown("election: not leader").into());
     }
-    Ok(pb::ProclaimResponse {
-        header: call.header_at(result.revision),
-    })
+    Ok(pb::ProclaimResponse { header: call.header_at(result.revision) })
 }
 
 pub(crate) async fn resign(call: Call, request: pb::ResignRequest) -> Result<pb::ResignResponse> {
     let result = as_leader(&call, request.leader, deletion).await?;
-    Ok(pb::ResignResponse {
-        header: call.header_at(result.revision),
-    })
+    Ok(pb::ResignResponse { header: call.header_at(result.revision) })
 }
 
 /// Read of the oldest key of an election.
@@ -171,17 +146,9 @@ pub(crate) async fn observe(call: Call, request: pb::LeaderRequest, mut out: Out
         read.revision = Some(at);
         let (kv, header) = (first(view.ask(&read)?.value?), call.header_at(at));
         let is_wanted = &|key: &Bytes| read.range.contains(key);
-        let next = view
-            .ask(&ChangesFrom {
-                from: at.next(),
-                is_wanted,
-            })?
-            .value?;
+        let next = view.ask(&ChangesFrom { from: at.next(), is_wanted })?.value?;
         let is_newest = at >= view.revision();
-        at = next
-            .changes
-            .first()
-            .map_or(next.through, |change| change.revision);
+        at = next.changes.first().map_or(next.through, |change| change.revision);
         drop(view);
         if kv.is_some() && kv != sent {
             sent.clone_from(&kv);

@@ -12,10 +12,7 @@ use spine_etcd_proto::{
     mvccpb::{Event, KeyValue, event::EventType},
 };
 
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "leases of other APIs have longer ids"
-)]
+#[expect(clippy::cast_possible_truncation, reason = "leases of other APIs have longer ids")]
 pub(crate) fn lease_id(id: LeaseId) -> i64 {
     (id.0 as u64).cast_signed()
 }
@@ -36,46 +33,23 @@ fn key_values(rows: &[(Key, Arc<KvRow>)]) -> Vec<KeyValue> {
 }
 
 pub(crate) fn event(change: &KeyChange, with_previous: bool) -> Event {
-    let KeyChange {
-        revision,
-        key,
-        before,
-        after,
-    } = change;
-    let tombstone = || KeyValue {
-        key: key.clone(),
-        mod_revision: revision.0.cast_signed(),
-        ..KeyValue::default()
-    };
+    let KeyChange { revision, key, before, after } = change;
+    let tombstone =
+        || KeyValue { key: key.clone(), mod_revision: revision.0.cast_signed(), ..KeyValue::default() };
     Event {
-        r#type: if after.is_some() {
-            EventType::Put
-        } else {
-            EventType::Delete
-        }
-        .into(),
+        r#type: if after.is_some() { EventType::Put } else { EventType::Delete }.into(),
         kv: Some(after.as_ref().map_or_else(tombstone, |row| key_value(key, row))),
-        prev_kv: before
-            .as_ref()
-            .filter(|_| with_previous)
-            .map(|row| key_value(key, row)),
+        prev_kv: before.as_ref().filter(|_| with_previous).map(|row| key_value(key, row)),
     }
 }
 
 pub(crate) fn txn(header: Option<ResponseHeader>, result: &TxnResult) -> pb::TxnResponse {
     let inner = |(revision, result): &(Revision, KeyOpResult)| {
-        let header = ResponseHeader {
-            revision: revision.0.cast_signed(),
-            ..ResponseHeader::default()
-        };
+        let header = ResponseHeader { revision: revision.0.cast_signed(), ..ResponseHeader::default() };
         let response = Some(op(Some(header), result));
         pb::ResponseOp { response }
     };
-    pb::TxnResponse {
-        header,
-        succeeded: result.held,
-        responses: result.results.iter().map(inner).collect(),
-    }
+    pb::TxnResponse { header, succeeded: result.held, responses: result.results.iter().map(inner).collect() }
 }
 
 pub(crate) fn op(header: Option<ResponseHeader>, result: &KeyOpResult) -> Response {

@@ -52,17 +52,12 @@ pub(crate) async fn answer(api: Arc<Api>, method: MethodId, request: Request) ->
 
 async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
     let (service, name) = id.method().names();
-    let service = DEFINITIONS
-        .get_service_by_name(service)
-        .expect("the table names defined services");
+    let service = DEFINITIONS.get_service_by_name(service).expect("the table names defined services");
     let definition = service.methods().find(|method| method.name() == name);
     let definition = definition.expect("the table names defined methods");
     let (input, output, shape) = (definition.input(), definition.output(), id.method().shape);
     let (mut head, body) = request.into_parts();
-    let reader = JsonReader {
-        body: body.into_data_stream(),
-        buffer: Vec::new(),
-    };
+    let reader = JsonReader { body: body.into_data_stream(), buffer: Vec::new() };
     let requests = match shape {
         Shape::Bidirectional => {
             let values = stream::try_unfold(reader, JsonReader::next);
@@ -73,10 +68,7 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
         }
     };
     // A browser shows its certificate for any page's request, so a certificate makes nobody a user here.
-    let connection = ClientConnection {
-        common_name: None,
-        ..head.extensions.remove().unwrap_or_default()
-    };
+    let connection = ClientConnection { common_name: None, ..head.extensions.remove().unwrap_or_default() };
     let responses = id.call(api, &head.headers, &connection, requests).await?;
     let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX);
     let texts = messages.map(move |message| to_json(&output, message?));
@@ -130,8 +122,7 @@ impl JsonReader {
             return Err(EtcdRejection::RequestTooLarge.into());
         }
         let piece = self.body.try_next().await.map_err(malformed)?;
-        self.buffer
-            .extend_from_slice(piece.as_deref().unwrap_or_default());
+        self.buffer.extend_from_slice(piece.as_deref().unwrap_or_default());
         Ok(piece.is_some())
     }
 }
@@ -160,10 +151,8 @@ fn to_json(definition: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
     let message = DynamicMessage::decode(definition.clone(), message)
         .map_err(|error| Status::internal(error.to_string()))?;
     let mut serializer = serde_json::Serializer::new(Vec::new());
-    let written = message.serialize_with_options(
-        &mut serializer,
-        &SerializeOptions::new().use_proto_field_name(true),
-    );
+    let written =
+        message.serialize_with_options(&mut serializer, &SerializeOptions::new().use_proto_field_name(true));
     written.expect("a vector takes every message");
     Ok(serializer.into_inner())
 }

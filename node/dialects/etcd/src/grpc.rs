@@ -67,10 +67,7 @@ impl http_body::Body for GrpcBody {
         let mut trailers = HeaderMap::new();
         match ready!(responses.poll_next_unpin(cx)) {
             Some(Ok(bytes)) => return Poll::Ready(Some(Ok(Frame::data(bytes)))),
-            Some(Err(error)) => error
-                .0
-                .add_header(&mut trailers)
-                .expect("its text is percent-encoded"),
+            Some(Err(error)) => error.0.add_header(&mut trailers).expect("its text is percent-encoded"),
             None => drop(trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") })),
         }
         self.0 = None;

@@ -38,10 +38,7 @@ impl RangePieces {
         }
         let call = call.serializable(is_local);
         let (selection, revision) = call.read(read).await?;
-        Ok(Self {
-            selection: selection?,
-            header: call.header_at(revision),
-        })
+        Ok(Self { selection: selection?, header: call.header_at(revision) })
     }
 }
 
@@ -99,37 +96,27 @@ pub(crate) async fn range_stream(call: Call, request: pb::RangeRequest, mut out:
     }
     for piece in RangePieces::read(call, is_local, read).await? {
         let range_response = Some(piece);
-        out.send_in_time(&pb::RangeStreamResponse { range_response })
-            .await?;
+        out.send_in_time(&pb::RangeStreamResponse { range_response }).await?;
     }
     Ok(())
 }
 
 pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
     let plain = match decode::put(request)? {
-        KeyPut {
-            key,
-            value: Some(value),
-            lease: LeaseChoice::Set(lease),
-            returns_previous: false,
-        } if value.len() <= VALUE_BYTES_MAX => Put {
-            key,
-            value,
-            flags: 0,
-            lease,
-            guard: Guard::Always,
-            repeat: Repeat::Write,
-        },
+        KeyPut { key, value: Some(value), lease: LeaseChoice::Set(lease), returns_previous: false }
+            if value.len() <= VALUE_BYTES_MAX =>
+        {
+            Put { key, value, flags: 0, lease, guard: Guard::Always, repeat: Repeat::Write }
+        }
         put => match execute_one(&call, KeyOp::Put(put)).await? {
             Response::ResponsePut(response) => return Ok(response),
             other => unreachable!("a put has no result {other:?}"),
         },
     };
     match call.propose(Command::Put(plain)).await? {
-        Outcome::Put { revision, .. } => Ok(pb::PutResponse {
-            header: call.header_at(revision),
-            prev_kv: None,
-        }),
+        Outcome::Put { revision, .. } => {
+            Ok(pb::PutResponse { header: call.header_at(revision), prev_kv: None })
+        }
         other => Err(Error::unexpected(&other).into()),
     }
 }
@@ -154,9 +141,7 @@ pub(crate) async fn compact(call: Call, request: pb::CompactionRequest) -> Resul
     if request.physical {
         call.poll_until(|api| api.store().is_swept).await?;
     }
-    Ok(pb::CompactionResponse {
-        header: call.header(),
-    })
+    Ok(pb::CompactionResponse { header: call.header() })
 }
 
 pub(crate) async fn execute(call: &Call, txn: NestedTxn) -> Result<TxnResult> {

@@ -45,11 +45,8 @@ pub(crate) async fn grant(call: Call, request: pb::LeaseGrantRequest) -> Result<
 }
 
 pub(crate) async fn revoke(call: Call, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse> {
-    call.propose(Command::LeaseRevoke(decode::lease_id(request.id)))
-        .await?;
-    Ok(pb::LeaseRevokeResponse {
-        header: call.header(),
-    })
+    call.propose(Command::LeaseRevoke(decode::lease_id(request.id))).await?;
+    Ok(pb::LeaseRevokeResponse { header: call.header() })
 }
 
 /// Renews the leases of a stream side by side, so that they share log entries, and answers in the order of the requests.
@@ -84,12 +81,7 @@ async fn renew(
 ) -> Result<pb::LeaseKeepAliveResponse> {
     // The header is from before the renewal, so the lease has existed at its revision.
     let (id, header) = (request.id, call.header());
-    let ttl = match call
-        .api
-        .registry
-        .renew(&cx, Renewal::Lease(decode::lease_id(id)))
-        .await?
-    {
+    let ttl = match call.api.registry.renew(&cx, Renewal::Lease(decode::lease_id(id))).await? {
         Renewed::Until(ttl) => {
             call.api.counters.renewals.inc();
             seconds(ttl.unwrap_or_default())
@@ -104,10 +96,7 @@ pub(crate) async fn time_to_live(
     call: Call,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse> {
-    let query = TimedLeases {
-        only: Some(decode::lease_id(request.id)),
-        with_keys: request.keys,
-    };
+    let query = TimedLeases { only: Some(decode::lease_id(request.id)), with_keys: request.keys };
     let (mut leases, revision) = call.read(query).await?;
     call.newest().require_credential()?;
     let mut response = pb::LeaseTimeToLiveResponse {
@@ -125,12 +114,7 @@ pub(crate) async fn time_to_live(
 
 pub(crate) async fn list(call: Call, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse> {
     // The keys aren't sent, but the list needs the right to read them.
-    let (leases, revision) = call
-        .read(TimedLeases {
-            only: None,
-            with_keys: true,
-        })
-        .await?;
+    let (leases, revision) = call.read(TimedLeases { only: None, with_keys: true }).await?;
     call.newest().require_credential()?;
     let ids = leases.iter().map(|lease| encode::lease_id(lease.id));
     Ok(pb::LeaseLeasesResponse {

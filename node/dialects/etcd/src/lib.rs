@@ -98,16 +98,9 @@ pub fn too_many_requests(request: &Request) -> Response {
 
 /// Response to a client without TLS on a port that requires it.
 pub fn tls_required(request: &Request) -> Response {
-    refusal(
-        request,
-        Status::failed_precondition("this port accepts only TLS: use an https:// endpoint"),
-    )
+    refusal(request, Status::failed_precondition("this port accepts only TLS: use an https:// endpoint"))
 }
 
 fn refusal(request: &Request, status: Status) -> Response {
-    if grpc::is_grpc(request) {
-        status.into_http()
-    } else {
-        gateway::error(&status)
-    }
+    if grpc::is_grpc(request) { status.into_http() } else { gateway::error(&status) }
 }

@@ -25,10 +25,7 @@ use crate::{
 /// Alarms that operators have raised, and one for as long as the state exceeds its quota.
 pub(crate) fn alarms(api: &Api) -> Vec<pb::AlarmMember> {
     let store = api.store();
-    let full = store.is_full.then(|| Alarm {
-        member: api.member_id(),
-        kind: AlarmKind::NoSpace,
-    });
+    let full = store.is_full.then(|| Alarm { member: api.member_id(), kind: AlarmKind::NoSpace });
     let alarms: BTreeSet<_> = store.cluster.alarms.iter().copied().chain(full).collect();
     let encode = |Alarm { member, kind }| pb::AlarmMember {
         member_id: member,
@@ -47,18 +44,9 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
         AlarmType::Nospace => Some(AlarmKind::NoSpace),
         AlarmType::Corrupt => Some(AlarmKind::Corrupt),
     };
-    let named = pb::AlarmMember {
-        member_id: request.member_id,
-        alarm: request.alarm,
-    };
+    let named = pb::AlarmMember { member_id: request.member_id, alarm: request.alarm };
     let mut alarms = alarms(&call.api);
-    match (
-        request.action(),
-        kind.map(|kind| Alarm {
-            member: request.member_id,
-            kind,
-        }),
-    ) {
+    match (request.action(), kind.map(|kind| Alarm { member: request.member_id, kind })) {
         (AlarmAction::Get, _) => alarms.retain(|alarm| kind.is_none() || alarm.alarm == request.alarm),
         (AlarmAction::Activate | AlarmAction::Deactivate, None) => alarms.clear(),
         (AlarmAction::Activate, Some(alarm)) => {
@@ -66,15 +54,11 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
             alarms = vec![named];
         }
         (AlarmAction::Deactivate, Some(alarm)) => {
-            call.propose(Command::Etcd(EtcdUpdate::DisarmAlarm(alarm)))
-                .await?;
+            call.propose(Command::Etcd(EtcdUpdate::DisarmAlarm(alarm))).await?;
             alarms.retain(|alarm| *alarm == named);
         }
     }
-    Ok(pb::AlarmResponse {
-        header: call.header(),
-        alarms,
-    })
+    Ok(pb::AlarmResponse { header: call.header(), alarms })
 }
 
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
@@ -83,11 +67,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     let (node, raft) = (api.registry.status(), api.host.raft());
     let leader = node.leader.and(raft.leader);
     let describe = |alarm: pb::AlarmMember| {
-        format!(
-            "memberID:{} alarm:{} ",
-            alarm.member_id,
-            alarm.alarm().as_str_name()
-        )
+        format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
     };
     let leaderless = leader.is_none().then(|| status::no_leader().message().to_owned());
     Ok(pb::StatusResponse {
@@ -98,10 +78,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
         raft_index: node.committed,
         raft_term: node.term,
         raft_applied_index: node.applied,
-        errors: leaderless
-            .into_iter()
-            .chain(alarms(api).into_iter().map(describe))
-            .collect(),
+        errors: leaderless.into_iter().chain(alarms(api).into_iter().map(describe)).collect(),
         db_size_in_use: node.state_bytes.cast_signed(),
         is_learner: raft.is_learner,
         storage_version: api.settings.version.of_cluster().to_string(),
@@ -113,9 +90,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
 /// Does nothing: each checkpoint is written anew, so there are no fragments.
 pub(crate) async fn defragment(call: Call, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse> {
     call.require_operator()?;
-    Ok(pb::DefragmentResponse {
-        header: call.header(),
-    })
+    Ok(pb::DefragmentResponse { header: call.header() })
 }
 
 /// Hashes the keys of this server as they were at a revision.
@@ -150,11 +125,7 @@ pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox
     const IN_MEMORY: &str = "a vector takes every chunk";
     let (state, revision) = call.clone().serializable(true).read(WholeState).await?;
     // Taken after the rights are checked, so that no stranger holds one.
-    let _room = call
-        .api
-        .snapshots
-        .try_acquire()
-        .map_err(|_| status::too_many_requests())?;
+    let _room = call.api.snapshots.try_acquire().map_err(|_| status::too_many_requests())?;
     let node = call.api.registry.status();
     let head = Head {
         state: state.header().encode().into(),

@@ -53,11 +53,7 @@ pub(crate) struct Deframer<S> {
 impl<S> Deframer<S> {
     pub(crate) fn new(source: S, bytes_max: usize) -> Self {
         let buffer = BytesMut::new();
-        Self {
-            source,
-            buffer,
-            bytes_max,
-        }
+        Self { source, buffer, bytes_max }
     }
 
     fn complete_message(&mut self) -> Result<Option<Bytes>> {
@@ -69,10 +65,7 @@ impl<S> Deframer<S> {
             return Err(Status::unimplemented("compressed messages are not supported").into());
         }
         if length > self.bytes_max {
-            let text = format!(
-                "grpc: received message larger than max ({length} vs. {})",
-                self.bytes_max
-            );
+            let text = format!("grpc: received message larger than max ({length} vs. {})", self.bytes_max);
             return Err(Status::resource_exhausted(text).into());
         }
         if self.buffer.len() < PREFIX_BYTES + length {
@@ -122,10 +115,7 @@ impl Requests {
         message: impl Future<Output = Result<Bytes>> + Send + 'static,
         convert: impl FnOnce(Bytes) -> Result<Bytes> + Send + 'static,
     ) -> Self {
-        Self {
-            messages: message.into_stream().boxed(),
-            convert: Some(Box::new(convert)),
-        }
+        Self { messages: message.into_stream().boxed(), convert: Some(Box::new(convert)) }
     }
 
     /// Next request, or `None` after the last one. Dropping the future loses nothing.
@@ -256,9 +246,7 @@ impl Outbox {
         debug_assert!(self.collected.is_empty(), "such a response has no other messages");
         self.collected = piece;
         let late = |_| Status::deadline_exceeded("the client has stopped reading the response");
-        timeout(limits::READ_PAUSE_MAX, self.flush())
-            .await
-            .map_err(late)??;
+        timeout(limits::READ_PAUSE_MAX, self.flush()).await.map_err(late)??;
         // The next piece takes a while to encode.
         tokio::task::yield_now().await;
         Ok(())

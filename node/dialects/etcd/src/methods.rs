@@ -86,18 +86,14 @@ macro_rules! handler {
         (Shape::ServerStream, |call: Call, requests: Requests| {
             Box::pin(async {
                 let request = requests.only(&call).await?;
-                Ok(Responses::written(|out| {
-                    interruptible(call.clone(), $handle(call, request, out))
-                }))
+                Ok(Responses::written(|out| interruptible(call.clone(), $handle(call, request, out))))
             })
         })
     };
     (duplex $handle:path) => {
         (Shape::Bidirectional, |call: Call, requests| {
             Box::pin(async {
-                Ok(Responses::written(|out| {
-                    interruptible(call.clone(), $handle(call, requests, out))
-                }))
+                Ok(Responses::written(|out| interruptible(call.clone(), $handle(call, requests, out))))
             })
         })
     };
@@ -211,12 +207,7 @@ impl MethodId {
             method: self,
             code: Code::Cancelled,
         };
-        let Method {
-            served,
-            handle,
-            shape,
-            ..
-        } = self.method();
+        let Method { served, handle, shape, .. } = self.method();
         let responses = async {
             let mut call = Call::new(api, self, headers, connection)?;
             if *served == Served::Voters {
@@ -232,9 +223,7 @@ impl MethodId {
             }
             handle(call, requests).await
         };
-        counted.responses = responses
-            .await
-            .inspect_err(|error| counted.code = error.0.code())?;
+        counted.responses = responses.await.inspect_err(|error| counted.code = error.0.code())?;
         Ok(counted)
     }
 }

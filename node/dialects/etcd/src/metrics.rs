@@ -101,15 +101,9 @@ impl Counters {
                 ("grpc_service", service.into()),
                 ("grpc_type", kind.into()),
             ];
-            started
-                .get_or_create(&labels)
-                .inc_by(counters.started.load(Relaxed));
+            started.get_or_create(&labels).inc_by(counters.started.load(Relaxed));
             for (count, code) in counters.handled.iter().zip(0..) {
-                let labels = [
-                    vec![("grpc_code", status::code_name(code.into()))],
-                    labels.clone(),
-                ]
-                .concat();
+                let labels = [vec![("grpc_code", status::code_name(code.into()))], labels.clone()].concat();
                 handled.get_or_create(&labels).inc_by(count.load(Relaxed));
             }
         }
@@ -131,10 +125,7 @@ pub(crate) fn response(api: &Api) -> Response {
 
 fn register_gauges(api: &Api, registry: &mut Registry) {
     let (node, store, counters) = (api.registry.status(), api.store(), &api.counters);
-    let revision = api
-        .registry
-        .newest_view(&Context::new(Dialect::Internal))
-        .revision();
+    let revision = api.registry.newest_view(&Context::new(Dialect::Internal)).revision();
     let now = |gauge: &Gauge| gauge.get().cast_unsigned();
     #[rustfmt::skip]
     let gauges = [
@@ -163,11 +154,7 @@ fn register_gauges(api: &Api, registry: &mut Registry) {
     for (name, label, value) in [
         ("etcd_server_id", "server_id", format!("{:x}", api.member_id())),
         ("etcd_server_version", "server_version", version.to_string()),
-        (
-            "etcd_cluster_version",
-            "cluster_version",
-            version.of_cluster().to_string(),
-        ),
+        ("etcd_cluster_version", "cluster_version", version.of_cluster().to_string()),
     ] {
         let gauge = Labelled::<Gauge>::default();
         gauge.get_or_create(&vec![(label, value)]).set(1);

@@ -56,12 +56,9 @@ pub(crate) async fn answer(api: &Api, head: Parts) -> Response {
     let parameters = Parameters(head.uri.query().unwrap_or_default());
     let path = head.uri.path().trim_start_matches('/');
     match path.split_once('/').unwrap_or((path, "")) {
-        ("version" | "health" | "metrics" | "livez" | "readyz", _) if head.method != Method::GET => (
-            StatusCode::METHOD_NOT_ALLOWED,
-            [(header::ALLOW, "GET")],
-            "Method Not Allowed\n",
-        )
-            .into_response(),
+        ("version" | "health" | "metrics" | "livez" | "readyz", _) if head.method != Method::GET => {
+            (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET")], "Method Not Allowed\n").into_response()
+        }
         ("version", "") => {
             let (server, cluster) = (api.settings.version, api.settings.version.of_cluster());
             let text =
@@ -71,11 +68,7 @@ pub(crate) async fn answer(api: &Api, head: Parts) -> Response {
         ("health", "") => {
             let judged = judge_health(api, &parameters).await;
             let counters = &api.counters;
-            let counter = if judged.is_ok() {
-                &counters.healthy
-            } else {
-                &counters.unhealthy
-            };
+            let counter = if judged.is_ok() { &counters.healthy } else { &counters.unhealthy };
             counter.inc();
             health(judged)
         }
@@ -100,19 +93,13 @@ fn not_found() -> Response {
 }
 
 fn health(judged: Result<(), String>) -> Response {
-    let code = if judged.is_ok() {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
+    let code = if judged.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({"health": judged.is_ok().to_string(), "reason": judged.err().unwrap_or_default()});
     (code, Json(body)).into_response()
 }
 
 async fn judge_health(api: &Api, parameters: &Parameters<'_>) -> Result<(), String> {
-    let mut alarms = maintenance::alarms(api)
-        .into_iter()
-        .map(|alarm| alarm.alarm().as_str_name());
+    let mut alarms = maintenance::alarms(api).into_iter().map(|alarm| alarm.alarm().as_str_name());
     if let Some(alarm) = alarms.find(|alarm| !parameters.excludes(alarm)) {
         return Err(format!("ALARM {alarm}"));
     }
@@ -122,10 +109,7 @@ async fn judge_health(api: &Api, parameters: &Parameters<'_>) -> Result<(), Stri
         api.registry.status().leader.ok_or(NO_LEADER)?;
         Consistency::Linearizable
     };
-    Check::Read(consistency)
-        .run(api)
-        .await
-        .map_err(|error| format!("RANGE ERROR:{error}"))
+    Check::Read(consistency).run(api).await.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
 /// Runs the check with the name `only`, or all if that is empty.
@@ -135,10 +119,7 @@ async fn run_checks(
     only: &str,
     parameters: &Parameters<'_>,
 ) -> Response {
-    let named: Vec<_> = checks
-        .iter()
-        .filter(|(name, _)| only.is_empty() || *name == only)
-        .collect();
+    let named: Vec<_> = checks.iter().filter(|(name, _)| only.is_empty() || *name == only).collect();
     if named.is_empty() {
         return not_found();
     }
@@ -173,22 +154,16 @@ impl Check {
             Self::Voter if api.host.raft().is_learner => Err("not supported for learner".into()),
             Self::NotCorrupt | Self::Voter => Ok(()),
             Self::Read(consistency) => {
-                let cx = Context {
-                    consistency,
-                    ..Context::new(Dialect::Internal)
-                };
+                let cx = Context { consistency, ..Context::new(Dialect::Internal) };
                 let view = api.registry.consistent_view(&cx).await;
-                view.map(drop)
-                    .map_err(|error| CallError::from(error).0.message().into())
+                view.map(drop).map_err(|error| CallError::from(error).0.message().into())
             }
         }
     }
 }
 
 fn serving(status: ServingStatus) -> HealthCheckResponse {
-    HealthCheckResponse {
-        status: status.into(),
-    }
+    HealthCheckResponse { status: status.into() }
 }
 
 pub(crate) async fn check(call: Call, request: HealthCheckRequest) -> status::Result<HealthCheckResponse> {
@@ -199,19 +174,11 @@ pub(crate) async fn check(call: Call, request: HealthCheckRequest) -> status::Re
 }
 
 fn status_now(call: &Call) -> ServingStatus {
-    if call.api.host.is_stuck() {
-        ServingStatus::NotServing
-    } else {
-        ServingStatus::Serving
-    }
+    if call.api.host.is_stuck() { ServingStatus::NotServing } else { ServingStatus::Serving }
 }
 
 pub(crate) async fn watch(call: Call, request: HealthCheckRequest, mut out: Outbox) -> status::Result<()> {
-    let first = if request.service.is_empty() {
-        status_now(&call)
-    } else {
-        ServingStatus::ServiceUnknown
-    };
+    let first = if request.service.is_empty() { status_now(&call) } else { ServingStatus::ServiceUnknown };
     out.push(&serving(first)).await?;
     out.flush().await?;
     let error = call.interrupted().await;

@@ -17,10 +17,7 @@ pub(crate) struct StreamLogin {
 
 impl StreamLogin {
     pub(crate) fn new(call: &Call) -> Self {
-        Self {
-            call: call.clone().serializable(true),
-            verified_in: None,
-        }
+        Self { call: call.clone().serializable(true), verified_in: None }
     }
 
     /// Context of the next request of the stream. Once the token has ended, the authorizer refuses its credential.
@@ -28,11 +25,7 @@ impl StreamLogin {
         self.call.cx = self.call.cx.with_default_deadline();
         let second = Some(self.call.newest().wall().0 / 1_000);
         if self.verified_in != second
-            && let Some(Ok(token)) = self
-                .call
-                .token
-                .as_ref()
-                .map(|token| HeaderValue::from_str(&token.0))
+            && let Some(Ok(token)) = self.call.token.as_ref().map(|token| HeaderValue::from_str(&token.0))
         {
             let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, token)]);
             let identified = auth::identify(&self.call, &headers, &ClientConnection::default()).await;

@@ -116,11 +116,7 @@ impl<'a> WatchStream<'a> {
     }
 
     fn group_of(&self, id: u64) -> Group {
-        if self.behind.contains(&id) {
-            Group::Behind
-        } else {
-            Group::Live
-        }
+        if self.behind.contains(&id) { Group::Behind } else { Group::Live }
     }
 
     fn response(&self, id: u64, revision: Revision) -> pb::WatchResponse {
@@ -172,12 +168,7 @@ impl<'a> WatchStream<'a> {
         request: &pb::WatchCreateRequest,
     ) -> std::result::Result<(u64, Revision), String> {
         let mut watcher = Watcher::new(request)?;
-        self.call
-            .api
-            .registry
-            .newest_view(cx)
-            .require(watcher.need())
-            .map_err(reason)?;
+        self.call.api.registry.newest_view(cx).require(watcher.need()).map_err(reason)?;
         let id = match request.watch_id.cast_unsigned() {
             0 => self.unused_id(),
             id if id != NO_WATCHER && !self.watchers.contains_key(&id) => id,
@@ -290,8 +281,7 @@ impl<'a> WatchStream<'a> {
         }
         let is_wanted = &|key: &Key| {
             let mut is_wanted = false;
-            self.subscription
-                .watchers_of(key, |id| is_wanted = is_wanted || self.group_of(id) == group);
+            self.subscription.watchers_of(key, |id| is_wanted = is_wanted || self.group_of(id) == group);
             is_wanted
         };
         Ok(Some(view.ask(&ChangesFrom { from, is_wanted })?.value))
@@ -318,10 +308,7 @@ impl<'a> WatchStream<'a> {
         let header = self.call.header_at(through);
         let events: Vec<_> = changes.iter().map(SharedEvent::new).collect();
         for id in touched {
-            let watcher = self
-                .watchers
-                .get_mut(&id)
-                .expect("subscribed as long as it exists");
+            let watcher = self.watchers.get_mut(&id).expect("subscribed as long as it exists");
             let mut responses = watcher.responses(&events).into_iter();
             while let Some(events) = responses.next() {
                 let response = pb::WatchResponse {
@@ -344,8 +331,7 @@ impl<'a> WatchStream<'a> {
             .filter(|(id, watcher)| self.group_of(**id) == group && watcher.next < oldest);
         let overtaken: Vec<_> = overtaken.map(|(id, _)| *id).collect();
         for id in overtaken {
-            self.cancel(id, |response| response.compact_revision = oldest.0.cast_signed())
-                .await?;
+            self.cancel(id, |response| response.compact_revision = oldest.0.cast_signed()).await?;
         }
         Ok(Revision(oldest.0 - 1))
     }
@@ -355,10 +341,7 @@ impl<'a> WatchStream<'a> {
         let through = self.read_through;
         let mut ids = Vec::new();
         if notices_are_due {
-            let live = self
-                .watchers
-                .iter_mut()
-                .filter(|(id, _)| !self.behind.contains(id));
+            let live = self.watchers.iter_mut().filter(|(id, _)| !self.behind.contains(id));
             ids.extend(live.filter_map(|(id, watcher)| watcher.takes_notice(through).then_some(*id)));
         }
         if self.is_caught_up()
@@ -386,9 +369,5 @@ impl Drop for WatchStream<'_> {
 /// Reason for the end of a watcher, in the form in which gRPC for Go prints an error.
 fn reason(error: impl Into<CallError>) -> String {
     let CallError(status) = error.into();
-    format!(
-        "rpc error: code = {} desc = {}",
-        status::code_name(status.code()),
-        status.message()
-    )
+    format!("rpc error: code = {} desc = {}", status::code_name(status.code()), status.message())
 }

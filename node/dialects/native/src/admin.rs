@@ -11,6 +11,11 @@ use spine_core::{
     access::{Access, Need, Resource},
 };
 use spine_proto::v1::{self, admin_server::Admin, save_snapshot_response::Part};
+use spine_registry::{
+    read::Read,
+    registry::{AdminCommand, AdminOutcome, Context, Error, Registry},
+    upgrade::UpgradeStatus,
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -19,11 +24,6 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, Host, consistency, status};
 use crate::limits;
-use spine_registry::{
-    read::Read,
-    registry::{AdminCommand, AdminOutcome, Context, Error, Registry},
-    upgrade::UpgradeStatus,
-};
 
 /// Number of encoded parts that wait for the connection.
 const PARTS_AHEAD: usize = 4;
@@ -39,10 +39,7 @@ pub(super) struct Administration {
 
 impl Administration {
     pub(super) fn new(api: Api) -> Self {
-        Self {
-            api,
-            permits: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)),
-        }
+        Self { api, permits: Arc::new(Semaphore::new(limits::SNAPSHOTS_SENT_MAX)) }
     }
 
     /// Server process that contains the registry.
@@ -79,12 +76,8 @@ impl Administration {
             time_ms: header.time.0,
             state_bytes: state.bytes(),
         };
-        let sender = SnapshotSender {
-            state,
-            registry: self.api.registry.clone(),
-            cx: cx.clone(),
-            _permit: permit,
-        };
+        let sender =
+            SnapshotSender { state, registry: self.api.registry.clone(), cx: cx.clone(), _permit: permit };
         Ok((sender, start))
     }
 }
@@ -137,9 +130,7 @@ impl Admin for Administration {
         Ok(Response::new(v1::UpgradeStatusResponse {
             rules: status.rules,
             next_rules: status.next_rules,
-            final_in_ms: status
-                .final_in
-                .map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+            final_in_ms: status.final_in.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
             held_by: status.held_by.iter().map(ToString::to_string).collect(),
         }))
     }
@@ -184,10 +175,7 @@ impl SnapshotSender {
         send(parts, Part::Start(start)).await?;
         let (mut chunks, mut bytes) = (0, 0);
         for data in self.state.chunks() {
-            self.registry
-                .newest_view(&self.cx)
-                .ask(&WholeState)
-                .map_err(SendError::Forbidden)?;
+            self.registry.newest_view(&self.cx).ask(&WholeState).map_err(SendError::Forbidden)?;
             chunks += 1;
             bytes += data.len() as u64;
             let crc32c = crc32c::crc32c(&data);

@@ -8,16 +8,16 @@ use spine_core::{
     audit::{AuditRetention, LinkedRecord, ReadableItem, ReadableRecord},
 };
 use spine_proto::v1::{self, audit_server::Audit};
-use tokio::time::Instant;
-use tonic::{Request, Response, Status};
-
-use super::{Api, consistency, page, unless_cut_off};
-use crate::limits;
 use spine_registry::{
     read::Read,
     registry::{Context, Error, Registry},
     view::View,
 };
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::{Api, consistency, page, unless_cut_off};
+use crate::limits;
 
 #[tonic::async_trait]
 impl Audit for Api {
@@ -56,15 +56,8 @@ impl Audit for Api {
         };
         // The stream begins with every record that was made before the request. A missing right ends it here.
         self.registry.consistent_view(&cx).await?.ask(&rest)?;
-        let sender = RecordSender {
-            registry: self.registry.clone(),
-            cx,
-            rest,
-        };
-        Ok(Response::new(Box::pin(stream::unfold(
-            Some(sender),
-            next_message,
-        ))))
+        let sender = RecordSender { registry: self.registry.clone(), cx, rest };
+        Ok(Response::new(Box::pin(stream::unfold(Some(sender), next_message))))
     }
 
     async fn keep_audit_records(
@@ -72,10 +65,7 @@ impl Audit for Api {
         request: Request<v1::KeepAuditRecordsRequest>,
     ) -> Result<Response<v1::KeepAuditRecordsResponse>, Status> {
         let (cx, request) = self.open(request);
-        let newest = AuditRecords {
-            from: Index(u64::MAX),
-            ..AuditRecords::default()
-        };
+        let newest = AuditRecords { from: Index(u64::MAX), ..AuditRecords::default() };
         let before = self.ask(&cx, &newest).await?.0.retention;
         let retention = AuditRetention {
             records: request.records.unwrap_or(before.records),
@@ -105,10 +95,7 @@ struct RecordSender {
 
 async fn next_message(
     sender: Option<RecordSender>,
-) -> Option<(
-    Result<v1::WatchAuditRecordsResponse, Status>,
-    Option<RecordSender>,
-)> {
+) -> Option<(Result<v1::WatchAuditRecordsResponse, Status>, Option<RecordSender>)> {
     let mut sender = sender?;
     let registry = sender.registry.clone();
     let next = async { sender.next().await.map_err(Status::from) };
@@ -145,21 +132,14 @@ impl RecordSender {
     }
 
     fn message(&self, records: Vec<v1::AuditRecord>) -> v1::WatchAuditRecordsResponse {
-        v1::WatchAuditRecordsResponse {
-            records,
-            next_index: self.rest.from.0,
-        }
+        v1::WatchAuditRecordsResponse { records, next_index: self.rest.from.0 }
     }
 }
 
 fn filter(wire: Option<v1::AuditFilter>) -> Result<AuditFilter, Error> {
     let wire = wire.unwrap_or_default();
     let keys = |key| {
-        if wire.is_prefix {
-            KeyRange::prefix(key)
-        } else {
-            KeyRange::one(key)
-        }
+        if wire.is_prefix { KeyRange::prefix(key) } else { KeyRange::one(key) }
     };
     let service = wire.service.as_deref().map(ServiceName::parse);
     Ok(AuditFilter {

@@ -5,11 +5,11 @@ use spine_proto::{
     v1::{self, catalog_server::Catalog},
     version::will_do,
 };
+use spine_registry::{Error, read::Read};
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency, decode, encode, page};
 use crate::limits;
-use spine_registry::{Error, read::Read};
 
 #[tonic::async_trait]
 impl Catalog for Api {
@@ -27,11 +27,7 @@ impl Catalog for Api {
             Outcome::Renewed(_) => false,
             other => return Err(Error::unexpected(&other).into()),
         };
-        Ok(Response::new(v1::RegisterResponse {
-            index: index.0,
-            node,
-            changed,
-        }))
+        Ok(Response::new(v1::RegisterResponse { index: index.0, node, changed }))
     }
 
     async fn deregister(
@@ -41,10 +37,9 @@ impl Catalog for Api {
         let (cx, request) = self.open_numbered(request);
         let deregister = decode::deregister(request, self.name())?;
         match self.propose(&cx, Command::Deregister(deregister)).await? {
-            (index, Outcome::Deregistered { found }) => Ok(Response::new(v1::DeregisterResponse {
-                index: index.0,
-                found,
-            })),
+            (index, Outcome::Deregistered { found }) => {
+                Ok(Response::new(v1::DeregisterResponse { index: index.0, found }))
+            }
             (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
@@ -57,15 +52,9 @@ impl Catalog for Api {
         cx.consistency = consistency(request.consistency);
         let (nodes, header) = self.ask(&cx, &Nodes).await?;
         let behind = nodes.partition_point(|node| node.name.as_str() <= request.after.as_str());
-        let (nodes, more) = page::cut(
-            nodes[behind..].iter().map(|node| encode::node(node)),
-            page::limit(request.limit),
-        );
-        Ok(Response::new(v1::ListNodesResponse {
-            header: Some(header),
-            nodes,
-            more,
-        }))
+        let (nodes, more) =
+            page::cut(nodes[behind..].iter().map(|node| encode::node(node)), page::limit(request.limit));
+        Ok(Response::new(v1::ListNodesResponse { header: Some(header), nodes, more }))
     }
 
     async fn list_services(
@@ -80,17 +69,10 @@ impl Catalog for Api {
             after => Some(decode::service_name(after)?),
         };
         // One row more than requested shows whether more follow.
-        let query = ServicesAfter {
-            after,
-            limit: limit + 1,
-        };
+        let query = ServicesAfter { after, limit: limit + 1 };
         let (services, header) = self.ask(&cx, &query).await?;
         let (services, more) = page::cut(services.iter().map(|service| summary(service)), limit);
-        Ok(Response::new(v1::ListServicesResponse {
-            header: Some(header),
-            services,
-            more,
-        }))
+        Ok(Response::new(v1::ListServicesResponse { header: Some(header), services, more }))
     }
 
     async fn service_instances(
@@ -99,9 +81,8 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ServiceInstancesResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let (endpoints, header) = self
-            .ask(&cx, &ServiceHealth(decode::service_name(&request.service)?))
-            .await?;
+        let (endpoints, header) =
+            self.ask(&cx, &ServiceHealth(decode::service_name(&request.service)?)).await?;
         let after = request.after.map(|after| (after.node, after.id));
         let is_behind = |endpoint: &Endpoint| {
             let service = &endpoint.instance.service;
@@ -115,11 +96,7 @@ impl Catalog for Api {
                 && (!request.passing_only || endpoint.status() == Health::Passing)
         });
         let (endpoints, more) = page::cut(wanted.map(encode::endpoint), page::limit(request.limit));
-        Ok(Response::new(v1::ServiceInstancesResponse {
-            header: Some(header),
-            endpoints,
-            more,
-        }))
+        Ok(Response::new(v1::ServiceInstancesResponse { header: Some(header), endpoints, more }))
     }
 
     async fn resolve(
@@ -128,28 +105,15 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ResolveResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let (mut endpoints, header) = self
-            .ask(&cx, &ServiceHealth(decode::service_name(&request.service)?))
-            .await?;
+        let (mut endpoints, header) =
+            self.ask(&cx, &ServiceHealth(decode::service_name(&request.service)?)).await?;
         endpoints.retain(|endpoint| matches(endpoint, &request.version, &request.tags));
         let registered = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
-        let worst = if request.include_warning {
-            Health::Warning
-        } else {
-            Health::Passing
-        };
+        let worst = if request.include_warning { Health::Warning } else { Health::Passing };
         let targets = endpoints.iter().filter(|endpoint| endpoint.status() <= worst);
-        let (targets, more) = page::cut_at(
-            targets.map(encode::target),
-            limits::TARGETS_MAX,
-            limits::TARGETS_BYTES_MAX,
-        );
-        Ok(Response::new(v1::ResolveResponse {
-            header: Some(header),
-            targets,
-            registered,
-            more,
-        }))
+        let (targets, more) =
+            page::cut_at(targets.map(encode::target), limits::TARGETS_MAX, limits::TARGETS_BYTES_MAX);
+        Ok(Response::new(v1::ResolveResponse { header: Some(header), targets, registered, more }))
     }
 }
 
@@ -167,10 +131,7 @@ fn summary(endpoints: &[Endpoint]) -> v1::ServiceSummary {
             Health::Critical => summary.critical += 1,
         }
     }
-    v1::ServiceSummary {
-        tags: page::cut(tags.into_iter(), usize::MAX).0,
-        ..summary
-    }
+    v1::ServiceSummary { tags: page::cut(tags.into_iter(), usize::MAX).0, ..summary }
 }
 
 /// Returns true if an instance has this version (any, if it is empty) and all of these tags.

@@ -13,7 +13,6 @@ use spine_proto::v1::{
     self, check_definition::Kind, deregister_request::Target as WireTarget, guard::Condition,
     key_range::Range, topic::Topic as WireTopic,
 };
-
 use spine_registry::registry::Error;
 
 /// Decoded part of a request, or the rejection of the request.
@@ -103,11 +102,7 @@ pub(super) fn topic(wire: v1::Topic) -> Decoded<Topic> {
 /// Determines the node of a call, and the scope in which the id is looked up: without a node name, the nodes
 /// of all servers.
 pub(super) fn node_and_scope(node: &str, own: NodeName) -> Decoded<(NodeName, Scope)> {
-    if node.is_empty() {
-        Ok((own, Scope::Servers))
-    } else {
-        Ok((NodeName::parse(node)?, Scope::Node))
-    }
+    if node.is_empty() { Ok((own, Scope::Servers)) } else { Ok((NodeName::parse(node)?, Scope::Node)) }
 }
 
 pub(super) fn deregister(wire: v1::DeregisterRequest, own: NodeName) -> Decoded<Deregister> {
@@ -145,11 +140,7 @@ pub(super) fn registration(
     own: NodeName,
     ttl: Option<Ttl>,
 ) -> Decoded<Registration> {
-    let node = if wire.node.is_empty() {
-        own
-    } else {
-        NodeName::parse(&wire.node)?
-    };
+    let node = if wire.node.is_empty() { own } else { NodeName::parse(&wire.node)? };
     let service = wire.service.map(service).transpose()?;
     let instance = service.as_ref().map(|service| &service.id);
     let several = wire.checks.len() > 1;
@@ -157,10 +148,7 @@ pub(super) fn registration(
     let checks = numbered
         .map(|(number, check)| {
             let details = check_details(check.kind.as_ref());
-            Ok((
-                check_definition(check, instance, several.then_some(number))?,
-                details,
-            ))
+            Ok((check_definition(check, instance, several.then_some(number))?, details))
         })
         .collect::<Decoded<Vec<_>>>()?;
     let register = Register {
@@ -184,16 +172,8 @@ fn check_details(wire: Option<&Kind>) -> CheckDetails {
     match wire {
         Some(Kind::Http(probe)) => details.follow_redirects = probe.follow_redirects,
         Some(
-            Kind::Tcp(v1::TcpProbe {
-                tls_skip_verify,
-                tls_server_name,
-                ..
-            })
-            | Kind::Grpc(v1::GrpcProbe {
-                tls_skip_verify,
-                tls_server_name,
-                ..
-            }),
+            Kind::Tcp(v1::TcpProbe { tls_skip_verify, tls_server_name, .. })
+            | Kind::Grpc(v1::GrpcProbe { tls_skip_verify, tls_server_name, .. }),
         ) => {
             details.tls_skip_verify = *tls_skip_verify;
             details.tls_server_name = tls_server_name.as_str().into();
@@ -213,9 +193,7 @@ fn existing_checks(wire: i32) -> Decoded<ExistingChecks> {
 }
 
 fn pairs(wire: BTreeMap<String, String>) -> BTreeMap<Arc<str>, Arc<str>> {
-    wire.into_iter()
-        .map(|(key, value)| (key.into(), value.into()))
-        .collect()
+    wire.into_iter().map(|(key, value)| (key.into(), value.into())).collect()
 }
 
 fn node_definition(wire: v1::NodeDefinition) -> NodeDefinition {
@@ -231,10 +209,7 @@ fn service(wire: v1::Service) -> Decoded<Service> {
     let name = ServiceName::parse(&wire.name)?;
     let id = if wire.id.is_empty() { &wire.name } else { &wire.id };
     let tagged = wire.tagged_addresses.into_iter().map(|(tag, at)| {
-        let address = ServiceAddress {
-            port: short("port", at.port)?,
-            address: at.address.into(),
-        };
+        let address = ServiceAddress { port: short("port", at.port)?, address: at.address.into() };
         Ok((tag.into(), address))
     });
     Ok(Service {
@@ -253,10 +228,7 @@ fn service(wire: v1::Service) -> Decoded<Service> {
 }
 
 fn weights(wire: v1::Weights) -> Decoded<Weights> {
-    Ok(Weights {
-        passing: short("weight", wire.passing)?,
-        warning: short("weight", wire.warning)?,
-    })
+    Ok(Weights { passing: short("weight", wire.passing)?, warning: short("weight", wire.warning)? })
 }
 
 fn short(what: &str, wire: u32) -> Decoded<u16> {
@@ -283,12 +255,7 @@ fn check_definition(
         (None, _) => return invalid("a check of a node needs an id"),
     };
     Ok(CheckDefinition {
-        name: if wire.name.is_empty() {
-            id.as_str()
-        } else {
-            &wire.name
-        }
-        .into(),
+        name: if wire.name.is_empty() { id.as_str() } else { &wire.name }.into(),
         id: CheckId::parse(&id)?,
         notes: wire.notes.into(),
         service: judged,
@@ -330,10 +297,7 @@ fn check_kind(wire: Option<Kind>) -> Decoded<CheckKind> {
 fn http_probe(wire: v1::HttpProbe) -> Decoded<HttpProbe> {
     let mut header = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
     for line in wire.headers {
-        header
-            .entry(line.name.into())
-            .or_default()
-            .push(line.value.into());
+        header.entry(line.name.into()).or_default().push(line.value.into());
     }
     Ok(HttpProbe {
         url: wire.url.into(),
@@ -349,23 +313,11 @@ fn http_probe(wire: v1::HttpProbe) -> Decoded<HttpProbe> {
 
 fn pace(wire: Option<v1::Pace>) -> Decoded<Pace> {
     let wire = wire.unwrap_or_default();
-    let interval_ms = if wire.interval_ms == 0 {
-        INTERVAL_DEFAULT_MS
-    } else {
-        wire.interval_ms
-    };
+    let interval_ms = if wire.interval_ms == 0 { INTERVAL_DEFAULT_MS } else { wire.interval_ms };
     if interval_ms < INTERVAL_MIN_MS {
-        return invalid(format!(
-            "interval_ms {interval_ms} must be at least {INTERVAL_MIN_MS}"
-        ));
+        return invalid(format!("interval_ms {interval_ms} must be at least {INTERVAL_MIN_MS}"));
     }
-    let timeout_ms = if wire.timeout_ms == 0 {
-        interval_ms.min(TIMEOUT_DEFAULT_MS_MAX)
-    } else {
-        wire.timeout_ms
-    };
-    Ok(Pace {
-        interval: Ttl(interval_ms),
-        timeout: Ttl(timeout_ms),
-    })
+    let timeout_ms =
+        if wire.timeout_ms == 0 { interval_ms.min(TIMEOUT_DEFAULT_MS_MAX) } else { wire.timeout_ms };
+    Ok(Pace { interval: Ttl(interval_ms), timeout: Ttl(timeout_ms) })
 }

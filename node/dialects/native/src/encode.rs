@@ -8,9 +8,9 @@ use spine_core::{
     LeaseId, Liveness, Member, MemberStatus, Node, NodeName, Pace, QueuePlace, RULES_KNOWN, Service, Status,
 };
 use spine_proto::v1::{self, check_definition::Kind, event::Change as WireChange};
+use spine_registry::registry::{NodeStatus, Role};
 
 use super::page;
-use spine_registry::registry::{NodeStatus, Role};
 
 pub(super) fn lease_id(id: LeaseId) -> Bytes {
     Bytes::copy_from_slice(&id.0.to_be_bytes())
@@ -50,10 +50,7 @@ pub(super) fn status(status: Status) -> v1::Status {
 }
 
 fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> BTreeMap<String, String> {
-    pairs
-        .iter()
-        .map(|(key, value)| (key.to_string(), value.to_string()))
-        .collect()
+    pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }
 
 pub(super) fn node(node: &Node) -> v1::Node {
@@ -73,10 +70,7 @@ pub(super) fn node(node: &Node) -> v1::Node {
 
 fn service(service: &Service) -> v1::Service {
     let tagged = service.tagged_addresses.iter().map(|(tag, at)| {
-        let address = v1::ServiceAddress {
-            address: at.address.to_string(),
-            port: at.port.into(),
-        };
+        let address = v1::ServiceAddress { address: at.address.to_string(), port: at.port.into() };
         (tag.to_string(), address)
     });
     v1::Service {
@@ -125,11 +119,7 @@ pub(super) fn target(endpoint: &Endpoint) -> v1::ResolvedTarget {
         port: service.port.into(),
         weight: endpoint.weight().into(),
         status: status(endpoint.status()).into(),
-        version: service
-            .meta
-            .get("version")
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        version: service.meta.get("version").map(ToString::to_string).unwrap_or_default(),
     }
 }
 
@@ -150,11 +140,7 @@ fn check_definition(definition: &CheckDefinition, details: &CheckDetails) -> v1:
         id: definition.id.to_string(),
         name: definition.name.to_string(),
         notes: definition.notes.to_string(),
-        instance: definition
-            .service
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        instance: definition.service.as_ref().map(ToString::to_string).unwrap_or_default(),
         judges_node: definition.service.is_none(),
         status: definition.status.map_or(v1::Status::Unspecified, status).into(),
         kind: check_kind(&definition.kind, details),
@@ -174,10 +160,7 @@ fn check_kind(kind: &CheckKind, details: &CheckDetails) -> Option<Kind> {
         CheckKind::Ttl(ttl) => Some(Kind::TtlMs(ttl.0)),
         CheckKind::Http(probe) => {
             let lines = probe.header.iter().flat_map(|(name, values)| {
-                values.iter().map(|value| v1::HeaderLine {
-                    name: name.to_string(),
-                    value: value.to_string(),
-                })
+                values.iter().map(|value| v1::HeaderLine { name: name.to_string(), value: value.to_string() })
             });
             Some(Kind::Http(v1::HttpProbe {
                 url: probe.url.to_string(),
@@ -209,10 +192,7 @@ fn check_kind(kind: &CheckKind, details: &CheckDetails) -> Option<Kind> {
 }
 
 fn pace(pace: Pace) -> v1::Pace {
-    v1::Pace {
-        interval_ms: pace.interval.0,
-        timeout_ms: pace.timeout.0,
-    }
+    v1::Pace { interval_ms: pace.interval.0, timeout_ms: pace.timeout.0 }
 }
 
 /// Encodes a server from its row, which doesn't say whether it is a voter.
@@ -246,11 +226,7 @@ pub(super) fn server_status(status: &NodeStatus, version: &str) -> v1::ServerSta
         cluster_id: status.cluster_id.to_string(),
         datacenter: status.datacenter.to_string(),
         role: role.into(),
-        leader: status
-            .leader
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        leader: status.leader.as_ref().map(ToString::to_string).unwrap_or_default(),
         last_contact_ms: status.last_contact.map(millis),
         term: status.term,
         last_log: status.last_log,
@@ -267,37 +243,23 @@ pub(super) fn server_status(status: &NodeStatus, version: &str) -> v1::ServerSta
 }
 
 pub(super) fn event(event: &Event, with_before: bool) -> v1::Event {
-    v1::Event {
-        index: event.index.0,
-        change: Some(change(&event.change, with_before)),
-    }
+    v1::Event { index: event.index.0, change: Some(change(&event.change, with_before)) }
 }
 
 /// Encodes the rows before (if requested) and after a change.
 fn sides<T, W>(delta: &Delta<T>, with_before: bool, encode: impl Fn(&T) -> W) -> (Option<W>, Option<W>) {
-    (
-        delta.before.as_ref().filter(|_| with_before).map(&encode),
-        delta.after.as_ref().map(&encode),
-    )
+    (delta.before.as_ref().filter(|_| with_before).map(&encode), delta.after.as_ref().map(&encode))
 }
 
 fn change(change: &Change, with_before: bool) -> WireChange {
     match change {
         Change::Key(key, delta) => {
             let (before, after) = sides(delta, with_before, |row| key_value(key.clone(), row));
-            WireChange::Key(v1::KeyChange {
-                key: key.clone(),
-                before,
-                after,
-            })
+            WireChange::Key(v1::KeyChange { key: key.clone(), before, after })
         }
         Change::Node(name, delta) => {
             let (before, after) = sides(delta, with_before, |row| node(row));
-            WireChange::Node(v1::NodeChange {
-                name: name.to_string(),
-                before,
-                after,
-            })
+            WireChange::Node(v1::NodeChange { name: name.to_string(), before, after })
         }
         Change::Instance(key, delta) => {
             let (before, after) = sides(delta, with_before, |row| instance(row));
@@ -323,11 +285,7 @@ fn change(change: &Change, with_before: bool) -> WireChange {
         Change::Member(name, delta) => {
             // A server that has just registered is alive.
             let (before, after) = sides(delta, with_before, |row| member(row, MemberStatus::Alive, None));
-            WireChange::Member(v1::MemberChange {
-                name: name.to_string(),
-                before,
-                after,
-            })
+            WireChange::Member(v1::MemberChange { name: name.to_string(), before, after })
         }
         Change::MemberStatus(of, delta) => {
             let side = |row: Option<Liveness>| row.map(|row| member(of, row.status, None));
@@ -337,21 +295,13 @@ fn change(change: &Change, with_before: bool) -> WireChange {
                 after: side(delta.after),
             })
         }
-        Change::Lease(id, began) => WireChange::Lease(v1::LeaseChange {
-            id: lease_id(*id),
-            began: *began,
-        }),
+        Change::Lease(id, began) => WireChange::Lease(v1::LeaseChange { id: lease_id(*id), began: *began }),
         Change::KeysDeleted(_) => unreachable!("the change log tells it key by key"),
-        Change::CaRoots(root) => WireChange::CaRoots(v1::CaRootsChange {
-            active_root: root.id.to_string(),
-        }),
-        Change::Hold(service, begins) => WireChange::Hold(v1::HoldChange {
-            service: service.to_string(),
-            begins: *begins,
-        }),
-        Change::Secret(name) => WireChange::Secret(v1::SecretChange {
-            name: name.to_string(),
-        }),
+        Change::CaRoots(root) => WireChange::CaRoots(v1::CaRootsChange { active_root: root.id.to_string() }),
+        Change::Hold(service, begins) => {
+            WireChange::Hold(v1::HoldChange { service: service.to_string(), begins: *begins })
+        }
+        Change::Secret(name) => WireChange::Secret(v1::SecretChange { name: name.to_string() }),
         Change::Stored(item, is_there) => WireChange::Stored(v1::StoredItemChange {
             kind: item.kind().as_str().to_owned(),
             name: item.name(),

@@ -10,13 +10,13 @@ use spine_core::{
 };
 use spine_grant::PublicKey;
 use spine_proto::v1::{self, governance_server::Governance};
-use tonic::{Request, Response, Status};
-
-use super::{Api, decode};
 use spine_registry::{
     read::Read,
     registry::{Context, Error},
 };
+use tonic::{Request, Response, Status};
+
+use super::{Api, decode};
 
 #[tonic::async_trait]
 impl Governance for Api {
@@ -66,16 +66,10 @@ impl Governance for Api {
         request: Request<v1::SetAuthorityRequest>,
     ) -> Result<Response<v1::SetAuthorityResponse>, Status> {
         let (cx, request) = self.open(request);
-        let guard = if request.replace {
-            Guard::Always
-        } else {
-            Guard::Absent
-        };
+        let guard = if request.replace { Guard::Always } else { Guard::Absent };
         let change = GovernanceChange::SetAuthority(authority(request)?);
         let done = self.govern(&cx, GovernanceUpdate { change, guard }).await?;
-        Ok(Response::new(v1::SetAuthorityResponse {
-            stored: done == GovernanceDone::Stored,
-        }))
+        Ok(Response::new(v1::SetAuthorityResponse { stored: done == GovernanceDone::Stored }))
     }
 
     async fn list_authorities(
@@ -86,9 +80,7 @@ impl Governance for Api {
         let view = self.registry.consistent_view(&cx).await?;
         let tables = view.ask(&GovernanceTables)?.value;
         let authorities = tables.authorities().iter().map(|(_, row)| encoded(row));
-        Ok(Response::new(v1::ListAuthoritiesResponse {
-            authorities: authorities.collect(),
-        }))
+        Ok(Response::new(v1::ListAuthoritiesResponse { authorities: authorities.collect() }))
     }
 
     async fn revoke_authority(

@@ -2,10 +2,10 @@
 
 use spine_core::{AllChecks, CheckView, Command, MassFailure, NodeChecks, Outcome, ServiceChecks, Ttl};
 use spine_proto::v1::{self, health_server::Health, list_checks_request::Of};
+use spine_registry::Error;
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency, decode, encode, page};
-use spine_registry::Error;
 
 #[tonic::async_trait]
 impl Health for Api {
@@ -34,8 +34,7 @@ impl Health for Api {
             None => self.ask(&cx, &AllChecks { status }).await?,
             Some(Of::Node(node)) => self.ask(&cx, &NodeChecks(decode::node_name(node)?)).await?,
             Some(Of::Service(service)) => {
-                self.ask(&cx, &ServiceChecks(decode::service_name(service)?))
-                    .await?
+                self.ask(&cx, &ServiceChecks(decode::service_name(service)?)).await?
             }
         };
         views.sort_by_key(|view| view.check.key());
@@ -49,11 +48,7 @@ impl Health for Api {
         };
         let rows = views.iter().filter(wanted).map(|view| encode::check(&view.check));
         let (checks, more) = page::cut(rows, page::limit(request.limit));
-        Ok(Response::new(v1::ListChecksResponse {
-            header: Some(header),
-            checks,
-            more,
-        }))
+        Ok(Response::new(v1::ListChecksResponse { header: Some(header), checks, more }))
     }
 
     async fn get_hold(
@@ -77,10 +72,9 @@ impl Health for Api {
     ) -> Result<Response<v1::ReleaseHoldResponse>, Status> {
         let (cx, _) = self.open_numbered(request);
         match self.propose(&cx, Command::HoldRelease).await? {
-            (index, Outcome::HoldReleased { suspects }) => Ok(Response::new(v1::ReleaseHoldResponse {
-                index: index.0,
-                suspects,
-            })),
+            (index, Outcome::HoldReleased { suspects }) => {
+                Ok(Response::new(v1::ReleaseHoldResponse { index: index.0, suspects }))
+            }
             (_, other) => Err(Error::unexpected(&other).into()),
         }
     }

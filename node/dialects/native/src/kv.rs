@@ -5,6 +5,7 @@ use spine_core::{
     Revision,
 };
 use spine_proto::v1::{self, kv_server::Kv};
+use spine_registry::registry::Error;
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
     scan::{Pages, Scan},
     txn,
 };
-use spine_registry::registry::Error;
 
 #[tonic::async_trait]
 impl Kv for Api {
@@ -21,11 +21,8 @@ impl Kv for Api {
         cx.consistency = consistency(request.consistency);
         let key = request.key;
         let (row, header) = if let Some(revision) = request.revision {
-            let query = ListKeysAt {
-                range: KeyRange::one(key.clone()),
-                revision: Revision(revision),
-                limit: None,
-            };
+            let query =
+                ListKeysAt { range: KeyRange::one(key.clone()), revision: Revision(revision), limit: None };
             let (found, header) = self.ask(&cx, &query).await?;
             let row = found.map_err(Error::from)?.rows.pop().map(|(_, row)| row);
             (row, header)
@@ -46,11 +43,7 @@ impl Kv for Api {
         // One row more than requested shows where the next page begins.
         let limit = page_limit + 1;
         let (rows, revision, header) = if let Some(revision) = request.revision.map(Revision) {
-            let query = FirstKeysAt {
-                range,
-                revision,
-                limit,
-            };
+            let query = FirstKeysAt { range, revision, limit };
             let (rows, header) = self.ask(&cx, &query).await?;
             (rows.map_err(Error::from)?, revision, header)
         } else {
@@ -80,10 +73,7 @@ impl Kv for Api {
         cx.consistency = consistency(request.consistency);
         let query = CountKeys(decode::key_range(request.range)?);
         let (count, header) = self.ask(&cx, &query).await?;
-        Ok(Response::new(v1::CountResponse {
-            header: Some(header),
-            count,
-        }))
+        Ok(Response::new(v1::CountResponse { header: Some(header), count }))
     }
 
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
@@ -91,22 +81,12 @@ impl Kv for Api {
         let command = Command::Put(txn::put(request)?);
         let (index, outcome) = self.propose(&cx, command).await?;
         let (outcome, revision) = match outcome {
-            Outcome::Put {
-                revision,
-                written: true,
-            } => (v1::PutOutcome::Written, revision),
-            Outcome::Put {
-                revision,
-                written: false,
-            } => (v1::PutOutcome::Unchanged, revision),
+            Outcome::Put { revision, written: true } => (v1::PutOutcome::Written, revision),
+            Outcome::Put { revision, written: false } => (v1::PutOutcome::Unchanged, revision),
             Outcome::GuardFailed { revision } => (v1::PutOutcome::GuardFailed, revision),
             other => return Err(Error::unexpected(&other).into()),
         };
-        Ok(Response::new(v1::PutResponse {
-            index: index.0,
-            outcome: outcome.into(),
-            revision: revision.0,
-        }))
+        Ok(Response::new(v1::PutResponse { index: index.0, outcome: outcome.into(), revision: revision.0 }))
     }
 
     async fn delete(
@@ -124,12 +104,7 @@ impl Kv for Api {
             Outcome::GuardFailed { revision } => (0, true, revision),
             other => return Err(Error::unexpected(&other).into()),
         };
-        Ok(Response::new(v1::DeleteResponse {
-            index: index.0,
-            deleted,
-            guard_failed,
-            revision: revision.0,
-        }))
+        Ok(Response::new(v1::DeleteResponse { index: index.0, deleted, guard_failed, revision: revision.0 }))
     }
 
     async fn compact(

@@ -3,10 +3,10 @@
 use axum::{extract::State, middleware::map_response_with_state, response::Response};
 use http::HeaderValue;
 use spine_core::{Dialect, OneMember};
+use spine_registry::{read::Read, registry::Context};
 use tonic::service::Routes;
 
 use super::Api;
-use spine_registry::{read::Read, registry::Context};
 
 const LEADER: &str = "spine-leader";
 

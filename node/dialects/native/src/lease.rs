@@ -5,6 +5,7 @@ use spine_core::{
     LeaseView, NodeName, OneLease, Outcome, Rejection, Renewal, Renewed, Ttl,
 };
 use spine_proto::v1::{self, lease_server::Lease};
+use spine_registry::{draw::LEASE_ID_ATTEMPTS, read::Read, registry::Error};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -13,7 +14,6 @@ use super::{
     encode, page,
 };
 use crate::limits;
-use spine_registry::{draw::LEASE_ID_ATTEMPTS, read::Read, registry::Error};
 
 #[tonic::async_trait]
 impl Lease for Api {
@@ -52,9 +52,9 @@ impl Lease for Api {
         let (cx, request) = self.open(request);
         let id = decode::lease(&request.id)?;
         match self.registry.renew(&cx, Renewal::Lease(id)).await? {
-            Renewed::Until(ttl) => Ok(Response::new(v1::LeaseRenewResponse {
-                ttl_ms: ttl.unwrap_or_default().0,
-            })),
+            Renewed::Until(ttl) => {
+                Ok(Response::new(v1::LeaseRenewResponse { ttl_ms: ttl.unwrap_or_default().0 }))
+            }
             Renewed::NotARenewal => Err(Error::from(Rejection::UnknownLease(id)).into()),
             Renewed::StaleAuthorization(stale) => {
                 Err(Error::from(Rejection::StaleAuthorization(stale)).into())
@@ -69,10 +69,9 @@ impl Lease for Api {
         let (cx, request) = self.open(request);
         let id = decode::lease(&request.id)?;
         match self.propose(&cx, Command::LeaseRevoke(id)).await? {
-            (index, Outcome::LeaseRevoked { keys }) => Ok(Response::new(v1::LeaseRevokeResponse {
-                index: index.0,
-                deleted: keys,
-            })),
+            (index, Outcome::LeaseRevoked { keys }) => {
+                Ok(Response::new(v1::LeaseRevokeResponse { index: index.0, deleted: keys }))
+            }
             (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
@@ -86,10 +85,7 @@ impl Lease for Api {
         let id = decode::lease(&request.id)?;
         let view = self.registry.consistent_view(&cx).await?;
         let (lease, header) = self.ask_view(&view, &OneLease(id))?;
-        let query = LeaseUsage {
-            lease: id,
-            limit: limits::PAGE_ROWS_MAX,
-        };
+        let query = LeaseUsage { lease: id, limit: limits::PAGE_ROWS_MAX };
         let usage = view.ask(&query)?.value;
         Ok(Response::new(v1::LeaseGetResponse {
             header: Some(header),
@@ -109,21 +105,11 @@ impl Lease for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let limit = page::limit(request.limit);
-        let node = (!request.node.is_empty())
-            .then(|| decode::node_name(&request.node))
-            .transpose()?;
-        let query = AllLeases {
-            node,
-            after: decode::lease_or_none(&request.after)?,
-            limit: Some(limit + 1),
-        };
+        let node = (!request.node.is_empty()).then(|| decode::node_name(&request.node)).transpose()?;
+        let query = AllLeases { node, after: decode::lease_or_none(&request.after)?, limit: Some(limit + 1) };
         let (found, header) = self.ask(&cx, &query).await?;
         let (leases, more) = page::cut(found.into_iter().map(info), limit);
-        Ok(Response::new(v1::LeaseListResponse {
-            header: Some(header),
-            leases,
-            more,
-        }))
+        Ok(Response::new(v1::LeaseListResponse { header: Some(header), leases, more }))
     }
 }
 
@@ -131,11 +117,7 @@ impl Lease for Api {
 fn command(id: LeaseId, ttl: Option<Ttl>, terms: &LeaseTerms) -> Command {
     match ttl {
         Some(ttl) if *terms == LeaseTerms::default() => Command::LeaseGrant(LeaseGrant { id, ttl }),
-        ttl => Command::LeaseOpen(Box::new(LeaseOpen {
-            id,
-            ttl,
-            terms: terms.clone(),
-        })),
+        ttl => Command::LeaseOpen(Box::new(LeaseOpen { id, ttl, terms: terms.clone() })),
     }
 }
 
@@ -146,9 +128,7 @@ fn terms(request: v1::LeaseGrantRequest) -> Decoded<LeaseTerms> {
         Ok(v1::LeaseEnd::Delete) => LeaseEnd::Delete,
         Err(_) => return decode::invalid(format!("unknown end {}", request.end)),
     };
-    let node = (!request.node.is_empty())
-        .then(|| NodeName::parse(&request.node))
-        .transpose()?;
+    let node = (!request.node.is_empty()).then(|| NodeName::parse(&request.node)).transpose()?;
     Ok(LeaseTerms {
         name: request.name.into(),
         node,

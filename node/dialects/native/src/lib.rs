@@ -33,24 +33,24 @@ mod txn;
 mod unread;
 mod watch;
 
-pub use spine_registry::bearer::credential_of;
-use spine_registry::grpc_status as status;
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use spine_core::{Applied, Command, Dialect, Index, NodeName, Outcome, Query, Ttl};
 use spine_proto::v1;
-use tokio::time::Instant;
-use tonic::{Request, Status, metadata::MetadataMap, service::Routes};
-
-pub use self::status::{client_limit, not_ready, tls_required};
+pub use spine_registry::bearer::credential_of;
 use spine_registry::{
     draw::LeaseIdGenerator,
+    grpc_status as status,
     mesh::{ConfigDecoder, ca::Leaves},
     read::Read,
     registry::{Consistency, Context, Credential, Error, Registry},
     view::View,
 };
+use tokio::time::Instant;
+use tonic::{Request, Status, metadata::MetadataMap, service::Routes};
+
+pub use self::status::{client_limit, not_ready, tls_required};
 
 /// Functions of the server process that the native API needs: those that concern the process and its machine,
 /// not the registry.
@@ -100,12 +100,7 @@ impl Default for Settings {
 
 /// Builds all services of the native API, with the standard health service and reflection.
 pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
-    let api = Api {
-        registry,
-        settings: Arc::new(settings),
-        draw: Arc::default(),
-        leaves: Arc::default(),
-    };
+    let api = Api { registry, settings: Arc::new(settings), draw: Arc::default(), leaves: Arc::default() };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
         ($server:path) => {

@@ -9,17 +9,17 @@ use spine_core::{
     QueueFront, QueuePlace, QueuePosition, Relation, Repeat, Revision, Txn, TxnOp,
 };
 use spine_proto::v1::{self, election_server::Election, lock_server::Lock};
-use tokio::time::Instant;
-use tonic::{Request, Response, Status};
-
-use super::{Api, consistency, decode, encode, unless_cut_off};
-use crate::limits;
 use spine_registry::{
     queue::{PlaceAttempt, PlaceSelector, Queue},
     read::Read,
     registry::{Consistency, Context, Error},
     view::View,
 };
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::{Api, consistency, decode, encode, unless_cut_off};
+use crate::limits;
 
 #[tonic::async_trait]
 impl Lock for Api {
@@ -104,10 +104,7 @@ impl Election for Api {
         let (front, header) = self.front(&cx, &queue).await?;
         let leads = |place: QueuePlace| place.key == key && place.row.create_revision.0 == request.fence;
         if !front.first.is_some_and(leads) {
-            return Ok(Response::new(v1::ProclaimResponse {
-                index: header.applied_index,
-                leads: false,
-            }));
+            return Ok(Response::new(v1::ProclaimResponse { index: header.applied_index, leads: false }));
         }
         // A place that is the first stays the first as long as it exists, so its existence is the only condition.
         let txn = Txn {
@@ -127,10 +124,9 @@ impl Election for Api {
             otherwise: Vec::new(),
         };
         match self.propose(&cx, Command::Txn(txn)).await? {
-            (index, Outcome::Txn { held, .. }) => Ok(Response::new(v1::ProclaimResponse {
-                index: index.0,
-                leads: held,
-            })),
+            (index, Outcome::Txn { held, .. }) => {
+                Ok(Response::new(v1::ProclaimResponse { index: index.0, leads: held }))
+            }
             (_, other) => Err(Error::unexpected(&other).into()),
         }
     }
@@ -157,10 +153,7 @@ impl Election for Api {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let (cx, request) = self.open(request);
         let observer = Observer::begin(self, cx, &request.name).await?;
-        Ok(Response::new(Box::pin(stream::unfold(
-            Some(observer),
-            next_message,
-        ))))
+        Ok(Response::new(Box::pin(stream::unfold(Some(observer), next_message))))
     }
 
     async fn resign(
@@ -253,10 +246,7 @@ impl Observer {
         api.registry.consistent_view(&cx.with_default_deadline()).await?;
         Ok(Self {
             api: api.clone(),
-            cx: Context {
-                consistency: Consistency::Stale,
-                ..cx
-            },
+            cx: Context { consistency: Consistency::Stale, ..cx },
             queue,
             last_sent: None,
         })
@@ -278,9 +268,6 @@ impl Observer {
         let (front, header) = self.api.ask_view(&view, &query)?;
         let front = front?;
         self.last_sent = Some(ObservedLeader::of(&front));
-        Ok(v1::LeaderResponse {
-            header: Some(header),
-            leader: front.first.as_ref().map(encode::place),
-        })
+        Ok(v1::LeaderResponse { header: Some(header), leader: front.first.as_ref().map(encode::place) })
     }
 }

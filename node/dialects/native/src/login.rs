@@ -5,15 +5,15 @@ use spine_core::{
     access::{Mode, Reason},
 };
 use spine_proto::v1;
-use tonic::Status;
-
-use super::{Api, status};
 use spine_registry::{
     access::IdentityError,
     login::exchange::{LoginFailure, LoginOrder, log_in, log_out},
     read::Read,
     registry::{Context, Error},
 };
+use tonic::Status;
+
+use super::{Api, status};
 
 impl Api {
     pub(super) async fn log_in(
@@ -46,9 +46,9 @@ impl Api {
     fn check_governed(&self, cx: &Context) -> Result<(), Error> {
         let status = self.registry.newest_view(cx).ask(&GovernanceStatus)?.value;
         match status.settings.mode {
-            Mode::Open => Err(Error::Unsafe(
-                "the cluster is in the mode open, in which nobody needs a token".into(),
-            )),
+            Mode::Open => {
+                Err(Error::Unsafe("the cluster is in the mode open, in which nobody needs a token".into()))
+            }
             Mode::Writes | Mode::All => Ok(()),
         }
     }

@@ -2,10 +2,10 @@
 
 use spine_core::Members as AllMembers;
 use spine_proto::v1::{self, members_server::Members};
+use spine_registry::registry::{AdminCommand, AdminOutcome};
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency, encode};
-use spine_registry::registry::{AdminCommand, AdminOutcome};
 
 #[tonic::async_trait]
 impl Members for Api {
@@ -43,10 +43,7 @@ impl Members for Api {
         &self,
         _request: Request<v1::ServerStatusRequest>,
     ) -> Result<Response<v1::ServerStatusResponse>, Status> {
-        Ok(Response::new(encode::server_status(
-            &self.registry.status(),
-            &self.settings.version,
-        )))
+        Ok(Response::new(encode::server_status(&self.registry.status(), &self.settings.version)))
     }
 
     async fn remove_member(
@@ -54,10 +51,7 @@ impl Members for Api {
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
         let (cx, request) = self.open(request);
-        let command = AdminCommand::RemoveMember {
-            name: request.name.into(),
-            forced: request.force,
-        };
+        let command = AdminCommand::RemoveMember { name: request.name.into(), forced: request.force };
         match self.registry.admin(&cx, command).await? {
             AdminOutcome::Removed { id } => Ok(Response::new(v1::RemoveMemberResponse { id })),
             other => unreachable!("a removal has no outcome {other:?}"),
@@ -70,13 +64,11 @@ impl Members for Api {
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
         let (cx, request) = self.open(request);
         let name = Some(request.name).filter(|name| !name.is_empty());
-        let command = AdminCommand::Transfer {
-            name: name.map(Into::into),
-        };
+        let command = AdminCommand::Transfer { name: name.map(Into::into) };
         match self.registry.admin(&cx, command).await? {
-            AdminOutcome::Transferred { name } => Ok(Response::new(v1::TransferLeadershipResponse {
-                name: name.to_string(),
-            })),
+            AdminOutcome::Transferred { name } => {
+                Ok(Response::new(v1::TransferLeadershipResponse { name: name.to_string() }))
+            }
             other => unreachable!("a transfer has no outcome {other:?}"),
         }
     }

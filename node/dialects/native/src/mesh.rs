@@ -9,18 +9,18 @@ use spine_core::{
     stored::{ConfigChange, ConfigKey},
 };
 use spine_proto::v1::{self, mesh_server::Mesh};
+use spine_registry::{
+    compiling,
+    mesh::{self, ca},
+    read::Read,
+    registry::{Consistency, Context, Error},
+};
 use tonic::{Request, Response, Status};
 
 use super::{
     Api, consistency,
     decode::{self, Decoded, invalid},
     page,
-};
-use spine_registry::{
-    compiling,
-    mesh::{self, ca},
-    read::Read,
-    registry::{Consistency, Context, Error},
 };
 
 #[tonic::async_trait]
@@ -31,11 +31,8 @@ impl Mesh for Api {
     ) -> Result<Response<v1::RegisterSidecarResponse>, Status> {
         let (cx, request) = self.open(request);
         let done = mesh::register_sidecar(&*self.registry, &cx, &plan(request, self.name())?).await?;
-        let (service, proxy) = done
-            .register
-            .service
-            .zip(done.service.proxy)
-            .expect("a sidecar is a service and a proxy");
+        let (service, proxy) =
+            done.register.service.zip(done.service.proxy).expect("a sidecar is a service and a proxy");
         Ok(Response::new(v1::RegisterSidecarResponse {
             node: done.register.node.to_string(),
             id: service.id.to_string(),
@@ -83,11 +80,7 @@ impl Mesh for Api {
         let (rows, header) = self.ask(&cx, &ConfigEntriesOfKind(after.kind)).await?;
         let behind = &rows[rows.partition_point(|row| row.content.key() <= after)..];
         let (entries, more) = page::cut(behind.iter().map(|row| entry(row)), page::limit(request.limit));
-        Ok(Response::new(v1::ListConfigEntriesResponse {
-            header: Some(header),
-            entries,
-            more,
-        }))
+        Ok(Response::new(v1::ListConfigEntriesResponse { header: Some(header), entries, more }))
     }
 
     async fn delete_config_entry(
@@ -147,10 +140,7 @@ impl Mesh for Api {
     ) -> Result<Response<v1::RotateCaResponse>, Status> {
         let (cx, _) = self.open(request);
         let (Index(index), id) = ca::rotate(&*self.registry, &cx).await?;
-        Ok(Response::new(v1::RotateCaResponse {
-            index,
-            root_id: id.to_string(),
-        }))
+        Ok(Response::new(v1::RotateCaResponse { index, root_id: id.to_string() }))
     }
 
     async fn retire_ca_roots(
@@ -207,11 +197,7 @@ fn plan(wire: v1::RegisterSidecarRequest, own: NodeName) -> Decoded<PlanSidecar>
         metrics_port: port(wire.metrics_port)?,
         upstreams: wire.upstreams.into_iter().map(upstream).collect::<Decoded<_>>()?,
     };
-    Ok(PlanSidecar {
-        instance: InstanceKey { node, id },
-        scope,
-        source: SidecarSource::Itself(changes),
-    })
+    Ok(PlanSidecar { instance: InstanceKey { node, id }, scope, source: SidecarSource::Itself(changes) })
 }
 
 fn upstream(wire: v1::Upstream) -> Decoded<Upstream> {

@@ -8,6 +8,7 @@ use spine_core::{
     mirror::{Cutover, MirrorStart, MirrorUpdate, Safeguard, Safeguards, Side, Subject},
 };
 use spine_proto::v1::{self, mirror_safeguard, mirror_server::Mirror, update_mirror_request::Update};
+use spine_registry::{Error, read::Read};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
     decode::{self, Decoded},
     txn,
 };
-use spine_registry::{Error, read::Read};
 
 #[tonic::async_trait]
 impl Mirror for Api {
@@ -70,15 +70,10 @@ fn update(wire: v1::UpdateMirrorRequest) -> Decoded<MirrorUpdate> {
             prefixes: start.prefixes,
             overwrite: start.overwrite,
         }),
-        Some(Update::Copy(copy)) => MirrorUpdate::Copy {
-            lease: lease?,
-            txn: txn::decode(copy)?,
-        },
-        Some(Update::Report(report)) => MirrorUpdate::Report {
-            lease: lease?,
-            is_synced: report.synced,
-            notes: texts(report.notes),
-        },
+        Some(Update::Copy(copy)) => MirrorUpdate::Copy { lease: lease?, txn: txn::decode(copy)? },
+        Some(Update::Report(report)) => {
+            MirrorUpdate::Report { lease: lease?, is_synced: report.synced, notes: texts(report.notes) }
+        }
         Some(Update::BeginCutover(wire)) => MirrorUpdate::BeginCutover(cutover(wire)),
         Some(Update::FinishCutover(result)) => MirrorUpdate::FinishCutover {
             lease: lease?,
@@ -96,10 +91,9 @@ fn update(wire: v1::UpdateMirrorRequest) -> Decoded<MirrorUpdate> {
                 summary: wire.summary.into(),
             },
         },
-        Some(Update::Confirm(wire)) => MirrorUpdate::Confirm {
-            subject: subject(wire.subject)?,
-            plan: wire.plan.into(),
-        },
+        Some(Update::Confirm(wire)) => {
+            MirrorUpdate::Confirm { subject: subject(wire.subject)?, plan: wire.plan.into() }
+        }
         Some(Update::ForceCutover(wire)) => MirrorUpdate::ForceCutover(cutover(wire)),
     })
 }

@@ -6,11 +6,7 @@ use crate::limits::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 
 /// Number of rows to return for the `limit` of a request.
 pub(super) fn limit(wire: u32) -> usize {
-    if wire == 0 {
-        PAGE_ROWS_MAX
-    } else {
-        (wire as usize).min(PAGE_ROWS_MAX)
-    }
+    if wire == 0 { PAGE_ROWS_MAX } else { (wire as usize).min(PAGE_ROWS_MAX) }
 }
 
 /// Takes the first rows, at least one if there are any. The flag is set if more follow.

@@ -6,14 +6,14 @@ use std::{pin::Pin, sync::Arc};
 use futures::{Stream, stream};
 use spine_core::{FirstKeysAt, Key, Revision};
 use spine_proto::v1;
-use tonic::Status;
-
-use super::{Api, decode, encode, page};
-use crate::limits;
 use spine_registry::{
     read::Read,
     registry::{Context, Error, Registry},
 };
+use tonic::Status;
+
+use super::{Api, decode, encode, page};
+use crate::limits;
 
 /// Response stream of a scan.
 pub(super) type Pages = Pin<Box<dyn Stream<Item = Result<v1::ScanResponse, Status>> + Send>>;
@@ -34,11 +34,7 @@ impl Scan {
         let range = decode::key_range(request.range)?;
         let view = api.registry.consistent_view(&cx).await?;
         let revision = request.revision.map_or(view.revision(), Revision);
-        let mut rest = FirstKeysAt {
-            range,
-            revision,
-            limit: 0,
-        };
+        let mut rest = FirstKeysAt { range, revision, limit: 0 };
         // An unreadable revision must be reported before the stream begins.
         let (readable, header) = api.ask_view(&view, &rest)?;
         readable?;
@@ -79,11 +75,7 @@ impl Scan {
         if more {
             self.rest.range.start = Key::clone(&names[kvs.len()]);
         }
-        let response = v1::ScanResponse {
-            header: self.header.take(),
-            kvs,
-            revision: self.rest.revision.0,
-        };
+        let response = v1::ScanResponse { header: self.header.take(), kvs, revision: self.rest.revision.0 };
         Ok((response, more))
     }
 }

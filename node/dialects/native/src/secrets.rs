@@ -2,10 +2,10 @@
 
 use spine_core::{ListSecrets, Secret, SecretVersion};
 use spine_proto::v1::{self, secrets_server::Secrets};
+use spine_registry::secrets::{self, NewValue, Written};
 use tonic::{Request, Response, Status};
 
 use super::{Api, consistency, page};
-use spine_registry::secrets::{self, NewValue, Written};
 
 #[tonic::async_trait]
 impl Secrets for Api {
@@ -15,13 +15,7 @@ impl Secrets for Api {
     ) -> Result<Response<v1::PutSecretResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
         let value = NewValue::Given(&request.value);
-        let written = secrets::write(
-            &*self.registry,
-            &cx,
-            &request.name,
-            value,
-            request.expected_version,
-        );
+        let written = secrets::write(&*self.registry, &cx, &request.name, value, request.expected_version);
         let (stored, version) = result(written.await?);
         Ok(Response::new(v1::PutSecretResponse { stored, version }))
     }
@@ -44,10 +38,7 @@ impl Secrets for Api {
         cx.consistency = consistency(request.consistency);
         let found = secrets::read(&*self.registry, &cx, &request.name, request.version).await?;
         let (version, value) = found.map(|plain| (version(&plain.version), plain.value)).unzip();
-        Ok(Response::new(v1::GetSecretResponse {
-            version,
-            value: value.unwrap_or_default().into(),
-        }))
+        Ok(Response::new(v1::GetSecretResponse { version, value: value.unwrap_or_default().into() }))
     }
 
     async fn list_secrets(
@@ -56,10 +47,7 @@ impl Secrets for Api {
     ) -> Result<Response<v1::ListSecretsResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let query = ListSecrets {
-            prefix: request.prefix.into(),
-            after: request.after.into(),
-        };
+        let query = ListSecrets { prefix: request.prefix.into(), after: request.after.into() };
         let (rows, _) = self.ask(&cx, &query).await?;
         let rows = rows.iter().map(|(name, secret)| summary(name, secret));
         let (secrets, more) = page::cut(rows, page::limit(request.limit));
@@ -93,10 +81,7 @@ impl Secrets for Api {
             name,
             key_id: key.map(|key| key.to_string()).unwrap_or_default(),
         });
-        Ok(Response::new(v1::SealStatusResponse {
-            members: members.collect(),
-            sealed: sealed.collect(),
-        }))
+        Ok(Response::new(v1::SealStatusResponse { members: members.collect(), sealed: sealed.collect() }))
     }
 
     async fn rotate_seal(
@@ -121,16 +106,9 @@ fn result(written: Written) -> (bool, u64) {
 }
 
 fn summary(name: &str, secret: &Secret) -> v1::SecretSummary {
-    v1::SecretSummary {
-        name: name.to_owned(),
-        versions: secret.versions.iter().map(version).collect(),
-    }
+    v1::SecretSummary { name: name.to_owned(), versions: secret.versions.iter().map(version).collect() }
 }
 
 fn version(version: &SecretVersion) -> v1::SecretVersion {
-    v1::SecretVersion {
-        number: version.number,
-        written_ms: version.written.0,
-        index: version.index.0,
-    }
+    v1::SecretVersion { number: version.number, written_ms: version.written.0, index: version.index.0 }
 }

@@ -2,10 +2,10 @@
 
 use spine_core::{Command, Outcome, RequestId, SessionId};
 use spine_proto::v1::{self, sessions_server::Sessions};
+use spine_registry::Error;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use super::Api;
-use spine_registry::Error;
 
 const REQUEST: &str = "spine-request";
 
@@ -29,11 +29,7 @@ impl Sessions for Api {
 /// number must not proceed without one. It gets the number of a session that is never open.
 pub(super) fn number(metadata: &MetadataMap) -> Option<RequestId> {
     let text = metadata.get(REQUEST)?.to_str().unwrap_or_default();
-    Some(parse(text).unwrap_or(RequestId {
-        session: SessionId(0),
-        sequence: 1,
-        answered_up_to: 0,
-    }))
+    Some(parse(text).unwrap_or(RequestId { session: SessionId(0), sequence: 1, answered_up_to: 0 }))
 }
 
 /// Parses `SESSION:SEQUENCE:ANSWERED`.

@@ -8,12 +8,12 @@ use spine_proto::v1::{
     self, compare::Operand as WireOperand, txn_op::Op as WireOp, txn_result::Result as WireResult,
     txn_unmet::Found as WireFound,
 };
+use spine_registry::registry::Error;
 
 use super::{
     decode::{self, Decoded},
     encode,
 };
-use spine_registry::registry::Error;
 
 /// Decodes a transaction.
 pub(super) fn decode(wire: v1::TxnRequest) -> Decoded<Txn> {
@@ -40,11 +40,7 @@ pub(super) fn encode(index: u64, outcome: Outcome) -> Result<v1::TxnResponse, Er
             unmet: Vec::new(),
             revision: revision.0,
         }),
-        Outcome::TxnUnmet {
-            held,
-            unmet: all,
-            revision,
-        } => Ok(v1::TxnResponse {
+        Outcome::TxnUnmet { held, unmet: all, revision } => Ok(v1::TxnResponse {
             index,
             held,
             results: Vec::new(),
@@ -63,11 +59,7 @@ pub(super) fn put(wire: v1::PutRequest) -> Decoded<Put> {
         flags: wire.flags,
         lease: decode::lease_or_none(&wire.lease)?,
         guard: decode::guard(wire.guard)?,
-        repeat: if wire.write_unchanged {
-            Repeat::Write
-        } else {
-            Repeat::Skip
-        },
+        repeat: if wire.write_unchanged { Repeat::Write } else { Repeat::Skip },
     })
 }
 
@@ -118,21 +110,15 @@ fn compare(wire: v1::Compare) -> Decoded<Compare> {
         Some(WireOperand::Lock(id)) => Operand::Lock(decode::lease_or_none(&id)?),
         None => return decode::invalid("a condition must have an operand"),
     };
-    Ok(Compare {
-        range: decode::key_range(wire.range)?,
-        relation,
-        operand,
-    })
+    Ok(Compare { range: decode::key_range(wire.range)?, relation, operand })
 }
 
 fn result(done: OpDone) -> v1::TxnResult {
     let row = |(key, row): (Key, std::sync::Arc<KvRow>)| encode::key_value(key, &row);
     let result = match done {
-        OpDone::Read { rows, count, more } => WireResult::Read(v1::TxnRows {
-            kvs: rows.into_iter().map(row).collect(),
-            count,
-            more,
-        }),
+        OpDone::Read { rows, count, more } => {
+            WireResult::Read(v1::TxnRows { kvs: rows.into_iter().map(row).collect(), count, more })
+        }
         OpDone::Put { row, written, fence } => WireResult::Put(v1::TxnPut {
             // The request already contains the key.
             kv: Some(encode::key_value(Key::new(), &row)),
@@ -148,19 +134,12 @@ fn result(done: OpDone) -> v1::TxnResult {
 fn unmet(OpUnmet { op, why }: OpUnmet) -> v1::TxnUnmet {
     let found = match why {
         Unmet::Absent => WireFound::Absent(v1::Absent {}),
-        Unmet::Changed {
-            modify_index,
-            mod_revision,
-        } => WireFound::Changed(v1::TxnChanged {
-            modify_index: modify_index.0,
-            mod_revision: mod_revision.0,
-        }),
+        Unmet::Changed { modify_index, mod_revision } => {
+            WireFound::Changed(v1::TxnChanged { modify_index: modify_index.0, mod_revision: mod_revision.0 })
+        }
         Unmet::Unlocked => WireFound::Unlocked(v1::TxnUnlocked {}),
         Unmet::Locked(lease) => WireFound::LockedBy(encode::lease_id(lease)),
         Unmet::LockDelay => WireFound::LockDelay(v1::TxnLockDelay {}),
     };
-    v1::TxnUnmet {
-        op,
-        found: Some(found),
-    }
+    v1::TxnUnmet { op, found: Some(found) }
 }

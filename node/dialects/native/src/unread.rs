@@ -17,6 +17,10 @@ use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use http_body_util::{BodyStream, StreamBody};
 use spine_core::{Dialect, RejectionRow};
+use spine_registry::{
+    access::{Demand, precheck},
+    registry::{Context, Error, Registry},
+};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status, metadata::MetadataMap, service::Routes, transport::server::TcpConnectInfo};
 
@@ -25,10 +29,6 @@ use super::{
     status::{NOT_APPLIED, add_metadata, has_metadata},
 };
 use crate::limits;
-use spine_registry::{
-    access::{Demand, precheck},
-    registry::{Context, Error, Registry},
-};
 
 /// Header of the status for a message whose compression the server doesn't support.
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
@@ -66,11 +66,7 @@ const UNKNOWN_METHOD: RejectionRow = RejectionRow {
 ///
 /// Each request must be a single message: in a stream of requests, the client may pause as long as it likes.
 pub(super) fn guarded(routes: Routes, registry: Arc<dyn Registry>) -> Routes {
-    Routes::from(
-        routes
-            .into_axum_router()
-            .layer(from_fn_with_state(registry, guard)),
-    )
+    Routes::from(routes.into_axum_router().layer(from_fn_with_state(registry, guard)))
 }
 
 async fn guard(State(registry): State<Arc<dyn Registry>>, request: Request, next: Next) -> Response {
@@ -127,11 +123,7 @@ impl UncheckedSender {
             registry,
             authorization: request.headers().get(AUTHORIZATION).cloned(),
             peer: connection.and_then(TcpConnectInfo::remote_addr),
-            demand: if may_be_read {
-                Demand::AnyAccess
-            } else {
-                Demand::AnyWrite
-            },
+            demand: if may_be_read { Demand::AnyAccess } else { Demand::AnyWrite },
             received_bytes: 0,
         }
     }
@@ -156,10 +148,8 @@ impl UncheckedSender {
 
 /// Status for a message that doesn't arrive in time. The library passes it on unchanged.
 fn too_slow() -> Status {
-    let mut status = Status::deadline_exceeded(format!(
-        "the message did not arrive within {:?}",
-        limits::BODY_TIME_MAX
-    ));
+    let mut status =
+        Status::deadline_exceeded(format!("the message did not arrive within {:?}", limits::BODY_TIME_MAX));
     add_metadata(status.metadata_mut(), &TOO_SLOW, NOT_APPLIED);
     status
 }

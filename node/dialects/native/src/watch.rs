@@ -7,14 +7,14 @@ use futures::{Stream, stream};
 use prost::Message;
 use spine_core::{Event, Index, Interest, Rejection};
 use spine_proto::v1::{self, watch_server::Watch};
-use tonic::{Request, Response, Status};
-
-use super::{Api, decode, encode, status, unless_cut_off};
-use crate::limits;
 use spine_registry::{
     read::Read,
     registry::{Context, Error, Registry},
 };
+use tonic::{Request, Response, Status};
+
+use super::{Api, decode, encode, status, unless_cut_off};
+use crate::limits;
 
 /// Default interval of messages without events.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(10);
@@ -26,10 +26,7 @@ impl Watch for Api {
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (cx, request) = self.open(request);
         let sender = EventSender::begin(self, cx, request).await?;
-        Ok(Response::new(Box::pin(stream::unfold(
-            Some(sender),
-            next_message,
-        ))))
+        Ok(Response::new(Box::pin(stream::unfold(Some(sender), next_message))))
     }
 }
 
@@ -127,21 +124,15 @@ impl EventSender {
             // again.
             Some(next) => Index(next.index.0 - 1).max(self.position),
         };
-        v1::WatchResponse {
-            events,
-            index: self.position.0,
-            cluster_id: String::new(),
-        }
+        v1::WatchResponse { events, index: self.position.0, cluster_id: String::new() }
     }
 }
 
 fn interest(topics: Vec<v1::Topic>) -> Result<Interest, Error> {
     if topics.len() > limits::WATCH_TOPICS_MAX {
-        return Err(Rejection::TooMany {
-            what: "topics".into(),
-            limit: limits::WATCH_TOPICS_MAX as u64,
-        }
-        .into());
+        return Err(
+            Rejection::TooMany { what: "topics".into(), limit: limits::WATCH_TOPICS_MAX as u64 }.into()
+        );
     }
     let interest: Interest = topics.into_iter().map(decode::topic).collect::<Result<_, _>>()?;
     if interest.is_empty() {

@@ -8,6 +8,7 @@ use spine_core::{
     Scope, Target,
     access::{Access, Need, Reason, Resource},
 };
+use spine_registry::{AdminCommand, Error};
 
 use super::{
     page::Page,
@@ -15,7 +16,6 @@ use super::{
     path::PagePath,
     visit::Visit,
 };
-use spine_registry::{AdminCommand, Error};
 
 /// Longest cookie that all browsers store, in bytes.
 const COOKIE_BYTES_MAX: usize = 4_096;
@@ -27,28 +27,23 @@ pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
     let page = match &visit.path {
         PagePath::Login => match check_login(visit) {
             Ok(cookie) => {
-                return Ok((
-                    [(header::SET_COOKIE, cookie)],
-                    go_to(visit, &page_after_login(visit)),
-                )
-                    .into_response());
+                return Ok(
+                    ([(header::SET_COOKIE, cookie)], go_to(visit, &page_after_login(visit))).into_response()
+                );
             }
             Err(reason) => form()?.with_notice(StatusCode::FORBIDDEN, format!("Not logged in: {reason}.")),
         },
         PagePath::Logout => {
-            return Ok((
-                [(header::SET_COOKIE, visit.cookie(""))],
-                go_to(visit, &PagePath::Services),
-            )
-                .into_response());
+            return Ok(
+                ([(header::SET_COOKIE, visit.cookie(""))], go_to(visit, &PagePath::Services)).into_response()
+            );
         }
         PagePath::AccessCheck => pages::credentials::decision(visit),
         _ => match change(visit).await {
             Ok(Some(next)) => return Ok(go_to(visit, &next).into_response()),
-            Ok(None) if matches!(visit.path, PagePath::NewKey(_)) => form()?.with_notice(
-                StatusCode::CONFLICT,
-                "This key exists already. Nothing was changed.",
-            ),
+            Ok(None) if matches!(visit.path, PagePath::NewKey(_)) => {
+                form()?.with_notice(StatusCode::CONFLICT, "This key exists already. Nothing was changed.")
+            }
             Ok(None) => form()?.with_notice(
                 StatusCode::CONFLICT,
                 "Somebody has changed this key meanwhile. Nothing was changed: look at it again.",
@@ -66,10 +61,7 @@ fn go_to(visit: &Visit, page: &PagePath) -> Redirect {
 /// Returns the cookie for a valid credential, whatever its rights are.
 fn check_login(visit: &Visit) -> Result<String, &'static str> {
     let credential = visit.field("credential").trim();
-    let reason = visit
-        .view_of(credential)
-        .explain(&Need::unnamed(Access::Read, Resource::Operator))
-        .reason;
+    let reason = visit.view_of(credential).explain(&Need::unnamed(Access::Read, Resource::Operator)).reason;
     let cookie = visit.cookie(credential);
     match reason.row() {
         _ if credential.is_empty() => Err("enter a token or a grant"),
@@ -83,8 +75,7 @@ fn check_login(visit: &Visit) -> Result<String, &'static str> {
 
 fn page_after_login(visit: &Visit) -> PagePath {
     let next = PagePath::within_datacenter(&visit.field("next").split('/').collect::<Vec<_>>());
-    next.filter(|next| next.section() != PagePath::Unknown)
-        .unwrap_or(PagePath::Services)
+    next.filter(|next| next.section() != PagePath::Unknown).unwrap_or(PagePath::Services)
 }
 
 /// Makes the change that a form asks for, and returns the page that shows it. `None` if a key is no longer as the form showed it.
@@ -93,10 +84,7 @@ async fn change(visit: &Visit) -> Result<Option<PagePath>, Error> {
     let (command, next) = match &visit.path {
         PagePath::NewKey(_) => {
             let key = Key::from(visit.field("key").to_owned());
-            (
-                put(visit, &key, key_forms::typed_value(visit, None), None),
-                PagePath::Key(key),
-            )
+            (put(visit, &key, key_forms::typed_value(visit, None), None), PagePath::Key(key))
         }
         PagePath::EditKey(key) => {
             let row = visit.ask(&GetKey(key.clone()))?;
@@ -109,32 +97,18 @@ async fn change(visit: &Visit) -> Result<Option<PagePath>, Error> {
             (put(visit, key, value, row.as_deref()), PagePath::Key(key.clone()))
         }
         PagePath::DeleteKey(key) => {
-            let delete = Delete {
-                range: KeyRange::one(key.clone()),
-                guard: guard(visit),
-            };
+            let delete = Delete { range: KeyRange::one(key.clone()), guard: guard(visit) };
             (Command::Delete(delete), PagePath::Key(key.clone()))
         }
         PagePath::Deregister(_, instance) => {
             let (node, target) = (instance.node.clone(), Target::Instance(instance.id.clone()));
             (
-                Command::Deregister(Deregister {
-                    node,
-                    target,
-                    scope: Scope::Node,
-                }),
+                Command::Deregister(Deregister { node, target, scope: Scope::Node }),
                 PagePath::Node(instance.node.clone()),
             )
         }
         PagePath::Transfer(server) => {
-            registry
-                .admin(
-                    &cx,
-                    AdminCommand::Transfer {
-                        name: Some(server.as_str().into()),
-                    },
-                )
-                .await?;
+            registry.admin(&cx, AdminCommand::Transfer { name: Some(server.as_str().into()) }).await?;
             return Ok(Some(PagePath::Cluster));
         }
         _ => return Err(Rejection::Invalid("this page has no form".into()).into()),

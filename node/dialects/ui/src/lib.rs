@@ -31,10 +31,10 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
     routing::get,
 };
+use spine_registry::Registry;
 use tokio::sync::Semaphore;
 
 use self::{page::Page, path::PagePath, visit::Visit};
-use spine_registry::Registry;
 
 /// Permits only scripts, styles and connections of this server, and forbids frames around the page.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -83,11 +83,7 @@ pub fn router_with_host(registry: Arc<dyn Registry>, host: Option<Arc<dyn Host>>
         )
         .route("/ui/{*page}", get(show).post(submit))
         .layer(middleware::from_fn(harden))
-        .with_state(Site {
-            registry,
-            host,
-            rendering,
-        })
+        .with_state(Site { registry, host, rendering })
 }
 
 async fn show(State(site): State<Site>, request: Request) -> Response {
@@ -99,13 +95,9 @@ async fn show(State(site): State<Site>, request: Request) -> Response {
     let permit = visit.site.rendering.clone().acquire_owned().await;
     let rendering = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        pages::of(&visit, report)
-            .unwrap_or_else(Page::from)
-            .respond(&visit)
+        pages::of(&visit, report).unwrap_or_else(Page::from).respond(&visit)
     });
-    rendering
-        .await
-        .unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    rendering.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
 async fn submit(State(site): State<Site>, request: Request) -> Response {
@@ -116,26 +108,15 @@ async fn submit(State(site): State<Site>, request: Request) -> Response {
         Ok(fields) => visit.fields = fields,
         Err(page) => return page.respond(&visit),
     }
-    actions::run(&visit)
-        .await
-        .unwrap_or_else(|error| Page::from(error).respond(&visit))
+    actions::run(&visit).await.unwrap_or_else(|error| Page::from(error).respond(&visit))
 }
 
 /// Response with an embedded file. The browser caches it, but checks for a new version each time, so an
 /// upgrade takes effect at once.
 fn asset(headers: &HeaderMap, media_type: &'static str, text: &'static str) -> Response {
-    let tag = format!(
-        "\"{}-{}\"",
-        env!("CARGO_PKG_VERSION"),
-        spine_core::codec::content_hash(&text)
-    );
-    let known = headers
-        .get(header::IF_NONE_MATCH)
-        .is_some_and(|known| known.as_bytes() == tag.as_bytes());
-    let caching = [
-        (header::ETAG, tag),
-        (header::CACHE_CONTROL, "no-cache".to_owned()),
-    ];
+    let tag = format!("\"{}-{}\"", env!("CARGO_PKG_VERSION"), spine_core::codec::content_hash(&text));
+    let known = headers.get(header::IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());
+    let caching = [(header::ETAG, tag), (header::CACHE_CONTROL, "no-cache".to_owned())];
     if known {
         return (StatusCode::NOT_MODIFIED, caching).into_response();
     }
@@ -145,11 +126,8 @@ fn asset(headers: &HeaderMap, media_type: &'static str, text: &'static str) -> R
 
 async fn harden(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
-    let mut set = |name: HeaderName, value| {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value))
-    };
+    let mut set =
+        |name: HeaderName, value| response.headers_mut().insert(name, HeaderValue::from_static(value));
     set(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY);
     set(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
     // With `no-referrer`, browsers would hide the origin of this page's own forms.

@@ -1,9 +1,8 @@
 //! Limits on what clients can make the web page use. `spine_registry::limits` has those that
 //! several dialects share. A test reaches each of them.
 
-pub(crate) use spine_registry::limits::BODY_TIME_MAX;
-
 use spine_core::limits::VALUE_BYTES_MAX;
+pub(crate) use spine_registry::limits::BODY_TIME_MAX;
 
 /// Rows of a table that the web page shows at once. Links lead to the others.
 pub const UI_ROWS_MAX: usize = 100;

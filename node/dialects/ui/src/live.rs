@@ -7,9 +7,9 @@ use axum::{
     response::{IntoResponse, Response, Sse, sse},
 };
 use spine_core::{Index, Interest, KeyRange, NodeName, Topic};
+use spine_registry::{Context, Read, Registry, read::CursorError};
 
 use super::{Site, path::PagePath, visit::Visit};
-use spine_registry::{Context, Read, Registry, read::CursorError};
 
 /// Shortest time between two events to one browser, and the interval at which changes without an event are looked for.
 const EVENT_GAP: Duration = Duration::from_millis(300);
@@ -31,10 +31,7 @@ struct Subscription {
 pub(super) async fn events(State(site): State<Site>, request: Request) -> Response {
     let (request, _) = request.into_parts();
     let visit = Visit::new(site, &request);
-    let resumed = request
-        .headers
-        .get("last-event-id")
-        .and_then(|id| id.to_str().ok());
+    let resumed = request.headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let section: Vec<_> = visit.field("section").split('/').collect();
     let subscription = Subscription {
         section: PagePath::within_datacenter(&section).unwrap_or(PagePath::Services),
@@ -43,19 +40,15 @@ pub(super) async fn events(State(site): State<Site>, request: Request) -> Respon
         unannounced: (visit.status.leader, visit.view.outputs_changed()),
         registry: visit.site.registry,
     };
-    let changes = futures::stream::unfold(
-        (subscription, Duration::ZERO),
-        |(mut subscription, gap)| async move {
+    let changes =
+        futures::stream::unfold((subscription, Duration::ZERO), |(mut subscription, gap)| async move {
             tokio::time::sleep(gap).await;
             let index = subscription.changed().await?.to_string();
             let event = sse::Event::default().event("changed").id(&index).data(&index);
             Some((Ok::<_, Infallible>(event), (subscription, EVENT_GAP)))
-        },
-    );
+        });
     let alive = sse::Event::default().event("alive").data("-");
-    Sse::new(changes)
-        .keep_alive(sse::KeepAlive::new().interval(KEEP_ALIVE).event(alive))
-        .into_response()
+    Sse::new(changes).keep_alive(sse::KeepAlive::new().interval(KEEP_ALIVE).event(alive)).into_response()
 }
 
 impl Subscription {
@@ -70,10 +63,7 @@ impl Subscription {
                 Err(CursorError::Compacted(_)) => true,
                 Err(CursorError::Registry(_)) => return None,
             };
-            let now = (
-                self.registry.status().leader,
-                self.registry.newest_view(&self.cx).outputs_changed(),
-            );
+            let now = (self.registry.status().leader, self.registry.newest_view(&self.cx).outputs_changed());
             // The positions in the log change all the time.
             is_outdated = has_events || now != self.unannounced || self.section == PagePath::Cluster;
             self.unannounced = now;
@@ -84,12 +74,9 @@ impl Subscription {
 
     fn interest(&self) -> Interest {
         match self.section {
-            PagePath::Services | PagePath::Nodes => vec![
-                Topic::Instances,
-                Topic::Nodes,
-                Topic::Checks,
-                Topic::ConfigEntries,
-            ],
+            PagePath::Services | PagePath::Nodes => {
+                vec![Topic::Instances, Topic::Nodes, Topic::Checks, Topic::ConfigEntries]
+            }
             PagePath::Folder(_) | PagePath::Leases => vec![Topic::Keys(KeyRange::all()), Topic::Leases],
             _ => vec![Topic::All],
         }

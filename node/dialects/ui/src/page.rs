@@ -6,13 +6,13 @@ use askama::Template;
 use axum::response::{Html, IntoResponse, Response};
 use http::{StatusCode, header};
 use spine_core::{GovernanceStatus, MassFailure, Rejection, Status, access::Mode};
+use spine_registry::Error;
 
 use super::{
     path::{self, PagePath, SECTIONS},
     visit::Visit,
 };
 use crate::limits;
-use spine_registry::Error;
 
 /// Content of a page.
 #[derive(Default)]
@@ -82,10 +82,7 @@ pub(super) enum Input {
 
 impl Page {
     pub(super) fn new(title: impl Display) -> Self {
-        Self {
-            title: title.to_string(),
-            ..Self::default()
-        }
+        Self { title: title.to_string(), ..Self::default() }
     }
 
     pub(super) fn problem(code: StatusCode, text: impl Display) -> Self {
@@ -105,10 +102,9 @@ impl Page {
                 (StatusCode::FORBIDDEN, "log in with a credential that allows this")
             }
             Error::Refused(rejection) => (StatusCode::BAD_REQUEST, rejection.row().remedy),
-            Error::Unknown(_) => (
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "look whether it took effect before you try again",
-            ),
+            Error::Unknown(_) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "look whether it took effect before you try again")
+            }
             Error::NoLeader | Error::Deadline(_) | Error::Overloaded { .. } | Error::ShuttingDown => {
                 (StatusCode::SERVICE_UNAVAILABLE, "try again")
             }
@@ -130,9 +126,7 @@ impl Page {
     /// Adds names with their values. Empty values are left out.
     pub(super) fn facts<const N: usize>(&mut self, facts: [(&str, Line); N]) {
         let facts = facts.into_iter().filter(|(_, value)| !value.0.is_empty());
-        self.blocks.push(Block::Facts(
-            facts.map(|(name, value)| (name.to_owned(), value)).collect(),
-        ));
+        self.blocks.push(Block::Facts(facts.map(|(name, value)| (name.to_owned(), value)).collect()));
     }
 
     /// Adds one page of a list, with links to its neighbours. `name` is also the parameter with the number of the page.
@@ -150,11 +144,7 @@ impl Page {
             return self.paragraph(quiet(format!("No {name}.")));
         };
         let rows = shown.iter().map(|item| row(item).into()).collect();
-        self.blocks.push(Block::Table(Table {
-            name,
-            columns: columns.into(),
-            rows,
-        }));
+        self.blocks.push(Block::Table(Table { name, columns: columns.into(), rows }));
         if pages > 1 {
             self.pager(visit, name, number, pages);
         }
@@ -165,17 +155,12 @@ impl Page {
         let links = neighbours.filter(|(_, to)| (1..=pages).contains(to));
         let links = links.map(|(label, to)| link(label, visit.with_field(name, to)));
         self.paragraph(
-            [quiet(format!("Page {number} of {pages}"))]
-                .into_iter()
-                .chain(links)
-                .collect::<Line>(),
+            [quiet(format!("Page {number} of {pages}"))].into_iter().chain(links).collect::<Line>(),
         );
     }
 
     pub(super) fn respond(&self, visit: &Visit) -> Response {
-        let is_open = visit
-            .ask(&GovernanceStatus)
-            .is_ok_and(|status| status.settings.mode == Mode::Open);
+        let is_open = visit.ask(&GovernanceStatus).is_ok_and(|status| status.settings.mode == Mode::Open);
         let is_logged_in = visit.view.context().credential.is_some();
         let document = Document {
             page: self,
@@ -218,10 +203,7 @@ struct Document<'a> {
 impl Document<'_> {
     /// Label and address of each section, and whether this page belongs to it.
     fn navigation(&self) -> Vec<(&'static str, &'static PagePath, bool)> {
-        SECTIONS
-            .iter()
-            .map(|(label, path)| (*label, path, *path == self.section))
-            .collect()
+        SECTIONS.iter().map(|(label, path)| (*label, path, *path == self.section)).collect()
     }
 
     fn is_live(&self) -> bool {
@@ -249,12 +231,7 @@ fn warnings(visit: &Visit) -> Vec<String> {
 
 impl Field {
     pub(super) fn new(name: &'static str, label: &'static str, input: Input, value: impl Display) -> Self {
-        Self {
-            name,
-            label,
-            input,
-            value: value.to_string(),
-        }
+        Self { name, label, input, value: value.to_string() }
     }
 
     pub(super) fn hidden(name: &'static str, value: impl Display) -> Self {

@@ -64,10 +64,7 @@ impl PagePath {
         let service = |part: &str| ServiceName::parse(&text(part)?).ok();
         let node = |part: &str| NodeName::parse(&text(part)?).ok();
         let instance = |host: &str, id: &str| {
-            Some(InstanceKey {
-                node: node(host)?,
-                id: InstanceId::parse(&text(id)?).ok()?,
-            })
+            Some(InstanceKey { node: node(host)?, id: InstanceId::parse(&text(id)?).ok()? })
         };
         Some(match parts {
             ["kv", rest @ ..] => return Self::of_keys(rest),
@@ -96,11 +93,7 @@ impl PagePath {
 
     fn of_keys(parts: &[&str]) -> Option<Self> {
         let (last, parts) = parts.split_last().unwrap_or((&"", &[]));
-        let folder: Key = parts
-            .iter()
-            .flat_map(|part| [decode(part), vec![b'/']])
-            .flatten()
-            .collect();
+        let folder: Key = parts.iter().flat_map(|part| [decode(part), vec![b'/']]).flatten().collect();
         let key = folder.slice(..folder.len().saturating_sub(1));
         Some(match *last {
             "" => Self::Folder(folder),
@@ -135,23 +128,12 @@ impl PagePath {
 /// Formats the part of the address behind the datacenter.
 impl fmt::Display for PagePath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = |key: &Key| {
-            key.split(|byte| *byte == b'/')
-                .map(encode)
-                .collect::<Vec<_>>()
-                .join("/")
-        };
+        let key = |key: &Key| key.split(|byte| *byte == b'/').map(encode).collect::<Vec<_>>().join("/");
         match self {
             Self::Services | Self::Unknown => write!(f, "services"),
             Self::Service(name) => write!(f, "services/{}/instances", encode(name.as_str())),
             Self::Instance(name, InstanceKey { node, id }) => {
-                write!(
-                    f,
-                    "{}/{}/{}",
-                    Self::Service(name.clone()),
-                    encode(node.as_str()),
-                    encode(id.as_str())
-                )
+                write!(f, "{}/{}/{}", Self::Service(name.clone()), encode(node.as_str()), encode(id.as_str()))
             }
             Self::Deregister(name, instance) => {
                 write!(f, "{}/deregister", Self::Instance(name.clone(), instance.clone()))
@@ -180,19 +162,11 @@ impl fmt::Display for PagePath {
 /// Encodes a name as one part of a path. Browsers resolve `.` and `..` even if they are escaped, so these get a mark.
 pub(super) fn encode(name: impl AsRef<[u8]>) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-    let mark = if matches!(name.as_ref(), b"." | b"..") {
-        "!"
-    } else {
-        ""
-    };
+    let mark = if matches!(name.as_ref(), b"." | b"..") { "!" } else { "" };
     format!("{mark}{}", percent_encode(name.as_ref(), RESERVED))
 }
 
 pub(super) fn decode(part: &str) -> Vec<u8> {
-    let part = if matches!(part, "!." | "!..") {
-        &part[1..]
-    } else {
-        part
-    };
+    let part = if matches!(part, "!." | "!..") { &part[1..] } else { part };
     percent_decode_str(part).collect()
 }

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use axum::body::{Body, to_bytes};
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use spine_core::{Dialect, Query};
+use spine_registry::{
+    Consistency, Context, Error, NodeStatus, Read, View, client_address, registry::Credential,
+};
 use tokio::time::timeout;
 use url::form_urlencoded;
 
@@ -16,9 +19,6 @@ use super::{
     path::{self, PagePath},
 };
 use crate::limits;
-use spine_registry::{
-    Consistency, Context, Error, NodeStatus, Read, View, client_address, registry::Credential,
-};
 
 /// Parameters of a URL, or fields of a form.
 pub(super) type Fields = BTreeMap<String, String>;
@@ -69,9 +69,7 @@ impl Visit {
         format!(
             "{}?{}",
             self.path,
-            form_urlencoded::Serializer::new(String::new())
-                .extend_pairs(fields)
-                .finish()
+            form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
         )
     }
 
@@ -82,19 +80,13 @@ impl Visit {
 
     /// Context for a request that needs the leader.
     pub(super) fn context(&self) -> Context {
-        Context {
-            consistency: Consistency::Linearizable,
-            ..self.view.context().with_default_deadline()
-        }
+        Context { consistency: Consistency::Linearizable, ..self.view.context().with_default_deadline() }
     }
 
     /// View of the holder of another credential. An empty one is none.
     pub(super) fn view_of(&self, credential: &str) -> View {
         let credential = (!credential.is_empty()).then(|| Credential(credential.into()));
-        self.site.registry.newest_view(&Context {
-            credential,
-            ..self.context()
-        })
+        self.site.registry.newest_view(&Context { credential, ..self.context() })
     }
 
     /// Value of `Set-Cookie` that stores a credential until the browser ends, or removes it if it is empty.
@@ -117,9 +109,7 @@ fn cookie_name(status: &NodeStatus) -> String {
 fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
     let name = cookie_name(status);
     let cookies = String::from_utf8_lossy(headers.get(header::COOKIE)?.as_bytes());
-    let value = cookies
-        .split(';')
-        .find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))?;
+    let value = cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix(&name)?.strip_prefix('='))?;
     Some(Credential(String::from_utf8(path::decode(value)).ok()?.into()))
 }
 
@@ -146,9 +136,9 @@ pub(super) async fn read_form(headers: &HeaderMap, body: Body) -> Result<Fields,
 fn is_from_other_site(headers: &HeaderMap) -> bool {
     match (text(headers, "sec-fetch-site"), text(headers, "origin")) {
         (Some(site), _) => site != "same-origin",
-        (None, Some(origin)) => origin
-            .split_once("://")
-            .is_none_or(|(_, host)| Some(host) != text(headers, "host")),
+        (None, Some(origin)) => {
+            origin.split_once("://").is_none_or(|(_, host)| Some(host) != text(headers, "host"))
+        }
         (None, None) => false,
     }
 }
@@ -160,8 +150,5 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 fn parse_fields(encoded: &[u8]) -> Fields {
     /// No page has more.
     const FIELDS_MAX: usize = 16;
-    form_urlencoded::parse(encoded)
-        .into_owned()
-        .take(FIELDS_MAX)
-        .collect()
+    form_urlencoded::parse(encoded).into_owned().take(FIELDS_MAX).collect()
 }

@@ -10,30 +10,22 @@ use spine_core::{
     access::{Mode, Token},
     limits::VALUE_BYTES_MAX,
 };
+use spine_fixtures::governed::Governed;
 use spine_registry::{Registry, access::hash_secret};
 use tower::ServiceExt;
-
-use spine_fixtures::governed::Governed;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
 /// Gets a page, or sends a form to it.
 async fn send(site: &Governed, path: &str, headers: Headers<'_>, form: Option<&str>) -> Response {
     let method = if form.is_some() { "POST" } else { "GET" };
-    let mut request = Request::builder()
-        .method(method)
-        .uri(format!("/ui/{path}"))
-        .header("host", "spine.example");
+    let mut request =
+        Request::builder().method(method).uri(format!("/ui/{path}")).header("host", "spine.example");
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let request = request
-        .body(Body::from(form.unwrap_or_default().to_owned()))
-        .unwrap();
-    spine_ui::router(site.local.clone())
-        .oneshot(request)
-        .await
-        .unwrap()
+    let request = request.body(Body::from(form.unwrap_or_default().to_owned())).unwrap();
+    spine_ui::router(site.local.clone()).oneshot(request).await.unwrap()
 }
 
 async fn text(response: Response) -> String {
@@ -68,11 +60,8 @@ async fn open() -> Governed {
 #[tokio::test]
 async fn a_form_from_another_site_changes_nothing() {
     let site = open().await;
-    let create = async |header| {
-        send(&site, "dc1/kv/create", &[header], Some("key=new&value=1"))
-            .await
-            .status()
-    };
+    let create =
+        async |header| send(&site, "dc1/kv/create", &[header], Some("key=new&value=1")).await.status();
     for header in [
         ("sec-fetch-site", "cross-site"),
         ("sec-fetch-site", "same-site"),
@@ -82,10 +71,7 @@ async fn a_form_from_another_site_changes_nothing() {
         assert_eq!(create(header).await, StatusCode::FORBIDDEN, "{header:?}");
     }
     assert_eq!(value(&site, "new").await, "");
-    assert_eq!(
-        create(("origin", "http://spine.example")).await,
-        StatusCode::SEE_OTHER
-    );
+    assert_eq!(create(("origin", "http://spine.example")).await, StatusCode::SEE_OTHER);
     assert_eq!(value(&site, "new").await, "1");
 }
 
@@ -94,25 +80,12 @@ async fn only_the_login_gives_rights_and_only_those_of_its_credential() {
     let site = Governed::start(Mode::All, false).await;
     let mut token = Token::default();
     (token.accessor, token.secret) = ("root".into(), hash_secret("root"));
-    site.change(GovernanceChange::Bootstrap(AccessBootstrap {
-        token,
-        reset: None,
-    }))
-    .await;
+    site.change(GovernanceChange::Bootstrap(AccessBootstrap { token, reset: None })).await;
     site.token("photo", "app/photo/").await;
-    let by_url = send(
-        &site,
-        "dc1/kv/app/photo/a/view?token=root&credential=root",
-        &[],
-        None,
-    )
-    .await;
+    let by_url = send(&site, "dc1/kv/app/photo/a/view?token=root&credential=root", &[], None).await;
     assert_eq!(by_url.status(), StatusCode::FORBIDDEN);
     let forged = send(&site, "dc1/login", &[], Some("credential=forged")).await;
-    assert_eq!(
-        (forged.status(), forged.headers().get("set-cookie")),
-        (StatusCode::FORBIDDEN, None)
-    );
+    assert_eq!((forged.status(), forged.headers().get("set-cookie")), (StatusCode::FORBIDDEN, None));
 
     let login = send(
         &site,
@@ -122,18 +95,11 @@ async fn only_the_login_gives_rights_and_only_those_of_its_credential() {
     )
     .await;
     assert_eq!(login.headers()["location"], "/ui/dc1/services");
-    let (cookie, attributes) = login.headers()["set-cookie"]
-        .to_str()
-        .unwrap()
-        .split_once("; ")
-        .unwrap();
+    let (cookie, attributes) = login.headers()["set-cookie"].to_str().unwrap().split_once("; ").unwrap();
     assert_eq!(attributes, "Path=/ui; HttpOnly; SameSite=Strict; Secure");
 
     let visit = async |path, form| send(&site, path, &[("cookie", cookie)], form).await;
-    assert_eq!(
-        visit("dc1/kv/app/photo/a/view", None).await.status(),
-        StatusCode::OK
-    );
+    assert_eq!(visit("dc1/kv/app/photo/a/view", None).await.status(), StatusCode::OK);
     for (path, form) in [
         ("dc1/kv/app/web/a/view", None),
         ("dc1/kv/app/web/a/edit", None),
@@ -145,10 +111,7 @@ async fn only_the_login_gives_rights_and_only_those_of_its_credential() {
     }
     for path in ["dc1/kv/app/", "dc1/kv/?q=a", "dc1/events"] {
         let list = text(visit(path, None).await).await;
-        assert!(
-            list.contains("app/photo/") && !list.contains("app/web"),
-            "{path}: {list}"
-        );
+        assert!(list.contains("app/photo/") && !list.contains("app/web"), "{path}: {list}");
     }
 }
 
@@ -160,35 +123,16 @@ async fn tables_and_forms_are_bounded() {
         put(&site, &format!("many/{number}"), &format!("{shown}left out")).await;
     }
     assert_eq!(
-        page(&site, "dc1/kv/many/")
-            .await
-            .matches(&format!("{shown}…"))
-            .count(),
+        page(&site, "dc1/kv/many/").await.matches(&format!("{shown}…")).count(),
         spine_ui::limits::UI_ROWS_MAX
     );
 
     let create = async |value: String| {
-        send(
-            &site,
-            "dc1/kv/create",
-            &[],
-            Some(&format!("key=large&value={value}")),
-        )
-        .await
-        .status()
+        send(&site, "dc1/kv/create", &[], Some(&format!("key=large&value={value}"))).await.status()
     };
-    assert_eq!(
-        create("x".repeat(spine_ui::limits::UI_FORM_BYTES_MAX)).await,
-        StatusCode::PAYLOAD_TOO_LARGE
-    );
-    assert_eq!(
-        create("x".repeat(VALUE_BYTES_MAX + 1)).await,
-        StatusCode::BAD_REQUEST
-    );
-    assert_eq!(
-        create("%0D%0A".repeat(VALUE_BYTES_MAX)).await,
-        StatusCode::SEE_OTHER
-    );
+    assert_eq!(create("x".repeat(spine_ui::limits::UI_FORM_BYTES_MAX)).await, StatusCode::PAYLOAD_TOO_LARGE);
+    assert_eq!(create("x".repeat(VALUE_BYTES_MAX + 1)).await, StatusCode::BAD_REQUEST);
+    assert_eq!(create("%0D%0A".repeat(VALUE_BYTES_MAX)).await, StatusCode::SEE_OTHER);
 }
 
 #[tokio::test]
@@ -196,13 +140,7 @@ async fn an_edit_keeps_the_line_ends_of_the_value() {
     let site = open().await;
     for end in ["\n", "\r\n"] {
         let index = put(&site, "file", &format!("a{end}")).await;
-        send(
-            &site,
-            "dc1/kv/file/edit",
-            &[],
-            Some(&format!("index={index}&value=a%0D%0Ab")),
-        )
-        .await;
+        send(&site, "dc1/kv/file/edit", &[], Some(&format!("index={index}&value=a%0D%0Ab"))).await;
         assert_eq!(value(&site, "file").await, format!("a{end}b"));
     }
     put(&site, "file", "both\r\nkinds\n").await;
@@ -230,10 +168,7 @@ async fn without_a_leader_pages_warn_and_forms_keep_their_text() {
     let site = open().await;
     site.local.set_leaderless(true);
     let list = page(&site, "dc1/kv/app/").await;
-    assert!(
-        list.contains("knows no leader") && list.contains("photo/"),
-        "{list}"
-    );
+    assert!(list.contains("knows no leader") && list.contains("photo/"), "{list}");
     let refused = send(&site, "dc1/kv/create", &[], Some("key=new&value=long+work")).await;
     assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(text(refused).await.contains("long work</textarea>"));
@@ -244,40 +179,25 @@ async fn a_change_is_announced_to_its_section_alone() {
     let site = open().await;
     let (seen, changed) = (put(&site, "a", "1").await, put(&site, "a", "2").await);
     let first_event = async |section| {
-        let mut events = send(&site, &format!("events?section={section}&from={seen}"), &[], None)
-            .await
-            .into_body();
+        let mut events =
+            send(&site, &format!("events?section={section}&from={seen}"), &[], None).await.into_body();
         events.frame().await.unwrap().unwrap().into_data().unwrap()
     };
-    assert_eq!(
-        first_event("kv/").await,
-        format!("event: changed\nid: {changed}\ndata: {changed}\n\n")
-    );
+    assert_eq!(first_event("kv/").await, format!("event: changed\nid: {changed}\ndata: {changed}\n\n"));
     assert_eq!(first_event("services").await, "event: alive\ndata: -\n\n");
 }
 
 #[tokio::test]
 async fn every_response_has_the_policy_and_assets_are_cached() {
     let site = open().await;
-    for (path, status) in [
-        ("", 200),
-        ("services", 200),
-        ("dc1/nothing", 404),
-        ("dc1/nodes/%FF", 404),
-        ("assets/app.js", 200),
-    ] {
+    for (path, status) in
+        [("", 200), ("services", 200), ("dc1/nothing", 404), ("dc1/nodes/%FF", 404), ("assets/app.js", 200)]
+    {
         let response = send(&site, path, &[], None).await;
         assert_eq!(response.status(), status, "{path}");
-        assert!(
-            response.headers()["content-security-policy"]
-                .as_bytes()
-                .starts_with(b"default-src 'none';")
-        );
+        assert!(response.headers()["content-security-policy"].as_bytes().starts_with(b"default-src 'none';"));
     }
     let style = send(&site, "assets/style.css", &[], None).await;
     let known = [("if-none-match", style.headers()["etag"].to_str().unwrap())];
-    assert_eq!(
-        send(&site, "assets/style.css", &known, None).await.status(),
-        StatusCode::NOT_MODIFIED
-    );
+    assert_eq!(send(&site, "assets/style.css", &known, None).await.status(), StatusCode::NOT_MODIFIED);
 }

@@ -142,11 +142,7 @@ impl Servers {
             },
         );
         let servers = self.addresses.iter().map(|ServerAddress { host, port }| {
-            let uri = if host.contains(':') {
-                format!("[{host}]:{port}")
-            } else {
-                format!("{host}:{port}")
-            };
+            let uri = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
             json!({"server_uri": uri, "channel_creds": [credentials], "server_features": ["xds_v3"]})
         });
         json!({"node": {"id": id}, "xds_servers": servers.collect::<Value>()})
@@ -154,10 +150,7 @@ impl Servers {
 
     fn cluster(&self) -> Value {
         let has_names = self.addresses.iter().any(|server| !is_ip(&server.host));
-        let addresses = self
-            .addresses
-            .iter()
-            .map(|server| address(&server.host, server.port));
+        let addresses = self.addresses.iter().map(|server| address(&server.host, server.port));
         let mut cluster = json!({
             "name": SERVERS_CLUSTER,
             "type": if has_names { "STRICT_DNS" } else { "STATIC" },
@@ -183,10 +176,7 @@ impl Servers {
     fn transport_socket(&self, tls: &ServerTls) -> Value {
         let file = |path: &PathBuf| json!({"filename": path.to_string_lossy()});
         let hosts = self.addresses.iter().map(|server| &server.host);
-        let names = tls
-            .server_name
-            .as_ref()
-            .map_or_else(|| hosts.collect(), |name| vec![name]);
+        let names = tls.server_name.as_ref().map_or_else(|| hosts.collect(), |name| vec![name]);
         let names = names.into_iter().map(|name| {
             json!({"san_type": if is_ip(name) { "IP_ADDRESS" } else { "DNS" }, "matcher": {"exact": name}})
         });
@@ -240,8 +230,6 @@ fn address(host: &str, port: u16) -> Value {
 }
 
 fn endpoints(cluster: &str, addresses: impl IntoIterator<Item = Value>) -> Value {
-    let endpoints = addresses
-        .into_iter()
-        .map(|address| json!({"endpoint": {"address": address}}));
+    let endpoints = addresses.into_iter().map(|address| json!({"endpoint": {"address": address}}));
     json!({"cluster_name": cluster, "endpoints": [{"lb_endpoints": endpoints.collect::<Value>()}]})
 }

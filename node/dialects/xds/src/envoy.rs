@@ -7,13 +7,7 @@
 pub use self::generated::*;
 
 mod generated {
-    #![allow(
-        clippy::all,
-        clippy::pedantic,
-        missing_docs,
-        unused_qualifications,
-        unreachable_pub
-    )]
+    #![allow(clippy::all, clippy::pedantic, missing_docs, unused_qualifications, unreachable_pub)]
     tonic::include_proto!("envoy.service.discovery.v3");
 }
 
@@ -29,10 +23,7 @@ pub trait Packed: prost::Message + Sized {
 
     /// Encodes the message with its type.
     fn pack(&self) -> Any {
-        Any {
-            type_url: Self::TYPE_URL.into(),
-            value: self.encode_to_vec().into(),
-        }
+        Any { type_url: Self::TYPE_URL.into(), value: self.encode_to_vec().into() }
     }
 }
 

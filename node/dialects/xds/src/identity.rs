@@ -63,16 +63,11 @@ impl Identity {
 
     /// Encodes the identity for the first request of a stream.
     pub fn to_node(&self) -> Node {
-        let fields = self
-            .metadata()
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value.into()));
+        let fields = self.metadata().into_iter().map(|(name, value)| (name.to_owned(), value.into()));
         Node {
             id: self.id().into(),
             cluster: self.kind().into(),
-            metadata: Some(Struct {
-                fields: fields.collect(),
-            }),
+            metadata: Some(Struct { fields: fields.collect() }),
         }
     }
 
@@ -97,10 +92,7 @@ impl Identity {
                 address: address.parse().map_err(|_| InvalidIdentity::Address)?,
             }
         } else if let Some(name) = text(NODE_NAME) {
-            Self::Sidecar(InstanceKey {
-                node: NodeName::parse(name)?,
-                id: InstanceId::parse(&node.id)?,
-            })
+            Self::Sidecar(InstanceKey { node: NodeName::parse(name)?, id: InstanceId::parse(&node.id)? })
         } else {
             Self::Proxyless(node.id.clone())
         })

@@ -83,12 +83,7 @@ impl Source {
 
 impl ClientReader {
     pub(crate) fn new(identity: Identity) -> Self {
-        Self {
-            identity,
-            listeners: BTreeSet::new(),
-            registration: None,
-            own: None,
-        }
+        Self { identity, listeners: BTreeSet::new(), registration: None, own: None }
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -139,10 +134,8 @@ impl ClientReader {
                     // Its instance may still call others while it shuts down.
                     None => reader.warn("it is no longer registered, so it gets no calls"),
                 }
-                let registered = self
-                    .registration
-                    .as_ref()
-                    .and_then(|it| Some((it, it.instance.details.proxy.as_ref()?)));
+                let registered =
+                    self.registration.as_ref().and_then(|it| Some((it, it.instance.details.proxy.as_ref()?)));
                 let (sidecar, proxy) = registered.ok_or_else(|| ReadError::NoSidecar(key.clone()))?;
                 reader.sidecar(sidecar, proxy)?;
             }

@@ -34,13 +34,7 @@ pub enum ResourceType {
 
 impl ResourceType {
     /// All types, in the order in which they are sent.
-    pub const ALL: [Self; 5] = [
-        Self::Cluster,
-        Self::Endpoints,
-        Self::Secret,
-        Self::Listener,
-        Self::Routes,
-    ];
+    pub const ALL: [Self; 5] = [Self::Cluster, Self::Endpoints, Self::Secret, Self::Listener, Self::Routes];
 
     /// Type URL in requests and responses.
     pub const fn url(self) -> &'static str {
@@ -150,10 +144,7 @@ impl Resource {
     }
 
     pub(crate) fn pack(&self) -> envoy::Any {
-        envoy::Any {
-            type_url: self.kind.url().into(),
-            value: self.body.clone(),
-        }
+        envoy::Any { type_url: self.kind.url().into(), value: self.body.clone() }
     }
 }
 
@@ -172,9 +163,7 @@ impl Snapshot {
     /// Adds a resource, unless there is one with its name.
     pub(crate) fn add(&mut self, resource: impl Into<Arc<Resource>>) {
         let resource = resource.into();
-        self.resources[resource.kind]
-            .entry(resource.name.clone())
-            .or_insert(resource);
+        self.resources[resource.kind].entry(resource.name.clone()).or_insert(resource);
     }
 
     pub(crate) fn warn(&mut self, text: impl Into<Arc<str>>) {

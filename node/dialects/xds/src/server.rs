@@ -120,9 +120,7 @@ impl Proxies for Server {
         let view = self.source.registry.consistent_view(&context(&call)).await?;
         view.require(Need::unnamed(Access::Read, Resource::Mesh))?;
         // All kinds share one index.
-        let configured = view
-            .head(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter))?
-            .index;
+        let configured = view.head(&ConfigEntriesOfKind(ConfigKind::ServiceSplitter))?.index;
         Ok(Response::new(self.proxies.page(call.get_ref().from, configured)))
     }
 }

@@ -84,15 +84,8 @@ pub(crate) struct Request {
 
 /// Subscription in a request. Versions are those from an earlier stream, and count only in the first request of a type.
 pub(crate) enum RequestedNames {
-    Changed {
-        added: Vec<String>,
-        removed: Vec<String>,
-        versions: BTreeMap<String, String>,
-    },
-    All {
-        names: Vec<String>,
-        version: Version,
-    },
+    Changed { added: Vec<String>, removed: Vec<String>, versions: BTreeMap<String, String> },
+    All { names: Vec<String>, version: Version },
 }
 
 /// Response in either protocol.
@@ -125,10 +118,7 @@ pub(crate) enum StreamError {
     Subscriptions,
     #[error("the client has not answered for {:?}", limits::XDS_SILENCE_MAX)]
     Silent,
-    #[error(
-        "the client holds on to more than {} removed resources",
-        limits::RETIRED_RESOURCES_MAX
-    )]
+    #[error("the client holds on to more than {} removed resources", limits::RETIRED_RESOURCES_MAX)]
     Retired,
 }
 
@@ -164,12 +154,7 @@ impl Stream {
 
     /// Takes a request. Returns the reply in it, if it has one to the response in flight.
     pub(crate) fn receive(&mut self, request: Request, now: Duration) -> Result<Option<Reply>, StreamError> {
-        let Request {
-            kind,
-            names,
-            nonce,
-            error,
-        } = request;
+        let Request { kind, names, nonce, error } = request;
         // Envoy doesn't ask for clusters while one of them waits for endpoints. It then needs them, whatever it has.
         let is_warming = kind == Endpoints && !self.subscriptions[Cluster].is_open();
         // A gRPC client may repeat the version of resources that it has dropped.
@@ -183,25 +168,15 @@ impl Stream {
         };
         let is_first = !subscription.is_open();
         match names {
-            RequestedNames::Changed {
-                added,
-                removed,
-                versions,
-            } => {
+            RequestedNames::Changed { added, removed, versions } => {
                 subscription.change(kind, &added, &removed);
                 if is_first {
                     // The names count in any case, so that nothing is removed while it is in use.
                     let parse = |text: &str| {
-                        if trusts_versions {
-                            Version::parse(text)
-                        } else {
-                            Version::default()
-                        }
+                        if trusts_versions { Version::parse(text) } else { Version::default() }
                     };
                     subscription.resume(
-                        versions
-                            .iter()
-                            .map(|(name, version)| (name.as_str().into(), parse(version))),
+                        versions.iter().map(|(name, version)| (name.as_str().into(), parse(version))),
                     );
                 }
             }
@@ -213,11 +188,7 @@ impl Stream {
             }
         }
         self.subscriptions[kind].check_bounds()?;
-        Ok(sent.map(|sent| Reply {
-            kind,
-            took: now.saturating_sub(sent),
-            error,
-        }))
+        Ok(sent.map(|sent| Reply { kind, took: now.saturating_sub(sent), error }))
     }
 
     /// Returns the next response. To be called until it returns `None`: after each request, after each new target, and at
@@ -227,14 +198,10 @@ impl Stream {
             return Err(StreamError::Silent);
         }
         self.routed_since = self.is_routed().then(|| self.routed_since.unwrap_or(now));
-        let may_remove = self
-            .routed_since
-            .is_some_and(|since| since + REMOVAL_DELAY <= now);
+        let may_remove = self.routed_since.is_some_and(|since| since + REMOVAL_DELAY <= now);
         self.drop_retired(may_remove);
         self.confirm_lists();
-        let Some(mut response) = ResourceType::ALL
-            .into_iter()
-            .find_map(|kind| self.due(kind, may_remove))
+        let Some(mut response) = ResourceType::ALL.into_iter().find_map(|kind| self.due(kind, may_remove))
         else {
             return Ok(None);
         };
@@ -264,11 +231,7 @@ impl Stream {
     /// Time at which [`next`](Self::next) may have a result without a request or a new target.
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let removal = self.routed_since.map(|since| since + REMOVAL_DELAY);
-        removal
-            .filter(|removal| *removal > now)
-            .into_iter()
-            .chain(self.reply_deadline())
-            .min()
+        removal.filter(|removal| *removal > now).into_iter().chain(self.reply_deadline()).min()
     }
 
     /// True if the client has acknowledged all resources of a type in the target.
@@ -298,9 +261,7 @@ impl Stream {
     /// Has the lists with provisional versions sent again, once the client has everything.
     fn confirm_lists(&mut self) {
         if !self.provisional.is_empty()
-            && ResourceType::ALL
-                .into_iter()
-                .all(|kind| self.is_acknowledged(kind))
+            && ResourceType::ALL.into_iter().all(|kind| self.is_acknowledged(kind))
         {
             for kind in mem::take(&mut self.provisional) {
                 self.subscriptions[kind].require_response();
@@ -309,9 +270,8 @@ impl Stream {
     }
 
     fn reply_deadline(&self) -> Option<Duration> {
-        let sent = ResourceType::ALL
-            .into_iter()
-            .filter_map(|kind| self.subscriptions[kind].in_flight_since());
+        let sent =
+            ResourceType::ALL.into_iter().filter_map(|kind| self.subscriptions[kind].in_flight_since());
         Some(sent.min()? + limits::XDS_SILENCE_MAX)
     }
 
@@ -353,9 +313,7 @@ impl Stream {
         if !subscription.is_open() || subscription.in_flight_since().is_some() {
             return None;
         }
-        let served = self.target.resources[kind]
-            .values()
-            .chain(self.retired[kind].values());
+        let served = self.target.resources[kind].values().chain(self.retired[kind].values());
         let wanted = served.filter(|resource| subscription.wants(&resource.name));
         let lacking = wanted.clone().filter(|resource| subscription.lacks(resource));
         let (mut resources, waiting): (Vec<_>, Vec<_>) =
@@ -365,29 +323,19 @@ impl Stream {
             return None;
         }
         let removes = may_remove || kind == Listener || is_complete;
-        let removed = subscription
-            .held()
-            .filter(|_| removes)
-            .chain(subscription.unanswered());
+        let removed = subscription.held().filter(|_| removes).chain(subscription.unanswered());
         let removed: Vec<_> = removed.filter(|name| !self.serves(kind, name)).cloned().collect();
         if resources.is_empty() && removed.is_empty() && !subscription.needs_response() {
             return None;
         }
         if is_complete {
             resources = wanted.cloned().collect();
-        } else if let Some(suspect) = resources
-            .iter()
-            .find(|resource| subscription.is_sent_alone(&resource.name))
+        } else if let Some(suspect) =
+            resources.iter().find(|resource| subscription.is_sent_alone(&resource.name))
         {
             resources = vec![suspect.clone()];
         }
-        Some(Response {
-            kind,
-            nonce: self.last_nonce + 1,
-            resources,
-            removed,
-            version: Version::default(),
-        })
+        Some(Response { kind, nonce: self.last_nonce + 1, resources, removed, version: Version::default() })
     }
 
     /// True if the client has everything that must come before a resource.

@@ -28,19 +28,13 @@ fn a_cached_grant_expires() {
     let (cluster, cache) = (Cluster::new(), GrantCache::default());
     let token = cluster.grant();
     let grant = cluster.cached(&cache, &token).unwrap();
-    assert!(
-        Arc::ptr_eq(&grant, &cluster.cached(&cache, &token).unwrap()),
-        "it is cached"
-    );
+    assert!(Arc::ptr_eq(&grant, &cluster.cached(&cache, &token).unwrap()), "it is cached");
     let end = WallTime(NOW.0 + HOUR);
     assert_eq!(cluster.cached_at(&cache, &token, end), Err(Reason::Expired));
     let authorizer = cluster.governance.authorizer(Ttl(1_000));
     let skewed = authorizer.check_time(&grant.principal, end);
     assert!(skewed.is_ok(), "the clocks may differ by a second");
-    assert_eq!(
-        cluster.cached_at(&cache, &token, WallTime(0)),
-        Err(Reason::NotYetValid)
-    );
+    assert_eq!(cluster.cached_at(&cache, &token, WallTime(0)), Err(Reason::NotYetValid));
 }
 
 #[test]
@@ -53,21 +47,12 @@ fn a_cached_grant_is_judged_again_when_the_governance_changes() {
     cluster.set(authority("team", Some("root"), SigningKey::generate().public()));
     assert_eq!(cluster.cached(&cache, &token).unwrap(), grant);
 
-    let [CredentialId::Grant(id)] = &grant.principal.credentials[..] else {
-        panic!("{grant:?}")
-    };
+    let [CredentialId::Grant(id)] = &grant.principal.credentials[..] else { panic!("{grant:?}") };
     let index = cluster.next();
     let revocation = Revocation { expires: None };
-    cluster
-        .governance
-        .revoke_grant(index, id.clone(), revocation)
-        .unwrap();
+    cluster.governance.revoke_grant(index, id.clone(), revocation).unwrap();
     assert_eq!(cluster.cached(&cache, &token), Err(Reason::Revoked));
-    assert_eq!(
-        cluster.cached(&cache, &token),
-        Err(Reason::Revoked),
-        "refusals are cached, too"
-    );
+    assert_eq!(cluster.cached(&cache, &token), Err(Reason::Revoked), "refusals are cached, too");
 
     let token = cluster.grant();
     assert!(cluster.cached(&cache, &token).is_ok());
@@ -86,10 +71,7 @@ fn only_settings_for_grants_make_the_cache_judge_again() {
         cluster.governance.set_settings(index, settings);
         cluster.cached(&cache, &token)
     };
-    assert!(Arc::ptr_eq(
-        &grant,
-        &judged_after(|settings| settings.dry_run = true).unwrap()
-    ));
+    assert!(Arc::ptr_eq(&grant, &judged_after(|settings| settings.dry_run = true).unwrap()));
     let refused = judged_after(|settings| settings.grants_accepted_from = WallTime(NOW.0 + 1));
     assert_eq!(refused, Err(Reason::IssuedTooEarly));
 }
@@ -104,21 +86,12 @@ fn the_least_used_grants_are_dropped() {
     let second = cluster.cached(&cache, &tokens[1]).unwrap();
     for token in &tokens[2..] {
         cluster.cached(&cache, token).unwrap();
-        assert!(
-            Arc::ptr_eq(&first, &cluster.cached(&cache, &tokens[0]).unwrap()),
-            "it is in use"
-        );
+        assert!(Arc::ptr_eq(&first, &cluster.cached(&cache, &tokens[0]).unwrap()), "it is in use");
     }
-    assert!(
-        !Arc::ptr_eq(&second, &cluster.cached(&cache, &tokens[1]).unwrap()),
-        "it was dropped"
-    );
+    assert!(!Arc::ptr_eq(&second, &cluster.cached(&cache, &tokens[1]).unwrap()), "it was dropped");
     let shown = format!("{cache:?}");
     assert!(shown.matches("CachedGrant").count() <= 9, "{shown}");
-    assert!(
-        tokens[0].len() * 2 * 10_000 <= limits::CACHED_GRANTS_BYTES_MAX,
-        "10,000 grants stay cached"
-    );
+    assert!(tokens[0].len() * 2 * 10_000 <= limits::CACHED_GRANTS_BYTES_MAX, "10,000 grants stay cached");
 }
 
 /// The cache has neither the text of a grant nor the secret key in it, with which blocks are appended.

@@ -13,11 +13,7 @@ use crate::{Cluster, HOUR, NOW, append, photo, rules};
 fn a_grant_that_no_server_would_accept_is_not_issued() {
     let cluster = Cluster::new();
     let issue = |subject: &str, restrictions| {
-        let grant = NewGrant {
-            subject: subject.into(),
-            issued: NOW,
-            restrictions,
-        };
+        let grant = NewGrant { subject: subject.into(), issued: NOW, restrictions };
         issue(&grant, &cluster.key).unwrap_err()
     };
     assert_eq!(issue("", photo()), IssueError::Subject);
@@ -31,18 +27,9 @@ fn a_grant_that_no_server_would_accept_is_not_issued() {
     assert!(matches!(with(|all| all.expires = None), IssueError::Missing(_)));
     assert_eq!(with(|all| all.expires = Some(NOW)), IssueError::NeverValid);
     // Without facts, an empty list would allow everything.
-    assert!(matches!(
-        with(|all| all.rules = Some(RuleSet::default())),
-        IssueError::Empty(_)
-    ));
-    assert!(matches!(
-        with(|all| all.caveats.sources = Some(Networks::default())),
-        IssueError::Empty(_)
-    ));
-    assert!(matches!(
-        with(|all| all.caveats.dialects = Some([].into())),
-        IssueError::Empty(_)
-    ));
+    assert!(matches!(with(|all| all.rules = Some(RuleSet::default())), IssueError::Empty(_)));
+    assert!(matches!(with(|all| all.caveats.sources = Some(Networks::default())), IssueError::Empty(_)));
+    assert!(matches!(with(|all| all.caveats.dialects = Some([].into())), IssueError::Empty(_)));
     let interval = |all: &mut Restrictions| {
         let mut rule = rules(&["write key a"]).rules()[0].clone();
         rule.names = NamePattern::Range(spine_core::KeyRange::prefix("a".into()));
@@ -63,10 +50,7 @@ fn narrowing_to_more_is_an_error() {
     assert_eq!(error.to_string(), r#"the grant doesn't allow read service "web""#);
     assert_eq!(narrow("nonsense", &wider).unwrap_err(), IssueError::Malformed);
 
-    let sealed = biscuit_auth::UnverifiedBiscuit::from_base64(&token)
-        .unwrap()
-        .seal()
-        .unwrap();
+    let sealed = biscuit_auth::UnverifiedBiscuit::from_base64(&token).unwrap().seal().unwrap();
     let sealed = sealed.to_base64().unwrap();
     assert!(cluster.verify(&sealed).is_ok());
     assert_eq!(narrow(&sealed, &photo()).unwrap_err(), IssueError::Sealed);
@@ -75,10 +59,8 @@ fn narrowing_to_more_is_an_error() {
 #[test]
 fn a_narrowed_grant_never_outlives_the_other_one() {
     let cluster = Cluster::new();
-    let until = |hours| Restrictions {
-        expires: Some(WallTime(NOW.0 + hours * HOUR)),
-        ..Restrictions::default()
-    };
+    let until =
+        |hours| Restrictions { expires: Some(WallTime(NOW.0 + hours * HOUR)), ..Restrictions::default() };
     let expires = |restrictions| {
         let token = narrow(&cluster.grant(), &restrictions).unwrap();
         cluster.verify(token.as_str()).unwrap().principal.expires
@@ -93,11 +75,7 @@ fn no_secret_is_shown() {
     let cluster = Cluster::new();
     let key = format!("{:?}", cluster.key);
     assert_eq!(key, format!("SigningKey({})", cluster.key.public().id()));
-    let grant = NewGrant {
-        subject: "deploy".into(),
-        issued: NOW,
-        restrictions: photo(),
-    };
+    let grant = NewGrant { subject: "deploy".into(), issued: NOW, restrictions: photo() };
     let token = issue(&grant, &cluster.key).unwrap();
     assert_eq!(format!("{token:?}"), "GrantToken(…)");
     let cut = &token.as_str()[..token.as_str().len() - 9];
@@ -112,11 +90,7 @@ fn any_rules() -> impl Strategy<Value = Vec<Rule>> {
     let rule = (resource, select(NAMES), any::<bool>(), select(&Access::ALL[..]));
     let rule = rule.prop_map(|(resource, name, is_prefix, access)| Rule {
         resource,
-        names: if is_prefix {
-            NamePattern::Prefix(name.into())
-        } else {
-            NamePattern::Exact(name.into())
-        },
+        names: if is_prefix { NamePattern::Prefix(name.into()) } else { NamePattern::Exact(name.into()) },
         access,
     });
     vec(rule, 1..5)
@@ -131,11 +105,7 @@ fn datalog(rules: &[Rule]) -> String {
             NamePattern::Range(_) => unreachable!("none is made"),
         };
         let name = str::from_utf8(name).unwrap();
-        format!(
-            "{fact}(\"{}\", \"{name}\", \"{}\");",
-            rule.resource.as_str(),
-            rule.access.as_str()
-        )
+        format!("{fact}(\"{}\", \"{name}\", \"{}\");", rule.resource.as_str(), rule.access.as_str())
     };
     rules.iter().map(fact).collect()
 }

@@ -34,11 +34,7 @@ struct Cluster {
 impl Cluster {
     fn new() -> Self {
         let key = SigningKey::generate();
-        let mut cluster = Self {
-            governance: Governance::default(),
-            index: 0,
-            key,
-        };
+        let mut cluster = Self { governance: Governance::default(), index: 0, key };
         let root = authority("root", None, cluster.key.public());
         cluster.set(root);
         cluster
@@ -83,11 +79,7 @@ impl Cluster {
 
 /// Authority without limits.
 fn authority(name: &str, parent: Option<&str>, key: PublicKey) -> Authority {
-    let all = Resource::ALL.map(|resource| Rule {
-        resource,
-        names: NamePattern::ALL,
-        access: Access::Write,
-    });
+    let all = Resource::ALL.map(|resource| Rule { resource, names: NamePattern::ALL, access: Access::Write });
     let mut authority = Authority::default();
     authority.name = name.into();
     authority.key = key.to_bytes().to_vec().into();
@@ -97,11 +89,7 @@ fn authority(name: &str, parent: Option<&str>, key: PublicKey) -> Authority {
 }
 
 fn issue_with(key: &SigningKey, restrictions: Restrictions) -> String {
-    let grant = NewGrant {
-        subject: "deploy".into(),
-        issued: NOW,
-        restrictions,
-    };
+    let grant = NewGrant { subject: "deploy".into(), issued: NOW, restrictions };
     issue(&grant, key).unwrap().as_str().to_owned()
 }
 

@@ -59,22 +59,15 @@ fn changed(mut bytes: Vec<u8>, changes: &[Change]) -> Vec<u8> {
 }
 
 fn config() -> ProptestConfig {
-    ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    }
+    ProptestConfig { failure_persistence: None, ..ProptestConfig::default() }
 }
 
 /// Grant with two blocks and all kinds of facts.
 fn grant(cluster: &Cluster) -> Vec<u8> {
-    let token = cluster.issue(Restrictions {
-        rules: Some(rules(&["write service photo", "read key app/*"])),
-        ..photo()
-    });
+    let token = cluster
+        .issue(Restrictions { rules: Some(rules(&["write service photo", "read key app/*"])), ..photo() });
     let narrowed = narrow(&token, &photo()).unwrap();
-    base64::prelude::BASE64_URL_SAFE_NO_PAD
-        .decode(narrowed.as_str())
-        .unwrap()
+    base64::prelude::BASE64_URL_SAFE_NO_PAD.decode(narrowed.as_str()).unwrap()
 }
 
 #[test]

@@ -22,11 +22,7 @@ fn a_grant_allows_what_it_says() {
         dialects: Some([Dialect::Consul, Dialect::Etcd].into()),
     };
     let restrictions = Restrictions {
-        rules: Some(rules(&[
-            "write service photo",
-            "read key app/*",
-            "deny key app/secret*",
-        ])),
+        rules: Some(rules(&["write service photo", "read key app/*", "deny key app/secret*"])),
         not_before: Some(WallTime(NOW.0 - HOUR)),
         caveats: caveats.clone(),
         ..photo()
@@ -38,10 +34,7 @@ fn a_grant_allows_what_it_says() {
     assert_eq!(grant.principal.not_before, Some(NOW), "not before it was issued");
     assert_eq!(grant.principal.expires, restrictions.expires);
     assert_eq!(grant.caveats, caveats);
-    assert!(
-        matches!(&grant.principal.credentials[..], [CredentialId::Grant(_)]),
-        "{grant:?}"
-    );
+    assert!(matches!(&grant.principal.credentials[..], [CredentialId::Grant(_)]), "{grant:?}");
 }
 
 #[test]
@@ -50,20 +43,14 @@ fn names_can_be_any_bytes() {
     let mut rule = rules(&["write key x"]).rules()[0].clone();
     rule.names = spine_core::access::NamePattern::Prefix(Bytes::from_static(b"\xff\0"));
     let rules = spine_core::access::RuleSet::new([rule]).unwrap();
-    let token = cluster.issue(Restrictions {
-        rules: Some(rules.clone()),
-        ..photo()
-    });
+    let token = cluster.issue(Restrictions { rules: Some(rules.clone()), ..photo() });
     assert_eq!(*cluster.verify(&token).unwrap().principal.rules, rules);
 }
 
 #[test]
 fn a_grant_is_valid_between_its_times() {
     let cluster = Cluster::new();
-    let token = cluster.issue(Restrictions {
-        not_before: Some(WallTime(NOW.0 + 60_000)),
-        ..photo()
-    });
+    let token = cluster.issue(Restrictions { not_before: Some(WallTime(NOW.0 + 60_000)), ..photo() });
     for (at, expected) in [
         (0, Some(Reason::NotYetValid)),
         (59_999, Some(Reason::NotYetValid)),
@@ -71,11 +58,7 @@ fn a_grant_is_valid_between_its_times() {
         (HOUR - 1, None),
         (HOUR, Some(Reason::Expired)),
     ] {
-        assert_eq!(
-            cluster.verify_at(&token, WallTime(NOW.0 + at)).err(),
-            expected,
-            "{at}"
-        );
+        assert_eq!(cluster.verify_at(&token, WallTime(NOW.0 + at)).err(), expected, "{at}");
     }
 }
 
@@ -83,10 +66,7 @@ fn a_grant_is_valid_between_its_times() {
 fn only_registered_authorities_can_issue() {
     let cluster = Cluster::new();
     let stranger = SigningKey::generate();
-    assert_eq!(
-        cluster.refusal(&issue_with(&stranger, photo())),
-        Reason::UnknownAuthority
-    );
+    assert_eq!(cluster.refusal(&issue_with(&stranger, photo())), Reason::UnknownAuthority);
     // A stranger can name the key of the root, but can't sign with it.
     let text = r#"subject("x"); issued(2027-01-15T08:00:00Z); expires(2027-01-15T09:00:00Z); right("service", "photo", "write");"#;
     let forged = sign(&KeyPair::new(), cluster.key.public().id().0, text);
@@ -102,10 +82,7 @@ fn an_authority_with_a_new_key_accepts_no_old_grants() {
     cluster.key = SigningKey::generate();
     cluster.set(authority("root", None, cluster.key.public()));
     assert_eq!(cluster.refusal(&old), Reason::UnknownAuthority);
-    assert_eq!(
-        signed.judge(&cluster.governance).unwrap_err(),
-        Reason::UnknownAuthority
-    );
+    assert_eq!(signed.judge(&cluster.governance).unwrap_err(), Reason::UnknownAuthority);
     assert!(cluster.verify(&cluster.grant()).is_ok());
 }
 
@@ -117,17 +94,11 @@ fn a_revoked_block_refuses_what_was_narrowed_from_it() {
     let id = |token: &str| Contents::read(token).unwrap().blocks.last().unwrap().id.clone();
     let revocation = Revocation { expires: None };
     let index = cluster.next();
-    cluster
-        .governance
-        .revoke_grant(index, id(one.as_str()), revocation)
-        .unwrap();
+    cluster.governance.revoke_grant(index, id(one.as_str()), revocation).unwrap();
     assert_eq!(cluster.refusal(one.as_str()), Reason::Revoked);
     assert!(cluster.verify(other.as_str()).is_ok() && cluster.verify(&parent).is_ok());
     let index = cluster.next();
-    cluster
-        .governance
-        .revoke_grant(index, id(&parent), revocation)
-        .unwrap();
+    cluster.governance.revoke_grant(index, id(&parent), revocation).unwrap();
     assert_eq!(cluster.refusal(other.as_str()), Reason::Revoked);
     assert_eq!(cluster.refusal(&parent), Reason::Revoked);
 }
@@ -144,25 +115,14 @@ fn a_sub_authority_stays_within_its_limits() {
     let grant = cluster.verify(&issue(photo())).unwrap();
     assert_eq!(grant.principal.authority.as_deref(), Some("team"));
 
-    let wide = issue(Restrictions {
-        rules: Some(rules(&["write service photo", "read service web"])),
-        ..photo()
-    });
+    let wide =
+        issue(Restrictions { rules: Some(rules(&["write service photo", "read service web"])), ..photo() });
     assert_eq!(cluster.refusal(&wide), Reason::TooWide);
-    let long = issue(Restrictions {
-        expires: Some(WallTime(NOW.0 + HOUR + 1_000)),
-        ..photo()
-    });
+    let long = issue(Restrictions { expires: Some(WallTime(NOW.0 + HOUR + 1_000)), ..photo() });
     assert_eq!(cluster.refusal(&long), Reason::TooLong);
     // Narrowing doesn't help: the authority mustn't have signed these grants.
-    assert_eq!(
-        cluster.refusal(narrow(&wide, &photo()).unwrap().as_str()),
-        Reason::TooWide
-    );
-    assert_eq!(
-        cluster.refusal(narrow(&long, &photo()).unwrap().as_str()),
-        Reason::TooLong
-    );
+    assert_eq!(cluster.refusal(narrow(&wide, &photo()).unwrap().as_str()), Reason::TooWide);
+    assert_eq!(cluster.refusal(narrow(&long, &photo()).unwrap().as_str()), Reason::TooLong);
 
     let index = cluster.next();
     assert!(cluster.governance.revoke_authority(index, &"team".into()));
@@ -204,29 +164,18 @@ fn a_block_with_anything_else_is_refused() {
         "expires(1)",
         "expires(2027-01-15T08:30:00Z); expires(2027-01-15T08:40:00Z)",
     ] {
-        assert_eq!(
-            cluster.refusal(&append(&token, &format!("{datalog};"))),
-            Reason::Malformed,
-            "{datalog}"
-        );
+        assert_eq!(cluster.refusal(&append(&token, &format!("{datalog};"))), Reason::Malformed, "{datalog}");
     }
     assert!(cluster.verify(&append(&token, r#"dialect("etcd");"#)).is_ok());
     let scoped = BlockBuilder::new().scope(Scope::Previous);
-    let scoped = UnverifiedBiscuit::from_base64(&token)
-        .unwrap()
-        .append(scoped)
-        .unwrap();
+    let scoped = UnverifiedBiscuit::from_base64(&token).unwrap().append(scoped).unwrap();
     assert_eq!(cluster.refusal(&scoped.to_base64().unwrap()), Reason::Malformed);
 }
 
 #[test]
 fn a_first_block_needs_subject_issue_and_expiry() {
     let cluster = Cluster::new();
-    let contents = [
-        r#"subject("deploy")"#,
-        "issued(2027-01-15T08:00:00Z)",
-        "expires(2027-01-15T09:00:00Z)",
-    ];
+    let contents = [r#"subject("deploy")"#, "issued(2027-01-15T08:00:00Z)", "expires(2027-01-15T09:00:00Z)"];
     // The key of a cluster can't be read from outside, so the block isn't signed with it.
     let read = |facts: &[&str]| Contents::read(&sign(&KeyPair::new(), 0, &format!("{};", facts.join("; "))));
     assert!(read(&contents).is_ok());
@@ -260,8 +209,5 @@ fn a_block_can_be_checked_with_one_key() {
     let token = cluster.grant();
     assert!(Contents::read_signed(&token, cluster.key.public()).is_ok());
     let other = SigningKey::generate().public();
-    assert_eq!(
-        Contents::read_signed(&token, other).unwrap_err(),
-        Reason::BadSignature
-    );
+    assert_eq!(Contents::read_signed(&token, other).unwrap_err(), Reason::BadSignature);
 }

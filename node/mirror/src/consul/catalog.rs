@@ -69,24 +69,16 @@ impl Catalog for Consul {
 
     async fn follow<'a>(&'a self) -> Result<BoxStream<'a, Result<Vec<Hint>>>> {
         let nodes = self.differences(NODES, |nodes: Vec<NodeWire>| {
-            nodes
-                .into_iter()
-                .map(|row| (Hint::Node(row.node), row.modify_index.to_string()))
-                .collect()
+            nodes.into_iter().map(|row| (Hint::Node(row.node), row.modify_index.to_string())).collect()
         });
         let checks = self.differences(CHECKS, |checks: Vec<CheckWire>| {
             checks.into_iter().map(CheckWire::version).collect()
         });
         let services = self.differences(SERVICES, |services: TagsByService| {
-            services
-                .into_iter()
-                .map(|(name, tags)| (Hint::Service(name), format!("{tags:?}")))
-                .collect()
+            services.into_iter().map(|(name, tags)| (Hint::Service(name), format!("{tags:?}"))).collect()
         });
         // No list shows a new port, or a further instance without checks.
-        let services = services
-            .await?
-            .map_ok(|hints| [hints, vec![Hint::AnyService]].concat());
+        let services = services.await?.map_ok(|hints| [hints, vec![Hint::AnyService]].concat());
         Ok(stream::select_all([services.boxed(), nodes.await?, checks.await?]).boxed())
     }
 
@@ -129,10 +121,7 @@ impl Consul {
         let mut newest = versions(first.value);
         let hints = self.answers(path.to_owned(), first.index).map_ok(move |answer| {
             let before = std::mem::replace(&mut newest, versions(answer.value));
-            before
-                .symmetric_difference(&newest)
-                .map(|(hint, _)| hint.clone())
-                .collect()
+            before.symmetric_difference(&newest).map(|(hint, _)| hint.clone()).collect()
         });
         Ok(hints.boxed())
     }
@@ -271,9 +260,7 @@ impl ServiceWire {
             socket_path: service.socket_path,
             tagged_addresses: Some(addresses.collect()),
             meta: Some(service.meta),
-            weights: service
-                .weights
-                .map(|v1::Weights { passing, warning }| WeightsWire { passing, warning }),
+            weights: service.weights.map(|v1::Weights { passing, warning }| WeightsWire { passing, warning }),
         }
     }
 }

@@ -42,17 +42,12 @@ struct NamedWire {
 impl KeyStore for Consul {
     async fn list(&self, prefix: &Key) -> Result<Listing> {
         let answer = self.read(&list_path(prefix)).await?;
-        Ok(Listing {
-            position: answer.index,
-            keys: keys(answer)?,
-        })
+        Ok(Listing { position: answer.index, keys: keys(answer)? })
     }
 
     async fn check_reads(&self, prefixes: &[Key]) -> Result<()> {
         let need = |prefix: &Key| Need::keys(Access::Read, &KeyRange::prefix(prefix.clone()));
-        self.check_needs(&prefixes.iter().map(need).collect::<Vec<_>>())
-            .await
-            .map(drop)
+        self.check_needs(&prefixes.iter().map(need).collect::<Vec<_>>()).await.map(drop)
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Entry>> {
@@ -66,10 +61,7 @@ impl KeyStore for Consul {
     }
 
     fn objection(&self, key: &Key, _content: &Content) -> Option<&'static str> {
-        let is_path = |key: &str| {
-            key.split_terminator('/')
-                .all(|part| !matches!(part, "" | "." | ".."))
-        };
+        let is_path = |key: &str| key.split_terminator('/').all(|part| !matches!(part, "" | "." | ".."));
         (!str::from_utf8(key).is_ok_and(is_path))
             .then_some("Consul's keys are paths in UTF-8, without a leading slash, `//`, `.` and `..`")
     }
@@ -77,9 +69,7 @@ impl KeyStore for Consul {
     async fn write(&self, batch: &[Write]) -> Result<()> {
         if let [(key, Some(Content { value, flags }))] = batch {
             // The largest values don't fit into a transaction.
-            return self
-                .put(&format!("/v1/kv/{}?flags={flags}", escaped(key)), value.clone())
-                .await;
+            return self.put(&format!("/v1/kv/{}?flags={flags}", escaped(key)), value.clone()).await;
         }
         let op = |(key, content): &Write| {
             let key = String::from_utf8_lossy(key);
@@ -144,10 +134,7 @@ impl OldKeyStore for Consul {
 
     async fn sessions(&self) -> Result<Vec<String>> {
         let sessions: Vec<NamedWire> = self.read("/v1/session/list").await?.value;
-        Ok(sessions
-            .iter()
-            .map(|NamedWire { id, name }| format!("{id} {name:?}"))
-            .collect())
+        Ok(sessions.iter().map(|NamedWire { id, name }| format!("{id} {name:?}")).collect())
     }
 }
 
@@ -187,11 +174,6 @@ fn keys(answer: Answer<Vec<KeyWire>>) -> Result<Keys> {
             "the token may not read all keys; use another one, or choose keys with --prefix".into(),
         ));
     }
-    let entry = |row: KeyWire| {
-        (
-            row.key.into(),
-            Entry::new(row.value, row.flags, !row.session.is_empty()),
-        )
-    };
+    let entry = |row: KeyWire| (row.key.into(), Entry::new(row.value, row.flags, !row.session.is_empty()));
     Ok(answer.value.into_iter().map(entry).collect())
 }

@@ -64,9 +64,7 @@ impl Consul {
         // A 404 without an index comes from another server. Taken for an empty list, it would delete all copies.
         let Some(index) = header(&response, "x-consul-index").and_then(|index| index.parse().ok()) else {
             http::successful(response).await?;
-            return Err(Error::Unusable(
-                "its answer has no X-Consul-Index; check the URL".into(),
-            ));
+            return Err(Error::Unusable("its answer has no X-Consul-Index; check the URL".into()));
         };
         let is_filtered = header(&response, "x-consul-results-filtered-by-acls") == Some("true");
         let value = if response.status() == StatusCode::NOT_FOUND {
@@ -74,11 +72,7 @@ impl Consul {
         } else {
             http::json(response).await?
         };
-        Ok(Answer {
-            value,
-            index,
-            is_filtered,
-        })
+        Ok(Answer { value, index, is_filtered })
     }
 
     /// Repeats a blocking query, and yields each answer with another index. `path` has a parameter already.
@@ -90,9 +84,8 @@ impl Consul {
         let next = move |(path, index): (String, u64)| async move {
             loop {
                 sleep(QUERY_PAUSE).await;
-                let answer = self
-                    .read(&format!("{path}&index={index}&wait={}s", WATCH_TIME.as_secs()))
-                    .await?;
+                let answer =
+                    self.read(&format!("{path}&index={index}&wait={}s", WATCH_TIME.as_secs())).await?;
                 if answer.index != index {
                     let state = (path, answer.index);
                     return Ok(Some((answer, state)));
@@ -109,10 +102,6 @@ fn header<'a>(response: &'a Response, name: &str) -> Option<&'a str> {
 
 /// Name or key as the end of a path.
 fn escaped(name: &[u8]) -> PercentEncode<'_> {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
-        .remove(b'/')
-        .remove(b'-')
-        .remove(b'_')
-        .remove(b'.');
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
     percent_encode(name, RESERVED)
 }

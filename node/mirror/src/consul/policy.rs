@@ -105,18 +105,10 @@ mod tests {
 
     #[test]
     fn all_forms_of_a_policy_are_read() {
-        let rule = |resource, names, access| Rule {
-            resource,
-            names,
-            access,
-        };
+        let rule = |resource, names, access| Rule { resource, names, access };
         let expected = [
             rule(Resource::Key, NamePattern::Prefix("a\"}#/".into()), Access::Read),
-            rule(
-                Resource::Service,
-                NamePattern::Exact("policy".into()),
-                Access::Deny,
-            ),
+            rule(Resource::Service, NamePattern::Exact("policy".into()), Access::Deny),
         ];
         for text in [
             r#"acl = "read" key_prefix "a\"}#/" { policy = "read" } # key "b" { policy = "deny" }
@@ -132,13 +124,7 @@ mod tests {
 
     #[test]
     fn a_text_that_isnt_understood_has_no_rules() {
-        for text in [
-            "key \"a",
-            "key \"a\" {",
-            "}",
-            "/* key",
-            "key \"a\" { policy = <<E\ndeny\nE\n}",
-        ] {
+        for text in ["key \"a", "key \"a\" {", "}", "/* key", "key \"a\" { policy = <<E\ndeny\nE\n}"] {
             assert_eq!(rules(text), None, "{text}");
         }
     }

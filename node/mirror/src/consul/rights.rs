@@ -114,10 +114,8 @@ impl Consul {
             }
             Err(error) => Err(error),
             Ok(policies) => {
-                let rules: Option<Vec<_>> = policies
-                    .iter()
-                    .map(|policy| policy::rules(&policy.rules))
-                    .collect();
+                let rules: Option<Vec<_>> =
+                    policies.iter().map(|policy| policy::rules(&policy.rules)).collect();
                 Ok(rules.map_or(TokenRules::Unknown, |rules| TokenRules::Known(rules.concat())))
             }
         }
@@ -146,11 +144,7 @@ impl Consul {
             let all: Vec<String> = self.fetch("/v1/catalog/datacenters").await?;
             policies.retain(|policy| {
                 !is_local(policy)
-                    || policy
-                        .datacenters
-                        .iter()
-                        .flatten()
-                        .any(|named| Some(named) == all.first())
+                    || policy.datacenters.iter().flatten().any(|named| Some(named) == all.first())
             });
         }
         Ok(policies)
@@ -225,16 +219,8 @@ mod tests {
         for (text, verdict, expected) in [
             (r#"key_prefix "a" { policy = "read" }"#, ByRules, true),
             (r#"key_prefix "a/b" { policy = "write" }"#, ByRules, false),
-            (
-                r#"key_prefix "" { policy = "deny" } key_prefix "a/" { policy = "list" }"#,
-                Allowed,
-                true,
-            ),
-            (
-                r#"key_prefix "" { policy = "write" } key "a/b" { policy = "deny" }"#,
-                Allowed,
-                false,
-            ),
+            (r#"key_prefix "" { policy = "deny" } key_prefix "a/" { policy = "list" }"#, Allowed, true),
+            (r#"key_prefix "" { policy = "write" } key "a/b" { policy = "deny" }"#, Allowed, false),
             (r#"key_prefix "b/" { policy = "deny" }"#, Allowed, true),
             (r#"key_prefix "" { policy = "write" }"#, Denied, false),
             ("", Unknown, false),
@@ -242,12 +228,7 @@ mod tests {
             let rules = TokenRules::Known(policy::rules(text).unwrap());
             assert_eq!(is_met(&need, verdict, &rules, true), expected, "{text}");
         }
-        for (verdict, expected) in [
-            (Allowed, true),
-            (Denied, false),
-            (ByRules, false),
-            (Unknown, false),
-        ] {
+        for (verdict, expected) in [(Allowed, true), (Denied, false), (ByRules, false), (Unknown, false)] {
             assert_eq!(is_met(&need, verdict, &TokenRules::Unknown, false), expected);
         }
     }

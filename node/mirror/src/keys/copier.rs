@@ -142,8 +142,7 @@ impl<'a> KeyCopier<'a> {
     async fn begin(&mut self) -> Result<Option<Pair<u64>>> {
         let record = self.read_record().await?;
         if let Some(cutover) = self.cutover().cloned() {
-            self.cut_over(&cutover, record.safeguards.is_cutover_forced)
-                .await?;
+            self.cut_over(&cutover, record.safeguards.is_cutover_forced).await?;
             return Ok(None);
         }
         self.set_access_rules(self.root).await?;
@@ -198,9 +197,7 @@ impl<'a> KeyCopier<'a> {
         }
         if self.guard.enter(checked?) {
             self.forget();
-            return Err(Error::Unusable(
-                "it was restored or replaced, so all keys are read again".into(),
-            ));
+            return Err(Error::Unusable("it was restored or replaced, so all keys are read again".into()));
         }
         Ok(())
     }
@@ -214,18 +211,13 @@ impl<'a> KeyCopier<'a> {
 
     async fn save(&mut self) -> Result<()> {
         let plan = self.guard.plan().map(|plan| plan.id.as_str());
-        self.slot
-            .save(&self.guard.memory, plan, self.guard.summary())
-            .await
+        self.slot.save(&self.guard.memory, plan, self.guard.summary()).await
     }
 
     /// Reads a prefix on both sides, and copies what differs.
     async fn catch_up(&mut self, prefix: &Key) -> Result<Pass> {
         let is_complete = std::mem::take(&mut self.is_complete) || prefix == self.root;
-        let listings = [
-            self.stores.old.list(prefix).await?,
-            self.stores.spine.list(prefix).await?,
-        ];
+        let listings = [self.stores.old.list(prefix).await?, self.stores.spine.list(prefix).await?];
         self.inspect(Age::Fresh).await?;
         let mut positions = Pair::default();
         for (side, listing) in SIDES.into_iter().zip(listings) {
@@ -242,11 +234,7 @@ impl<'a> KeyCopier<'a> {
             tracing::info!("{copied} keys under {} were copied", quoted(prefix));
         }
         self.is_complete = is_complete;
-        Ok(Pass {
-            positions,
-            compared,
-            changed,
-        })
+        Ok(Pass { positions, compared, changed })
     }
 
     async fn handle(&mut self, side: Side, update: Update) -> Result<()> {
@@ -256,11 +244,8 @@ impl<'a> KeyCopier<'a> {
         }
         self.inspect(Age::Recent).await?;
         // The update may be older than the mirror's last write of a copy, so a copy that seems changed is read again.
-        let copies: Vec<_> = news
-            .keys()
-            .filter(|key| self.ownership.owner(key) != Some(side))
-            .cloned()
-            .collect();
+        let copies: Vec<_> =
+            news.keys().filter(|key| self.ownership.owner(key) != Some(side)).cloned().collect();
         for keys in copies.chunks(REQUESTS_AT_ONCE) {
             let entries = try_join_all(keys.iter().map(|key| self.store(side).get(key))).await?;
             news.extend(keys.iter().cloned().zip(entries));
@@ -310,11 +295,7 @@ impl<'a> KeyCopier<'a> {
         if !writes.old.is_empty() && !self.guard.memory.is_exported {
             self.export().await?;
         }
-        if writes
-            .old
-            .iter()
-            .any(|(key, content)| content.is_none() || !self.known.has(Side::Old, key))
-        {
+        if writes.old.iter().any(|(key, content)| content.is_none() || !self.known.has(Side::Old, key)) {
             self.guard.memory.revision = self.stores.spine.revision(self.root).await?;
         }
         // The count is durable before the deletions are sent, so no crash resets it.
@@ -369,19 +350,13 @@ impl<'a> KeyCopier<'a> {
     async fn find_present(&mut self, deletions: &[(Side, Key)]) -> Result<BTreeSet<Key>> {
         // A name that a registry can't store can't be asked for either.
         let can_ask = |(side, key): &&(Side, Key)| {
-            self.store(side.other())
-                .objection(key, &Content::default())
-                .is_none()
+            self.store(side.other()).objection(key, &Content::default()).is_none()
         };
         let asked: Vec<_> = deletions.iter().filter(can_ask).collect();
         let mut present = BTreeSet::new();
         for deletions in asked.chunks(REQUESTS_AT_ONCE) {
-            let entries = try_join_all(
-                deletions
-                    .iter()
-                    .map(|(side, key)| self.store(side.other()).get(key)),
-            )
-            .await?;
+            let entries =
+                try_join_all(deletions.iter().map(|(side, key)| self.store(side.other()).get(key))).await?;
             for ((side, key), entry) in deletions.iter().zip(entries).filter(|(_, entry)| entry.is_some()) {
                 self.known.set(side.other(), key.clone(), entry);
                 present.insert(key.clone());
@@ -401,11 +376,8 @@ impl<'a> KeyCopier<'a> {
     async fn export(&mut self) -> Result<String> {
         let path = self.stores.exports.write(self.root, &self.known.0.old).await?;
         self.guard.memory.is_exported = true;
-        let note = format!(
-            "the old registry's keys under {} are exported to {}",
-            quoted(self.root),
-            path.display()
-        );
+        let note =
+            format!("the old registry's keys under {} are exported to {}", quoted(self.root), path.display());
         tracing::info!("{note}");
         Ok(note)
     }
@@ -432,16 +404,9 @@ impl<'a> KeyCopier<'a> {
         let (count, last) = &self.late_writes;
         let late = (*count > 0).then(|| format!("{LATE_WRITES}: {count}, the last one to {}", quoted(last)));
         let unfit = self.unfit.first_key_value().map(|(key, reason)| {
-            format!(
-                "{} can't be copied, such as {}: {reason}",
-                self.unfit.len(),
-                quoted(key)
-            )
+            format!("{} can't be copied, such as {}: {reason}", self.unfit.len(), quoted(key))
         });
-        [unfit, self.slot.unstored_plan(), late]
-            .into_iter()
-            .flatten()
-            .collect()
+        [unfit, self.slot.unstored_plan(), late].into_iter().flatten().collect()
     }
 
     fn store(&self, side: Side) -> &'a dyn KeyStore {

@@ -75,13 +75,7 @@ async fn write_new(directory: &Path, name: &str, text: &[u8]) -> io::Result<Path
     let (path, mut file) = loop {
         number += 1;
         let path = std::path::absolute(directory.join(format!("{name}-export-{number}.json")))?;
-        match OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)
-            .await
-        {
+        match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).await {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             opened => break (path, opened?),
         }

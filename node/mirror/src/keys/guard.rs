@@ -74,10 +74,7 @@ pub(crate) struct Plan {
 impl Guard {
     /// Continues with the memory of an earlier mirror. Without one, copies of an earlier mirror are reason to be wary.
     pub(crate) fn new(memory: Option<Memory>, has_earlier_copies: bool) -> Self {
-        let unknown = Memory {
-            is_wary: has_earlier_copies,
-            ..Memory::default()
-        };
+        let unknown = Memory { is_wary: has_earlier_copies, ..Memory::default() };
         Self {
             is_replacing: memory.is_none() && !has_earlier_copies,
             memory: memory.unwrap_or(unknown),
@@ -87,11 +84,7 @@ impl Guard {
 
     /// Takes note of the epoch. Returns true if it is a new one.
     pub(crate) fn enter(&mut self, epoch: u64) -> bool {
-        let is_new = self
-            .memory
-            .epoch
-            .replace(epoch)
-            .is_some_and(|before| before != epoch);
+        let is_new = self.memory.epoch.replace(epoch).is_some_and(|before| before != epoch);
         if is_new {
             (self.memory.is_wary, self.memory.is_exported) = (true, false);
         }
@@ -146,10 +139,7 @@ impl Guard {
             } else if !self.witnessed.contains(&key) && (side == Side::Old || self.memory.is_wary) {
                 self.held.insert(key, Hold::Unproven(side));
             } else {
-                by_prefix
-                    .entry(prefix_of(ownership, &key))
-                    .or_default()
-                    .push((side, key));
+                by_prefix.entry(prefix_of(ownership, &key)).or_default().push((side, key));
             }
         }
         for (prefix, deletions) in by_prefix {
@@ -161,11 +151,7 @@ impl Guard {
             self.memory.is_holding |=
                 all >= MASS_DELETION_KEYS && all * SHARE > before + copies.take(all * SHARE).count();
             if self.memory.is_holding {
-                self.held.extend(
-                    deletions
-                        .into_iter()
-                        .map(|(side, key)| (key, Hold::TooMany(side))),
-                );
+                self.held.extend(deletions.into_iter().map(|(side, key)| (key, Hold::TooMany(side))));
             } else {
                 allowed.extend(deletions);
             }
@@ -186,11 +172,8 @@ impl Guard {
     /// `expects_unproven` is true if Spine may get keys that the old registry owns and lacks.
     pub(crate) fn review(&mut self, expects_unproven: bool) {
         self.memory.is_holding = self.held.values().any(|hold| matches!(hold, Hold::TooMany(_)));
-        self.memory.is_wary &= expects_unproven
-            || self
-                .held
-                .values()
-                .any(|hold| *hold == Hold::Unproven(Side::Spine));
+        self.memory.is_wary &=
+            expects_unproven || self.held.values().any(|hold| *hold == Hold::Unproven(Side::Spine));
         let planned = self.plan.as_mut().map_or(0, |plan| {
             plan.keys.retain(|key| self.held.contains_key(key));
             plan.keys.len()
@@ -236,10 +219,8 @@ impl Guard {
         let mut parts = Vec::new();
         for hold in kinds.concat() {
             let keys = || plan.keys.iter().filter(|key| self.held.get(*key) == Some(&hold));
-            let examples: Vec<_> = keys()
-                .take(EXAMPLES)
-                .map(|key| quoted(&key[..key.len().min(80)]))
-                .collect();
+            let examples: Vec<_> =
+                keys().take(EXAMPLES).map(|key| quoted(&key[..key.len().min(80)])).collect();
             let owner = pair::name(hold.side().other());
             let reason = match hold {
                 Hold::TooMany(_) => {
@@ -275,10 +256,7 @@ impl Hold {
 /// Longest prefix of a key that has an owner of its own.
 fn prefix_of(ownership: &Ownership, key: &Key) -> Key {
     let mut longest_first = ownership.owners.keys().rev();
-    longest_first
-        .find(|prefix| key.starts_with(prefix))
-        .cloned()
-        .unwrap_or_default()
+    longest_first.find(|prefix| key.starts_with(prefix)).cloned().unwrap_or_default()
 }
 
 const fn minute(time_ms: u64) -> u64 {
@@ -338,19 +316,10 @@ mod tests {
 
     #[test]
     fn more_than_a_tenth_and_at_least_ten_keys_are_held() {
-        for (copies, deleted, allowed) in [
-            (9, 9, 9),
-            (10, 10, 0),
-            (100, 10, 10),
-            (99, 10, 0),
-            (200, 20, 20),
-            (200, 21, 0),
-        ] {
-            assert_eq!(
-                Copies::new(copies).delete(0..deleted, 0),
-                allowed,
-                "{deleted} of {copies}"
-            );
+        for (copies, deleted, allowed) in
+            [(9, 9, 9), (10, 10, 0), (100, 10, 10), (99, 10, 0), (200, 20, 20), (200, 21, 0)]
+        {
+            assert_eq!(Copies::new(copies).delete(0..deleted, 0), allowed, "{deleted} of {copies}");
         }
     }
 

@@ -82,11 +82,7 @@ pub(crate) enum Entry {
 
 impl Entry {
     pub(crate) fn new(value: Bytes, flags: u64, is_held: bool) -> Self {
-        if is_held {
-            Self::Held
-        } else {
-            Self::Plain(Content { value, flags })
-        }
+        if is_held { Self::Held } else { Self::Plain(Content { value, flags }) }
     }
 }
 

@@ -39,11 +39,7 @@ impl KnownKeys {
             Update::All(keys) => {
                 let gone = under(known, prefix).filter(|key| !keys.contains_key(*key));
                 let mut news: Changes = gone.map(|key| (key.clone(), None)).collect();
-                news.extend(
-                    keys.into_iter()
-                        .map(|(key, entry)| (key, Some(entry)))
-                        .filter(is_new),
-                );
+                news.extend(keys.into_iter().map(|(key, entry)| (key, Some(entry))).filter(is_new));
                 news
             }
         }
@@ -55,11 +51,7 @@ impl KnownKeys {
             ownership.owner(key) == Some(Side::Spine)
                 && ![self.0.old.get(*key), self.0.spine.get(*key)].contains(&entry.as_ref())
         };
-        changes
-            .iter()
-            .filter(is_late)
-            .map(|(key, _)| key.clone())
-            .collect()
+        changes.iter().filter(is_late).map(|(key, _)| key.clone()).collect()
     }
 
     pub(crate) fn set(&mut self, side: Side, key: Key, entry: Option<Entry>) {
@@ -80,10 +72,7 @@ impl KnownKeys {
 
     /// Keys with a prefix that exist on either side.
     pub(crate) fn names(&self, prefix: &Key) -> BTreeSet<Key> {
-        under(&self.0.old, prefix)
-            .chain(under(&self.0.spine, prefix))
-            .cloned()
-            .collect()
+        under(&self.0.old, prefix).chain(under(&self.0.spine, prefix)).cloned().collect()
     }
 
     pub(crate) fn judge(&self, ownership: &Ownership, key: &Key) -> Verdict {
@@ -100,8 +89,7 @@ impl KnownKeys {
 }
 
 fn under<'a>(keys: &'a Keys, prefix: &Key) -> impl Iterator<Item = &'a Key> {
-    keys.range(KeyRange::prefix(prefix.clone()).bounds())
-        .map(|(key, _)| key)
+    keys.range(KeyRange::prefix(prefix.clone()).bounds()).map(|(key, _)| key)
 }
 
 /// Splits writes into transactions that every registry accepts. A larger write is a batch of its own.
@@ -125,41 +113,27 @@ mod tests {
     use super::*;
 
     fn content(value: &str) -> Content {
-        Content {
-            value: value.to_owned().into(),
-            flags: 0,
-        }
+        Content { value: value.to_owned().into(), flags: 0 }
     }
 
     /// Reads `KEY=VALUE …`. The value `held` is a lock.
     fn keys(text: &'static str) -> Keys {
         let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
-        pairs
-            .map(|(key, value)| (key.into(), Entry::new(value.into(), 0, value == "held")))
-            .collect()
+        pairs.map(|(key, value)| (key.into(), Entry::new(value.into(), 0, value == "held"))).collect()
     }
 
     fn known(old: &'static str, spine: &'static str) -> KnownKeys {
-        KnownKeys(Pair {
-            old: keys(old),
-            spine: keys(spine),
-        })
+        KnownKeys(Pair { old: keys(old), spine: keys(spine) })
     }
 
     /// Spine owns `new/`, and the old registry the rest.
     fn ownership() -> Ownership {
-        Ownership {
-            owners: [("".into(), Side::Old), ("new/".into(), Side::Spine)].into(),
-            cutover: None,
-        }
+        Ownership { owners: [("".into(), Side::Old), ("new/".into(), Side::Spine)].into(), cutover: None }
     }
 
     #[test]
     fn a_key_is_copied_from_its_owner_unless_it_is_held() {
-        let known = known(
-            "a=1 b=1 lock=held new/a=1 new/lock=held",
-            "a=1 b=2 c=2 lock=2 new/a=2",
-        );
+        let known = known("a=1 b=1 lock=held new/a=1 new/lock=held", "a=1 b=2 c=2 lock=2 new/a=2");
         for (key, expected) in [
             ("a", Verdict::Equal),
             ("b", Verdict::Outdated(Side::Spine, Some(content("1")))),
@@ -181,19 +155,10 @@ mod tests {
 
     #[test]
     fn only_a_strangers_change_of_a_copy_is_a_late_write() {
-        let known = known(
-            "a=1 new/changed=1 new/copied=1 new/gone=1",
-            "a=1 new/changed=1 new/copied=2 new/gone=1",
-        );
-        let news = known.news(
-            Side::Old,
-            &Key::new(),
-            Update::All(keys("a=2 new/changed=2 new/copied=2")),
-        );
-        assert_eq!(
-            known.late_writes(&ownership(), &news),
-            ["new/changed", "new/gone"]
-        );
+        let known =
+            known("a=1 new/changed=1 new/copied=1 new/gone=1", "a=1 new/changed=1 new/copied=2 new/gone=1");
+        let news = known.news(Side::Old, &Key::new(), Update::All(keys("a=2 new/changed=2 new/copied=2")));
+        assert_eq!(known.late_writes(&ownership(), &news), ["new/changed", "new/gone"]);
     }
 
     #[test]

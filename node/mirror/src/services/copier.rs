@@ -56,9 +56,7 @@ pub(crate) async fn run(
         slot: Slot::new(store, Subject::Catalog),
     };
     loop {
-        let Err(error) = ServiceCopier::default()
-            .copy(catalogs, &mut safety, condition)
-            .await;
+        let Err(error) = ServiceCopier::default().copy(catalogs, &mut safety, condition).await;
         condition.failed(error).await;
     }
 }
@@ -154,10 +152,7 @@ impl ServiceCopier {
                 Hint::AnyService => self.needs_sweep = true,
             }
         }
-        let on_nodes = self
-            .services
-            .iter()
-            .filter(|(_, census)| !census.nodes.is_disjoint(&nodes));
+        let on_nodes = self.services.iter().filter(|(_, census)| !census.nodes.is_disjoint(&nodes));
         services.extend(on_nodes.map(|(service, _)| service.clone()));
         self.enqueue(services);
     }
@@ -174,19 +169,12 @@ impl ServiceCopier {
         if self.sweep.is_empty() && std::mem::take(&mut self.needs_sweep) {
             self.sweep = self.services.keys().cloned().collect();
         }
-        std::iter::from_fn(|| self.sweep.pop_first())
-            .take(SERVICES_AT_ONCE)
-            .collect()
+        std::iter::from_fn(|| self.sweep.pop_first()).take(SERVICES_AT_ONCE).collect()
     }
 
     /// Updates services. An error concerns one service, and doesn't hold up the others.
     async fn update_all(&mut self, catalogs: Catalogs<'_>, services: BTreeSet<String>, removals: &Removals) {
-        let results = join_all(
-            services
-                .iter()
-                .map(|service| self.update(catalogs, service, removals)),
-        )
-        .await;
+        let results = join_all(services.iter().map(|service| self.update(catalogs, service, removals))).await;
         for (service, result) in services.into_iter().zip(results) {
             self.sweep.remove(&service);
             let has_failed_before = self.failed.remove(&service).is_some();
@@ -218,18 +206,12 @@ impl ServiceCopier {
         let found = catalogs.instances(service).await?;
         let (mut census, mut outcome) = (Census::default(), Ok(()));
         for side in SIDES {
-            let Plan {
-                mut register,
-                replaced: mut remove,
-                mut vanished,
-            } = plan::plan(side, &found);
+            let Plan { mut register, replaced: mut remove, mut vanished } = plan::plan(side, &found);
             remove.extend(vanished.extract_if(.., |copy| removals[side].contains(&name(copy))));
             census.vanished[side] = vanished.iter().map(name).collect();
             census.has_originals[side] = found[side].iter().any(Instance::is_original);
             let instances = found[side].iter().chain(&register);
-            census
-                .nodes
-                .extend(instances.map(|instance| instance.node.clone()));
+            census.nodes.extend(instances.map(|instance| instance.node.clone()));
             for copy in register.extract_if(.., |copy| self.foreign_nodes[side].contains(&copy.node)) {
                 let text = format!(
                     "{} has a node {:?} that isn't the mirror's: rename it",
@@ -245,18 +227,12 @@ impl ServiceCopier {
             }
             for copies in remove.chunks(WRITES_AT_ONCE) {
                 try_join_all(
-                    copies
-                        .iter()
-                        .map(|copy| catalogs[side].deregister(&copy.node, Some(&copy.service.id))),
+                    copies.iter().map(|copy| catalogs[side].deregister(&copy.node, Some(&copy.service.id))),
                 )
                 .await?;
             }
             if !remove.is_empty() {
-                tracing::info!(
-                    "{} copies of {service:?} were deleted in {}",
-                    remove.len(),
-                    pair::name(side)
-                );
+                tracing::info!("{} copies of {service:?} were deleted in {}", remove.len(), pair::name(side));
             }
         }
         Ok((census, outcome))
@@ -264,9 +240,7 @@ impl ServiceCopier {
 
     /// Copies on a side that have lost their original.
     fn vanished(&self, side: Side) -> impl Iterator<Item = &CopyName> {
-        self.services
-            .values()
-            .flat_map(move |census| &census.vanished[side])
+        self.services.values().flat_map(move |census| &census.vanished[side])
     }
 
     /// Checks the rights, and takes a confirmation.
@@ -290,14 +264,9 @@ impl ServiceCopier {
     /// Checks that the originals of the vanished copies could be read, apart from those of held ones.
     async fn check_originals(&self, catalogs: Catalogs<'_>, guard: &Guard) -> Result<()> {
         for side in SIDES {
-            let copies: Vec<_> = self
-                .vanished(side)
-                .filter(|copy| !guard.holds(side, copy))
-                .collect();
+            let copies: Vec<_> = self.vanished(side).filter(|copy| !guard.holds(side, copy)).collect();
             if !copies.is_empty() {
-                catalogs[side.other()]
-                    .check_reads(&needs_of_originals(&copies))
-                    .await?;
+                catalogs[side.other()].check_reads(&needs_of_originals(&copies)).await?;
             }
         }
         Ok(())
@@ -305,10 +274,7 @@ impl ServiceCopier {
 
     /// Removes the copies that have lost their original, unless they are held.
     async fn remove_vanished(&mut self, catalogs: Catalogs<'_>, safety: &mut Safety<'_, '_>) -> Result<()> {
-        let mut has_originals = Pair {
-            old: true,
-            spine: true,
-        };
+        let mut has_originals = Pair { old: true, spine: true };
         let mut has_news = false;
         for side in SIDES {
             if self.vanished(side).any(|copy| !safety.guard.holds(side, copy)) {
@@ -324,24 +290,17 @@ impl ServiceCopier {
             }
         }
         let mut removals = Removals::default();
-        let is_complete = self
-            .failed
-            .keys()
-            .all(|service| self.services.contains_key(service));
+        let is_complete = self.failed.keys().all(|service| self.services.contains_key(service));
         for side in SIDES {
             let vanished = self.vanished(side).cloned().collect();
-            removals[side] = safety
-                .guard
-                .admit(side, vanished, has_originals[side.other()], is_complete);
+            removals[side] = safety.guard.admit(side, vanished, has_originals[side.other()], is_complete);
         }
         let Safety { guard, slot, .. } = safety;
-        slot.save(&guard.memory(), guard.plan().as_deref(), guard.summary())
-            .await?;
+        slot.save(&guard.memory(), guard.plan().as_deref(), guard.summary()).await?;
         let services = removals.old.iter().chain(&removals.spine);
         let services: BTreeSet<_> = services.map(|copy| copy.service.to_ascii_lowercase()).collect();
         for services in Vec::from_iter(services).chunks(SERVICES_AT_ONCE) {
-            self.update_all(catalogs, services.iter().cloned().collect(), &removals)
-                .await;
+            self.update_all(catalogs, services.iter().cloned().collect(), &removals).await;
         }
         Ok(())
     }
@@ -351,8 +310,7 @@ impl ServiceCopier {
         let has = |census: &Census| census.has_originals[side];
         let services = self.services.iter().filter(|(_, census)| has(census));
         for service in services.map(|(service, _)| service.clone()).collect::<Vec<_>>() {
-            self.update_all(catalogs, [service.clone()].into(), &Removals::default())
-                .await;
+            self.update_all(catalogs, [service.clone()].into(), &Removals::default()).await;
             if self.services.get(&service).is_some_and(has) {
                 return true;
             }
@@ -382,14 +340,9 @@ impl ServiceCopier {
 
     fn report(&self, safety: &Safety<'_, '_>, condition: &Condition) {
         if let Some(error) = &self.blindness {
-            condition.behind(format!(
-                "no copy is removed, because the check of rights fails: {error}"
-            ));
+            condition.behind(format!("no copy is removed, because the check of rights fails: {error}"));
         } else if let Some((service, error)) = self.failed.first_key_value() {
-            condition.behind(format!(
-                "{} can't be copied, such as {service:?}: {error}",
-                self.failed.len()
-            ));
+            condition.behind(format!("{} can't be copied, such as {service:?}: {error}", self.failed.len()));
         } else if safety.guard.memory().contains(&true) {
             condition.holding(safety.slot.unstored_plan().into_iter().collect());
         } else if self.has_swept {
@@ -401,11 +354,7 @@ impl ServiceCopier {
 }
 
 fn name(copy: &Instance) -> CopyName {
-    CopyName {
-        service: copy.service.name.clone(),
-        node: copy.node.clone(),
-        id: copy.service.id.clone(),
-    }
+    CopyName { service: copy.service.name.clone(), node: copy.node.clone(), id: copy.service.id.clone() }
 }
 
 /// Needs to read the originals of these copies. A rule for one name may be all that hides an original.

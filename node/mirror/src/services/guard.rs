@@ -38,10 +38,7 @@ pub(crate) struct Guard {
 impl Guard {
     /// Continues with the [memory](Self::memory) of an earlier mirror.
     pub(crate) fn new([old, spine]: [bool; 2]) -> Self {
-        Self {
-            is_inherited: Pair { old, spine },
-            ..Self::default()
-        }
+        Self { is_inherited: Pair { old, spine }, ..Self::default() }
     }
 
     /// For each side, whether copies are held there.
@@ -79,12 +76,8 @@ impl Guard {
 
     /// Id of the held removals, if there are any.
     pub(crate) fn plan(&self) -> Option<String> {
-        let copies = SIDES
-            .into_iter()
-            .flat_map(|side| self.held[side].iter().map(move |copy| (side, copy)));
-        let mut names = copies
-            .flat_map(|(side, copy)| [pair::name(side), &copy.node, &copy.id])
-            .peekable();
+        let copies = SIDES.into_iter().flat_map(|side| self.held[side].iter().map(move |copy| (side, copy)));
+        let mut names = copies.flat_map(|(side, copy)| [pair::name(side), &copy.node, &copy.id]).peekable();
         names.peek().is_some().then(|| short_id(names))
     }
 
@@ -119,27 +112,16 @@ mod tests {
 
     /// Each letter is a copy in Spine. Returns those that are removed.
     fn admit(guard: &mut Guard, vanished: &str, has_originals: bool) -> String {
-        let copy = |id: char| CopyName {
-            service: "web".into(),
-            node: "mirror-a".into(),
-            id: id.into(),
-        };
-        let removed = guard.admit(
-            Side::Spine,
-            vanished.chars().map(copy).collect(),
-            has_originals,
-            true,
-        );
+        let copy = |id: char| CopyName { service: "web".into(), node: "mirror-a".into(), id: id.into() };
+        let removed = guard.admit(Side::Spine, vanished.chars().map(copy).collect(), has_originals, true);
         removed.into_iter().map(|copy| copy.id).collect()
     }
 
     #[test]
     fn copies_are_held_only_if_all_of_several_vanish() {
-        for (vanished, has_originals, removed) in [
-            ("abcdefghijkl", true, "abcdefghijkl"),
-            ("a", false, "a"),
-            ("ab", false, ""),
-        ] {
+        for (vanished, has_originals, removed) in
+            [("abcdefghijkl", true, "abcdefghijkl"), ("a", false, "a"), ("ab", false, "")]
+        {
             assert_eq!(admit(&mut Guard::default(), vanished, has_originals), removed);
         }
     }

@@ -48,11 +48,7 @@ impl Catalogs<'_> {
     /// Names of the services on either side, in lower case.
     pub(crate) async fn services(&self) -> Result<BTreeSet<String>> {
         let (old, spine) = tokio::try_join!(self.old.services(), self.spine.services())?;
-        Ok(old
-            .iter()
-            .chain(&spine)
-            .map(|name| name.to_ascii_lowercase())
-            .collect())
+        Ok(old.iter().chain(&spine).map(|name| name.to_ascii_lowercase()).collect())
     }
 
     /// Instances of a service on both sides.
@@ -95,10 +91,6 @@ pub(crate) enum Hint {
 impl Hint {
     /// Hint for a check. One without a service belongs to its node.
     pub(crate) fn of_check(node: String, service: String) -> Self {
-        if service.is_empty() {
-            Self::Node(node)
-        } else {
-            Self::Service(service)
-        }
+        if service.is_empty() { Self::Node(node) } else { Self::Service(service) }
     }
 }

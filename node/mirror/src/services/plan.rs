@@ -26,17 +26,11 @@ pub(crate) struct Plan {
 pub(crate) fn plan(side: Side, found: &Pair<Vec<Instance>>) -> Plan {
     let originals = |side| found[side].iter().filter(|instance| instance.is_original());
     let registered: BTreeSet<_> = originals(side).map(Instance::identity).collect();
-    let healthy: BTreeSet<_> = originals(side)
-        .filter(|own| !own.is_critical())
-        .map(Instance::identity)
-        .collect();
+    let healthy: BTreeSet<_> =
+        originals(side).filter(|own| !own.is_critical()).map(Instance::identity).collect();
     // A client that has moved may leave a critical registration behind, and its new one is critical at first.
     let is_replaced = |original: &Instance| {
-        let replacing = if original.is_critical() {
-            &registered
-        } else {
-            &healthy
-        };
+        let replacing = if original.is_critical() { &registered } else { &healthy };
         replacing.contains(&original.identity())
     };
     let key = |instance: &Instance| (instance.node.to_ascii_lowercase(), instance.service.id.clone());
@@ -66,8 +60,7 @@ pub(crate) fn is_own_node(side: Side, name: &str, node: &v1::NodeDefinition) -> 
 }
 
 fn has_mark(side: Side, meta: &BTreeMap<String, String>) -> bool {
-    meta.get(ORIGIN_MARK)
-        .is_some_and(|origin| origin == origin_of_copies(side))
+    meta.get(ORIGIN_MARK).is_some_and(|origin| origin == origin_of_copies(side))
 }
 
 const fn origin_of_copies(side: Side) -> &'static str {
@@ -96,11 +89,7 @@ impl Instance {
     /// Id, address and port. Registrations in which they are equal belong to one process.
     fn identity(&self) -> (&str, &str, u32) {
         let own = &self.service.address;
-        (
-            &self.service.id,
-            if own.is_empty() { &self.host.address } else { own },
-            self.service.port,
-        )
+        (&self.service.id, if own.is_empty() { &self.host.address } else { own }, self.service.port)
     }
 
     fn copy_for(&self, side: Side) -> Self {
@@ -113,12 +102,7 @@ impl Instance {
             meta.retain(|name, _| !name.starts_with("consul-"));
             meta.insert(ORIGIN_MARK.to_owned(), origin_of_copies(side).to_owned());
         }
-        if let Some(weights) = copy
-            .service
-            .weights
-            .as_mut()
-            .filter(|weights| weights.passing == 0)
-        {
+        if let Some(weights) = copy.service.weights.as_mut().filter(|weights| weights.passing == 0) {
             // The weight 0 means no traffic. Consul refuses it, so the copy is critical instead.
             weights.passing = 1;
             copy.status = v1::Status::Critical;
@@ -136,16 +120,8 @@ mod tests {
     fn web(node: &str, port: u32, status: v1::Status) -> Instance {
         Instance {
             node: node.into(),
-            host: v1::NodeDefinition {
-                address: "10.0.0.1".into(),
-                ..Default::default()
-            },
-            service: v1::Service {
-                id: "web".into(),
-                name: "web".into(),
-                port,
-                ..Default::default()
-            },
+            host: v1::NodeDefinition { address: "10.0.0.1".into(), ..Default::default() },
+            service: v1::Service { id: "web".into(), name: "web".into(), port, ..Default::default() },
             status,
         }
     }
@@ -155,11 +131,7 @@ mod tests {
         let [old, spine] = [old, spine].map(|all| all.iter().copied().cloned().collect());
         let found = Pair { old, spine };
         crate::pair::SIDES.map(|side| {
-            let Plan {
-                register,
-                replaced,
-                vanished,
-            } = plan(side, &found);
+            let Plan { register, replaced, vanished } = plan(side, &found);
             let registered = register.iter().map(|copy| format!("+{}", copy.node));
             registered
                 .chain(replaced.iter().map(|copy| format!("-{}", copy.node)))

@@ -33,11 +33,7 @@ impl Catalog for Spine {
                 NamePattern::Exact(name) => name.clone(),
                 NamePattern::Prefix(_) | NamePattern::Range(_) => PROBE.into(),
             };
-            let answer = self
-                .client
-                .governance
-                .explain("read", need.resource.as_str(), name)
-                .await?;
+            let answer = self.client.governance.explain("read", need.resource.as_str(), name).await?;
             if !answer.allowed {
                 return Err(Error::Conflict(format!(
                     "the credential for Spine may not {need}; give it that right, or add --no-services"
@@ -54,9 +50,7 @@ impl Catalog for Spine {
 
     async fn nodes(&self) -> Result<BTreeMap<String, v1::NodeDefinition>> {
         let nodes = self.client.catalog.nodes().await?.into_iter();
-        Ok(nodes
-            .map(|node| (node.name, node.definition.unwrap_or_default()))
-            .collect())
+        Ok(nodes.map(|node| (node.name, node.definition.unwrap_or_default())).collect())
     }
 
     async fn instances(&self, service: &str) -> Result<Vec<Instance>> {
@@ -65,10 +59,7 @@ impl Catalog for Spine {
     }
 
     async fn follow<'a>(&'a self) -> Result<BoxStream<'a, Result<Vec<Hint>>>> {
-        let watch = self
-            .client
-            .watch
-            .topics([Topic::Nodes, Topic::Instances, Topic::Checks]);
+        let watch = self.client.watch.topics([Topic::Nodes, Topic::Instances, Topic::Checks]);
         let batches = watch.with_before().start().await?.into_stream();
         Ok(batches.map_ok(hints).err_into().boxed())
     }
@@ -93,13 +84,8 @@ impl Catalog for Spine {
     }
 
     async fn deregister(&self, node: &str, id: Option<&str>) -> Result<()> {
-        let target = id.map_or(Target::WholeNode(v1::WholeNode {}), |id| {
-            Target::Instance(id.to_owned())
-        });
-        let request = v1::DeregisterRequest {
-            node: node.to_owned(),
-            target: Some(target),
-        };
+        let target = id.map_or(Target::WholeNode(v1::WholeNode {}), |id| Target::Instance(id.to_owned()));
+        let request = v1::DeregisterRequest { node: node.to_owned(), target: Some(target) };
         self.client.catalog.deregister_with(request).await?;
         Ok(())
     }
@@ -107,12 +93,7 @@ impl Catalog for Spine {
 
 fn instance(endpoint: v1::Endpoint) -> Option<Instance> {
     let (status, node) = (endpoint.status(), endpoint.node?);
-    Some(Instance {
-        node: node.name,
-        host: node.definition?,
-        service: endpoint.instance?.service?,
-        status,
-    })
+    Some(Instance { node: node.name, host: node.definition?, service: endpoint.instance?.service?, status })
 }
 
 fn hints(batch: Batch) -> Vec<Hint> {

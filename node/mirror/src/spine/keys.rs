@@ -24,10 +24,7 @@ impl KeyStore for Spine {
             header = header.or(page.header);
             keys.extend(page.kvs.iter().map(|kv| (detached(&kv.key), entry(kv))));
         }
-        Ok(Listing {
-            keys,
-            position: header.unwrap_or_default().applied_index,
-        })
+        Ok(Listing { keys, position: header.unwrap_or_default().applied_index })
     }
 
     async fn check_reads(&self, prefixes: &[Key]) -> Result<()> {
@@ -43,15 +40,8 @@ impl KeyStore for Spine {
     }
 
     fn follow<'a>(&'a self, prefix: &'a Key, position: u64) -> BoxStream<'a, Result<Update>> {
-        let watch = self
-            .client
-            .watch
-            .topics([Topic::prefix(prefix.clone())])
-            .after(position);
-        let batches = watch
-            .start()
-            .map_ok(WatchStream::into_stream)
-            .try_flatten_stream();
+        let watch = self.client.watch.topics([Topic::prefix(prefix.clone())]).after(position);
+        let batches = watch.start().map_ok(WatchStream::into_stream).try_flatten_stream();
         batches.map_ok(update).err_into().boxed()
     }
 
@@ -62,24 +52,13 @@ impl KeyStore for Spine {
 
     async fn write(&self, batch: &[Write]) -> Result<()> {
         let op = |(key, content): Write| match content {
-            Some(Content { value, flags }) => Op::Put(v1::PutRequest {
-                key,
-                value,
-                flags,
-                ..Default::default()
-            }),
-            None => Op::Delete(v1::DeleteRequest {
-                range: Some(KeyRange::Key(key).into()),
-                guard: None,
-            }),
+            Some(Content { value, flags }) => {
+                Op::Put(v1::PutRequest { key, value, flags, ..Default::default() })
+            }
+            None => Op::Delete(v1::DeleteRequest { range: Some(KeyRange::Key(key).into()), guard: None }),
         };
         let txn = v1::TxnRequest {
-            then: batch
-                .iter()
-                .map(|write| v1::TxnOp {
-                    op: Some(op(write.clone())),
-                })
-                .collect(),
+            then: batch.iter().map(|write| v1::TxnOp { op: Some(op(write.clone())) }).collect(),
             ..Default::default()
         };
         self.update(update_mirror_request::Update::Copy(txn)).await
@@ -110,19 +89,14 @@ impl SpineKeyStore for Spine {
             equal: completes,
             notes: condition::bounded(notes),
         };
-        self.update(update_mirror_request::Update::FinishCutover(result))
-            .await
+        self.update(update_mirror_request::Update::FinishCutover(result)).await
     }
 }
 
 impl Spine {
     async fn first_page(&self, range: KeyRange) -> Result<v1::ListResponse> {
-        let request = v1::ListRequest {
-            range: Some(range.into()),
-            limit: 1,
-            keys_only: true,
-            ..Default::default()
-        };
+        let request =
+            v1::ListRequest { range: Some(range.into()), limit: 1, keys_only: true, ..Default::default() };
         Ok(self.client.kv.page(request).await?)
     }
 }
@@ -136,11 +110,7 @@ fn update(batch: Batch) -> Update {
 }
 
 fn entry(kv: &v1::KeyValue) -> Entry {
-    Entry::new(
-        detached(&kv.value),
-        kv.flags,
-        kv.lease.is_some() || kv.lock.is_some(),
-    )
+    Entry::new(detached(&kv.value), kv.flags, kv.lease.is_some() || kv.lock.is_some())
 }
 
 /// Copies bytes out of their message, which would otherwise stay in memory with them.

@@ -46,10 +46,7 @@ impl Spine {
     }
 
     pub(crate) async fn update(&self, update: Update) -> Result<()> {
-        let request = v1::UpdateMirrorRequest {
-            lease: self.lease.clone(),
-            update: Some(update),
-        };
+        let request = v1::UpdateMirrorRequest { lease: self.lease.clone(), update: Some(update) };
         Ok(self.client.admin.update_mirror(request).await?)
     }
 
@@ -58,8 +55,7 @@ impl Spine {
         let missing =
             || Error::Conflict("no registry is mirrored: start `spine mirror consul|etcd URL` first".into());
         let status = self.client.admin.mirror().await?.ok_or_else(missing)?;
-        self.keeps_safeguards
-            .fetch_or(status.keeps_safeguards, Ordering::Relaxed);
+        self.keeps_safeguards.fetch_or(status.keeps_safeguards, Ordering::Relaxed);
         if status.time_ms > self.now() {
             *self.clock.lock() = (status.time_ms, Instant::now());
         }
@@ -67,11 +63,7 @@ impl Spine {
     }
 
     pub(crate) async fn begin_cutover(&self, cutover: &Cutover, force: bool) -> Result<()> {
-        let request = if force {
-            Update::ForceCutover
-        } else {
-            Update::BeginCutover
-        };
+        let request = if force { Update::ForceCutover } else { Update::BeginCutover };
         self.update(request(encode(cutover))).await
     }
 }
@@ -109,10 +101,7 @@ impl RecordStore for Spine {
 }
 
 pub(crate) fn record(status: &v1::MirrorStatus) -> Record {
-    let mut safeguards = Safeguards {
-        is_cutover_forced: status.cutover_forced,
-        ..Safeguards::default()
-    };
+    let mut safeguards = Safeguards { is_cutover_forced: status.cutover_forced, ..Safeguards::default() };
     for wire in &status.safeguards {
         let subject = match &wire.subject {
             Some(WireSubject::Cluster(_)) => Subject::Cluster,
@@ -120,9 +109,7 @@ pub(crate) fn record(status: &v1::MirrorStatus) -> Record {
             Some(WireSubject::Keys(prefix)) => Subject::Keys(prefix.clone()),
             None => continue,
         };
-        safeguards
-            .confirmed
-            .extend(wire.confirmed.then(|| subject.clone()));
+        safeguards.confirmed.extend(wire.confirmed.then(|| subject.clone()));
         let safeguard = Safeguard {
             memory: wire.memory.clone(),
             plan: (!wire.plan.is_empty()).then(|| wire.plan.as_str().into()),
@@ -130,32 +117,18 @@ pub(crate) fn record(status: &v1::MirrorStatus) -> Record {
         };
         safeguards.by_subject.insert(subject, safeguard);
     }
-    Record {
-        ownership: ownership(status),
-        safeguards,
-    }
+    Record { ownership: ownership(status), safeguards }
 }
 
 pub(crate) fn ownership(status: &v1::MirrorStatus) -> Ownership {
-    let decode = |wire: &v1::PrefixOwner| {
-        (
-            wire.prefix.clone(),
-            if wire.spine { Side::Spine } else { Side::Old },
-        )
-    };
+    let decode =
+        |wire: &v1::PrefixOwner| (wire.prefix.clone(), if wire.spine { Side::Spine } else { Side::Old });
     Ownership {
         owners: status.owners.iter().map(decode).collect(),
-        cutover: status
-            .cutover
-            .as_ref()
-            .map(decode)
-            .map(|(prefix, to)| Cutover { prefix, to }),
+        cutover: status.cutover.as_ref().map(decode).map(|(prefix, to)| Cutover { prefix, to }),
     }
 }
 
 fn encode(cutover: &Cutover) -> v1::PrefixOwner {
-    v1::PrefixOwner {
-        prefix: cutover.prefix.clone(),
-        spine: cutover.to == Side::Spine,
-    }
+    v1::PrefixOwner { prefix: cutover.prefix.clone(), spine: cutover.to == Side::Spine }
 }

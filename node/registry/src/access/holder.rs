@@ -49,14 +49,8 @@ impl Holders {
     pub(super) fn find(&self, state: &State, sender: Sender<'_>) -> Result<Holder, Reason> {
         let governance = state.governance();
         let find = |credential| self.principals.find(governance, credential, &self.datacenter);
-        if let Some(login) = sender
-            .credential
-            .and_then(|credential| credential.login(sender.dialect))
-        {
-            return Ok(Holder {
-                principal: find(StoredCredential::User(login))?,
-                grant: None,
-            });
+        if let Some(login) = sender.credential.and_then(|credential| credential.login(sender.dialect)) {
+            return Ok(Holder { principal: find(StoredCredential::User(login))?, grant: None });
         }
         let hash = sender.credential.map(|Credential(secret)| hash_secret(secret));
         let token = find(hash.map_or(StoredCredential::Anonymous, StoredCredential::Token));
@@ -64,25 +58,16 @@ impl Holders {
             // The parts of a JWT are separated by dots, which neither tokens nor grants contain.
             (Err(Reason::UnknownCredential), Some(Credential(text))) if text.contains('.') => {
                 let identities = self.identities.get().ok_or(Reason::UnknownCredential)?;
-                Ok(Holder {
-                    principal: identities.identify(governance, text)?,
-                    grant: None,
-                })
+                Ok(Holder { principal: identities.identify(governance, text)?, grant: None })
             }
             (Err(Reason::UnknownCredential), Some(Credential(text)))
                 if text.len() >= GRANT_TEXT_BYTES_MIN =>
             {
                 let grant = self.grants.verify(text, governance)?;
                 check_conditions(&grant, sender)?;
-                Ok(Holder {
-                    principal: grant.principal.clone(),
-                    grant: Some(grant),
-                })
+                Ok(Holder { principal: grant.principal.clone(), grant: Some(grant) })
             }
-            (token, _) => Ok(Holder {
-                principal: token?,
-                grant: None,
-            }),
+            (token, _) => Ok(Holder { principal: token?, grant: None }),
         }
     }
 }
@@ -93,11 +78,7 @@ impl Holder {
         let caveats = self.grant.as_ref().map(|grant| &grant.caveats);
         caveats
             .filter(|caveats| caveats.addresses.is_some())
-            .is_none_or(|caveats| {
-                addresses()
-                    .iter()
-                    .all(|address| caveats.allow_instance_at(address))
-            })
+            .is_none_or(|caveats| addresses().iter().all(|address| caveats.allow_instance_at(address)))
     }
 }
 

@@ -27,17 +27,11 @@ pub enum Demand {
 /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden), or the reason why this server can't confirm its state.
 pub async fn precheck(registry: &dyn Registry, cx: &Context, demand: &Demand) -> Result<(), Error> {
     let (access, sender) = (registry.access(), Sender::from(cx));
-    if access
-        .certain_refusal(&registry.hub().newest(), sender, demand)
-        .is_none()
-    {
+    if access.certain_refusal(&registry.hub().newest(), sender, demand).is_none() {
         return Ok(());
     }
     // The credential or its rights may be newer than this server's state, or need keys that it hasn't fetched.
-    let confirmed = Context {
-        consistency: Consistency::Linearizable,
-        ..cx.with_default_deadline()
-    };
+    let confirmed = Context { consistency: Consistency::Linearizable, ..cx.with_default_deadline() };
     let state = registry.view(&confirmed).await?;
     access.prepare(&state, cx.credential.as_ref()).await;
     match access.certain_refusal(&state, sender, demand) {
@@ -76,11 +70,7 @@ impl AccessControl {
         };
         let reason =
             match principal.and_then(|principal| authorizer.check_time(principal, now).map(|()| principal)) {
-                Ok(principal)
-                    if accesses
-                        .iter()
-                        .any(|access| allows_any(&principal.rules, *access)) =>
-                {
+                Ok(principal) if accesses.iter().any(|access| allows_any(&principal.rules, *access)) => {
                     return None;
                 }
                 Ok(principal) if principal.is_anonymous() => Reason::NoCredential,

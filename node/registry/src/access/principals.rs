@@ -95,8 +95,7 @@ impl Cache {
             let changed = governance.credentials_changed(&principal.credentials, None);
             changed.is_some_and(|changed| changed <= *resolved_at)
         });
-        self.by_origin
-            .retain(|_, rules| rules.as_ref().is_ok_and(|rules| rules.strong_count() > 0));
+        self.by_origin.retain(|_, rules| rules.as_ref().is_ok_and(|rules| rules.strong_count() > 0));
         self.merges_until_sweep = self.by_origin.len().max(MERGES_PER_SWEEP);
     }
 }
@@ -127,11 +126,8 @@ mod tests {
     fn policy(number: usize, access: Access) -> GovernanceChange {
         let mut policy = Policy::default();
         (policy.id, policy.name) = (name(number), name(number));
-        let rule = Rule {
-            resource: Resource::Key,
-            names: NamePattern::Exact(number.to_string().into()),
-            access,
-        };
+        let rule =
+            Rule { resource: Resource::Key, names: NamePattern::Exact(number.to_string().into()), access };
         policy.rules = RuleSet::new([rule]).unwrap();
         GovernanceChange::SetPolicy(policy)
     }
@@ -158,10 +154,7 @@ mod tests {
         apply(&mut governance, policy(0, Access::Read));
         let mut first = None;
         for number in 0..3 {
-            apply(
-                &mut governance,
-                token(number, |token| token.links.policies = vec![name(0)]),
-            );
+            apply(&mut governance, token(number, |token| token.links.policies = vec![name(0)]));
             apply(&mut governance, policy(number + 1, Access::Write));
             for token in 0..=number {
                 let rules = Arc::downgrade(&find(&principals, &governance, token).unwrap().rules);
@@ -174,14 +167,8 @@ mod tests {
     fn the_rules_of_deleted_tokens_are_freed() {
         let (principals, mut governance) = (Principals::default(), Governance::default());
         for number in 0..10 * MERGES_PER_SWEEP {
-            let identity = ServiceIdentity {
-                service: name(number),
-                datacenters: Vec::new(),
-            };
-            apply(
-                &mut governance,
-                token(number, |token| token.links.services = vec![identity]),
-            );
+            let identity = ServiceIdentity { service: name(number), datacenters: Vec::new() };
+            apply(&mut governance, token(number, |token| token.links.services = vec![identity]));
             find(&principals, &governance, number).unwrap();
             apply(&mut governance, GovernanceChange::RemoveToken(name(number)));
         }

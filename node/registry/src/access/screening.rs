@@ -33,11 +33,7 @@ impl AccessControl {
             // The leader counts the refusal.
             return Ok(true);
         }
-        let refusal = Refusal {
-            reason,
-            principal: "".into(),
-            need: None,
-        };
+        let refusal = Refusal { reason, principal: "".into(), need: None };
         self.refuse(refusal, sender.dialect, false).map(|()| false)
     }
 }

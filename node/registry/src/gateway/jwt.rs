@@ -45,12 +45,7 @@ pub enum JwtKeys {
 impl JwtProvider {
     /// Source of the keys, or the reason why there is none.
     pub fn keys(&self) -> Result<JwtKeys, String> {
-        let text = |path| {
-            self.key_set
-                .pointer(path)?
-                .as_str()
-                .filter(|text| !text.is_empty())
-        };
+        let text = |path| self.key_set.pointer(path)?.as_str().filter(|text| !text.is_empty());
         match (text("/Local/JWKS"), text("/Local/Filename"), text("/Remote/URI")) {
             (Some(encoded), None, None) => {
                 let document = BASE64_STANDARD.decode(encoded).ok();
@@ -62,9 +57,7 @@ impl JwtProvider {
             }
             (None, Some(file), None) => Ok(JwtKeys::File(file.into())),
             (None, None, Some(url)) => {
-                let url = Url::parse(url)
-                    .ok()
-                    .filter(|url| matches!(url.scheme(), "http" | "https"));
+                let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
                 Ok(JwtKeys::Remote {
                     url: url.ok_or("JSONWebKeySet.Remote.URI must be a URL with http or https")?,
                     ca_file: text("/Remote/JWKSCluster/TLSCertificates/TrustedCA/Filename")

@@ -14,11 +14,7 @@ pub(super) struct RangeIndex<T> {
 
 impl<T> Default for RangeIndex<T> {
     fn default() -> Self {
-        Self {
-            exact: BTreeMap::new(),
-            prefix: BTreeMap::new(),
-            other: BTreeMap::new(),
-        }
+        Self { exact: BTreeMap::new(), prefix: BTreeMap::new(), other: BTreeMap::new() }
     }
 }
 
@@ -105,19 +101,14 @@ impl<T> RangeIndex<T> {
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
-        self.exact
-            .values()
-            .chain(self.prefix.values())
-            .chain(self.other.values())
+        self.exact.values().chain(self.prefix.values()).chain(self.other.values())
     }
 
     /// Interval of each value.
     pub(super) fn ranges(&self) -> impl Iterator<Item = KeyRange> {
         let exact = self.exact.keys().map(|(key, _)| KeyRange::one(key.clone()));
         let prefix = self.prefix.keys().map(|(key, _)| KeyRange::prefix(key.clone()));
-        exact
-            .chain(prefix)
-            .chain(self.other.keys().map(|(range, _)| range.clone()))
+        exact.chain(prefix).chain(self.other.keys().map(|(range, _)| range.clone()))
     }
 }
 

@@ -43,12 +43,7 @@ impl<'a> Subscription<'a> {
     pub fn remove(&mut self, watcher: u64, range: &KeyRange) {
         self.watchers.remove(range, watcher);
         if !self.watchers.has(range) {
-            self.ticket
-                .hub
-                .waiters
-                .lock()
-                .by_range
-                .remove(range, self.ticket.id);
+            self.ticket.hub.waiters.lock().by_range.remove(range, self.ticket.id);
         }
     }
 
@@ -82,12 +77,7 @@ impl<'a> Subscription<'a> {
 impl Drop for Subscription<'_> {
     fn drop(&mut self) {
         for range in self.watchers.ranges() {
-            self.ticket
-                .hub
-                .waiters
-                .lock()
-                .by_range
-                .remove(&range, self.ticket.id);
+            self.ticket.hub.waiters.lock().by_range.remove(&range, self.ticket.id);
         }
     }
 }

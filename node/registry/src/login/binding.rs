@@ -35,20 +35,12 @@ pub(super) fn bind(
             continue;
         };
         match rule.kind {
-            BindingKind::Service => add(
-                &mut links.services,
-                ServiceIdentity {
-                    service: name.into(),
-                    datacenters: Vec::new(),
-                },
-            ),
-            BindingKind::Node => add(
-                &mut links.nodes,
-                NodeIdentity {
-                    node: name.into(),
-                    datacenter: datacenter.into(),
-                },
-            ),
+            BindingKind::Service => {
+                add(&mut links.services, ServiceIdentity { service: name.into(), datacenters: Vec::new() })
+            }
+            BindingKind::Node => {
+                add(&mut links.nodes, NodeIdentity { node: name.into(), datacenter: datacenter.into() })
+            }
             // As in Consul, a rule for a missing role or policy gives nothing.
             BindingKind::Role => {
                 let mut rows = governance.roles().iter();
@@ -93,36 +85,23 @@ pub(super) fn check(
     let (kind, variables): (_, Vec<String>) = match config {
         MethodConfig::Jwt(config) => {
             let names = config.claim_mappings.values();
-            (
-                AuthMethodKind::Jwt,
-                names.map(|name| format!("value.{name}")).collect(),
-            )
+            (AuthMethodKind::Jwt, names.map(|name| format!("value.{name}")).collect())
         }
         MethodConfig::Kubernetes(_) => {
             let names = ["namespace", "name", "uid"];
-            (
-                AuthMethodKind::Kubernetes,
-                names.map(|name| format!("serviceaccount.{name}")).into(),
-            )
+            (AuthMethodKind::Kubernetes, names.map(|name| format!("serviceaccount.{name}")).into())
         }
     };
     if !rule.selector.is_empty() {
         let invalid = |error| {
             IdentityError::Configuration(format!("invalid Binding Rule: Selector is invalid: {error}"))
         };
-        (notation.selector)(&rule.selector, kind)
-            .map_err(invalid)
-            .map(drop)?;
+        (notation.selector)(&rule.selector, kind).map_err(invalid).map(drop)?;
     }
     if rule.name.is_empty() {
-        return Err(IdentityError::Configuration(
-            "Invalid Binding Rule: no BindName is set".into(),
-        ));
+        return Err(IdentityError::Configuration("Invalid Binding Rule: no BindName is set".into()));
     }
-    let sample = variables
-        .into_iter()
-        .map(|name| (name, Some("fake".to_owned())))
-        .collect();
+    let sample = variables.into_iter().map(|name| (name, Some("fake".to_owned()))).collect();
     name(rule, &sample).map(drop)
 }
 
@@ -147,9 +126,7 @@ fn name(
     let (mut name, mut is_complete) = (String::new(), true);
     let mut rest = &*rule.name;
     while let Some((before, behind)) = rest.split_once("${") {
-        let (variable, after) = behind
-            .split_once('}')
-            .ok_or_else(|| invalid("a '}' is missing".into()))?;
+        let (variable, after) = behind.split_once('}').ok_or_else(|| invalid("a '}' is missing".into()))?;
         let value = variables.get(variable.trim());
         let value = value.ok_or_else(|| invalid(format!("unknown variable {:?}", variable.trim())))?;
         name.push_str(before);
@@ -162,11 +139,7 @@ fn name(
         BindingKind::Service | BindingKind::Node => is_identity_name(&name),
         BindingKind::Role | BindingKind::Policy => is_link_name(&name),
     };
-    if is_valid {
-        Ok(is_complete.then_some(name))
-    } else {
-        Err(invalid(format!("{name:?}")))
-    }
+    if is_valid { Ok(is_complete.then_some(name)) } else { Err(invalid(format!("{name:?}"))) }
 }
 
 /// True if an identity can have this name. Consul allows fewer names than the catalog has.
@@ -189,8 +162,7 @@ fn policy(governance: &Governance, name: &str) -> Option<Arc<str>> {
         "builtin/global-read-only" => Some(GLOBAL_READ_ONLY.into()),
         _ => {
             let mut rows = governance.policies().iter();
-            rows.find(|(_, row)| *row.content.name == *name)
-                .map(|(id, _)| id.clone())
+            rows.find(|(_, row)| *row.content.name == *name).map(|(id, _)| id.clone())
         }
     }
 }
@@ -205,8 +177,5 @@ fn add<T: PartialEq>(list: &mut Vec<T>, element: T) {
 fn accessor(origin: &TokenOrigin, links: &PolicyLinks, roles: &[Arc<str>]) -> Arc<str> {
     let hash = Sha256::digest(codec::encode_row(&(origin, links, roles)));
     let bytes = *hash.first_chunk().expect("the hash has 32 bytes");
-    uuid::Builder::from_custom_bytes(bytes)
-        .into_uuid()
-        .to_string()
-        .into()
+    uuid::Builder::from_custom_bytes(bytes).into_uuid().to_string().into()
 }

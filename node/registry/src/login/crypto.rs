@@ -94,9 +94,9 @@ impl PublicKey {
             Self::Rsa { n, e } => algorithm
                 .rsa()
                 .map(|parameters| RsaPublicKeyComponents { n, e }.verify(parameters, message, signature)),
-            Self::Ecdsa(key) => algorithm
-                .ecdsa()
-                .map(|curve| UnparsedPublicKey::new(curve, key).verify(message, signature)),
+            Self::Ecdsa(key) => {
+                algorithm.ecdsa().map(|curve| UnparsedPublicKey::new(curve, key).verify(message, signature))
+            }
             Self::Ed25519(key) => (algorithm.0 == "EdDSA")
                 .then(|| UnparsedPublicKey::new(&ED25519, key).verify(message, signature)),
         };

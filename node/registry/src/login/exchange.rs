@@ -77,10 +77,7 @@ pub async fn log_in(
         token.secret = hash_secret(&secret);
         token.description = order.description.into();
         let by_secret = TokenBySecret(token.secret);
-        let login = GovernanceChange::LogIn(Box::new(Login {
-            token,
-            decided_at: tables.revision(),
-        }));
+        let login = GovernanceChange::LogIn(Box::new(Login { token, decided_at: tables.revision() }));
         let command = Command::Governance(Box::new(GovernanceUpdate::always(login)));
         // A first call may have waited for the keys of the issuer.
         let done = registry.propose(&cx.with_default_deadline(), command).await?;
@@ -88,10 +85,7 @@ pub async fn log_in(
             continue;
         }
         // This server has applied the login.
-        let stale = Context {
-            consistency: Consistency::Stale,
-            ..cx.with_default_deadline()
-        };
+        let stale = Context { consistency: Consistency::Stale, ..cx.with_default_deadline() };
         let view = registry.read(&stale, &by_secret, None).await?.value;
         let view = view.ok_or_else(|| IdentityError::NoMethod(order.method.into()))?;
         return Ok(LoginToken { secret, view });
@@ -109,12 +103,8 @@ pub async fn log_out(registry: &dyn Registry, cx: &Context) -> Result<(), LoginF
         return Err(LoginFailure::NoLogin);
     }
     let update = GovernanceUpdate::always(GovernanceChange::LogOut(secret));
-    let done = registry
-        .propose(cx, Command::Governance(Box::new(update)))
-        .await?;
-    done.result
-        .map(drop)
-        .map_err(|rejection| Error::from(rejection).into())
+    let done = registry.propose(cx, Command::Governance(Box::new(update))).await?;
+    done.result.map(drop).map_err(|rejection| Error::from(rejection).into())
 }
 
 /// Token that a login gives the holder of a credential.

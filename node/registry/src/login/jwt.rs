@@ -32,21 +32,13 @@ struct Header {
 impl<'a> Parts<'a> {
     fn parse(token: &'a str) -> Result<Self, IdentityError> {
         if token.len() > JWT_BYTES_MAX {
-            let text = format!(
-                "it has {} bytes, at most {JWT_BYTES_MAX} are allowed",
-                token.len()
-            );
+            let text = format!("it has {} bytes, at most {JWT_BYTES_MAX} are allowed", token.len());
             return Err(IdentityError::Malformed(text));
         }
         let missing = || IdentityError::Malformed("it hasn't three parts".into());
         let (message, signature) = token.rsplit_once('.').ok_or_else(missing)?;
         let (header, claims) = message.split_once('.').ok_or_else(missing)?;
-        Ok(Self {
-            header: read(header)?,
-            claims: read(claims)?,
-            message,
-            signature: decode(signature)?,
-        })
+        Ok(Self { header: read(header)?, claims: read(claims)?, message, signature: decode(signature)? })
     }
 }
 
@@ -94,12 +86,7 @@ pub(super) fn verify(
     if now < not_before {
         return Err(IdentityError::NotYetValid);
     }
-    if !keys.has_signed(
-        algorithm,
-        parts.header.kid.as_deref(),
-        parts.message,
-        &parts.signature,
-    ) {
+    if !keys.has_signed(algorithm, parts.header.kid.as_deref(), parts.message, &parts.signature) {
         return Err(unacceptable("no key of its issuer has signed it"));
     }
     Ok(Identity {
@@ -134,17 +121,13 @@ fn check_audience(config: &JwtConfig, claims: &Claims) -> Result<(), IdentityErr
         return if audiences.is_empty() || config.accepts_any_audience() {
             Ok(())
         } else {
-            Err(unacceptable(
-                "it has an audience, and the auth method has no BoundAudiences",
-            ))
+            Err(unacceptable("it has an audience, and the auth method has no BoundAudiences"))
         };
     }
     if bound.iter().any(|name| audiences.contains(&name.as_str())) {
         Ok(())
     } else {
-        Err(unacceptable(
-            "its audience isn't one of the auth method's BoundAudiences",
-        ))
+        Err(unacceptable("its audience isn't one of the auth method's BoundAudiences"))
     }
 }
 
@@ -164,26 +147,17 @@ fn validity(config: &JwtConfig, claims: &Claims) -> Result<(WallTime, WallTime),
         (None, Some(start)) => start.saturating_add(config.expiration_leeway),
         (None, None) => return Err(unacceptable("it has none of the claims exp, nbf and iat")),
     };
-    let begins = begins
-        .or(issued)
-        .unwrap_or_else(|| expires.saturating_sub(config.not_before_leeway));
+    let begins = begins.or(issued).unwrap_or_else(|| expires.saturating_sub(config.not_before_leeway));
     let skew = config.clock_skew;
     // A token from the future is wrong, whatever its other times are.
     let begins = begins.max(issued.unwrap_or_default());
-    Ok((
-        WallTime(begins.saturating_sub(skew)),
-        WallTime(expires.saturating_add(skew)),
-    ))
+    Ok((WallTime(begins.saturating_sub(skew)), WallTime(expires.saturating_add(skew))))
 }
 
 /// Converts a time in seconds, which may have a fraction, to milliseconds.
 fn seconds(value: &Value) -> Option<u64> {
     let seconds = value.as_f64().filter(|seconds| (0.0..1e14).contains(seconds))?;
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "the range was checked"
-    )]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range was checked")]
     let millis = (seconds * 1_000.0) as u64;
     Some(millis)
 }

@@ -37,10 +37,7 @@ impl Jwk {
             return None;
         }
         match (self.kty.as_str(), self.crv.as_str()) {
-            ("RSA", _) => Some(PublicKey::Rsa {
-                n: number(&self.n)?,
-                e: number(&self.e)?,
-            }),
+            ("RSA", _) => Some(PublicKey::Rsa { n: number(&self.n)?, e: number(&self.e)? }),
             ("EC", "P-256" | "P-384") => {
                 // An uncompressed point begins with 4.
                 let point = [vec![4], part(&self.x)?, part(&self.y)?];
@@ -62,9 +59,7 @@ pub(super) fn from_pem(text: &str) -> Option<PublicKey> {
     if !rest.trim().is_empty() {
         return None;
     }
-    let der = BASE64_STANDARD
-        .decode(body.split_whitespace().collect::<String>())
-        .ok()?;
+    let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()?;
     let key = match label {
         "RSA PUBLIC KEY" => return Some(PublicKey::RsaDer(der)),
         "PUBLIC KEY" => SubjectPublicKeyInfoRef::from_der(&der).ok()?,

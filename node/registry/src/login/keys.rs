@@ -32,11 +32,8 @@ const RETRIED_AFTER: Duration = Duration::from_secs(10);
 const FORGED_KEPT: usize = 256;
 
 /// Names of the Kubernetes API inside its own cluster.
-const OWN_KUBERNETES: [&str; 3] = [
-    "kubernetes.default",
-    "kubernetes.default.svc",
-    "kubernetes.default.svc.cluster.local",
-];
+const OWN_KUBERNETES: [&str; 3] =
+    ["kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
 
 /// Public keys of an issuer.
 #[derive(Debug, Default)]
@@ -55,10 +52,7 @@ struct Key {
 
 impl KeySet {
     fn new(keys: Vec<Key>) -> Self {
-        Self {
-            keys,
-            forged: Mutex::default(),
-        }
+        Self { keys, forged: Mutex::default() }
     }
 
     /// Keys in PEM format.
@@ -91,10 +85,7 @@ impl KeySet {
         let Document { keys } = serde_json::from_slice(document).ok()?;
         let keys = keys.into_iter().filter_map(|key| {
             let key: Jwk = serde_json::from_value(key).ok()?;
-            Some(Key {
-                key: key.public_key()?,
-                id: key.kid,
-            })
+            Some(Key { key: key.public_key()?, id: key.kid })
         });
         Some(Self::new(keys.take(ISSUER_KEYS_MAX).collect()))
     }
@@ -124,9 +115,7 @@ impl KeySet {
         signature: &[u8],
     ) -> bool {
         // With the hash of the message, no byte can move between it and the signature.
-        let hash = Sha256::new()
-            .chain_update(Sha256::digest(message))
-            .chain_update(signature);
+        let hash = Sha256::new().chain_update(Sha256::digest(message)).chain_update(signature);
         let hash: [u8; 32] = hash.finalize().into();
         if self.forged.lock().contains(&hash) {
             return false;
@@ -144,11 +133,7 @@ impl KeySet {
     }
 
     fn has(&self, id: Option<&str>) -> bool {
-        id.is_none()
-            || self
-                .keys
-                .iter()
-                .any(|key| key.id.is_none() || key.id.as_deref() == id)
+        id.is_none() || self.keys.iter().any(|key| key.id.is_none() || key.id.as_deref() == id)
     }
 }
 
@@ -168,10 +153,7 @@ struct Fetched {
 
 impl Keys {
     pub(super) fn new(host: Arc<dyn LoginHost>) -> Self {
-        Self {
-            host,
-            fetched: Mutex::default(),
-        }
+        Self { host, fetched: Mutex::default() }
     }
 
     /// Keys of an auth method, without waiting.
@@ -222,9 +204,7 @@ impl Keys {
         if let Some(keys) = entry.usable(REFRESHED_AFTER).filter(is_enough) {
             return Ok(keys);
         }
-        let is_due = attempt
-            .as_ref()
-            .is_none_or(|(at, _)| at.elapsed() >= RETRIED_AFTER);
+        let is_due = attempt.as_ref().is_none_or(|(at, _)| at.elapsed() >= RETRIED_AFTER);
         if is_due {
             let (host, address, entry) = (self.host.clone(), address.clone(), entry.clone());
             // Other requests wait for this fetch, so it must continue if this request is cancelled.
@@ -242,17 +222,10 @@ impl Keys {
                 *attempt = Some((Instant::now(), error));
                 attempt
             });
-            attempt = fetch
-                .await
-                .map_err(|error| IdentityError::Unavailable(error.to_string()))?;
+            attempt = fetch.await.map_err(|error| IdentityError::Unavailable(error.to_string()))?;
         }
-        let error = attempt
-            .as_ref()
-            .map(|(_, error)| error.clone())
-            .unwrap_or_default();
-        entry
-            .usable(USED_FOR)
-            .ok_or_else(|| unavailable(&address.url, &error))
+        let error = attempt.as_ref().map(|(_, error)| error.clone()).unwrap_or_default();
+        entry.usable(USED_FOR).ok_or_else(|| unavailable(&address.url, &error))
     }
 
     fn entry(&self, address: &KeyAddress) -> Arc<Fetched> {
@@ -268,18 +241,9 @@ impl Keys {
 
     async fn fetch(host: &dyn LoginHost, address: &KeyAddress) -> Result<KeySet, String> {
         // By default, Kubernetes shows its keys only to service accounts. No other issuer may get the server's token.
-        let bearer = if is_own_kubernetes(&address.url) {
-            host.kubernetes_token()?
-        } else {
-            None
-        };
+        let bearer = if is_own_kubernetes(&address.url) { host.kubernetes_token()? } else { None };
         let get = |url: Url| {
-            host.send(LoginRequest {
-                url,
-                ca: address.ca.clone(),
-                bearer: bearer.clone(),
-                body: None,
-            })
+            host.send(LoginRequest { url, ca: address.ca.clone(), bearer: bearer.clone(), body: None })
         };
         let url = if address.is_discovery {
             keys_of_provider(&address.url, &get(configuration_of(&address.url)).await?)?
@@ -307,10 +271,7 @@ fn is_own_kubernetes(url: &Url) -> bool {
 /// Address of an OIDC provider's configuration.
 fn configuration_of(provider: &Url) -> Url {
     let mut url = provider.clone();
-    let path = format!(
-        "{}/.well-known/openid-configuration",
-        provider.path().trim_end_matches('/')
-    );
+    let path = format!("{}/.well-known/openid-configuration", provider.path().trim_end_matches('/'));
     url.set_path(&path);
     url
 }

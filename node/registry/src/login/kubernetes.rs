@@ -54,10 +54,7 @@ pub(super) async fn verify(
     token: &str,
 ) -> Result<Identity, IdentityError> {
     if token.len() > JWT_BYTES_MAX {
-        let text = format!(
-            "it has {} bytes, at most {JWT_BYTES_MAX} are allowed",
-            token.len()
-        );
+        let text = format!("it has {} bytes, at most {JWT_BYTES_MAX} are allowed", token.len());
         return Err(IdentityError::Malformed(text));
     }
     let own_token = host.kubernetes_token().map_err(IdentityError::Unavailable)?;
@@ -66,53 +63,31 @@ pub(super) async fn verify(
         IdentityError::Unavailable(text.into())
     })?;
     let send = |url: Url, body| {
-        host.send(LoginRequest {
-            url,
-            ca: config.ca.clone(),
-            bearer: Some(own_token.clone()),
-            body,
-        })
+        host.send(LoginRequest { url, ca: config.ca.clone(), bearer: Some(own_token.clone()), body })
     };
     let review = json!({
         "apiVersion": "authentication.k8s.io/v1",
         "kind": "TokenReview",
         "spec": { "token": token },
     });
-    let url = below(
-        &config.host,
-        &["apis", "authentication.k8s.io", "v1", "tokenreviews"],
-    );
-    let answer = send(url, Some(review.to_string().into()))
-        .await
-        .map_err(|error| unavailable(&error))?;
+    let url = below(&config.host, &["apis", "authentication.k8s.io", "v1", "tokenreviews"]);
+    let answer = send(url, Some(review.to_string().into())).await.map_err(|error| unavailable(&error))?;
     let TokenReview { status } =
         serde_json::from_slice(&answer).map_err(|_| unavailable("the response isn't a TokenReview"))?;
     if !status.authenticated {
         // The status has a text of Kubernetes, which may quote the token.
-        return Err(IdentityError::Unacceptable(
-            "Kubernetes says that it isn't valid".into(),
-        ));
+        return Err(IdentityError::Unacceptable("Kubernetes says that it isn't valid".into()));
     }
     let User { username, uid } = status.user;
-    let account = username
-        .strip_prefix("system:serviceaccount:")
-        .and_then(|name| name.split_once(':'));
+    let account = username.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
     let Some((namespace, name)) = account.filter(|(_, name)| !name.contains(':')) else {
-        return Err(IdentityError::Unacceptable(
-            "it isn't the token of a service account".into(),
-        ));
+        return Err(IdentityError::Unacceptable("it isn't the token of a service account".into()));
     };
-    let url = below(
-        &config.host,
-        &["api", "v1", "namespaces", namespace, "serviceaccounts", name],
-    );
+    let url = below(&config.host, &["api", "v1", "namespaces", namespace, "serviceaccounts", name]);
     let answer = send(url, None).await.map_err(|error| unavailable(&error))?;
     let ServiceAccount { metadata } =
         serde_json::from_slice(&answer).map_err(|_| unavailable("the response isn't a ServiceAccount"))?;
-    let name = metadata
-        .annotations
-        .get(SERVICE_NAME)
-        .map_or(name, String::as_str);
+    let name = metadata.annotations.get(SERVICE_NAME).map_or(name, String::as_str);
     let variables = [("namespace", namespace), ("name", name), ("uid", &uid)];
     Ok(Identity {
         fields: json!({ "serviceaccount": HashMap::from(variables) }),

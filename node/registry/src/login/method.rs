@@ -178,11 +178,7 @@ impl JwtConfig {
 
 impl KeySource {
     fn new(fields: &JwtFields) -> Result<Self, IdentityError> {
-        let (oidc, jwks, keys) = (
-            &fields.oidcdiscoveryurl,
-            &fields.jwksurl,
-            &fields.jwtvalidationpubkeys,
-        );
+        let (oidc, jwks, keys) = (&fields.oidcdiscoveryurl, &fields.jwksurl, &fields.jwtvalidationpubkeys);
         let given =
             usize::from(!oidc.is_empty()) + usize::from(!jwks.is_empty()) + usize::from(!keys.is_empty());
         if given != 1 {
@@ -194,9 +190,7 @@ impl KeySource {
             return Err(invalid("'JWKSCACert' should not be set unless 'JWKSURL' is set"));
         }
         if !fields.oidcdiscoverycacert.is_empty() && oidc.is_empty() {
-            return Err(invalid(
-                "'OIDCDiscoveryCACert' should not be set unless 'OIDCDiscoveryURL' is set",
-            ));
+            return Err(invalid("'OIDCDiscoveryCACert' should not be set unless 'OIDCDiscoveryURL' is set"));
         }
         if !oidc.is_empty() && !fields.boundissuer.is_empty() {
             return Err(invalid(
@@ -234,15 +228,8 @@ impl KubernetesConfig {
         if fields.cacert.is_empty() {
             return Err(invalid("Config.CACert is required"));
         }
-        let host = if fields.host.contains("://") {
-            fields.host
-        } else {
-            format!("https://{}", fields.host)
-        };
-        Ok(Self {
-            host: address("Host", &host)?,
-            ca: certificates("CACert", &fields.cacert)?,
-        })
+        let host = if fields.host.contains("://") { fields.host } else { format!("https://{}", fields.host) };
+        Ok(Self { host: address("Host", &host)?, ca: certificates("CACert", &fields.cacert)? })
     }
 }
 
@@ -251,9 +238,7 @@ fn fields<T: DeserializeOwned>(config: &str) -> Result<T, IdentityError> {
     let config: Map<String, Value> =
         serde_json::from_str(config).map_err(|error| invalid(&error.to_string()))?;
     let present = config.into_iter().filter(|(_, value)| !value.is_null());
-    let folded: Map<_, _> = present
-        .map(|(name, value)| (name.to_ascii_lowercase(), value))
-        .collect();
+    let folded: Map<_, _> = present.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
     serde_json::from_value(Value::Object(folded)).map_err(|error| invalid(&error.to_string()))
 }
 
@@ -272,10 +257,7 @@ fn check_targets(field: &str, mappings: &BTreeMap<String, String>) -> Result<(),
     let mut targets: Vec<_> = mappings.values().collect();
     targets.sort_unstable();
     match targets.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(invalid(&format!(
-            "{field} contains multiple mappings for key {:?}",
-            pair[0]
-        ))),
+        Some(pair) => Err(invalid(&format!("{field} contains multiple mappings for key {:?}", pair[0]))),
         None => Ok(()),
     }
 }
@@ -286,9 +268,7 @@ fn address(field: &str, text: &str) -> Result<Url, IdentityError> {
         return Err(invalid(&format!("{field} must be an http or https URL")));
     }
     if !url.username().is_empty() || url.password().is_some() {
-        return Err(invalid(&format!(
-            "{field} must not contain a password, because it would be stored"
-        )));
+        return Err(invalid(&format!("{field} must not contain a password, because it would be stored")));
     }
     Ok(url)
 }
@@ -297,9 +277,7 @@ fn certificates(field: &str, text: &Arc<str>) -> Result<Arc<str>, IdentityError>
     if text.is_empty() || text.contains("-----BEGIN CERTIFICATE-----") {
         return Ok(text.clone());
     }
-    Err(invalid(&format!(
-        "{field}: could not parse CA PEM value successfully"
-    )))
+    Err(invalid(&format!("{field}: could not parse CA PEM value successfully")))
 }
 
 /// Leeway in milliseconds. 0 means the default, and a negative one none.

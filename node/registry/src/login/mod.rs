@@ -121,11 +121,7 @@ struct KnownHolders {
 
 impl KnownHolders {
     fn new(revision: Index) -> Self {
-        Self {
-            since: Instant::now(),
-            revision,
-            by_hash: HashMap::new(),
-        }
+        Self { since: Instant::now(), revision, by_hash: HashMap::new() }
     }
 
     /// Forgets the holders after a change of the governance tables, and from time to time: their issuer may have withdrawn
@@ -171,9 +167,7 @@ impl Identities {
     fn for_issuer(&self, governance: &Governance, issuer: &str) -> Vec<(Arc<str>, Arc<MethodConfig>)> {
         let methods = governance.auth_methods().iter();
         let configs = methods.filter_map(|(name, row)| Some((name.clone(), self.config(row).ok()?)));
-        configs
-            .filter(|(_, config)| config.jwt().is_some_and(|jwt| jwt.issuer() == Some(issuer)))
-            .collect()
+        configs.filter(|(_, config)| config.jwt().is_some_and(|jwt| jwt.issuer() == Some(issuer))).collect()
     }
 
     /// Auth methods that could accept a credential, and of which this server lacks keys.
@@ -184,10 +178,7 @@ impl Identities {
         let Ok((issuer, id)) = jwt::origin(credential) else {
             return Vec::new();
         };
-        let methods = self
-            .for_issuer(governance, &issuer)
-            .into_iter()
-            .map(|(_, config)| config);
+        let methods = self.for_issuer(governance, &issuer).into_iter().map(|(_, config)| config);
         let lacks = |config: &JwtConfig| self.keys.need_fetching(config, id.as_deref());
         methods.filter(|config| config.jwt().is_some_and(lacks)).collect()
     }
@@ -262,9 +253,7 @@ impl ExternalIdentities for Identities {
                 return Ok(principal.clone());
             }
         }
-        let principal = self
-            .identify_jwt(governance, credential)
-            .map_err(|error| error.reason())?;
+        let principal = self.identify_jwt(governance, credential).map_err(|error| error.reason())?;
         let mut known = self.known.lock();
         if known.revision == revision {
             if known.by_hash.len() >= PRINCIPALS_CACHED_MAX {

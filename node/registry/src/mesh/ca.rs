@@ -40,9 +40,7 @@ pub async fn rotate(registry: &dyn Registry, cx: &Context) -> Result<(Index, Arc
     let signer = signer(&view.ask(&MeshCa)?.value, keys)?;
     let by = keys.common(&registry.member_seal_keys())?;
     let seal = |id: &str, plain: &[u8]| Some(keys.seal(by, Sealed::CaKey(id), plain));
-    let rotation = signer
-        .successor(view.wall(), seal)
-        .map_err(|error| unsigned(&error))?;
+    let rotation = signer.successor(view.wall(), seal).map_err(|error| unsigned(&error))?;
     let id = rotation.root.id.clone();
     Ok((update(registry, cx, CaUpdate::Rotate(rotation.into())).await?, id))
 }

@@ -295,12 +295,8 @@ impl UpstreamSettings {
         let (check, other_check) = (self.passive_health_check, other.passive_health_check);
         Self {
             name: self.name,
-            protocol: if self.protocol.is_empty() {
-                other.protocol
-            } else {
-                self.protocol
-            }
-            .to_ascii_lowercase(),
+            protocol: if self.protocol.is_empty() { other.protocol } else { self.protocol }
+                .to_ascii_lowercase(),
             connect_timeout_ms: self.connect_timeout_ms.or(other.connect_timeout_ms),
             limits: UpstreamLimits {
                 max_connections: limits.max_connections.or(other_limits.max_connections),
@@ -328,12 +324,7 @@ fn with_pascal_case(value: Value) -> Value {
     };
     let capital = |word: &str| {
         let mut letters = word.chars();
-        letters
-            .next()
-            .map(|first| first.to_ascii_uppercase())
-            .into_iter()
-            .chain(letters)
-            .collect::<String>()
+        letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>()
     };
     let fields = fields
         .into_iter()
@@ -367,10 +358,7 @@ mod tests {
             r#"{"passive_health_check": {"interval": "3s", "enforcing_consecutive_5xx": 0}}"#.into();
         let settings = UpstreamSettings::of(&upstream).or(ServiceDefaults::of(&entry).upstream("db"));
         let check = settings.passive_health_check;
-        assert_eq!(
-            (settings.connect_timeout_ms, check.max_failures),
-            (Some(1), Some(2))
-        );
+        assert_eq!((settings.connect_timeout_ms, check.max_failures), (Some(1), Some(2)));
         assert_eq!(
             (check.interval, check.enforcing_consecutive_5xx),
             (Some(Duration::from_secs(3)), Some(0))

@@ -88,11 +88,7 @@ impl TransferDecider {
         if view.own.waiting >= STUCK {
             return best(view, view.others.iter().filter(ready));
         }
-        let better = if is_slow(view) {
-            best(view, measured(view).filter(ready))
-        } else {
-            None
-        };
+        let better = if is_slow(view) { best(view, measured(view).filter(ready)) } else { None };
         let Some(transfer) = better else {
             self.slow_since = None;
             return None;
@@ -124,11 +120,7 @@ fn is_slow(view: &DiskView) -> bool {
 fn best<'a>(view: &DiskView, voters: impl Iterator<Item = &'a Voter>) -> Option<LeadershipTransfer> {
     let best = voters.min_by_key(|voter| (voter.pace.slowness(), voter.id))?;
     let (own, other) = (view.own.slowness(), best.pace.slowness());
-    (own > other * SLOWER_TIMES).then_some(LeadershipTransfer {
-        to: best.id,
-        own,
-        other,
-    })
+    (own > other * SLOWER_TIMES).then_some(LeadershipTransfer { to: best.id, own, other })
 }
 
 #[cfg(test)]
@@ -150,18 +142,11 @@ mod tests {
     }
 
     const fn stuck(waiting: u64) -> Pace {
-        Pace {
-            waiting: ms(waiting),
-            ..pace(2)
-        }
+        Pace { waiting: ms(waiting), ..pace(2) }
     }
 
     fn voter(id: u64, pace: Pace) -> Voter {
-        Voter {
-            id,
-            pace,
-            matched: Some(100),
-        }
+        Voter { id, pace, matched: Some(100) }
     }
 
     /// View of the leader in a cluster of three.
@@ -188,72 +173,19 @@ mod tests {
     #[test]
     fn a_disk_is_slow_only_in_comparison_with_other_servers() {
         let cases = [
-            (
-                "far slower, for ten seconds",
-                pace(200),
-                [pace(5), pace(4)],
-                Some((10, 3)),
-            ),
+            ("far slower, for ten seconds", pace(200), [pace(5), pace(4)], Some((10, 3))),
             ("as fast as the others", pace(5), [pace(5), pace(4)], None),
-            (
-                "ten times slower, but not slow",
-                pace(50),
-                [pace(1), pace(1)],
-                None,
-            ),
-            (
-                "slow, and so is one of two others",
-                pace(200),
-                [pace(30), pace(2)],
-                None,
-            ),
+            ("ten times slower, but not slow", pace(50), [pace(1), pace(1)], None),
+            ("slow, and so is one of two others", pace(200), [pace(30), pace(2)], None),
             ("slow, and so are all", pace(200), [pace(150), pace(190)], None),
-            (
-                "far slower than two of which one is stuck",
-                pace(200),
-                [stuck(400), pace(2)],
-                None,
-            ),
-            (
-                "slow, and nothing is known of the others",
-                pace(200),
-                [Pace::default(); 2],
-                None,
-            ),
-            (
-                "a single long write",
-                Pace {
-                    writes: 1,
-                    ..pace(200)
-                },
-                [pace(2); 2],
-                None,
-            ),
+            ("far slower than two of which one is stuck", pace(200), [stuck(400), pace(2)], None),
+            ("slow, and nothing is known of the others", pace(200), [Pace::default(); 2], None),
+            ("a single long write", Pace { writes: 1, ..pace(200) }, [pace(2); 2], None),
             ("stuck: at once", stuck(5_000), [pace(2), pace(4)], Some((0, 2))),
-            (
-                "stuck, and nothing was written elsewhere",
-                stuck(5_000),
-                [Pace::default(); 2],
-                Some((0, 2)),
-            ),
-            (
-                "stuck, and so is another",
-                stuck(5_000),
-                [stuck(9_000), pace(4)],
-                Some((0, 3)),
-            ),
-            (
-                "stuck, and so are all",
-                stuck(5_000),
-                [stuck(5_000), stuck(700)],
-                None,
-            ),
-            (
-                "stuck for a moment",
-                stuck(4_900),
-                [pace(2), pace(2)],
-                Some((10, 2)),
-            ),
+            ("stuck, and nothing was written elsewhere", stuck(5_000), [Pace::default(); 2], Some((0, 2))),
+            ("stuck, and so is another", stuck(5_000), [stuck(9_000), pace(4)], Some((0, 3))),
+            ("stuck, and so are all", stuck(5_000), [stuck(5_000), stuck(700)], None),
+            ("stuck for a moment", stuck(4_900), [pace(2), pace(2)], Some((10, 2))),
         ];
         for (case, own, others, expected) in cases {
             assert_eq!(first_transfer(&view(own, others), 30), expected, "{case}");
@@ -269,46 +201,24 @@ mod tests {
         assert_eq!(first_transfer(&view, 30), None);
         view.others.clear();
         assert_eq!(first_transfer(&view, 30), None);
-        assert_eq!(
-            first_transfer(
-                &DiskView {
-                    own: stuck(60_000),
-                    ..view
-                },
-                30
-            ),
-            None
-        );
+        assert_eq!(first_transfer(&DiskView { own: stuck(60_000), ..view }, 30), None);
     }
 
     #[test]
     fn no_transfer_within_five_minutes_of_the_last_one_unless_the_disk_is_stuck() {
         let slow = view(pace(200), [pace(2), pace(3)]);
-        let ago = |ago: u64| DiskView {
-            last: Some(Duration::from_secs(ago)),
-            ..slow.clone()
-        };
+        let ago = |ago: u64| DiskView { last: Some(Duration::from_secs(ago)), ..slow.clone() };
         assert_eq!(first_transfer(&ago(299), 60), None);
         assert_eq!(first_transfer(&ago(300), 60), Some((10, 2)));
-        let stuck = DiskView {
-            own: stuck(5_000),
-            ..ago(1)
-        };
-        assert_eq!(
-            first_transfer(&stuck, 60),
-            Some((0, 2)),
-            "nothing is written at all then"
-        );
+        let stuck = DiskView { own: stuck(5_000), ..ago(1) };
+        assert_eq!(first_transfer(&stuck, 60), Some((0, 2)), "nothing is written at all then");
     }
 
     #[test]
     fn the_slow_time_begins_anew_after_a_recovery_or_a_pause() {
         let slow = view(pace(200), [pace(2), pace(3)]);
         let well = view(pace(2), [pace(2), pace(3)]);
-        let at = |second: u64, view: &DiskView| DiskView {
-            now: Duration::from_secs(second),
-            ..view.clone()
-        };
+        let at = |second: u64, view: &DiskView| DiskView { now: Duration::from_secs(second), ..view.clone() };
         let mut decider = TransferDecider::default();
         for second in 0..9 {
             assert_eq!(decider.next(&at(second, &slow)), None);

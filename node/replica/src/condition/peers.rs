@@ -38,11 +38,7 @@ pub fn service(
     gate: Arc<dyn Gate>,
     condition: Arc<Condition>,
 ) -> ConditionServer<ConditionService> {
-    let service = ConditionService {
-        identity,
-        gate,
-        condition,
-    };
+    let service = ConditionService { identity, gate, condition };
     ConditionServer::new(service).max_decoding_message_size(limits::CONDITION_BYTES_MAX)
 }
 
@@ -84,13 +80,7 @@ impl ConditionPoller {
         consensus: Arc<Consensus>,
         condition: Arc<Condition>,
     ) -> Self {
-        Self {
-            links,
-            identity,
-            boot_number,
-            consensus,
-            condition,
-        }
+        Self { links, identity, boot_number, consensus, condition }
     }
 
     /// Polls all other members once. Removes those that are no longer members.
@@ -98,10 +88,7 @@ impl ConditionPoller {
         let Some(roster) = self.consensus.roster(self.identity.cluster) else {
             return;
         };
-        self.condition
-            .peers
-            .lock()
-            .retain(|id, _| roster.member(*id).is_some());
+        self.condition.peers.lock().retain(|id, _| roster.member(*id).is_some());
         let mut answers: FuturesUnordered<_> = roster
             .others(self.identity.node)
             .map(|(id, member)| {
@@ -125,9 +112,7 @@ impl ConditionPoller {
     /// Polls a member. Returns its answer, and the ids of its sealing keys if it reports them.
     async fn ask(&self, id: u64, peer: &Peer) -> Result<(Answer, Option<Vec<KeyId>>), String> {
         let address = self.links.addresses().current(id, &peer.address);
-        let request = proto::AskRequest {
-            header: Some(header(self.identity, self.boot_number, id)),
-        };
+        let request = proto::AskRequest { header: Some(header(self.identity, self.boot_number, id)) };
         let clock = &*self.condition.clock;
         let began = clock.monotonic();
         let ask = async |channel| {
@@ -154,38 +139,26 @@ fn read_response(answer: &proto::AskResponse, began: Duration, at: Duration, wal
     Answer {
         at,
         round_trip,
-        ahead_ms: i64::try_from(answer.wall_ms)
-            .unwrap_or(i64::MAX)
-            .saturating_sub(then),
+        ahead_ms: i64::try_from(answer.wall_ms).unwrap_or(i64::MAX).saturating_sub(then),
         pace: answer.log.as_ref().map(message_pace).unwrap_or_default(),
-        stepped_aside: answer
-            .stepped_aside_ms
-            .map(|ago| at.saturating_sub(Duration::from_millis(ago))),
+        stepped_aside: answer.stepped_aside_ms.map(|ago| at.saturating_sub(Duration::from_millis(ago))),
         release: ReleaseRun {
             since: answer.release_since_ms.map(Time),
             hold: answer.rules_hold_ms.map(Duration::from_millis),
         },
         // Releases before 0.4.0 don't report it, and use only the default.
-        heartbeat: answer
-            .heartbeat_ms
-            .map_or(Timing::default().heartbeat(), Duration::from_millis),
+        heartbeat: answer.heartbeat_ms.map_or(Timing::default().heartbeat(), Duration::from_millis),
         root_key: answer.root_key.as_ref().and_then(message_root_key),
     }
 }
 
 fn root_key_message(request: RootKeyRequest) -> proto::RootKeyRequest {
-    proto::RootKeyRequest {
-        key: Bytes::copy_from_slice(&request.key),
-        replaces: request.replaces.0,
-    }
+    proto::RootKeyRequest { key: Bytes::copy_from_slice(&request.key), replaces: request.replaces.0 }
 }
 
 /// Request of a peer. `None` if it is malformed.
 fn message_root_key(message: &proto::RootKeyRequest) -> Option<RootKeyRequest> {
-    Some(RootKeyRequest {
-        key: (*message.key).try_into().ok()?,
-        replaces: Index(message.replaces),
-    })
+    Some(RootKeyRequest { key: (*message.key).try_into().ok()?, replaces: Index(message.replaces) })
 }
 
 fn pace_message(pace: Pace) -> proto::Pace {
@@ -222,17 +195,10 @@ mod tests {
 
     #[test]
     fn the_difference_of_clocks_allows_for_half_of_the_round_trip() {
-        let request = RootKeyRequest {
-            key: [7; 32],
-            replaces: Index(3),
-        };
+        let request = RootKeyRequest { key: [7; 32], replaces: Index(3) };
         let answer = proto::AskResponse {
             wall_ms: 10_500,
-            log: Some(pace_message(Pace {
-                writes: 3,
-                median: Duration::from_millis(2),
-                ..Pace::default()
-            })),
+            log: Some(pace_message(Pace { writes: 3, median: Duration::from_millis(2), ..Pace::default() })),
             stepped_aside_ms: Some(1_000),
             release_since_ms: Some(3),
             rules_hold_ms: None,
@@ -242,32 +208,19 @@ mod tests {
         };
         let heard = read_response(&answer, Duration::from_secs(7), Duration::from_secs(8), 10_000);
         // The peer's clock showed 10,500 when it was about 9,500 here.
-        assert_eq!(
-            (heard.round_trip, heard.ahead_ms),
-            (Duration::from_secs(1), 1_000)
-        );
+        assert_eq!((heard.round_trip, heard.ahead_ms), (Duration::from_secs(1), 1_000));
         assert_eq!(heard.stepped_aside, Some(Duration::from_secs(7)));
-        let release = ReleaseRun {
-            since: Some(Time(3)),
-            hold: None,
-        };
+        let release = ReleaseRun { since: Some(Time(3)), hold: None };
         assert_eq!(heard.release, release);
         assert_eq!(heard.root_key, Some(request));
         assert_eq!(heard.heartbeat, Duration::from_millis(450));
-        assert_eq!(
-            (heard.pace.writes, heard.pace.median),
-            (3, Duration::from_millis(2))
-        );
+        assert_eq!((heard.pace.writes, heard.pace.median), (3, Duration::from_millis(2)));
     }
 
     #[test]
     fn a_response_of_an_older_release_is_understood() {
-        let heard = read_response(
-            &proto::AskResponse::default(),
-            Duration::ZERO,
-            Duration::from_millis(2),
-            1,
-        );
+        let heard =
+            read_response(&proto::AskResponse::default(), Duration::ZERO, Duration::from_millis(2), 1);
         assert_eq!(
             (heard.pace, heard.stepped_aside, heard.ahead_ms, heard.release),
             (Pace::default(), None, 0, ReleaseRun::default())
@@ -295,9 +248,7 @@ mod tests {
                 key: [u8::MAX; 32],
                 replaces: Index(u64::MAX),
             })),
-            seal_keys: Some(proto::SealKeys {
-                ids: vec!["x".repeat(16); 3],
-            }),
+            seal_keys: Some(proto::SealKeys { ids: vec!["x".repeat(16); 3] }),
         };
         assert!(longest.encoded_len() < limits::CONDITION_BYTES_MAX);
     }

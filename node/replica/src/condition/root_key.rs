@@ -20,11 +20,11 @@ use std::{
 };
 
 use spine_core::{Index, State};
+use spine_storage::{atomic_file::AtomicFile, files::Files};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::Condition;
 use crate::{raft::Consensus, world::RaftHome};
-use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 const FILE: &str = "new-root-key";
 /// Interval between two looks into the directory.
@@ -50,10 +50,7 @@ pub struct RootKeyFile {
 impl RootKeyFile {
     /// File in this data directory.
     pub fn new(files: Arc<dyn Files>, directory: &Path, home: RaftHome) -> Self {
-        Self {
-            file: AtomicFile::new(files, directory, FILE),
-            home,
-        }
+        Self { file: AtomicFile::new(files, directory, FILE), home }
     }
 
     /// Requests a key, in place of one that was requested before. Durable on return.
@@ -161,10 +158,7 @@ fn look(file: &RootKeyFile, state: &State) -> io::Result<Option<RootKeyRequest>>
         let text = format!("authority {name:?} has the requested key: request another one");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
-    Ok(Some(RootKeyRequest {
-        key,
-        replaces: root.map_or(Index(0), |root| root.modify_index),
-    }))
+    Ok(Some(RootKeyRequest { key, replaces: root.map_or(Index(0), |root| root.modify_index) }))
 }
 
 /// Beginning of a key, as `spine authority list` shows it.
@@ -177,10 +171,7 @@ mod tests {
     use super::*;
 
     const fn request(key: u8, replaces: u64) -> RootKeyRequest {
-        RootKeyRequest {
-            key: [key; 32],
-            replaces: Index(replaces),
-        }
+        RootKeyRequest { key: [key; 32], replaces: Index(replaces) }
     }
 
     #[test]
@@ -192,32 +183,13 @@ mod tests {
             ("one of three", vec![(1, one)], &three, None),
             ("two of three", vec![(1, one), (3, one)], &three, Some(one)),
             ("two keys", vec![(1, one), (2, other)], &three, None),
-            (
-                "two keys, and a majority for one",
-                vec![(1, one), (2, other), (3, one)],
-                &three,
-                Some(one),
-            ),
+            ("two keys, and a majority for one", vec![(1, one), (2, other), (3, one)], &three, Some(one)),
             ("an outdated report", vec![(1, one), (2, old)], &three, None),
-            (
-                "a server that doesn't vote",
-                vec![(1, one), (4, one)],
-                &three,
-                None,
-            ),
-            (
-                "two of four",
-                vec![(1, one), (2, one)],
-                &BTreeSet::from([1, 2, 3, 4]),
-                None,
-            ),
+            ("a server that doesn't vote", vec![(1, one), (4, one)], &three, None),
+            ("two of four", vec![(1, one), (2, one)], &BTreeSet::from([1, 2, 3, 4]), None),
         ];
         for (case, requests, voters, expected) in cases {
-            assert_eq!(
-                agreed(&requests.into_iter().collect(), voters),
-                expected,
-                "{case}"
-            );
+            assert_eq!(agreed(&requests.into_iter().collect(), voters), expected, "{case}");
         }
     }
 }

@@ -38,12 +38,7 @@ pub(crate) fn run(
     let poller = ConditionPoller::new(links.clone(), me, consensus.clone(), condition.clone());
     let heartbeats = heartbeats::run(consensus.clone(), condition.clone());
     let root_key = root_key::run(consensus.clone(), condition.clone());
-    let monitor = DiskMonitor {
-        poller,
-        consensus,
-        condition,
-        metrics: metrics.clone(),
-    };
+    let monitor = DiskMonitor { poller, consensus, condition, metrics: metrics.clone() };
     async move {
         tokio::join!(monitor.run(), heartbeats, root_key);
     }

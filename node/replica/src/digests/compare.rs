@@ -52,14 +52,8 @@ impl Comparison {
             };
             self.compared.insert(peer, mark.index);
             if own[position] != *mark {
-                let difference = Difference {
-                    own: own[position],
-                    theirs: *mark,
-                };
-                self.differing
-                    .entry(mark.number())
-                    .or_default()
-                    .insert(peer, difference);
+                let difference = Difference { own: own[position], theirs: *mark };
+                self.differing.entry(mark.number()).or_default().insert(peer, difference);
                 differences.push(difference);
             }
         }
@@ -75,10 +69,7 @@ impl Comparison {
         self.differing.values().find_map(|differing| {
             let of_voters = || differing.iter().filter(|(peer, _)| peers.contains(peer));
             let most = 2 * of_voters().count() > voters;
-            of_voters()
-                .next()
-                .filter(|_| most)
-                .map(|(_, difference)| *difference)
+            of_voters().next().filter(|_| most).map(|(_, difference)| *difference)
         })
     }
 }
@@ -88,10 +79,7 @@ mod tests {
     use super::*;
 
     fn marks(marks: &[(u64, u128)]) -> Vec<Mark> {
-        let mark = |(index, digest): &(u64, u128)| Mark {
-            index: Index(*index),
-            digest: *digest,
-        };
+        let mark = |(index, digest): &(u64, u128)| Mark { index: Index(*index), digest: *digest };
         marks.iter().map(mark).collect()
     }
 
@@ -117,10 +105,7 @@ mod tests {
         let own = marks(&[(1_000, 1), (2_000, 2)]);
         let mut comparison = Comparison::default();
         let theirs = marks(&[(1_000, 1), (2_000, 7)]);
-        let difference = Difference {
-            own: own[1],
-            theirs: theirs[1],
-        };
+        let difference = Difference { own: own[1], theirs: theirs[1] };
         assert_eq!(comparison.take(2, &own, &theirs), [difference]);
         assert_eq!(comparison.take(2, &own, &theirs), []);
         assert_eq!(comparison.take(3, &own, &own), []);
@@ -137,10 +122,7 @@ mod tests {
         assert_eq!(comparison.contradicted(&peers(), 3), None);
         comparison.take(3, &own, &marks(&[(2_000, 8)]));
         let contradicted = comparison.contradicted(&peers(), 3);
-        let difference = Difference {
-            own: own[1],
-            theirs: marks(&[(2_000, 8)])[0],
-        };
+        let difference = Difference { own: own[1], theirs: marks(&[(2_000, 8)])[0] };
         assert_eq!(contradicted, Some(difference));
         // Two of five are no majority, and servers that are no voters don't count.
         assert_eq!(comparison.contradicted(&peers(), 5), None);

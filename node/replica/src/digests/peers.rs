@@ -37,11 +37,7 @@ pub struct DigestService {
 
 /// Creates the service for a node's port.
 pub fn service(identity: Identity, gate: Arc<dyn Gate>, marks: Arc<Marks>) -> DigestsServer<DigestService> {
-    let service = DigestService {
-        identity,
-        gate,
-        marks,
-    };
+    let service = DigestService { identity, gate, marks };
     DigestsServer::new(service).max_decoding_message_size(DIGESTS_BYTES_MAX)
 }
 
@@ -58,9 +54,7 @@ impl Digests for DigestService {
             index: mark.index.0,
             digest: Bytes::copy_from_slice(&mark.digest.to_be_bytes()),
         });
-        Ok(Response::new(proto::MarksResponse {
-            marks: marks.collect(),
-        }))
+        Ok(Response::new(proto::MarksResponse { marks: marks.collect() }))
     }
 }
 
@@ -76,10 +70,8 @@ impl DigestClient {
     /// Marks of a peer; none if it doesn't answer.
     async fn ask(&self, id: u64, peer: &Peer, after: Index) -> Vec<Mark> {
         let address = self.links.addresses().current(id, &peer.address);
-        let request = proto::MarksRequest {
-            header: Some(header(self.identity, self.boot_number, id)),
-            after: after.0,
-        };
+        let request =
+            proto::MarksRequest { header: Some(header(self.identity, self.boot_number, id)), after: after.0 };
         let marks = async |channel| {
             let mut client = DigestsClient::new(channel).max_decoding_message_size(DIGESTS_BYTES_MAX);
             client.marks(request).await
@@ -119,11 +111,7 @@ impl DigestComparer {
         metrics: &Arc<dyn NodeMetrics>,
     ) -> Self {
         Self {
-            client: DigestClient {
-                links: links.clone(),
-                identity,
-                boot_number,
-            },
+            client: DigestClient { links: links.clone(), identity, boot_number },
             consensus: consensus.clone(),
             marks: marks.clone(),
             metrics: metrics.clone(),
@@ -152,11 +140,8 @@ impl DigestComparer {
         let voters = self.consensus.voters();
         let own = self.marks.after(Index(0));
         let newest = own.last()?.index;
-        let others: BTreeSet<u64> = voters
-            .keys()
-            .copied()
-            .filter(|id| *id != self.client.identity.node)
-            .collect();
+        let others: BTreeSet<u64> =
+            voters.keys().copied().filter(|id| *id != self.client.identity.node).collect();
         let asked = voters.iter().filter(|(id, _)| others.contains(id));
         let asked = asked.filter(|(id, _)| comparison.compared(**id) < newest);
         let mut answers: FuturesUnordered<_> = asked

@@ -23,20 +23,14 @@ pub struct LeaderConnection {
 
 impl fmt::Debug for LeaderConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeaderConnection")
-            .field("identity", &self.identity)
-            .finish_non_exhaustive()
+        f.debug_struct("LeaderConnection").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 
 impl LeaderConnection {
     /// Creates a client that uses `links` and identifies itself as this node.
     pub fn new(links: Arc<Links>, identity: Identity, boot_number: u64) -> Self {
-        Self {
-            links,
-            identity,
-            boot_number,
-        }
+        Self { links, identity, boot_number }
     }
 
     fn header(&self, to: &Leader) -> proto::Header {
@@ -56,10 +50,7 @@ impl LeaderConnection {
             call(ForwardClient::new(channel).max_decoding_message_size(limits::FORWARD_ANSWER_BYTES_MAX))
                 .await
         };
-        let answer = self
-            .links
-            .call(Lane::Forward, &leader.peer_address, within, call)
-            .await;
+        let answer = self.links.call(Lane::Forward, &leader.peer_address, within, call).await;
         answer.map_err(|error| match error {
             NoAnswer::Failed(status) => call_error(&status),
             NoAnswer::Timeout(_) => CallError::Lost(format!("{} did not answer in time", leader.name)),
@@ -117,9 +108,7 @@ impl LeaderClient for LeaderConnection {
     }
 
     async fn read_index(&self, leader: &Leader, within: Duration) -> Result<u64, ReadError> {
-        let request = proto::ReadIndexRequest {
-            header: Some(self.header(leader)),
-        };
+        let request = proto::ReadIndexRequest { header: Some(self.header(leader)) };
         let call = |mut client: ForwardClient<Channel>| async move { client.read_index(request).await };
         match self.call(leader, within, call).await {
             Ok(response) => match response.result {
@@ -139,6 +128,7 @@ impl LeaderClient for LeaderConnection {
 mod tests {
     use std::net::SocketAddr;
 
+    use proto::forward_server::{Forward, ForwardServer};
     use tonic::{Request, Response, service::Routes};
 
     use super::*;
@@ -148,7 +138,6 @@ mod tests {
         startup::identity::ClusterId,
         world::net::{Net, OsNet},
     };
-    use proto::forward_server::{Forward, ForwardServer};
 
     /// Leader that misbehaves in the way that its number says.
     struct MisbehavingLeader(u64);
@@ -164,9 +153,8 @@ mod tests {
             &self,
             _: Request<proto::ProposeRequest>,
         ) -> Result<Response<proto::ProposeResponse>, Status> {
-            let answer = |bytes| proto::Answer {
-                result: Some(proto::answer::Result::Applied(vec![0; bytes].into())),
-            };
+            let answer =
+                |bytes| proto::Answer { result: Some(proto::answer::Result::Applied(vec![0; bytes].into())) };
             match self.0 {
                 HUGE => Ok(Response::new(proto::ProposeResponse {
                     answers: vec![answer(limits::FORWARD_ANSWER_BYTES_MAX)],
@@ -193,24 +181,12 @@ mod tests {
     }
 
     fn leader(address: SocketAddr) -> Leader {
-        Leader {
-            id: 2,
-            name: "n2".into(),
-            peer_address: address.to_string(),
-            term: 1,
-        }
+        Leader { id: 2, name: "n2".into(), peer_address: address.to_string(), term: 1 }
     }
 
     fn remote() -> LeaderConnection {
-        let identity = Identity {
-            cluster: ClusterId(1),
-            node: 1,
-        };
-        LeaderConnection::new(
-            Arc::new(Links::new(Arc::new(OsNet), Timing::default())),
-            identity,
-            1,
-        )
+        let identity = Identity { cluster: ClusterId(1), node: 1 };
+        LeaderConnection::new(Arc::new(Links::new(Arc::new(OsNet), Timing::default())), identity, 1)
     }
 
     async fn failed_call(behaviour: u64) -> CallError {
@@ -218,9 +194,7 @@ mod tests {
         let routes = Routes::new(ForwardServer::new(MisbehavingLeader(behaviour)));
         let port = Port::serve(listener, routes, None, &tokio::runtime::Handle::current()).unwrap();
         let within = Duration::from_millis(if behaviour == SILENT { 300 } else { 30_000 });
-        let answers = remote()
-            .propose(&leader(port.address()), Vec::new(), within)
-            .await;
+        let answers = remote().propose(&leader(port.address()), Vec::new(), within).await;
         answers.unwrap_err()
     }
 
@@ -238,14 +212,10 @@ mod tests {
         let listener = OsNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.address().unwrap();
         drop(listener);
-        let nobody = remote()
-            .propose(&leader(address), Vec::new(), Duration::from_secs(30))
-            .await
-            .unwrap_err();
+        let nobody =
+            remote().propose(&leader(address), Vec::new(), Duration::from_secs(30)).await.unwrap_err();
         assert!(matches!(nobody, CallError::NotSent(_)), "{nobody}");
-        let index = remote()
-            .read_index(&leader(address), Duration::from_secs(30))
-            .await;
+        let index = remote().read_index(&leader(address), Duration::from_secs(30)).await;
         assert_eq!(index, Err(ReadError::NotLeader));
     }
 }

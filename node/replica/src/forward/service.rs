@@ -41,22 +41,14 @@ pub struct ForwardHandler {
 
 impl fmt::Debug for ForwardHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ForwardHandler")
-            .field("identity", &self.identity)
-            .finish_non_exhaustive()
+        f.debug_struct("ForwardHandler").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 
 impl ForwardHandler {
     /// Creates a service that submits the followers' requests to `registry`. To be called on the node's own runtime.
     pub fn new(registry: Arc<NodeRegistry>, identity: Identity, gate: Arc<dyn Gate>) -> Self {
-        Self {
-            registry,
-            identity,
-            gate,
-            runtime: Handle::current(),
-            calls: Mutex::default(),
-        }
+        Self { registry, identity, gate, runtime: Handle::current(), calls: Mutex::default() }
     }
 
     /// Admits a call if it is from a peer to this node, and that peer has not too many calls in progress.
@@ -112,11 +104,7 @@ impl Forward for ForwardHandler {
         &self,
         request: Request<proto::ProposeRequest>,
     ) -> Result<Response<proto::ProposeResponse>, Status> {
-        let proto::ProposeRequest {
-            header,
-            format,
-            requests,
-        } = request.into_inner();
+        let proto::ProposeRequest { header, format, requests } = request.into_inner();
         let permit = self.admit(header)?;
         check_format(format)?;
         let registry = self.registry.clone();
@@ -131,11 +119,7 @@ impl Forward for ForwardHandler {
         &self,
         request: Request<proto::RenewRequest>,
     ) -> Result<Response<proto::RenewResponse>, Status> {
-        let proto::RenewRequest {
-            header,
-            format,
-            renewals,
-        } = request.into_inner();
+        let proto::RenewRequest { header, format, renewals } = request.into_inner();
         let permit = self.admit(header)?;
         check_format(format)?;
         let registry = self.registry.clone();
@@ -156,9 +140,9 @@ impl Forward for ForwardHandler {
             let result = match registry.own_read_index().await {
                 Ok(index) => ReadResult::Index(index),
                 Err(ReadError::NoQuorum) => ReadResult::NoQuorum(proto::NoQuorum {}),
-                Err(ReadError::NotLeader | ReadError::Ended) => ReadResult::NotLeader(proto::NotLeader {
-                    leader_id: registry.leader_id(),
-                }),
+                Err(ReadError::NotLeader | ReadError::Ended) => {
+                    ReadResult::NotLeader(proto::NotLeader { leader_id: registry.leader_id() })
+                }
             };
             proto::ReadIndexResponse { result: Some(result) }
         };

@@ -42,10 +42,7 @@ impl IssuedNumbers {
 impl Session {
     /// Creates the session that was opened as `id`.
     pub fn new(id: SessionId) -> Arc<Self> {
-        let numbers = Mutex::new(IssuedNumbers {
-            next: 1,
-            unanswered: BTreeSet::new(),
-        });
+        let numbers = Mutex::new(IssuedNumbers { next: 1, unanswered: BTreeSet::new() });
         let ended = AtomicBool::new(false);
         Arc::new(Self { id, ended, numbers })
     }
@@ -74,10 +71,7 @@ impl Session {
         }
         numbers.next += 1;
         numbers.unanswered.insert(sequence);
-        Some(Number {
-            session: self.clone(),
-            sequence,
-        })
+        Some(Number { session: self.clone(), sequence })
     }
 }
 
@@ -135,17 +129,12 @@ mod tests {
     #[test]
     fn no_more_numbers_are_in_use_than_outcomes_are_kept() {
         let session = Session::new(SessionId(7));
-        let mut unanswered: Vec<_> = (0..SESSION_OUTCOMES_MAX)
-            .map(|_| session.number().unwrap())
-            .collect();
+        let mut unanswered: Vec<_> = (0..SESSION_OUTCOMES_MAX).map(|_| session.number().unwrap()).collect();
         assert!(session.number().is_none());
         // The oldest number counts: while it is in use, the state keeps all outcomes after it.
         drop(unanswered.pop());
         assert!(session.number().is_none());
         drop(unanswered.remove(0));
-        assert_eq!(
-            session.number().unwrap().id().sequence,
-            SESSION_OUTCOMES_MAX as u64 + 1
-        );
+        assert_eq!(session.number().unwrap().id().sequence, SESSION_OUTCOMES_MAX as u64 + 1);
     }
 }

@@ -69,10 +69,7 @@ impl ConfiguredGovernance {
         token.secret = secret;
         token.description = "Initial Management Token".into();
         token.created = now;
-        let command = update(GovernanceChange::Bootstrap(AccessBootstrap {
-            token,
-            reset: None,
-        }));
+        let command = update(GovernanceChange::Bootstrap(AccessBootstrap { token, reset: None }));
         state.admits(&command).is_ok().then_some(command)
     }
 
@@ -120,10 +117,7 @@ pub(super) fn replaced_root(state: &State, request: Option<RootKeyRequest>) -> O
     }
     let authority = governance.root_with_key(key);
     // A revoked authority may have had the key. A refused command would be proposed again and again.
-    governance
-        .clone()
-        .set_authority(state.index(), authority.clone())
-        .ok()?;
+    governance.clone().set_authority(state.index(), authority.clone()).ok()?;
     let command = update(GovernanceChange::SetAuthority(authority));
     state.admits(&command).is_ok().then_some(command)
 }
@@ -159,23 +153,14 @@ mod tests {
     use crate::leader::applied::apply;
 
     fn configured(mode: Mode) -> ConfiguredGovernance {
-        ConfiguredGovernance {
-            mode,
-            ..ConfiguredGovernance::default()
-        }
+        ConfiguredGovernance { mode, ..ConfiguredGovernance::default() }
     }
 
     fn in_mode(mode: Mode, dry_run: bool) -> State {
         let mut state = State::new();
         apply(&mut state, Command::RulesRaise(RULES_KNOWN));
-        let governance = ConfiguredGovernance {
-            dry_run,
-            ..configured(mode)
-        };
-        governance
-            .first_settings()
-            .into_iter()
-            .for_each(|command| apply(&mut state, command));
+        let governance = ConfiguredGovernance { dry_run, ..configured(mode) };
+        governance.first_settings().into_iter().for_each(|command| apply(&mut state, command));
         state
     }
 
@@ -195,17 +180,10 @@ mod tests {
     #[test]
     fn the_first_token_is_created_once_and_never_again_after_its_deletion() {
         let governance = ConfiguredGovernance {
-            management: Some(ManagementToken {
-                secret: SecretHash([7; 32]),
-                accessor: 1,
-            }),
+            management: Some(ManagementToken { secret: SecretHash([7; 32]), accessor: 1 }),
             ..configured(Mode::Writes)
         };
-        assert_eq!(
-            governance.first_token(&State::new(), WallTime(0)),
-            None,
-            "older rules"
-        );
+        assert_eq!(governance.first_token(&State::new(), WallTime(0)), None, "older rules");
         let mut state = in_mode(Mode::Writes, false);
         let command = governance.first_token(&state, WallTime(0)).expect("it is due");
         apply(&mut state, command);
@@ -218,24 +196,14 @@ mod tests {
 
     #[test]
     fn the_root_authority_is_registered_once_and_never_again_after_its_revocation() {
-        let governance = ConfiguredGovernance {
-            root: Some([7; 32]),
-            ..configured(Mode::Writes)
-        };
+        let governance = ConfiguredGovernance { root: Some([7; 32]), ..configured(Mode::Writes) };
         assert_eq!(governance.first_authority(&State::new()), None, "older rules");
         let mut state = in_mode(Mode::Writes, false);
         let command = governance.first_authority(&state).expect("it is due");
         apply(&mut state, command);
-        let root = state
-            .governance()
-            .authorities()
-            .get(&"root".into())
-            .expect("it exists");
+        let root = state.governance().authorities().get(&"root".into()).expect("it exists");
         assert_eq!(&root.content.key[..], [7; 32]);
-        apply(
-            &mut state,
-            update(GovernanceChange::RevokeAuthority("root".into())),
-        );
+        apply(&mut state, update(GovernanceChange::RevokeAuthority("root".into())));
         assert_eq!(governance.first_authority(&state), None);
     }
 
@@ -243,10 +211,7 @@ mod tests {
     fn the_root_key_is_replaced_once_as_requested() {
         let key = |byte: u8| [byte; 32];
         let replace = |state: &State, byte, replaces| {
-            let request = RootKeyRequest {
-                key: key(byte),
-                replaces,
-            };
+            let request = RootKeyRequest { key: key(byte), replaces };
             replaced_root(state, Some(request))
         };
         let root = |state: &State| state.governance().root_authority().cloned().expect("it exists");
@@ -257,18 +222,11 @@ mod tests {
         apply(&mut state, first);
         let begun = root(&state).modify_index;
         assert_eq!(replace(&state, 1, begun), None, "it is in force");
-        assert_eq!(
-            replace(&state, 2, Index(0)),
-            None,
-            "it was requested before the first one"
-        );
+        assert_eq!(replace(&state, 2, Index(0)), None, "it was requested before the first one");
         let second = replace(&state, 2, begun).expect("it is due");
         apply(&mut state, second);
         assert_eq!(root(&state).content.key[..], key(2));
-        apply(
-            &mut state,
-            update(GovernanceChange::RevokeAuthority("root".into())),
-        );
+        apply(&mut state, update(GovernanceChange::RevokeAuthority("root".into())));
         let third = replace(&state, 3, Index(0)).expect("a revoked root is replaced by another one");
         apply(&mut state, third);
         assert_eq!(&*root(&state).content.name, "root-2");
@@ -279,10 +237,7 @@ mod tests {
         let mut state = in_mode(Mode::Writes, false);
         assert_eq!(forget_expired(&state, WallTime(u64::MAX)), None);
         let expires = WallTime(10 * MINUTE + 1);
-        let revocation = GrantRevocation {
-            ids: vec!["id".into()],
-            expires: Some(expires),
-        };
+        let revocation = GrantRevocation { ids: vec!["id".into()], expires: Some(expires) };
         apply(&mut state, update(GovernanceChange::RevokeGrants(revocation)));
         let day_later = WallTime(10 * MINUTE + FORGOTTEN_AFTER);
         assert_eq!(forget_expired(&state, day_later), None);

@@ -42,11 +42,7 @@ impl Default for HistoryKept {
     /// 100,000 revisions of any age: enough for a watcher that was away for minutes of full load. In 128 MiB they may
     /// have 1.3 KiB each.
     fn default() -> Self {
-        Self {
-            revisions: 100_000,
-            age: None,
-            bytes: 128 << 20,
-        }
+        Self { revisions: 100_000, age: None, bytes: 128 << 20 }
     }
 }
 
@@ -64,12 +60,7 @@ pub(super) struct Compaction {
 impl Compaction {
     /// Creates the compaction of a leader that begins at `now` of the monotonic clock.
     pub(super) fn new(kept: HistoryKept, now: Duration) -> Self {
-        Self {
-            kept,
-            next_check: now + look_every(kept),
-            tight: false,
-            samples: VecDeque::new(),
-        }
+        Self { kept, next_check: now + look_every(kept), tight: false, samples: VecDeque::new() }
     }
 
     /// Returns the revision to compact to, if a check is due and there is enough to remove for an entry.
@@ -82,12 +73,7 @@ impl Compaction {
             return by_bytes.map(Revision);
         }
         let tight = self.is_tight(quota, used);
-        self.next_check = now
-            + if tight {
-                LOOK_EVERY_WHEN_TIGHT
-            } else {
-                look_every(self.kept)
-            };
+        self.next_check = now + if tight { LOOK_EVERY_WHEN_TIGHT } else { look_every(self.kept) };
         self.remember(state.revision(), now);
         let (newest, oldest) = (state.revision().0, state.kv().compacted().0);
         let by_count = newest.saturating_sub(self.kept.revisions);
@@ -142,9 +128,7 @@ impl Compaction {
 fn beyond_bytes(bytes_max: u64, state: &State) -> Option<u64> {
     let kv = state.kv();
     let is_beyond = kv.history_bytes() > bytes_max && kv.is_swept();
-    is_beyond
-        .then(|| middle_revision(kv.compacted().0, state.revision().0, 0))
-        .flatten()
+    is_beyond.then(|| middle_revision(kv.compacted().0, state.revision().0, 0)).flatten()
 }
 
 /// Middle of the history, as long as there are more revisions than `spared`.
@@ -185,11 +169,8 @@ mod tests {
 
     #[test]
     fn only_revisions_older_than_the_age_are_removed() {
-        let kept = HistoryKept {
-            revisions: 1_000,
-            age: Some(Duration::from_mins(10)),
-            ..HistoryKept::default()
-        };
+        let kept =
+            HistoryKept { revisions: 1_000, age: Some(Duration::from_mins(10)), ..HistoryKept::default() };
         let mut state = State::new();
         let mut compaction = Compaction::new(kept, Duration::ZERO);
         let mut forgotten = Vec::new();
@@ -206,10 +187,7 @@ mod tests {
             // The revision that was written at `at` is `at + 1`.
             let at = floor - 1;
             let age = u64::from(*second) - at;
-            assert!(
-                (600..=720).contains(&age),
-                "at {second} s the floor is {age} s old"
-            );
+            assert!((600..=720).contains(&age), "at {second} s the floor is {age} s old");
         }
         // While nothing is written, the rest of it becomes older as well, but the newest state always stays.
         let mut last = None;
@@ -224,24 +202,14 @@ mod tests {
 
     #[test]
     fn without_an_age_only_the_count_matters() {
-        let kept = HistoryKept {
-            revisions: 100,
-            ..HistoryKept::default()
-        };
+        let kept = HistoryKept { revisions: 100, ..HistoryKept::default() };
         let mut state = State::new();
         let mut compaction = Compaction::new(kept, Duration::ZERO);
         write(&mut state, 99);
         assert_eq!(compaction.due(&state, SECOND * 600), None);
         write(&mut state, 50);
-        assert_eq!(
-            compaction.due(&state, SECOND * 601),
-            None,
-            "it was looked a second ago"
-        );
-        assert_eq!(
-            compaction.due(&state, SECOND * 660),
-            Some(Revision(state.revision().0 - 100))
-        );
+        assert_eq!(compaction.due(&state, SECOND * 601), None, "it was looked a second ago");
+        assert_eq!(compaction.due(&state, SECOND * 660), Some(Revision(state.revision().0 - 100)));
     }
 
     #[test]
@@ -263,10 +231,7 @@ mod tests {
     /// A few revisions of large values. The number of revisions that are usually spared doesn't protect them.
     #[test]
     fn old_versions_stay_within_their_limit_of_bytes() {
-        let kept = HistoryKept {
-            bytes: HISTORY_BYTES_MIN,
-            ..HistoryKept::default()
-        };
+        let kept = HistoryKept { bytes: HISTORY_BYTES_MIN, ..HistoryKept::default() };
         let mut state = State::new();
         let mut compaction = Compaction::new(kept, Duration::ZERO);
         let (mut most, mut least) = (0, u64::MAX);
@@ -291,10 +256,7 @@ mod tests {
         }
         let one = limits::VALUE_BYTES_MAX as u64 + 100;
         assert!(most <= HISTORY_BYTES_MIN + one, "{most}");
-        assert!(
-            least >= HISTORY_BYTES_MIN / 2 - one,
-            "no more goes than must: {least}"
-        );
+        assert!(least >= HISTORY_BYTES_MIN / 2 - one, "no more goes than must: {least}");
         assert!(state.revision().0 < REVISIONS_MIN);
     }
 
@@ -316,10 +278,7 @@ mod tests {
             });
             apply(&mut state, put);
         }
-        let delete = Command::Delete(Delete {
-            range: KeyRange::prefix("k".into()),
-            guard: Guard::Always,
-        });
+        let delete = Command::Delete(Delete { range: KeyRange::prefix("k".into()), guard: Guard::Always });
         apply(&mut state, delete);
         assert!(Quota(quota).is_alarming(state.bytes()), "{}", state.bytes());
         let mut compaction = Compaction::new(HistoryKept::default(), Duration::ZERO);

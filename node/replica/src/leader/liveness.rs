@@ -53,8 +53,7 @@ impl FailureDetector {
             self.answering_since.clear();
         }
         self.last_check = now;
-        self.first_seen
-            .retain(|id, _| state.members().any(|member| member.id == *id));
+        self.first_seen.retain(|id, _| state.members().any(|member| member.id == *id));
         let mut report = None;
         for member in state.members() {
             let present = state.liveness_of(&member.name).status;
@@ -65,11 +64,7 @@ impl FailureDetector {
             };
             // All members are checked, because the time since a server answers again is measured here.
             if status != present && report.is_none() {
-                report = Some(MemberReport {
-                    name: member.name.clone(),
-                    id: member.id,
-                    status,
-                });
+                report = Some(MemberReport { name: member.name.clone(), id: member.id, status });
             }
         }
         report
@@ -89,9 +84,7 @@ impl FailureDetector {
     }
 
     fn status_of_failed(&mut self, id: u64, heard: &LastContacts, now: Duration) -> MemberStatus {
-        let gap = heard
-            .get(&id)
-            .is_none_or(|heard| now.saturating_sub(*heard) > self.timing.gap());
+        let gap = heard.get(&id).is_none_or(|heard| now.saturating_sub(*heard) > self.timing.gap());
         if gap {
             self.answering_since.remove(&id);
             return MemberStatus::Failed;
@@ -142,11 +135,7 @@ mod tests {
     }
 
     fn report(id: u64, status: MemberStatus) -> MemberReport {
-        MemberReport {
-            name: NodeName::parse(&format!("n{id}")).unwrap(),
-            id,
-            status,
-        }
+        MemberReport { name: NodeName::parse(&format!("n{id}")).unwrap(), id, status }
     }
 
     /// Checks every 50 ms. Returns the first report and its time. `heard` gives the time of the last answer of servers
@@ -167,9 +156,7 @@ mod tests {
     #[test]
     fn a_silent_server_has_failed_after_a_second() {
         let mut detector = detector(ms(0));
-        let said = first_report(&mut detector, &three(), 0, |now| {
-            [Some(now), Some(now.min(2_000))]
-        });
+        let said = first_report(&mut detector, &three(), 0, |now| [Some(now), Some(now.min(2_000))]);
         assert_eq!(said, Some((3_050, report(3, MemberStatus::Failed))));
     }
 
@@ -183,10 +170,7 @@ mod tests {
     #[test]
     fn a_server_that_joins_has_time_to_answer() {
         let mut detector = detector(ms(0));
-        assert_eq!(
-            first_report(&mut detector, &State::new(), 0, |_| [None, None]),
-            None
-        );
+        assert_eq!(first_report(&mut detector, &State::new(), 0, |_| [None, None]), None);
         let said = first_report(&mut detector, &three(), 5_000, |now| {
             [Some(now), Some(now).filter(|now| *now >= 5_900)]
         });

@@ -62,10 +62,7 @@ mod tests {
             assert_eq!(quota.pause(0), Duration::ZERO);
             assert_eq!(quota.pause(slow_from), Duration::ZERO);
             let half = quota.pause(slow_from + (quota.0 - slow_from) / 2);
-            assert!(
-                (Duration::from_millis(249)..=Duration::from_millis(250)).contains(&half),
-                "{half:?}"
-            );
+            assert!((Duration::from_millis(249)..=Duration::from_millis(250)).contains(&half), "{half:?}");
             assert_eq!(quota.pause(quota.0), PAUSE_MAX);
             assert_eq!(quota.pause(u64::MAX), PAUSE_MAX);
         }

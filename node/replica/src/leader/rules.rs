@@ -67,11 +67,7 @@ impl RulesRaiser {
         if !newer_rules_wait(view.state) {
             return None;
         }
-        let servers = Servers {
-            state: view.state,
-            members: view.members,
-            releases: view.releases,
-        };
+        let servers = Servers { state: view.state, members: view.members, releases: view.releases };
         let rules = servers.known_by_all().min(RULES_KNOWN);
         let since = servers.run_since(rules).filter(|_| rules > in_force)?;
         (view.time.since(since).duration() >= hold).then_some(rules)
@@ -123,11 +119,7 @@ impl<'a> Servers<'a> {
             let known = self.members.keys().map(|id| self.known_by(*id));
             next_rules = known.max().unwrap_or(0).max(rules);
         }
-        let mut status = UpgradeStatus {
-            rules,
-            next_rules,
-            ..UpgradeStatus::default()
-        };
+        let mut status = UpgradeStatus { rules, next_rules, ..UpgradeStatus::default() };
         if next_rules == rules {
             return status;
         }
@@ -184,10 +176,9 @@ impl fmt::Display for RaiseBlocker<'_> {
             Self::OlderRelease(member) => write!(f, "runs {}: upgrade it", member.version),
             Self::NotAnnounced => write!(f, "has just joined: wait until it is ready"),
             Self::NotAlive => write!(f, "is away: start it, or remove it (`spine members remove`)"),
-            Self::StartUnknown => write!(
-                f,
-                "hasn't reported yet since when it runs its release: wait a moment"
-            ),
+            Self::StartUnknown => {
+                write!(f, "hasn't reported yet since when it runs its release: wait a moment")
+            }
         }
     }
 }
@@ -249,10 +240,7 @@ mod tests {
 
         fn status_of(&mut self, id: u64, status: MemberStatus) {
             let name = name(id);
-            apply(
-                &mut self.state,
-                Command::MemberStatus(MemberReport { name, id, status }),
-            );
+            apply(&mut self.state, Command::MemberStatus(MemberReport { name, id, status }));
         }
 
         fn due(&self, hold: RulesHold, time: Time) -> Option<u32> {
@@ -271,17 +259,9 @@ mod tests {
         }
 
         fn status(&self, time: Time) -> (u32, u32, Option<Duration>, Vec<String>) {
-            let servers = Servers {
-                state: &self.state,
-                members: &self.members,
-                releases: &self.releases,
-            };
-            let UpgradeStatus {
-                rules,
-                next_rules,
-                final_in,
-                held_by,
-            } = servers.status(RulesHold::default().duration(), time);
+            let servers = Servers { state: &self.state, members: &self.members, releases: &self.releases };
+            let UpgradeStatus { rules, next_rules, final_in, held_by } =
+                servers.status(RulesHold::default().duration(), time);
             let held_by = held_by.iter().map(ToString::to_string).collect();
             (rules, next_rules, final_in, held_by)
         }
@@ -321,10 +301,7 @@ mod tests {
         cluster.status_of(3, MemberStatus::Failed);
         assert_eq!(cluster.due(hold, day(23)), None);
         let (.., held_by) = cluster.status(day(23));
-        assert!(
-            held_by.len() == 1 && held_by[0].starts_with("n3 is away"),
-            "{held_by:?}"
-        );
+        assert!(held_by.len() == 1 && held_by[0].starts_with("n3 is away"), "{held_by:?}");
         cluster.status_of(3, MemberStatus::Alive);
         assert_eq!(cluster.due(hold, day(23)), Some(3));
     }

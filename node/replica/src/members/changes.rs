@@ -65,10 +65,7 @@ pub struct Departure {
 
 impl Default for Departure {
     fn default() -> Self {
-        Self {
-            asked: AtomicBool::new(false),
-            left: watch::Sender::new(false),
-        }
+        Self { asked: AtomicBool::new(false), left: watch::Sender::new(false) }
     }
 }
 
@@ -118,9 +115,7 @@ impl Members {
         let me = request.me.clone();
         let peer = wire::message_server(me.ok_or_else(|| Status::invalid_argument("malformed server"))?);
         if peer.name.is_empty() || peer.address.is_empty() || request.node_id == 0 {
-            return Err(Status::invalid_argument(
-                "a server has a name, an address and an id",
-            ));
+            return Err(Status::invalid_argument("a server has a name, an address and an id"));
         }
         if self.consensus.leads() {
             let release = Release::reported(request.version, request.rules);
@@ -129,10 +124,7 @@ impl Members {
         let leader = self.consensus.leader().borrow().clone();
         Ok(match leader {
             Some(leader) if leader.id != self.identity.node && !request.forwarded => {
-                let request = proto::JoinRequest {
-                    forwarded: true,
-                    ..request
-                };
+                let request = proto::JoinRequest { forwarded: true, ..request };
                 let answer = link::ask_join(&self.links, &leader.peer_address, request).await;
                 answer.unwrap_or_else(|why| Joined::NotNow(format!("the leader, {}: {why}", leader.name)))
             }
@@ -184,13 +176,9 @@ impl Members {
         let members = roster.map(|roster| roster.members).unwrap_or_default();
         let named = members.iter().filter(|(_, member)| member.peer.name == name);
         let counts = named.clone().max_by_key(|(_, member)| member.votes);
-        let wish = RemovalRequest {
-            name: name.to_owned(),
-            nodes: named.map(|(id, _)| *id).collect(),
-            forced,
-        };
-        self.request_removal(&wish, counts.map(|(id, _)| *id), deadline)
-            .await
+        let wish =
+            RemovalRequest { name: name.to_owned(), nodes: named.map(|(id, _)| *id).collect(), forced };
+        self.request_removal(&wish, counts.map(|(id, _)| *id), deadline).await
     }
 
     /// Removes the server with the node id `node`, if it is a member.
@@ -209,11 +197,7 @@ impl Members {
     /// # Errors
     /// The same as for [`remove`](Self::remove).
     pub(super) async fn remove_one(&self, name: &str, node: u64, deadline: Instant) -> Result<u64, Error> {
-        let wish = RemovalRequest {
-            name: name.to_owned(),
-            nodes: BTreeSet::from([node]),
-            forced: false,
-        };
+        let wish = RemovalRequest { name: name.to_owned(), nodes: BTreeSet::from([node]), forced: false };
         self.request_removal(&wish, Some(node), deadline).await
     }
 

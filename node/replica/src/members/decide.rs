@@ -82,11 +82,7 @@ pub fn join(seen: &MembersView, node: u64, peer: &Peer, ago: Duration) -> JoinDe
     if learning - instead_of.len() >= limits::LEARNERS_MAX {
         return JoinDecision::NotNow(format!("{learning} servers are catching up already"));
     }
-    JoinDecision::Admit(Change::Add {
-        node,
-        peer: peer.clone(),
-        instead_of,
-    })
+    JoinDecision::Admit(Change::Add { node, peer: peer.clone(), instead_of })
 }
 
 /// Request to remove a server.
@@ -138,20 +134,13 @@ pub fn removal(seen: &MembersView, wish: &RemovalRequest, ago: Duration) -> Remo
     if seen.phase != Phase::Settled {
         return RemovalDecision::NotNow("another change of the members is under way".to_owned());
     }
-    let rest: Vec<_> = seen
-        .voters()
-        .filter(|(id, member)| !wish.means(**id, member))
-        .collect();
+    let rest: Vec<_> = seen.voters().filter(|(id, member)| !wish.means(**id, member)).collect();
     if rest.is_empty() {
         return RemovalDecision::Refused(format!(
             "{name} is the only voter, and a cluster needs one; to end the cluster, stop the server and delete its directory"
         ));
     }
-    let voters: BTreeSet<u64> = meant
-        .iter()
-        .filter(|(_, member)| member.votes)
-        .map(|(id, _)| **id)
-        .collect();
+    let voters: BTreeSet<u64> = meant.iter().filter(|(_, member)| member.votes).map(|(id, _)| **id).collect();
     if !voters.is_empty() && !wish.forced {
         let answers = |(id, member): &&(&u64, &MemberState)| seen.heard_within(ago, **id, member);
         let live = rest.iter().filter(answers).count();
@@ -237,10 +226,7 @@ impl Steward {
                     }
                 }
             }
-            Some(Change::Promote {
-                node: *id,
-                instead_of,
-            })
+            Some(Change::Promote { node: *id, instead_of })
         })
     }
 
@@ -282,10 +268,7 @@ fn address_change(seen: &MembersView) -> Option<Change> {
         let address = member.reported_address.as_ref()?;
         (*address != member.peer.address).then(|| Change::Move {
             node: *id,
-            peer: Peer {
-                address: address.clone(),
-                ..member.peer.clone()
-            },
+            peer: Peer { address: address.clone(), ..member.peer.clone() },
         })
     })
 }
@@ -308,16 +291,11 @@ impl MembersView {
 }
 
 fn named<'a>(seen: &'a MembersView, name: &str) -> impl Iterator<Item = (&'a u64, &'a MemberState)> {
-    seen.members
-        .iter()
-        .filter(move |(_, member)| member.peer.name == name)
+    seen.members.iter().filter(move |(_, member)| member.peer.name == name)
 }
 
 fn learners<'a>(members: impl Iterator<Item = (&'a u64, &'a MemberState)>) -> BTreeSet<u64> {
-    members
-        .filter(|(_, member)| !member.votes)
-        .map(|(id, _)| *id)
-        .collect()
+    members.filter(|(_, member)| !member.votes).map(|(id, _)| *id).collect()
 }
 
 #[cfg(test)]

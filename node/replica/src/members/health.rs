@@ -58,11 +58,7 @@ impl HealthHistory {
 /// Members answer heartbeats. So a silence shorter than the heartbeat interval, with half of it for the way, says nothing.
 pub fn is_healthy(seen: &MembersView, settings: &Autopilot, id: u64, member: &MemberState) -> bool {
     let silence_max = Duration::from_millis(settings.silence_max.0).max(seen.timing.heartbeat() * 3 / 2);
-    let newest = seen
-        .members
-        .get(&seen.leader)
-        .and_then(|leader| leader.matched)
-        .unwrap_or(seen.committed);
+    let newest = seen.members.get(&seen.leader).and_then(|leader| leader.matched).unwrap_or(seen.committed);
     let behind = newest.saturating_sub(member.matched.unwrap_or(0));
     id == seen.leader
         || member.heard.is_some_and(|heard| heard <= silence_max) && behind <= settings.entries_behind_max

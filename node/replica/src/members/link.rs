@@ -126,10 +126,7 @@ pub(super) async fn remove(
         force: wish.forced,
         node_ids: wish.nodes.iter().copied().collect(),
     };
-    let answer = ask(links, &leader.peer_address, async |mut client| {
-        client.remove(request).await
-    })
-    .await?;
+    let answer = ask(links, &leader.peer_address, async |mut client| client.remove(request).await).await?;
     Ok(match answer.result {
         Some(RemoveResult::Removed(removed)) => Removed::Done(removed.node_id),
         Some(RemoveResult::Unknown(_)) => Removed::Unknown,
@@ -165,10 +162,7 @@ pub(super) async fn transfer(
         header: Some(header(identity, boot_number, leader.id)),
         name: name.unwrap_or_default().to_owned(),
     };
-    let answer = ask(links, &leader.peer_address, async |mut client| {
-        client.transfer(request).await
-    })
-    .await?;
+    let answer = ask(links, &leader.peer_address, async |mut client| client.transfer(request).await).await?;
     Ok(match answer.result {
         Some(TransferResult::Leader(name)) => Transferred::To(name),
         Some(TransferResult::Unknown(_)) => Transferred::Unknown,
@@ -199,11 +193,6 @@ pub(super) async fn report(
     (identity, boot_number): (Identity, u64),
     leader: &Leader,
 ) -> Result<proto::ReportResponse, String> {
-    let request = proto::ReportRequest {
-        header: Some(header(identity, boot_number, leader.id)),
-    };
-    ask(links, &leader.peer_address, async |mut client| {
-        client.report(request).await
-    })
-    .await
+    let request = proto::ReportRequest { header: Some(header(identity, boot_number, leader.id)) };
+    ask(links, &leader.peer_address, async |mut client| client.report(request).await).await
 }

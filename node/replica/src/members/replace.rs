@@ -31,21 +31,13 @@ impl Replaced {
     /// Finds the member `name` in the roster with which this server joined; `None` if there was none.
     pub fn of(joined: Option<&Roster>, name: &str) -> Option<Self> {
         let members = joined.into_iter().flat_map(|roster| &roster.members);
-        let node = members
-            .filter(|(_, member)| member.peer.name == name)
-            .map(|(node, _)| *node);
-        node.max().map(|node| Self {
-            name: name.to_owned(),
-            node,
-        })
+        let node = members.filter(|(_, member)| member.peer.name == name).map(|(node, _)| *node);
+        node.max().map(|node| Self { name: name.to_owned(), node })
     }
 
     /// Decides from the present members whether it is time to remove the replaced one.
     fn next_step(&self, roster: &Roster, own: u64) -> ReplacementStep {
-        let namesakes = roster
-            .members
-            .values()
-            .filter(|member| member.peer.name == self.name);
+        let namesakes = roster.members.values().filter(|member| member.peer.name == self.name);
         if roster.member(self.node).is_none() || namesakes.count() > 1 {
             return ReplacementStep::Finished;
         }
@@ -118,10 +110,7 @@ mod tests {
     /// Roster with these members: node id, name, and a flag for voters.
     fn roster(members: &[(u64, &str, bool)]) -> Roster {
         let member = |(node, name, votes): &(u64, &str, bool)| {
-            let peer = Peer {
-                name: (*name).to_owned(),
-                address: format!("{name}:8300"),
-            };
+            let peer = Peer { name: (*name).to_owned(), address: format!("{name}:8300") };
             (*node, RosterMember { peer, votes: *votes })
         };
         Roster {
@@ -150,11 +139,7 @@ mod tests {
         let again = roster(&[(3, "n2", true), (OWN, "n4", true)]);
         let coming = roster(&[(2, "n2", true), (3, "n2", false), (OWN, "n4", true)]);
         for members in [gone, again, coming] {
-            assert_eq!(
-                replaced.next_step(&members, OWN),
-                ReplacementStep::Finished,
-                "{members:?}"
-            );
+            assert_eq!(replaced.next_step(&members, OWN), ReplacementStep::Finished, "{members:?}");
         }
     }
 }

@@ -63,9 +63,7 @@ impl Members {
                 last_log: member.matched,
                 last_contact: member.heard,
                 healthy,
-                since: health
-                    .filter(|health| health.healthy == healthy)
-                    .map(|health| health.since.wall),
+                since: health.filter(|health| health.healthy == healthy).map(|health| health.since.wall),
             }
         };
         Some(ServersReport {
@@ -81,10 +79,7 @@ impl Members {
         let status = self.consensus.status();
         let leader = self.consensus.leader().borrow().as_ref().map(|leader| leader.id);
         let roster = self.consensus.newest_roster(self.identity.cluster);
-        let members_index = roster
-            .as_ref()
-            .and_then(|roster| roster.at)
-            .map_or(0, |at| at.index);
+        let members_index = roster.as_ref().and_then(|roster| roster.at).map_or(0, |at| at.index);
         let members = roster.into_iter().flat_map(|roster| roster.members);
         let servers = members.map(|(id, member)| ServerReport {
             id,
@@ -96,11 +91,7 @@ impl Members {
             last_log: (id == self.identity.node).then_some(status.last_log),
             ..ServerReport::default()
         });
-        ServersReport {
-            term: status.term,
-            members_index,
-            servers: servers.collect(),
-        }
+        ServersReport { term: status.term, members_index, servers: servers.collect() }
     }
 
     /// Reads the answer of a leader.
@@ -148,9 +139,7 @@ pub(super) fn report_message(report: ServersReport) -> proto::ReportResponse {
         votes: server.votes,
         leads: server.leads,
         last_log: server.last_log,
-        silent_ms: server
-            .last_contact
-            .map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)),
+        silent_ms: server.last_contact.map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)),
         healthy: server.healthy,
         since_ms: server.since.map(|since| since.0),
     };

@@ -31,12 +31,7 @@ pub struct MembershipHandler {
 
 /// Creates the service of the node `identity` for its port. To be called on the runtime where it works.
 pub fn service(members: Arc<Members>, identity: Identity, gate: Arc<dyn Gate>) -> MembershipService {
-    let service = MembershipHandler {
-        members,
-        identity,
-        gate,
-        runtime: Handle::current(),
-    };
+    let service = MembershipHandler { members, identity, gate, runtime: Handle::current() };
     MembersServer::new(service).max_decoding_message_size(MEMBERSHIP_BYTES_MAX)
 }
 
@@ -83,9 +78,7 @@ impl MembersApi for MembershipHandler {
         self.run_on_node_runtime(async move {
             let name = Some(&*request.name).filter(|name| !name.is_empty());
             let transferred = members.transfer_here(name).await;
-            transferred
-                .map(link::transferred_message)
-                .map_err(|error| Status::unavailable(error.to_string()))
+            transferred.map(link::transferred_message).map_err(|error| Status::unavailable(error.to_string()))
         })
         .await
     }

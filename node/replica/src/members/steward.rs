@@ -24,23 +24,14 @@ pub async fn run(members: Arc<Members>) {
         let (settings, announced) = {
             let (term, applied) = (consensus.status().term, consensus.applied());
             let applied = applied.borrow();
-            if applied
-                .position
-                .is_none_or(|position| position.leader_id.term < term)
-            {
+            if applied.position.is_none_or(|position| position.leader_id.term < term) {
                 // A new leader may not have applied the announcement of a learner yet.
                 continue;
             }
-            (
-                applied.state.autopilot().settings,
-                applied.state.etcd_cluster().clone(),
-            )
+            (applied.state.autopilot().settings, applied.state.etcd_cluster().clone())
         };
         members.steward.lock().announced = announced;
-        let now = Moment {
-            monotonic: members.clock.monotonic(),
-            wall: members.clock.wall(),
-        };
+        let now = Moment { monotonic: members.clock.monotonic(), wall: members.clock.wall() };
         let changed =
             consensus.change_members(|seen| members.steward.lock().next(seen, &settings, now).ok_or(()));
         match changed.await {

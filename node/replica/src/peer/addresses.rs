@@ -71,11 +71,7 @@ mod tests {
         let known = PeerAddresses::default();
         assert_eq!(known.current(1, "a:1"), "a:1");
         known.record_from_another(1, "a:2");
-        assert_eq!(
-            known.current(1, "a:1"),
-            "a:1",
-            "an address from another server is only tried"
-        );
+        assert_eq!(known.current(1, "a:1"), "a:1", "an address from another server is only tried");
         assert_eq!(known.reported_by_another(1).as_deref(), Some("a:2"));
         assert_eq!(known.record(1, "a:3"), None);
         assert_eq!(known.current(1, "a:1"), "a:3");

@@ -156,10 +156,7 @@ impl Links {
 
     /// Link to the peer at `address`, `HOST:PORT`. To be called on the runtime on which it is used.
     pub fn get(&self, lane: Lane, address: &str) -> Link {
-        let tls = self
-            .tls
-            .as_ref()
-            .filter(|tls| tls.connects_with_tls(lane, address));
+        let tls = self.tls.as_ref().filter(|tls| tls.connects_with_tls(lane, address));
         let mut open = self.open.lock();
         let address: Arc<str> = address.into();
         let key = (lane, address.clone());
@@ -224,12 +221,7 @@ async fn connect(net: &dyn Net, address: &str, tls: Option<&PeerTls>) -> io::Res
 
 /// Connects to the first address of a peer that accepts the connection.
 async fn dial(net: &dyn Net, address: &str) -> io::Result<Box<dyn Stream>> {
-    let invalid = || {
-        io::Error::new(
-            io::ErrorKind::InvalidInput,
-            format!("{address:?} is not HOST:PORT"),
-        )
-    };
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, format!("{address:?} is not HOST:PORT"));
     let (host, port) = host_and_port(address).ok_or_else(invalid)?;
     let mut refused = None;
     for found in net.resolve(host, port).await? {

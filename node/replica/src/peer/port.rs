@@ -69,15 +69,9 @@ impl Port {
         home: &Handle,
     ) -> io::Result<Self> {
         let address = listener.address()?;
-        let peers = PeerServer {
-            server: Arc::new(server()),
-            router: routes.prepare().into_axum_router(),
-            tls,
-        };
-        Ok(Self {
-            task: home.spawn(run(listener, peers)),
-            address,
-        })
+        let peers =
+            PeerServer { server: Arc::new(server()), router: routes.prepare().into_axum_router(), tls };
+        Ok(Self { task: home.spawn(run(listener, peers)), address })
     }
 
     /// Address on which the port listens.
@@ -173,10 +167,7 @@ async fn answer(
     over_tls: bool,
 ) -> Result<Response, Infallible> {
     let extensions = request.extensions_mut();
-    extensions.insert(TcpConnectInfo {
-        local_addr: None,
-        remote_addr: Some(from),
-    });
+    extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: Some(from) });
     if over_tls {
         extensions.insert(OverTls);
     }
@@ -189,9 +180,7 @@ fn tls_required() -> Status {
     let mut status = Status::failed_precondition(
         "its port for servers accepts only TLS; start this server with --peer-tls and its certificates",
     );
-    status
-        .metadata_mut()
-        .insert(TLS_REQUIRED, MetadataValue::from_static("true"));
+    status.metadata_mut().insert(TLS_REQUIRED, MetadataValue::from_static("true"));
     status
 }
 

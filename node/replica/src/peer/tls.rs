@@ -148,10 +148,7 @@ impl PeerTls {
             return Ok(AcceptedPeer::Plain(Box::new(stream)));
         }
         let certificates = self.certificates.read().clone();
-        let stream = certificates
-            .acceptor
-            .accept(Box::new(stream) as Box<dyn Stream>)
-            .await?;
+        let stream = certificates.acceptor.accept(Box::new(stream) as Box<dyn Stream>).await?;
         certificates.check_is_server(&stream).map_err(io::Error::other)?;
         Ok(AcceptedPeer::Tls(Box::new(stream)))
     }
@@ -203,10 +200,7 @@ impl PeerTls {
         };
         match &attempt {
             TlsAttempt::Failed(reason) if !self.is_required() => {
-                tracing::warn!(
-                    address,
-                    "no TLS with the server there, so plain text is used: {reason}"
-                );
+                tracing::warn!(address, "no TLS with the server there, so plain text is used: {reason}");
             }
             TlsAttempt::Untried | TlsAttempt::Works | TlsAttempt::Failed(_) => {}
         }

@@ -111,10 +111,7 @@ impl AssignedCheck {
         let (status, pause) = self.record(finding.status);
         // A failure below the threshold doesn't change the reported output.
         let counts = status == finding.status || status != self.check.status;
-        self.latest = counts.then(|| ProbeResult {
-            status,
-            ..finding.clone()
-        });
+        self.latest = counts.then(|| ProbeResult { status, ..finding.clone() });
         pause
     }
 

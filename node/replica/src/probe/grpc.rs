@@ -12,8 +12,7 @@ use super::{
     ProbeOptions, ProbeResult,
     net::{DialError, NetProber},
 };
-use crate::limits::PROBE_ANSWER_BYTES_MAX;
-use crate::world::net::host_and_port;
+use crate::{limits::PROBE_ANSWER_BYTES_MAX, world::net::host_and_port};
 
 #[derive(Debug, thiserror::Error)]
 enum GrpcProbeError {
@@ -46,9 +45,7 @@ async fn ask(
 ) -> Result<ServingStatus, GrpcProbeError> {
     let channel = connect(prober, probe, options).await?;
     let mut client = HealthClient::new(channel).max_decoding_message_size(PROBE_ANSWER_BYTES_MAX);
-    let request = HealthCheckRequest {
-        service: probe.service.to_string(),
-    };
+    let request = HealthCheckRequest { service: probe.service.to_string() };
     Ok(client.check(request).await?.into_inner().status())
 }
 
@@ -60,9 +57,7 @@ async fn connect(
     let address = &probe.address;
     let (host, port) = host_and_port(address).ok_or(GrpcProbeError::Address)?;
     let scheme = if probe.tls { "https" } else { "http" };
-    let origin: Uri = format!("{scheme}://{address}")
-        .parse()
-        .map_err(|_| GrpcProbeError::Address)?;
+    let origin: Uri = format!("{scheme}://{address}").parse().map_err(|_| GrpcProbeError::Address)?;
     let mut stream = prober.dial(host, port).await?;
     if probe.tls {
         let handshake = options.handshake(host, b"h2");
@@ -71,9 +66,7 @@ async fn connect(
     // The connector is called only once. There is a single stream, and the probe ends with it.
     let mut stream = Some(TokioIo::new(stream));
     let connector = tower::service_fn(move |_: Uri| {
-        let stream = stream
-            .take()
-            .ok_or_else(|| std::io::Error::other("the connection was lost"));
+        let stream = stream.take().ok_or_else(|| std::io::Error::other("the connection was lost"));
         async { stream }
     });
     let endpoint = Endpoint::from(Uri::from_static("http://target")).origin(origin);

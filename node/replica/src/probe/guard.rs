@@ -49,11 +49,7 @@ impl Guard {
     /// Allows the networks of `allow`, or all networks if it is `None`. Some addresses are always denied, among them
     /// `own_ports` on this machine.
     pub fn new(allow: Option<Vec<IpNet>>, own_ports: impl IntoIterator<Item = u16>) -> Self {
-        Self {
-            allow,
-            own_ports: own_ports.into_iter().collect(),
-            is_local,
-        }
+        Self { allow, own_ports: own_ports.into_iter().collect(), is_local }
     }
 
     /// Checks whether a probe may connect to `address`.
@@ -114,41 +110,23 @@ mod tests {
     #[test]
     fn dangerous_addresses_are_denied_in_every_notation() {
         let guard = guard(None);
-        for address in [
-            "169.254.169.254:80",
-            "[fe80::1]:80",
-            "[::ffff:169.254.169.254]:80",
-        ] {
-            assert!(
-                matches!(check(&guard, address), Err(Denied::LinkLocal(_))),
-                "{address}"
-            );
+        for address in ["169.254.169.254:80", "[fe80::1]:80", "[::ffff:169.254.169.254]:80"] {
+            assert!(matches!(check(&guard, address), Err(Denied::LinkLocal(_))), "{address}");
         }
         for address in ["[fd00:ec2::254]:80", "100.100.100.200:80", "168.63.129.16:32526"] {
-            assert!(
-                matches!(check(&guard, address), Err(Denied::Metadata(_))),
-                "{address}"
-            );
+            assert!(matches!(check(&guard, address), Err(Denied::Metadata(_))), "{address}");
         }
         for address in ["224.0.0.1:80", "255.255.255.255:80", "[ff02::1]:80"] {
-            assert!(
-                matches!(check(&guard, address), Err(Denied::NotUnicast(_))),
-                "{address}"
-            );
+            assert!(matches!(check(&guard, address), Err(Denied::NotUnicast(_))), "{address}");
         }
     }
 
     #[test]
     fn spines_own_ports_are_denied_on_this_machine_only() {
         let guard = guard(None);
-        for address in [
-            "127.0.0.1:8500",
-            "127.9.9.9:8500",
-            "[::1]:8500",
-            "0.0.0.0:8500",
-            "[::]:8500",
-            "10.0.0.5:8500",
-        ] {
+        for address in
+            ["127.0.0.1:8500", "127.9.9.9:8500", "[::1]:8500", "0.0.0.0:8500", "[::]:8500", "10.0.0.5:8500"]
+        {
             assert!(matches!(check(&guard, address), Err(Denied::Own(_))), "{address}");
         }
         assert_eq!(check(&guard, "10.0.0.6:8500"), Ok(()));
@@ -159,13 +137,7 @@ mod tests {
     fn an_allow_list_restricts_but_never_permits_denied_addresses() {
         let guard = guard(Some(&["10.0.0.0/8", "169.254.0.0/16"]));
         assert_eq!(check(&guard, "10.1.2.3:80"), Ok(()));
-        assert!(matches!(
-            check(&guard, "192.168.0.1:80"),
-            Err(Denied::NotAllowed(_))
-        ));
-        assert!(matches!(
-            check(&guard, "169.254.169.254:80"),
-            Err(Denied::LinkLocal(_))
-        ));
+        assert!(matches!(check(&guard, "192.168.0.1:80"), Err(Denied::NotAllowed(_))));
+        assert!(matches!(check(&guard, "169.254.169.254:80"), Err(Denied::LinkLocal(_))));
     }
 }

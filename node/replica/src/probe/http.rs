@@ -78,11 +78,7 @@ pub(super) fn title(probe: &HttpProbe) -> String {
 }
 
 fn method(probe: &HttpProbe) -> &str {
-    if probe.method.is_empty() {
-        "GET"
-    } else {
-        &probe.method
-    }
+    if probe.method.is_empty() { "GET" } else { &probe.method }
 }
 
 pub(super) async fn run(prober: &NetProber, probe: &HttpProbe, options: &ProbeOptions) -> ProbeResult {
@@ -97,10 +93,9 @@ pub(super) async fn run(prober: &NetProber, probe: &HttpProbe, options: &ProbeOp
             let body = String::from_utf8_lossy(&body);
             ProbeResult::new(health, format!("{title}: {status} Output: {body}"))
         }
-        Err(error) => ProbeResult {
-            denied: error.is_denied(),
-            ..ProbeResult::critical(format!("{title}: {error}"))
-        },
+        Err(error) => {
+            ProbeResult { denied: error.is_denied(), ..ProbeResult::critical(format!("{title}: {error}")) }
+        }
     }
 }
 
@@ -174,21 +169,13 @@ fn headers(request: &ProbeRequest) -> Result<HeaderMap, HttpProbeError> {
     let url = &request.url;
     let mut headers = HeaderMap::new();
     let own = |value: &str| HeaderValue::from_str(value).map_err(|_| HttpProbeError::NoHost);
-    headers.insert(
-        header::HOST,
-        own(&url[url::Position::BeforeHost..url::Position::AfterPort])?,
-    );
+    headers.insert(header::HOST, own(&url[url::Position::BeforeHost..url::Position::AfterPort])?);
     headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
-    headers.insert(
-        header::ACCEPT,
-        HeaderValue::from_static("text/plain, text/*, */*"),
-    );
+    headers.insert(header::ACCEPT, HeaderValue::from_static("text/plain, text/*, */*"));
     if !url.username().is_empty() {
         let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        headers.insert(
-            header::AUTHORIZATION,
-            own(&format!("Basic {}", BASE64_STANDARD.encode(credentials)))?,
-        );
+        headers
+            .insert(header::AUTHORIZATION, own(&format!("Basic {}", BASE64_STANDARD.encode(credentials)))?);
     }
     for (name, values) in &request.headers {
         let malformed = || HttpProbeError::Header(name.to_string());
@@ -223,11 +210,7 @@ async fn exchange(
             Some(_) => Bytes::new(),
             None => beginning(response).await,
         };
-        Ok(TargetResponse {
-            status,
-            location,
-            body,
-        })
+        Ok(TargetResponse { status, location, body })
     };
     tokio::pin!(answer, connection);
     // The connection transfers the response, so both are polled here, without a separate task.

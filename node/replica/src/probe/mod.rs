@@ -30,12 +30,13 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use spine_core::{Check, CheckKind, Member, Status, limits::OUTPUT_BYTES_MAX};
 
-pub use self::{assigned::AssignedCheck, http::USER_AGENT, scheduler::OUTPUT_REPORT_INTERVAL};
 pub use self::{
+    assigned::AssignedCheck,
     guard::{Denied, Guard},
+    http::USER_AGENT,
     net::NetProber,
     options::ProbeOptions,
-    scheduler::Probes,
+    scheduler::{OUTPUT_REPORT_INTERVAL, Probes},
 };
 
 /// Runs a probe. The scheduler's tests have their own implementation.
@@ -75,11 +76,7 @@ impl ProbeResult {
     fn new(status: Status, output: impl AsRef<str>) -> Self {
         let output = output.as_ref();
         let end = output.floor_char_boundary(OUTPUT_BYTES_MAX);
-        Self {
-            status,
-            output: output[..end].into(),
-            denied: false,
-        }
+        Self { status, output: output[..end].into(), denied: false }
     }
 
     fn critical(output: impl AsRef<str>) -> Self {

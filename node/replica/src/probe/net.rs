@@ -7,8 +7,10 @@ use spine_core::{CheckKind, GrpcProbe, HttpProbe, TcpProbe};
 use tokio::time::timeout;
 
 use super::{Guard, ProbeOptions, ProbeResult, Prober, grpc, http, tcp, tls::Tls};
-use crate::limits::PROBE_TIME_MAX;
-use crate::world::net::{Net, Stream};
+use crate::{
+    limits::PROBE_TIME_MAX,
+    world::net::{Net, Stream},
+};
 
 /// Time limit of a check that doesn't set one, as in Consul.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -46,11 +48,7 @@ impl DialError {
 impl NetProber {
     /// Creates a prober that uses `net`, and connects only to addresses that `guard` allows.
     pub fn new(net: Arc<dyn Net>, guard: Guard) -> Self {
-        Self {
-            net,
-            guard,
-            tls: Tls::default(),
-        }
+        Self { net, guard, tls: Tls::default() }
     }
 
     /// Connects to a host. The name is resolved once, and the same addresses are checked and connected to. So a name
@@ -128,10 +126,7 @@ mod tests {
         let kind = CheckKind::Tcp(TcpProbe {
             address: "".into(),
             tls: false,
-            pace: Pace {
-                interval: Ttl::seconds(1),
-                timeout: Ttl::seconds(86_400),
-            },
+            pace: Pace { interval: Ttl::seconds(1), timeout: Ttl::seconds(86_400) },
         });
         let began = tokio::time::Instant::now();
         let found = within(time_limit(&kind), "TCP", std::future::pending()).await;

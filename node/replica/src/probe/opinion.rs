@@ -31,11 +31,7 @@ pub(super) struct Opinion {
 /// Returns true if another server should be asked after this number of consecutive failed runs, the last of which
 /// changed nothing.
 pub(super) fn is_opinion_due(runs: u32) -> bool {
-    if runs < ASK_EVERY {
-        runs.is_power_of_two()
-    } else {
-        runs.is_multiple_of(ASK_EVERY)
-    }
+    if runs < ASK_EVERY { runs.is_power_of_two() } else { runs.is_multiple_of(ASK_EVERY) }
 }
 
 /// All live servers except `me`.
@@ -44,16 +40,12 @@ pub(super) fn other_live_servers<'a>(
     me: &'a NodeName,
 ) -> impl Iterator<Item = &'a Arc<Member>> {
     let is_alive = |name| state.liveness_of(name).status == MemberStatus::Alive;
-    state
-        .members()
-        .filter(move |member| member.name != *me && is_alive(&member.name))
+    state.members().filter(move |member| member.name != *me && is_alive(&member.name))
 }
 
 /// All live servers except `me`, in the order in which they are asked about a check.
 pub(super) fn ranked_servers(state: &State, check: &CheckKey, me: &NodeName) -> Vec<Arc<Member>> {
-    let live: BTreeMap<_, _> = other_live_servers(state, me)
-        .map(|member| (&member.name, member))
-        .collect();
+    let live: BTreeMap<_, _> = other_live_servers(state, me).map(|member| (&member.name, member)).collect();
     let ranked = ranking(check, live.keys().copied()).into_iter();
     ranked.map(|name| live[name].clone()).collect()
 }
@@ -68,10 +60,7 @@ pub(super) fn combined(me: &NodeName, own: &ProbeResult, other: &Opinion) -> Pro
     let frame = format!("{summary}\n{me}: \n{server}: ").len();
     let half = OUTPUT_BYTES_MAX.saturating_sub(frame) / 2;
     let (here, there) = (beginning(&own.output, half), beginning(&finding.output, half));
-    ProbeResult::new(
-        finding.status,
-        format!("{summary}\n{me}: {here}\n{server}: {there}"),
-    )
+    ProbeResult::new(finding.status, format!("{summary}\n{me}: {here}\n{server}: {there}"))
 }
 
 fn beginning(text: &str, bytes: usize) -> &str {
@@ -96,21 +85,10 @@ mod tests {
     fn the_output_contains_both_results() {
         let own = ProbeResult::critical("refused");
         for (status, output, expected) in [
-            (
-                Status::Critical,
-                "no answer",
-                "Critical from n1 and from n2.\nn1: refused\nn2: no answer",
-            ),
-            (
-                Status::Passing,
-                "200 OK",
-                "Critical from n1 only, passing from n2.\nn1: refused\nn2: 200 OK",
-            ),
+            (Status::Critical, "no answer", "Critical from n1 and from n2.\nn1: refused\nn2: no answer"),
+            (Status::Passing, "200 OK", "Critical from n1 only, passing from n2.\nn1: refused\nn2: 200 OK"),
         ] {
-            let other = Opinion {
-                server: name("n2"),
-                finding: ProbeResult::new(status, output),
-            };
+            let other = Opinion { server: name("n2"), finding: ProbeResult::new(status, output) };
             let both = combined(&name("n1"), &own, &other);
             assert_eq!((both.status, &*both.output), (status, expected));
         }
@@ -118,10 +96,8 @@ mod tests {
 
     #[test]
     fn both_outputs_get_the_same_space() {
-        let other = Opinion {
-            server: name("n2"),
-            finding: ProbeResult::critical("ü".repeat(OUTPUT_BYTES_MAX)),
-        };
+        let other =
+            Opinion { server: name("n2"), finding: ProbeResult::critical("ü".repeat(OUTPUT_BYTES_MAX)) };
         let own = ProbeResult::critical("x".repeat(OUTPUT_BYTES_MAX));
         let both = combined(&name("n1"), &own, &other).output;
         assert!(both.len() <= OUTPUT_BYTES_MAX);

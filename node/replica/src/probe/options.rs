@@ -41,10 +41,6 @@ impl ProbeOptions {
             "" => host,
             name => name,
         };
-        Handshake {
-            name,
-            protocol,
-            verify: !self.tls_skip_verify,
-        }
+        Handshake { name, protocol, verify: !self.tls_skip_verify }
     }
 }

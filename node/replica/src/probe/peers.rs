@@ -49,13 +49,7 @@ impl PeerProbes {
         gate: Arc<dyn Gate>,
         service: LateService<ProbeService>,
     ) -> Self {
-        Self {
-            links,
-            identity,
-            boot_number,
-            gate,
-            service,
-        }
+        Self { links, identity, boot_number, gate, service }
     }
 
     /// Starts to answer requests of other servers, for checks in `registry` and with `prober`. Call it on the runtime
@@ -109,9 +103,7 @@ pub struct PeerAnswers {
 
 impl fmt::Debug for PeerAnswers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerAnswers")
-            .field("identity", &self.identity)
-            .finish_non_exhaustive()
+        f.debug_struct("PeerAnswers").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 
@@ -119,10 +111,8 @@ impl PeerAnswers {
     /// Finds the requested check. Returns `None` if this server's state doesn't have it with that definition, or if
     /// servers don't probe it.
     fn find(&self, request: &proto::RunProbeRequest) -> Option<Arc<Check>> {
-        let key = CheckKey {
-            node: NodeName::parse(&request.node).ok()?,
-            id: CheckId::parse(&request.check).ok()?,
-        };
+        let key =
+            CheckKey { node: NodeName::parse(&request.node).ok()?, id: CheckId::parse(&request.check).ok()? };
         let state = self.registry.hub().newest();
         let check = state.health().check(&key)?;
         let is_meant = check.definition_index == Index(request.definition_index);
@@ -153,9 +143,7 @@ impl Probes for PeerAnswers {
         let mut task = JoinSet::new();
         task.spawn_on(
             async move {
-                let finding = prober
-                    .run(&check.definition.kind, &ProbeOptions::of(&check))
-                    .await;
+                let finding = prober.run(&check.definition.kind, &ProbeOptions::of(&check)).await;
                 drop(permit);
                 finding
             },
@@ -175,10 +163,7 @@ fn message(finding: &ProbeResult) -> proto::RunProbeResponse {
         Health::Warning => ProbeStatus::Warning,
         Health::Critical => ProbeStatus::Critical,
     };
-    proto::RunProbeResponse {
-        status: status.into(),
-        output: finding.output.to_string(),
-    }
+    proto::RunProbeResponse { status: status.into(), output: finding.output.to_string() }
 }
 
 /// Decodes a response. Returns `None` if its status is unknown.
@@ -202,10 +187,7 @@ mod tests {
 
     #[test]
     fn requests_and_responses_are_within_the_size_limit() {
-        let identity = Identity {
-            cluster: ClusterId(u128::MAX),
-            node: u64::MAX,
-        };
+        let identity = Identity { cluster: ClusterId(u128::MAX), node: u64::MAX };
         let question = proto::RunProbeRequest {
             header: Some(header(identity, u64::MAX, u64::MAX)),
             node: "n".repeat(NAME_BYTES_MAX),
@@ -215,10 +197,7 @@ mod tests {
         let answer = message(&ProbeResult::critical("x".repeat(2 * OUTPUT_BYTES_MAX)));
         assert!(question.encoded_len() < PROBE_OPINION_BYTES_MAX);
         assert!(answer.encoded_len() < PROBE_OPINION_BYTES_MAX);
-        assert_eq!(
-            finding(&answer),
-            Some(ProbeResult::critical("x".repeat(OUTPUT_BYTES_MAX)))
-        );
+        assert_eq!(finding(&answer), Some(ProbeResult::critical("x".repeat(OUTPUT_BYTES_MAX))));
         assert_eq!(finding(&proto::RunProbeResponse::default()), None);
     }
 }

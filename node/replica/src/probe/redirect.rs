@@ -49,8 +49,7 @@ impl ProbeRequest {
             self.options.tls_server_name = "".into();
         } else if url.port_or_known_default() != self.url.port_or_known_default() {
             // The definition's `Host` header belongs to the first port.
-            self.headers
-                .retain(|name, _| !name.eq_ignore_ascii_case(header::HOST.as_str()));
+            self.headers.retain(|name, _| !name.eq_ignore_ascii_case(header::HOST.as_str()));
         }
         if !keeps_method(status) {
             self.body = "".into();
@@ -65,19 +64,13 @@ impl ProbeRequest {
 
 /// Returns true if the redirected request keeps its method and body.
 fn keeps_method(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
-    )
+    matches!(status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT)
 }
 
 /// Target of a redirect. `None` if the response is none.
 pub(super) fn location(status: StatusCode, headers: &HeaderMap) -> Option<String> {
     let redirects = keeps_method(status)
-        || matches!(
-            status,
-            StatusCode::MOVED_PERMANENTLY | StatusCode::FOUND | StatusCode::SEE_OTHER
-        );
+        || matches!(status, StatusCode::MOVED_PERMANENTLY | StatusCode::FOUND | StatusCode::SEE_OTHER);
     let location = headers.get(header::LOCATION)?;
     (redirects && !location.is_empty()).then(|| String::from_utf8_lossy(location.as_bytes()).into_owned())
 }
@@ -94,10 +87,7 @@ mod tests {
                 .map(|(name, value)| (name.into(), vec![value.into()]))
                 .into(),
             body: "hello".into(),
-            options: ProbeOptions {
-                tls_server_name: "named.example".into(),
-                ..ProbeOptions::default()
-            },
+            options: ProbeOptions { tls_server_name: "named.example".into(), ..ProbeOptions::default() },
         }
     }
 
@@ -138,30 +128,11 @@ mod tests {
                 "https://A.example/x",
                 r#"POST https://a.example/x [X-Token] "hello" "named.example""#,
             ),
-            (
-                "https://a.example/x",
-                307,
-                "http://a.example/x",
-                r#"POST http://a.example/x [] "" """#,
-            ),
-            (
-                "https://a.example/x",
-                307,
-                "https://b.example/x",
-                r#"POST https://b.example/x [] "" """#,
-            ),
-            (
-                "http://u:p@a.example/x",
-                301,
-                "//b.example/x",
-                r#"GET http://b.example/x [] "" """#,
-            ),
+            ("https://a.example/x", 307, "http://a.example/x", r#"POST http://a.example/x [] "" """#),
+            ("https://a.example/x", 307, "https://b.example/x", r#"POST https://b.example/x [] "" """#),
+            ("http://u:p@a.example/x", 301, "//b.example/x", r#"GET http://b.example/x [] "" """#),
         ] {
-            assert_eq!(
-                shown(from, status, location),
-                expected,
-                "{from} {status} {location}"
-            );
+            assert_eq!(shown(from, status, location), expected, "{from} {status} {location}");
         }
     }
 

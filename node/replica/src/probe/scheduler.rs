@@ -37,8 +37,10 @@ use super::{
     opinion::{self, Opinion},
     queue::{DueAction, Queue, QueueEntry},
 };
-use crate::limits::{PROBE_QUESTIONS_MAX, PROBE_REPORTS_MAX, PROBE_RUNS_MAX};
-use crate::world::rng::Rng;
+use crate::{
+    limits::{PROBE_QUESTIONS_MAX, PROBE_REPORTS_MAX, PROBE_RUNS_MAX},
+    world::rng::Rng,
+};
 
 /// Shortest interval between two reports of a check whose output changes, but not its status. Outputs often contain
 /// times and counters, and each report is a log entry.
@@ -167,9 +169,7 @@ impl Scheduler {
     async fn run(mut self, mut updates: mpsc::Receiver<CatalogUpdate>) {
         loop {
             self.start_due();
-            let next = (self.runs.len() < PROBE_RUNS_MAX)
-                .then(|| self.queue.next())
-                .flatten();
+            let next = (self.runs.len() < PROBE_RUNS_MAX).then(|| self.queue.next()).flatten();
             tokio::select! {
                 biased;
                 update = updates.recv() => match update {
@@ -213,12 +213,7 @@ impl Scheduler {
             .filter_map(|check| Some((check.clone(), self.assigned_since(&state, check)?)))
             .collect();
         let keys: BTreeSet<_> = mine.iter().map(|(check, _)| check.key()).collect();
-        let gone: Vec<_> = self
-            .probes
-            .keys()
-            .filter(|key| !keys.contains(*key))
-            .cloned()
-            .collect();
+        let gone: Vec<_> = self.probes.keys().filter(|key| !keys.contains(*key)).cloned().collect();
         for key in &gone {
             self.drop_probe(key);
         }
@@ -252,11 +247,7 @@ impl Scheduler {
         let output_at = now + self.random_part(OUTPUT_REPORT_INTERVAL);
         let probe = AssignedCheck::new(check, since, self.last_generation, output_at);
         // Checks that were registered together don't run together.
-        let spread = if taken_over {
-            TAKEOVER_SPREAD
-        } else {
-            probe.interval()
-        };
+        let spread = if taken_over { TAKEOVER_SPREAD } else { probe.interval() };
         let first = now + self.random_part(spread);
         self.queue.push(QueueEntry {
             at: first,
@@ -280,9 +271,7 @@ impl Scheduler {
         if self.queue.len() > 2 * self.probes.len() + PROBE_RUNS_MAX {
             let probes = &self.probes;
             self.queue.retain(|entry| {
-                probes
-                    .get(&entry.check)
-                    .is_some_and(|probe| probe.generation == entry.generation)
+                probes.get(&entry.check).is_some_and(|probe| probe.generation == entry.generation)
             });
         }
     }
@@ -292,10 +281,8 @@ impl Scheduler {
         while self.runs.len() < PROBE_RUNS_MAX
             && let Some(entry) = self.queue.pop(now)
         {
-            let Some(probe) = self
-                .probes
-                .get(&entry.check)
-                .filter(|probe| probe.generation == entry.generation)
+            let Some(probe) =
+                self.probes.get(&entry.check).filter(|probe| probe.generation == entry.generation)
             else {
                 continue;
             };
@@ -312,10 +299,8 @@ impl Scheduler {
     /// Records a run's result, or asks another server about it first.
     fn handle_result(&mut self, finished: FinishedRun) {
         let state = self.registry.hub().newest();
-        let Some(probe) = self
-            .probes
-            .get_mut(&finished.check)
-            .filter(|probe| probe.generation == finished.generation)
+        let Some(probe) =
+            self.probes.get_mut(&finished.check).filter(|probe| probe.generation == finished.generation)
         else {
             return;
         };
@@ -342,24 +327,18 @@ impl Scheduler {
         while self.questions.len() < PROBE_QUESTIONS_MAX
             && let Some(finished) = self.to_ask.pop_front()
         {
-            if let Some(probe) = self
-                .probes
-                .get(&finished.check)
-                .filter(|probe| probe.generation == finished.generation)
+            if let Some(probe) =
+                self.probes.get(&finished.check).filter(|probe| probe.generation == finished.generation)
             {
                 let servers = opinion::ranked_servers(&state, &finished.check, &self.me);
-                self.questions
-                    .spawn(ask(self.others.clone(), servers, probe.check.clone(), finished));
+                self.questions.spawn(ask(self.others.clone(), servers, probe.check.clone(), finished));
             }
         }
     }
 
     /// Combines a failed run with another server's opinion, and records the result.
     fn handle_opinion(&mut self, reviewed: ReviewedRun) {
-        let ReviewedRun {
-            mut finished,
-            opinion,
-        } = reviewed;
+        let ReviewedRun { mut finished, opinion } = reviewed;
         if let Some(opinion) = opinion {
             if opinion.finding.status != Status::Critical {
                 self.metrics.probe_contradicted();
@@ -373,10 +352,8 @@ impl Scheduler {
 
     /// Records a run's result, reports a change, and schedules the next run.
     fn record_result(&mut self, finished: &FinishedRun) {
-        let Some(probe) = self
-            .probes
-            .get_mut(&finished.check)
-            .filter(|probe| probe.generation == finished.generation)
+        let Some(probe) =
+            self.probes.get_mut(&finished.check).filter(|probe| probe.generation == finished.generation)
         else {
             return;
         };
@@ -412,11 +389,7 @@ impl Scheduler {
         while self.reports.len() < PROBE_REPORTS_MAX
             && let Some((key, generation)) = self.to_report.pop_front()
         {
-            let Some(probe) = self
-                .probes
-                .get_mut(&key)
-                .filter(|probe| probe.generation == generation)
-            else {
+            let Some(probe) = self.probes.get_mut(&key).filter(|probe| probe.generation == generation) else {
                 continue;
             };
             // The finding may have been reported in the meantime.
@@ -429,29 +402,17 @@ impl Scheduler {
                 check: key.id.clone(),
                 status: finding.status,
                 output: finding.output,
-                source: UpdateSource::Probe(Assignment {
-                    member: self.me.clone(),
-                    since: probe.since,
-                }),
+                source: UpdateSource::Probe(Assignment { member: self.me.clone(), since: probe.since }),
                 scope: Scope::Node,
             };
-            self.reports
-                .spawn(propose(self.registry.clone(), key, generation, update));
+            self.reports.spawn(propose(self.registry.clone(), key, generation, update));
         }
     }
 
     /// Handles the response to a report.
     fn handle_answer(&mut self, reported: ReportAnswer) {
-        let ReportAnswer {
-            check: key,
-            generation,
-            answer,
-        } = reported;
-        if let Some(probe) = self
-            .probes
-            .get_mut(&key)
-            .filter(|probe| probe.generation == generation)
-        {
+        let ReportAnswer { check: key, generation, answer } = reported;
+        if let Some(probe) = self.probes.get_mut(&key).filter(|probe| probe.generation == generation) {
             probe.reporting = false;
             match answer {
                 Ok(Applied { result: Ok(_), .. }) => {
@@ -461,21 +422,13 @@ impl Scheduler {
                     self.refresh(&[key].into());
                 }
                 // The check has changed, or another server runs it now. The follower will notice that.
-                Ok(Applied {
-                    result: Err(refusal), ..
-                })
-                | Err(Error::Refused(refusal)) => {
+                Ok(Applied { result: Err(refusal), .. }) | Err(Error::Refused(refusal)) => {
                     tracing::debug!(node = %key.node, check = %key.id, %refusal, "a probe's report was rejected");
                     probe.latest = None;
                 }
                 Err(_) => {
                     let at = now() + REPORT_RETRY_DELAY + self.random_part(REPORT_RETRY_DELAY);
-                    self.queue.push(QueueEntry {
-                        at,
-                        check: key,
-                        generation,
-                        action: DueAction::Report,
-                    });
+                    self.queue.push(QueueEntry { at, check: key, generation, action: DueAction::Report });
                 }
             }
         }
@@ -507,16 +460,9 @@ async fn run(prober: Arc<dyn Prober>, check: Arc<Check>, entry: QueueEntry, bega
     let options = ProbeOptions::of(&check);
     // A panic caused by one target's response must not end all other probes.
     let run = AssertUnwindSafe(prober.run(&check.definition.kind, &options)).catch_unwind();
-    let finding = run
-        .await
-        .unwrap_or_else(|_| ProbeResult::critical("the probe panicked; see the server's log"));
-    FinishedRun {
-        check: entry.check,
-        generation: entry.generation,
-        began,
-        delay: began - entry.at,
-        finding,
-    }
+    let finding =
+        run.await.unwrap_or_else(|_| ProbeResult::critical("the probe panicked; see the server's log"));
+    FinishedRun { check: entry.check, generation: entry.generation, began, delay: began - entry.at, finding }
 }
 
 /// Asks one server after the other, until one of them can probe the target.
@@ -541,29 +487,20 @@ async fn ask(
             }
         }
     }
-    ReviewedRun {
-        finished,
-        opinion: None,
-    }
+    ReviewedRun { finished, opinion: None }
 }
 
 impl Contradictions {
     fn add(&mut self, check: &CheckKey, server: &NodeName) {
         self.count += 1;
         let now = now();
-        if self
-            .logged_at
-            .is_none_or(|at| now >= at + CONTRADICTION_LOG_INTERVAL)
-        {
+        if self.logged_at.is_none_or(|at| now >= at + CONTRADICTION_LOG_INTERVAL) {
             tracing::warn!(
                 probes = self.count, node = %check.node, check = %check.id, %server,
                 "probes failed on this server but not on another one, so their checks don't become critical: check that \
                  this server can reach the services"
             );
-            *self = Self {
-                count: 0,
-                logged_at: Some(now),
-            };
+            *self = Self { count: 0, logged_at: Some(now) };
         }
     }
 }
@@ -576,11 +513,7 @@ async fn propose(
 ) -> ReportAnswer {
     let cx = Context::new(Dialect::Probe);
     let answer = registry.propose(&cx, Command::CheckUpdate(update)).await;
-    ReportAnswer {
-        check,
-        generation,
-        answer,
-    }
+    ReportAnswer { check, generation, answer }
 }
 
 async fn until(moment: Option<Instant>) {

@@ -41,10 +41,7 @@ impl Tls {
         handshake: Handshake<'_>,
     ) -> Result<TlsStream<Box<dyn Stream>>, DialError> {
         let name = ServerName::try_from(handshake.name.to_owned()).map_err(|_| {
-            DialError::Tls(io::Error::other(format!(
-                "{:?} is not a server name",
-                handshake.name
-            )))
+            DialError::Tls(io::Error::other(format!("{:?} is not a server name", handshake.name)))
         })?;
         let config = if handshake.verify {
             self.verified.get_or_init(verified)
@@ -53,10 +50,7 @@ impl Tls {
         };
         let mut config = ClientConfig::clone(config);
         config.alpn_protocols = vec![handshake.protocol.to_vec()];
-        TlsConnector::from(Arc::new(config))
-            .connect(name, stream)
-            .await
-            .map_err(DialError::Tls)
+        TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(DialError::Tls)
     }
 }
 
@@ -79,12 +73,7 @@ fn unverified() -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(Arc::<CryptoProvider>::new(provider))
         .with_safe_default_protocol_versions()
         .expect("ring has the ciphers of TLS 1.2 and 1.3");
-    Arc::new(
-        builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth(),
-    )
+    Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
 /// Verifier that accepts any certificate, for checks with `TLSSkipVerify`. The target still has to prove that it has

@@ -158,8 +158,6 @@ impl AppendSession {
 
     fn is_overdue(&self) -> bool {
         let unanswered = self.unanswered.lock();
-        unanswered
-            .front()
-            .is_some_and(|passed_on| passed_on.elapsed() > RESPONSE_TIMEOUT)
+        unanswered.front().is_some_and(|passed_on| passed_on.elapsed() > RESPONSE_TIMEOUT)
     }
 }

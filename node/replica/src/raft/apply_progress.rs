@@ -22,10 +22,7 @@ pub(crate) struct ApplyProgress {
 
 impl ApplyProgress {
     pub(super) fn new() -> Self {
-        Self {
-            start: Instant::now(),
-            since_ms: AtomicU64::new(IDLE),
-        }
+        Self { start: Instant::now(), since_ms: AtomicU64::new(IDLE) }
     }
 
     /// Records that work has arrived, or that an entry is applied and others may follow.

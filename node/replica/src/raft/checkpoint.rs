@@ -12,6 +12,10 @@ use bytes::Bytes;
 use prost::Message;
 use spine_core::snapshot;
 use spine_proto::internal::v1 as proto;
+use spine_storage::{
+    checkpoint::{CheckpointError, Chunk, Chunks, Engine, Generation, Header},
+    lock::DirLock,
+};
 
 use super::{
     state_machine::Applied,
@@ -19,10 +23,6 @@ use super::{
     wire::{self, Malformed},
 };
 use crate::startup::identity::Identity;
-use spine_storage::{
-    checkpoint::{CheckpointError, Chunk, Chunks, Engine, Generation, Header},
-    lock::DirLock,
-};
 
 /// Minimum bytes of log between two checkpoints.
 pub const LOGGED_MIN: u64 = 32 << 20;
@@ -104,10 +104,7 @@ impl Checkpoints {
     /// Returns the same checkpoints, which also hold this lock of the data directory.
     #[must_use]
     pub fn holding(self, lock: Arc<dyn DirLock>) -> Self {
-        Self {
-            _held: Some(lock),
-            ..self
-        }
+        Self { _held: Some(lock), ..self }
     }
 
     /// Loads the newest checkpoint that passes verification. `None` if there was never one.
@@ -131,13 +128,7 @@ impl Checkpoints {
         Ok(loaded?.map(|loaded| {
             let (meta, identity, applied) = found.expect("a generation verifies by being read");
             let (generation, passed_over) = (loaded.generation, loaded.passed_over);
-            Loaded {
-                generation,
-                identity,
-                applied,
-                stream_bytes: meta.stream_bytes,
-                passed_over,
-            }
+            Loaded { generation, identity, applied, stream_bytes: meta.stream_bytes, passed_over }
         }))
     }
 
@@ -230,11 +221,7 @@ fn restore_state(header: &Header, chunks: &mut Chunks<'_>) -> Result<(Meta, Iden
     let malformed = |error: Malformed| error.to_string();
     let meta = Meta::decode(header.meta.clone()).map_err(|_| malformed(Malformed("header")))?;
     let identity = Identity::decode(&meta.identity).map_err(malformed)?;
-    let position: Option<LogId> = meta
-        .position
-        .map(wire::message_position)
-        .transpose()
-        .map_err(malformed)?;
+    let position: Option<LogId> = meta.position.map(wire::message_position).transpose().map_err(malformed)?;
     if header.log_index != position.map_or(0, |position| position.index) {
         return Err("the header names two log positions".to_owned());
     }
@@ -247,57 +234,34 @@ fn restore_state(header: &Header, chunks: &mut Chunks<'_>) -> Result<(Meta, Iden
         restore.push(&chunk.value).map_err(|error| error.to_string())?;
     }
     let state = restore.finish().map_err(|error| error.to_string())?;
-    Ok((
-        meta,
-        identity,
-        Applied {
-            position,
-            membership: Arc::new(membership),
-            state,
-        },
-    ))
+    Ok((meta, identity, Applied { position, membership: Arc::new(membership), state }))
 }
 
 /// Returns the metadata of a checkpoint for openraft. `None` if it contains no log entry.
 pub(super) fn snapshot_meta(applied: &Applied) -> Option<SnapshotMeta> {
     let position = applied.position?;
-    Some(SnapshotMeta {
-        last_log_id: Some(position),
-        last_membership: (*applied.membership).clone(),
-    })
+    Some(SnapshotMeta { last_log_id: Some(position), last_membership: (*applied.membership).clone() })
 }
 
 #[cfg(test)]
 mod tests {
+    use spine_storage::memory::MemoryEngine;
+
     use super::*;
     use crate::world::rng::OsRng;
-    use spine_storage::memory::MemoryEngine;
 
     #[test]
     fn a_checkpoint_of_a_newer_release_is_refused() {
         let engine = Arc::new(MemoryEngine::new());
         let checkpoints = Checkpoints::new(engine.clone());
         let identity = Identity::random(&OsRng);
-        let applied = Applied {
-            position: None,
-            membership: Arc::default(),
-            state: spine_core::State::new(),
-        };
+        let applied = Applied { position: None, membership: Arc::default(), state: spine_core::State::new() };
         checkpoints.write(&identity, &applied, 0).unwrap();
         assert!(checkpoints.load().unwrap().is_some());
-        let newer = snapshot::Header {
-            rules: spine_core::RULES_KNOWN + 1,
-            ..snapshot::Header::of(&applied.state)
-        };
-        let meta = Meta {
-            identity: identity.encode(),
-            state: newer.encode().into(),
-            ..Meta::default()
-        };
-        let header = Header {
-            log_index: 0,
-            meta: meta.encode_to_vec().into(),
-        };
+        let newer =
+            snapshot::Header { rules: spine_core::RULES_KNOWN + 1, ..snapshot::Header::of(&applied.state) };
+        let meta = Meta { identity: identity.encode(), state: newer.encode().into(), ..Meta::default() };
+        let header = Header { log_index: 0, meta: meta.encode_to_vec().into() };
         let written = engine.write(&header, &mut std::iter::empty(), &mut |_, _| Ok(()));
         assert!(written.is_ok());
         let refused = checkpoints.load().map(|_| ()).unwrap_err().to_string();

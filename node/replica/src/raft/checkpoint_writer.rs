@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use spine_storage::log::LogStore;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
@@ -13,7 +14,6 @@ use crate::{
     startup::identity::Identity,
     world::{RaftHome, clock::Clock},
 };
-use spine_storage::log::LogStore;
 
 /// Interval between two checks whether a checkpoint is due.
 const DUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,10 +115,7 @@ impl CheckpointWriter {
     }
 
     fn logged(&self) -> u64 {
-        self.log
-            .state()
-            .stream_bytes
-            .saturating_sub(self.newest.stream_bytes)
+        self.log.state().stream_bytes.saturating_sub(self.newest.stream_bytes)
     }
 
     /// Writes a checkpoint of the applied state, and purges the log before it. Returns its log position.
@@ -133,9 +130,7 @@ impl CheckpointWriter {
             return Ok(self.newest.position);
         }
         let covered = self.write_timed(applied.clone(), stream_bytes).await?;
-        let reported = self
-            .consensus
-            .checkpointed(&applied, covered, self.exceeds_log_limit());
+        let reported = self.consensus.checkpointed(&applied, covered, self.exceeds_log_limit());
         reported.await.map_err(|error| Arc::from(error.to_string()))?;
         Ok(position)
     }
@@ -173,17 +168,9 @@ impl CheckpointWriter {
         };
         let written = self.home.blocking(write).await.map_err(|error| why(&error))?;
         let (generation, covered) = written.map_err(|error| why(&error))?;
-        tracing::debug!(
-            generation = generation.0,
-            position,
-            covered,
-            "checkpoint verified"
-        );
-        self.newest = NewestCheckpoint {
-            stream_bytes,
-            older_stream_bytes: self.newest.stream_bytes,
-            position,
-        };
+        tracing::debug!(generation = generation.0, position, covered, "checkpoint verified");
+        self.newest =
+            NewestCheckpoint { stream_bytes, older_stream_bytes: self.newest.stream_bytes, position };
         Ok(covered)
     }
 

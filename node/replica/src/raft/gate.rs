@@ -33,12 +33,7 @@ pub trait Gate: Send + Sync + Debug {
 /// Creates the header of a request: cluster, sender with its boot number, and receiver. The receiver checks it with
 /// [`admit`].
 pub fn header(own: Identity, boot_number: u64, to: u64) -> proto::Header {
-    proto::Header {
-        cluster_id: own.cluster.to_bytes(),
-        from: own.node,
-        to,
-        boot: boot_number,
-    }
+    proto::Header { cluster_id: own.cluster.to_bytes(), from: own.node, to, boot: boot_number }
 }
 
 /// Checks that a request is addressed to `identity` and that `gate` accepts its sender.

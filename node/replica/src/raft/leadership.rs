@@ -114,11 +114,7 @@ impl LeaderContact {
             Some(before) if before.term == term => before.time_ms.max(time_ms),
             _ => time_ms,
         };
-        *heard = Some(LastContact {
-            term,
-            time_ms,
-            at: Instant::now(),
-        });
+        *heard = Some(LastContact { term, time_ms, at: Instant::now() });
     }
 
     /// Greatest cluster time received from the newest leader, in milliseconds.
@@ -133,8 +129,7 @@ impl LeaderContact {
 
     /// Returns true if a leader sent a message within the last election timeout.
     fn has_leader(&self) -> bool {
-        self.since_last_contact()
-            .is_some_and(|ago| ago <= self.timing.election_timeout())
+        self.since_last_contact().is_some_and(|ago| ago <= self.timing.election_timeout())
     }
 }
 
@@ -178,11 +173,7 @@ impl Consensus {
             .map(|(id, _)| {
                 let heard = heartbeat.get(id).copied().flatten();
                 let ago = heard.map(|heard| heard.elapsed());
-                let ago = if *id == self.node {
-                    Some(Duration::ZERO)
-                } else {
-                    ago
-                };
+                let ago = if *id == self.node { Some(Duration::ZERO) } else { ago };
                 (*id, ago)
             })
             .collect()
@@ -227,10 +218,7 @@ impl Consensus {
     pub fn hears_cluster(&self) -> bool {
         let leader = self.leader.borrow().as_ref().map(|leader| leader.id);
         leader.is_some_and(|leader| {
-            let answered = || {
-                self.majority_heard()
-                    .is_some_and(|ago| ago <= self.timing.election_timeout())
-            };
+            let answered = || self.majority_heard().is_some_and(|ago| ago <= self.timing.election_timeout());
             leader != self.node || answered()
         })
     }
@@ -239,9 +227,7 @@ impl Consensus {
     pub fn voters(&self) -> BTreeMap<u64, Peer> {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let voters = members.voter_ids();
-        voters
-            .filter_map(|id| Some((id, members.get_node(&id)?.clone())))
-            .collect()
+        voters.filter_map(|id| Some((id, members.get_node(&id)?.clone()))).collect()
     }
 
     /// Greatest cluster time received from the newest leader. If this node becomes leader, its own clock must not start
@@ -289,18 +275,9 @@ impl Consensus {
             return Err(TransferError::NoFollower);
         };
         let mut leader = self.leader();
-        self.raft
-            .trigger()
-            .transfer_leader(node)
-            .await
-            .map_err(|_| TransferError::Ended)?;
+        self.raft.trigger().transfer_leader(node).await.map_err(|_| TransferError::Ended)?;
         let another = |leader: &Option<Leader>| leader.as_ref().is_some_and(|leader| leader.id != self.node);
-        match timeout(
-            self.timing.election_timeout() * TRANSFER_TIMEOUTS,
-            leader.wait_for(another),
-        )
-        .await
-        {
+        match timeout(self.timing.election_timeout() * TRANSFER_TIMEOUTS, leader.wait_for(another)).await {
             Ok(Ok(leader)) => leader.clone().ok_or(TransferError::Ended),
             Ok(Err(_)) => Err(TransferError::Ended),
             Err(_) => Err(TransferError::NotTaken(peer.name)),
@@ -341,16 +318,8 @@ pub(super) async fn follow(publisher: LeadershipPublisher) {
 /// Publishes the leader, the members and the rules version until Raft ends. Runs after each change in Raft, and at
 /// least once per heartbeat interval, because a silent leader causes no change.
 async fn publish(publisher: LeadershipPublisher) {
-    let LeadershipPublisher {
-        raft,
-        cluster,
-        contact,
-        links,
-        observer,
-        gate,
-        applied,
-        leader_sender,
-    } = publisher;
+    let LeadershipPublisher { raft, cluster, contact, links, observer, gate, applied, leader_sender } =
+        publisher;
     let mut metrics = raft.server_metrics();
     let mut members = None;
     let mut was_learner = false;
@@ -360,22 +329,12 @@ async fn publish(publisher: LeadershipPublisher) {
         // A clone, because a borrow would block openraft.
         let seen = metrics.borrow_watched().clone();
         let unanswered = unanswered(&raft, &seen, &mut began);
-        contact
-            .heartbeats_paused
-            .store(!contact.timing.sends_heartbeats(unanswered), Ordering::Relaxed);
-        contact
-            .is_learner
-            .store(seen.state == ServerState::Learner, Ordering::Relaxed);
-        let entries = (
-            *seen.membership_config.log_id(),
-            *seen.committed_membership_config.log_id(),
-        );
+        contact.heartbeats_paused.store(!contact.timing.sends_heartbeats(unanswered), Ordering::Relaxed);
+        contact.is_learner.store(seen.state == ServerState::Learner, Ordering::Relaxed);
+        let entries = (*seen.membership_config.log_id(), *seen.committed_membership_config.log_id());
         if members.replace(entries) != Some(entries)
-            && let Some(rosters) = rosters(
-                cluster,
-                &seen.membership_config,
-                &seen.committed_membership_config,
-            )
+            && let Some(rosters) =
+                rosters(cluster, &seen.membership_config, &seen.committed_membership_config)
         {
             gate.members_are(rosters);
             match member_role(seen.committed_membership_config.membership(), seen.id) {
@@ -395,10 +354,7 @@ async fn publish(publisher: LeadershipPublisher) {
                 term: seen.vote.leader_id.term,
             })
         });
-        if leader
-            .as_ref()
-            .is_some_and(|leader| counted_term.replace(leader.term) != Some(leader.term))
-        {
+        if leader.as_ref().is_some_and(|leader| counted_term.replace(leader.term) != Some(leader.term)) {
             observer.raft(RaftEvent::NewLeader);
         }
         leader_sender.send_if_modified(|known| {
@@ -458,10 +414,7 @@ fn member_role(membership: &Membership, node: u64) -> MemberRole {
 fn rosters(cluster: ClusterId, newest: &StoredMembership, committed: &StoredMembership) -> Option<Rosters> {
     let newest = Roster::of(cluster, newest)?;
     // No membership is known to be committed before the first entry is.
-    let committed = Roster::of(cluster, committed).unwrap_or_else(|| Roster {
-        at: None,
-        ..newest.clone()
-    });
+    let committed = Roster::of(cluster, committed).unwrap_or_else(|| Roster { at: None, ..newest.clone() });
     Some(Rosters { newest, committed })
 }
 
@@ -474,11 +427,7 @@ mod tests {
         let contact = LeaderContact::new(Timing::default());
         contact.record_leader(1, 9_000);
         contact.record_leader(1, 8_000);
-        assert_eq!(
-            contact.leader_time_ms(),
-            9_000,
-            "what overtook another message tells nothing new"
-        );
+        assert_eq!(contact.leader_time_ms(), 9_000, "what overtook another message tells nothing new");
         // The new leader never received 9,000, and has set deadlines since.
         contact.record_leader(2, 6_000);
         contact.record_leader(1, 9_100);

@@ -17,6 +17,7 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
 use parking_lot::Mutex;
+use spine_storage::log::{LogEntry as StoredEntry, LogError, LogStore, Write};
 use tokio::sync::oneshot;
 
 use super::{
@@ -24,7 +25,6 @@ use super::{
     wire,
 };
 use crate::world::RaftHome;
-use spine_storage::log::{LogEntry as StoredEntry, LogError, LogStore, Write};
 
 /// Maximum payload bytes that are read from the log at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -42,11 +42,7 @@ pub(super) struct RaftLog {
 impl RaftLog {
     /// Creates the interface for `store`.
     pub(super) fn new(store: Arc<dyn LogStore>, home: RaftHome) -> Self {
-        Self {
-            store,
-            appended_end: Arc::default(),
-            home,
-        }
+        Self { store, appended_end: Arc::default(), home }
     }
 
     async fn submit(&self, write: Write, done: impl FnOnce(Result<(), LogError>) + Send + 'static) {
@@ -91,10 +87,7 @@ impl RaftLog {
             let read = self.home.blocking(move || store.read(range, bytes_max));
             read.await?.map_err(io::Error::other)?
         };
-        entries
-            .into_iter()
-            .map(|entry| wire::decode_entry(entry).map_err(io::Error::other))
-            .collect()
+        entries.into_iter().map(|entry| wire::decode_entry(entry).map_err(io::Error::other)).collect()
     }
 
     /// Limits `range` to the entries that the log has at this moment.
@@ -177,8 +170,7 @@ impl RaftLogReader<Types> for RaftLog {
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
         let vote = self.store.state().vote;
-        vote.map(|bytes| wire::decode_vote(&bytes).map_err(io::Error::other))
-            .transpose()
+        vote.map(|bytes| wire::decode_vote(&bytes).map_err(io::Error::other)).transpose()
     }
 }
 
@@ -203,8 +195,7 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = committed {
-            self.submit_in_order(Write::Committed(wire::position(&committed)))
-                .await;
+            self.submit_in_order(Write::Committed(wire::position(&committed))).await;
         }
         Ok(())
     }
@@ -248,10 +239,7 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
-        self.submit_in_order(Write::Purge {
-            up_to: wire::position(&up_to),
-        })
-        .await;
+        self.submit_in_order(Write::Purge { up_to: wire::position(&up_to) }).await;
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ use openraft::{
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
     raft::Precondition,
 };
+use spine_storage::log::Position;
 
 use super::{
     Consensus,
@@ -25,7 +26,6 @@ use super::{
     wire,
 };
 use crate::startup::identity::ClusterId;
-use spine_storage::log::Position;
 
 /// Members of the cluster, as the leader sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -202,14 +202,10 @@ impl Consensus {
             Err(nothing) => return Ok(Err(nothing)),
         };
         tracing::info!(?change, "changing the members");
-        let as_seen = Precondition::LastMembershipLogId {
-            last_membership_log_id: composition.at.map(wire::log_id),
-        };
+        let as_seen =
+            Precondition::LastMembershipLogId { last_membership_log_id: composition.at.map(wire::log_id) };
         // Voters that go are members no longer: nothing is left of them as learners.
-        let changed = self
-            .raft
-            .change_membership_if(wanted(change), false, [as_seen])
-            .await;
+        let changed = self.raft.change_membership_if(wanted(change), false, [as_seen]).await;
         changed.map(|_| Ok(())).map_err(|error| change_error(&error))
     }
 }
@@ -217,11 +213,7 @@ impl Consensus {
 fn wanted(change: Change) -> ChangeMembers<u64, Peer> {
     match change {
         Change::Finish => ChangeMembers::AddVoterIds(BTreeSet::new()),
-        Change::Add {
-            node,
-            peer,
-            instead_of,
-        } => ChangeMembers::Batch(vec![
+        Change::Add { node, peer, instead_of } => ChangeMembers::Batch(vec![
             ChangeMembers::RemoveNodes(instead_of),
             ChangeMembers::AddNodes([(node, peer)].into()),
         ]),

@@ -43,6 +43,7 @@ use openraft::{
 };
 use openraft_rt_tokio::TokioRuntime;
 use spine_registry::hub::Hub;
+use spine_storage::log::LogStore;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot, watch},
@@ -74,7 +75,6 @@ use crate::{
     tasks::Task,
     world::{RaftHome, rng::Rng},
 };
-use spine_storage::log::LogStore;
 
 /// Earlier path of the error of a start.
 #[deprecated(since = "0.4.0", note = "moved to `startup`")]
@@ -158,9 +158,7 @@ pub struct Consensus {
 
 impl fmt::Debug for Consensus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Consensus")
-            .field("node", &self.node)
-            .finish_non_exhaustive()
+        f.debug_struct("Consensus").field("node", &self.node).finish_non_exhaustive()
     }
 }
 
@@ -286,9 +284,7 @@ impl Consensus {
         };
         let raft_task = DeterministicRng::<TokioRuntime>::scope(rng.bits(), raft_task);
         let raft_task = Task::on(&runtime, raft_task);
-        let raft = raft
-            .await
-            .map_err(|_| StartError::Raft("it panicked".to_owned()))??;
+        let raft = raft.await.map_err(|_| StartError::Raft("it panicked".to_owned()))??;
         let snapshot_receiver = Arc::new(SnapshotReceiver::new(received, metrics.clone()));
         let service = server::service(server::ServiceContext {
             raft: raft.clone(),
@@ -341,11 +337,7 @@ impl Consensus {
         answer: impl FnOnce(Result<Vec<spine_core::Applied>, ProposeError>) + Send + 'static,
     ) -> Result<(), ProposeError> {
         let answer = ResponseCallback::new(move |result: ClientWriteResult<Types>| {
-            answer(
-                result
-                    .map(|written| written.data.0)
-                    .map_err(|error| propose_error(&error)),
-            );
+            answer(result.map(|written| written.data.0).map_err(|error| propose_error(&error)));
         });
         let written = self.raft.client_write_ff(Payload(entry), Some(answer)).await;
         written.map_err(|_| ProposeError::Ended)
@@ -392,10 +384,7 @@ impl Consensus {
             last_log: metrics.last_log_index.unwrap_or(0),
             committed: metrics.local_committed.index().unwrap_or(0),
             applied: metrics.last_applied.index().unwrap_or(0),
-            voters: members
-                .voter_ids()
-                .filter_map(|id| Some(members.get_node(&id)?.name.clone()))
-                .collect(),
+            voters: members.voter_ids().filter_map(|id| Some(members.get_node(&id)?.name.clone())).collect(),
             ended: metrics.running_state.as_ref().err().map(ToString::to_string),
         }
     }
@@ -407,12 +396,7 @@ impl Consensus {
 
     /// Commit index, as far as this node knows it. 0 if nothing is committed.
     pub fn committed(&self) -> u64 {
-        self.raft
-            .metrics()
-            .borrow_watched()
-            .local_committed
-            .index()
-            .unwrap_or(0)
+        self.raft.metrics().borrow_watched().local_committed.index().unwrap_or(0)
     }
 
     /// Waits until Raft has ended, and returns the reason.
@@ -451,21 +435,13 @@ impl Consensus {
             .metrics(knows, "openraft knows the checkpoint")
             .await
             .map_err(|_| ProposeError::Ended)?;
-        let covered = if exceeds_log_limit {
-            covered
-        } else {
-            self.unneeded(covered)
-        };
+        let covered = if exceeds_log_limit { covered } else { self.unneeded(covered) };
         if let Some(covered) = covered {
             self.raft.trigger().purge_log(covered).await.map_err(ended)?;
             // Usually done at once. It takes longer while the entries to be purged are being sent to a follower. Then
             // nothing waits for it.
             let purged = |metrics: &RaftMetrics<Types>| metrics.purged.index() >= Some(covered);
-            let _ = self
-                .raft
-                .wait(Some(PURGE_TIMEOUT))
-                .metrics(purged, "the log is purged")
-                .await;
+            let _ = self.raft.wait(Some(PURGE_TIMEOUT)).metrics(purged, "the log is purged").await;
         }
         Ok(())
     }
@@ -478,9 +454,7 @@ impl Consensus {
         let purged = metrics.purged.index();
         let others = metrics.replication.into_iter().flatten();
         let others = others.filter(|(id, _)| *id != self.node);
-        let needing = others
-            .map(|(_, matched)| matched.index())
-            .filter(|matched| *matched >= purged);
+        let needing = others.map(|(_, matched)| matched.index()).filter(|matched| *matched >= purged);
         let offered = self.offers.held().map(Some);
         needing.chain(offered).fold(covered, Option::min)
     }
@@ -526,10 +500,7 @@ async fn start_openraft(
         let voters: Vec<_> = raft.voter_ids().collect();
         if voters == [node] {
             // No other node can be elected, so there is no reason to wait for the election timeout.
-            raft.trigger()
-                .elect(false)
-                .await
-                .map_err(|error| failed(&error))?;
+            raft.trigger().elect(false).await.map_err(|error| failed(&error))?;
         }
         return Ok(raft);
     }

@@ -68,19 +68,11 @@ impl RaftNetworkFactory<Types> for PeerClientFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> PeerClient {
-        PeerClient {
-            network: self.0.clone(),
-            target,
-            peer: node.clone(),
-            append_kind: AppendKind::Entries,
-        }
+        PeerClient { network: self.0.clone(), target, peer: node.clone(), append_kind: AppendKind::Entries }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> PeerClient {
-        PeerClient {
-            append_kind: AppendKind::Heartbeats,
-            ..self.new_client(target, node).await
-        }
+        PeerClient { append_kind: AppendKind::Heartbeats, ..self.new_client(target, node).await }
     }
 }
 
@@ -128,10 +120,7 @@ impl PeerClient {
 
     /// Converts a failure to openraft's error type.
     pub(super) fn unreachable(&self, failure: PeerCallError) -> Unreachable<Types> {
-        Unreachable::new(&FailedCall {
-            peer: self.peer.name.clone(),
-            failure,
-        })
+        Unreachable::new(&FailedCall { peer: self.peer.name.clone(), failure })
     }
 
     /// Makes a single call on the connection for heartbeats, and records whether the peer responded.
@@ -162,12 +151,7 @@ impl PeerClient {
         within: Duration,
     ) -> Result<StreamAppendResult<Types>, PeerCallError> {
         let message = rpc::append_message(request, Some(self.header()), &self.network.contact);
-        let answer = self
-            .call(
-                within,
-                |mut client| async move { client.heartbeat(message).await },
-            )
-            .await?;
+        let answer = self.call(within, |mut client| async move { client.heartbeat(message).await }).await?;
         Ok(rpc::message_appended(answer)?)
     }
 }
@@ -232,11 +216,8 @@ impl NetVote<Types> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let message = rpc::vote_request_message(&request, self.header());
-        let answer = self
-            .call(option.soft_ttl(), |mut client| async move {
-                client.vote(message).await
-            })
-            .await;
+        let answer =
+            self.call(option.soft_ttl(), |mut client| async move { client.vote(message).await }).await;
         self.vote_response(answer)
     }
 
@@ -246,11 +227,8 @@ impl NetVote<Types> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let message = rpc::vote_request_message(&request, self.header());
-        let answer = self
-            .call(option.soft_ttl(), |mut client| async move {
-                client.pre_vote(message).await
-            })
-            .await;
+        let answer =
+            self.call(option.soft_ttl(), |mut client| async move { client.pre_vote(message).await }).await;
         self.vote_response(answer)
     }
 }
@@ -273,12 +251,10 @@ impl NetTransferLeader<Types> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let message = rpc::transfer_message(&request, self.header());
-        self.call(option.soft_ttl(), |mut client| async move {
-            client.transfer_leader(message).await
-        })
-        .await
-        .and_then(|message| Ok(rpc::message_transferred(message, &request)?))
-        .map_err(|failure| self.unreachable(failure).into())
+        self.call(option.soft_ttl(), |mut client| async move { client.transfer_leader(message).await })
+            .await
+            .and_then(|message| Ok(rpc::message_transferred(message, &request)?))
+            .map_err(|failure| self.unreachable(failure).into())
     }
 }
 

@@ -25,6 +25,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use spine_core::{State, WallTime};
+use spine_storage::log::{LogHooks, LogOptions, LogState, LogStore, Position, Write};
 
 pub use self::assessment::{ExpectedLoss, UnsafeRecovery, assess};
 use super::{
@@ -46,7 +47,6 @@ use crate::{
     },
     world::World,
 };
-use spine_storage::log::{LogHooks, LogOptions, LogState, LogStore, Position, Write};
 
 /// Number of indexes and revisions that a recovered or restored cluster skips. At 20,000 writes per second, they cover
 /// 14 hours of writes that the survivor, or the snapshot, may lack.
@@ -128,9 +128,7 @@ impl Survivor {
 
     /// Returns all voters except the survivor itself.
     pub fn other_voters(&self) -> impl Iterator<Item = &Member> {
-        self.members
-            .iter()
-            .filter(|member| member.votes && member.node != self.node)
+        self.members.iter().filter(|member| member.votes && member.node != self.node)
     }
 }
 
@@ -167,10 +165,7 @@ pub fn inspect(
     let Some(stopped) = data_directory::open_stopped(world, directory, options)? else {
         return Ok(None);
     };
-    let base = stopped
-        .base
-        .clone()
-        .unwrap_or_else(|| Roster::alone(stopped.identity, Peer::default()));
+    let base = stopped.base.clone().unwrap_or_else(|| Roster::alone(stopped.identity, Peer::default()));
     let rosters = Rosters::on_disk(base, &stopped.loaded.applied, &*stopped.log)?;
     let reports = PeerReports::open(world.files.clone(), directory)
         .map_err(StartError::io("reading what is known of the peers"))?;
@@ -187,23 +182,13 @@ pub fn inspect(
         members: members(roster, &reports, stopped.identity.node),
         ..describe_storage(&stopped)?
     };
-    Ok(Some(InspectedServer {
-        stopped,
-        survivor,
-        state,
-    }))
+    Ok(Some(InspectedServer { stopped, survivor, state }))
 }
 
 /// Describes a server by the state of its log and its checkpoint, without reading log entries. Leaves the other fields
 /// empty.
 fn describe_storage(stopped: &StoppedServer) -> Result<Survivor, StartError> {
-    let LogState {
-        vote,
-        committed,
-        last,
-        purged,
-        ..
-    } = stopped.log.state();
+    let LogState { vote, committed, last, purged, .. } = stopped.log.state();
     let vote = vote.as_deref().map(wire::decode_vote).transpose();
     let vote = vote.map_err(|error| StartError::Raft(error.to_string()))?;
     let Identity { cluster, node } = stopped.identity;
@@ -215,10 +200,7 @@ fn describe_storage(stopped: &StoppedServer) -> Result<Survivor, StartError> {
         cluster,
         starts: 0,
         term: vote.map(|vote| vote.leader_id.term),
-        last: last.max(purged).map(|last| LogEnd {
-            term: last.term,
-            index: last.index,
-        }),
+        last: last.max(purged).map(|last| LogEnd { term: last.term, index: last.index }),
         // Entries in a checkpoint were applied, and purged entries were in a checkpoint, so both are committed.
         committed: index(committed).max(index(purged)).max(checkpoint),
         checkpoint,
@@ -235,13 +217,10 @@ fn members(roster: &Roster, reports: &PeerReports, own: u64) -> Vec<Member> {
         node: *node,
         peer_address: member.peer.address.clone(),
         votes: member.votes,
-        said: reports
-            .get(*node)
-            .filter(|_| *node != own)
-            .map(|report| ReportedState {
-                starts: report.boot.number,
-                committed: report.committed.map(|position| position.index),
-            }),
+        said: reports.get(*node).filter(|_| *node != own).map(|report| ReportedState {
+            starts: report.boot.number,
+            committed: report.committed.map(|position| position.index),
+        }),
     };
     let mut members: Vec<_> = roster.members.iter().map(member).collect();
     members.sort_by(|one, other| one.server.cmp(&other.server));
@@ -254,12 +233,7 @@ fn replay(loaded: &Loaded, log: &dyn LogStore) -> Result<(State, Option<WallTime
     let mut state = state.clone();
     let mut wall = None;
     let mut next = position.map_or(0, |position| position.index + 1);
-    while let Some(end) = log
-        .state()
-        .last
-        .map(|last| last.index + 1)
-        .filter(|end| next < *end)
-    {
+    while let Some(end) = log.state().last.map(|last| last.index + 1).filter(|end| next < *end) {
         let entries = log.read(next..end, APPLIED_BYTES)?;
         let Some(read) = entries.last().map(|entry| entry.position.index) else {
             break;
@@ -294,43 +268,24 @@ impl InspectedServer {
         directory: &Path,
         options: &LogOptions,
     ) -> Result<Recovered, StartError> {
-        let Self {
-            stopped,
-            state,
-            survivor,
-        } = self;
+        let Self { stopped, state, survivor } = self;
         let old = stopped.identity.cluster;
         stopped.log.close()?;
         let identity = Identity::random(&*world.rng);
         let log_begins_after = log_begins_after(&survivor);
         let state = state.resumed(NUMBERS_SKIPPED);
         let draft = directory.join(switch::DRAFT);
-        world
-            .files
-            .remove_all(&draft)
-            .map_err(StartError::io("removing what an attempt before left"))?;
-        world
-            .files
-            .create_dir(&draft)
-            .map_err(StartError::io("creating a directory"))?;
+        world.files.remove_all(&draft).map_err(StartError::io("removing what an attempt before left"))?;
+        world.files.create_dir(&draft).map_err(StartError::io("creating a directory"))?;
         let checkpoints = Checkpoints::new((world.engine)(&draft.join("checkpoint"))?);
-        let applied = Applied::with_one_voter(
-            log_begins_after,
-            identity.node,
-            own_peer(&survivor)?,
-            state.clone(),
-        )?;
+        let applied =
+            Applied::with_one_voter(log_begins_after, identity.node, own_peer(&survivor)?, state.clone())?;
         checkpoints.write(&identity, &applied, 0)?;
         drop(checkpoints);
-        let options = LogOptions {
-            engine: stopped.engine,
-            ..options.clone()
-        };
+        let options = LogOptions { engine: stopped.engine, ..options.clone() };
         let log_home = LogDirectory::new(world, &draft, options, LogHooks::fatal(|_| {}));
         let log = log_home.create(&identity.encode(), world)?;
-        let purge = Write::Purge {
-            up_to: log_begins_after,
-        };
+        let purge = Write::Purge { up_to: log_begins_after };
         log.submit(purge, Box::new(|_| {}));
         log.close()?;
         let lineage =
@@ -347,12 +302,7 @@ impl InspectedServer {
         // The draft directory is empty now. It does no harm if it can't be removed.
         let _ = world.files.remove_all(&draft);
         drop(stopped.lock);
-        Ok(Recovered {
-            identity,
-            index: state.index().0,
-            revision: state.revision().0,
-            aside,
-        })
+        Ok(Recovered { identity, index: state.index().0, revision: state.revision().0, aside })
     }
 }
 
@@ -373,10 +323,7 @@ fn log_begins_after(survivor: &Survivor) -> Position {
 fn own_peer(survivor: &Survivor) -> Result<Peer, StartError> {
     let own = survivor.own();
     let own = own.ok_or_else(|| StartError::Raft("the server is no member of its cluster".to_owned()))?;
-    Ok(Peer {
-        name: own.server.clone(),
-        address: own.peer_address.clone(),
-    })
+    Ok(Peer { name: own.server.clone(), address: own.peer_address.clone() })
 }
 
 /// Name of the subdirectory for the old data of a server of this cluster.

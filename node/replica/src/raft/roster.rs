@@ -6,6 +6,8 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
+use spine_storage::log::{LogState, LogStore, Position};
+
 use super::{
     state_machine::Applied,
     types::{Peer, StoredMembership},
@@ -16,7 +18,6 @@ use crate::startup::{
     bootstrap::ClusterBootstrap,
     identity::{ClusterId, Identity},
 };
-use spine_storage::log::{LogState, LogStore, Position};
 
 /// Members of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,10 +56,7 @@ impl Rosters {
             Some(roster) => base.or_newer(roster),
             None => base,
         };
-        let mut rosters = Self {
-            newest: committed.clone(),
-            committed,
-        };
+        let mut rosters = Self { newest: committed.clone(), committed };
         let LogState { committed, last, .. } = log.state();
         let mut next = checkpoint.position.map_or(0, |position| position.index + 1);
         while let Some(end) = last.map(|last| last.index + 1).filter(|end| next < *end) {
@@ -83,18 +81,12 @@ impl Rosters {
 
     /// Returns true if the node is a member in either roster.
     pub fn has(&self, node: u64) -> bool {
-        [&self.newest, &self.committed]
-            .into_iter()
-            .any(|roster| roster.member(node).is_some())
+        [&self.newest, &self.committed].into_iter().any(|roster| roster.member(node).is_some())
     }
 
     /// Returns the newer of the two rosters.
     pub fn latest(&self) -> &Roster {
-        if self.committed.is_newer_than(&self.newest) {
-            &self.committed
-        } else {
-            &self.newest
-        }
+        if self.committed.is_newer_than(&self.newest) { &self.committed } else { &self.newest }
     }
 }
 
@@ -114,11 +106,7 @@ impl Roster {
             let peer = peer.clone();
             (*node, RosterMember { peer, votes: true })
         };
-        Self {
-            cluster: bootstrap.cluster,
-            at: None,
-            members: bootstrap.members.iter().map(voter).collect(),
-        }
+        Self { cluster: bootstrap.cluster, at: None, members: bootstrap.members.iter().map(voter).collect() }
     }
 
     /// Roster of a server that created a cluster alone.
@@ -139,11 +127,7 @@ impl Roster {
             let (peer, votes) = (peer.clone(), votes(node));
             (*node, RosterMember { peer, votes })
         };
-        Some(Self {
-            cluster,
-            at: Some(at),
-            members: membership.nodes().map(member).collect(),
-        })
+        Some(Self { cluster, at: Some(at), members: membership.nodes().map(member).collect() })
     }
 
     /// Describes these members as the bootstrap of the cluster. For a server that has no record of the bootstrap, because
@@ -152,9 +136,7 @@ impl Roster {
         let members = self.members.iter();
         ClusterBootstrap {
             cluster: self.cluster,
-            members: members
-                .map(|(node, member)| (*node, member.peer.clone()))
-                .collect(),
+            members: members.map(|(node, member)| (*node, member.peer.clone())).collect(),
             rules: 0,
         }
     }
@@ -189,10 +171,8 @@ impl Roster {
 
     /// Lists the members as text, in the format of `--initial-cluster`.
     pub fn list(&self) -> String {
-        let named = self
-            .members
-            .values()
-            .map(|RosterMember { peer, .. }| format!("{}={}", peer.name, peer.address));
+        let named =
+            self.members.values().map(|RosterMember { peer, .. }| format!("{}={}", peer.name, peer.address));
         let mut named: Vec<_> = named.collect();
         named.sort_unstable();
         named.join(",")
@@ -207,18 +187,11 @@ mod tests {
     use crate::raft::types::Membership;
 
     fn peer(name: &str) -> Peer {
-        Peer {
-            name: name.to_owned(),
-            address: format!("{name}:8300"),
-        }
+        Peer { name: name.to_owned(), address: format!("{name}:8300") }
     }
 
     fn at(term: u64, index: u64) -> Position {
-        Position {
-            term,
-            leader: 0,
-            index,
-        }
+        Position { term, leader: 0, index }
     }
 
     #[test]
@@ -238,15 +211,9 @@ mod tests {
 
     #[test]
     fn a_roster_from_a_later_entry_is_newer_and_the_founders_are_the_oldest() {
-        let identity = Identity {
-            cluster: ClusterId(7),
-            node: 1,
-        };
+        let identity = Identity { cluster: ClusterId(7), node: 1 };
         let founded = Roster::alone(identity, peer("a"));
-        let later = |position| Roster {
-            at: Some(position),
-            ..founded.clone()
-        };
+        let later = |position| Roster { at: Some(position), ..founded.clone() };
         assert!(later(at(1, 0)).is_newer_than(&founded));
         assert!(later(at(1, 5)).is_newer_than(&later(at(1, 4))));
         // An entry of an earlier term at the same index was replaced.

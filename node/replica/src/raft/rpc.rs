@@ -57,10 +57,7 @@ fn entry_message(entry: RaftEntry) -> proto::Entry {
         EntryPayload::Normal(Payload(bytes)) => P::Normal(bytes),
         EntryPayload::Membership(membership) => P::Membership(membership_message(&membership)),
     };
-    proto::Entry {
-        log_id: Some(position_message(&entry.log_id)),
-        payload: Some(payload),
-    }
+    proto::Entry { log_id: Some(position_message(&entry.log_id)), payload: Some(payload) }
 }
 
 fn message_entry(message: proto::Entry) -> Result<RaftEntry, Malformed> {
@@ -70,19 +67,14 @@ fn message_entry(message: proto::Entry) -> Result<RaftEntry, Malformed> {
         P::Normal(bytes) => EntryPayload::Normal(Payload(Bytes::copy_from_slice(&bytes))),
         P::Membership(membership) => EntryPayload::Membership(message_membership(membership)?),
     };
-    Ok(RaftEntry {
-        log_id: message_position(message.log_id.ok_or(Malformed("entry"))?)?,
-        payload,
-    })
+    Ok(RaftEntry { log_id: message_position(message.log_id.ok_or(Malformed("entry"))?)?, payload })
 }
 
 /// Creates the message of the response to an append request.
 pub(super) fn appended_message(result: &StreamAppendResult<Types>) -> proto::AppendResponse {
     use proto::append_response::Result as R;
     let result = match result {
-        Ok(log_id) => R::Matching(proto::Matching {
-            log_id: log_id.as_ref().map(position_message),
-        }),
+        Ok(log_id) => R::Matching(proto::Matching { log_id: log_id.as_ref().map(position_message) }),
         Err(StreamAppendError::Conflict(log_id)) => R::Conflict(position_message(log_id)),
         Err(StreamAppendError::HigherVote(vote)) => R::HigherVote(vote_message(vote)),
     };
@@ -171,9 +163,9 @@ pub(super) fn transferred_message(response: &TransferLeaderResponse<Types>) -> p
     let result = match response {
         Ok(()) => R::Accepted(proto::TransferAccepted {}),
         Err(TransferLeaderError::VoteChanged { actual, .. }) => R::VoteChanged(vote_message(actual)),
-        Err(TransferLeaderError::LogNotFlushed { actual, .. }) => R::NotFlushed(proto::TransferNotFlushed {
-            last_log_id: actual.as_ref().map(position_message),
-        }),
+        Err(TransferLeaderError::LogNotFlushed { actual, .. }) => {
+            R::NotFlushed(proto::TransferNotFlushed { last_log_id: actual.as_ref().map(position_message) })
+        }
     };
     proto::TransferLeaderResponse { result: Some(result) }
 }
@@ -209,16 +201,13 @@ pub(super) fn position(message: Option<proto::LogId>) -> Result<Option<LogId>, M
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::raft::{Timing, wire};
     use spine_storage::log::Position;
 
+    use super::*;
+    use crate::raft::{Timing, wire};
+
     fn log_id(term: u64, index: u64) -> LogId {
-        wire::log_id(Position {
-            term,
-            leader: 0,
-            index,
-        })
+        wire::log_id(Position { term, leader: 0, index })
     }
 
     #[test]
@@ -228,34 +217,21 @@ mod tests {
             vote: RaftVote::new_committed(3, 7),
             prev_log_id: Some(log_id(2, 8)),
             entries: vec![
-                RaftEntry {
-                    log_id: log_id(3, 9),
-                    payload: EntryPayload::Blank,
-                },
-                RaftEntry {
-                    log_id: log_id(3, 10),
-                    payload: EntryPayload::Normal(Payload(payload.clone())),
-                },
+                RaftEntry { log_id: log_id(3, 9), payload: EntryPayload::Blank },
+                RaftEntry { log_id: log_id(3, 10), payload: EntryPayload::Normal(Payload(payload.clone())) },
             ],
             leader_commit: None,
         };
-        let back = message_append(append_message(
-            request.clone(),
-            None,
-            &LeaderContact::new(Timing::default()),
-        ))
-        .unwrap();
+        let back =
+            message_append(append_message(request.clone(), None, &LeaderContact::new(Timing::default())))
+                .unwrap();
         assert_eq!(back.vote, request.vote);
         assert_eq!(back.prev_log_id, request.prev_log_id);
         assert_eq!(back.entries, request.entries);
         let EntryPayload::Normal(Payload(bytes)) = &back.entries[1].payload else {
             panic!("the second entry has bytes");
         };
-        assert_ne!(
-            bytes.as_ptr(),
-            payload.as_ptr(),
-            "a slice of the buffer would keep all of it"
-        );
+        assert_ne!(bytes.as_ptr(), payload.as_ptr(), "a slice of the buffer would keep all of it");
     }
 
     #[test]
@@ -272,15 +248,10 @@ mod tests {
         let vote = VoteResponse::<Types>::new(RaftVote::new(4, 9), Some(log_id(2, 8)), true);
         assert_eq!(message_vote_response(vote_response_message(&vote)), Ok(vote));
         let asked = TransferLeaderRequest::<Types>::new(RaftVote::new_committed(4, 9), 7, Some(log_id(4, 9)));
-        let refused: TransferLeaderResponse<Types> = Err(TransferLeaderError::LogNotFlushed {
-            expected: Some(log_id(4, 9)),
-            actual: None,
-        });
+        let refused: TransferLeaderResponse<Types> =
+            Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(4, 9)), actual: None });
         for answer in [Ok(()), refused] {
-            assert_eq!(
-                message_transferred(transferred_message(&answer), &asked),
-                Ok(answer)
-            );
+            assert_eq!(message_transferred(transferred_message(&answer), &asked), Ok(answer));
         }
     }
 }

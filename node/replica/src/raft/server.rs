@@ -34,9 +34,10 @@ use super::{
     wire::Malformed,
 };
 use crate::{
+    limits::PEER_MESSAGE_BYTES_MAX,
     metrics_sink::{NodeMetrics, RaftEvent},
     startup::identity::Identity,
-    {limits::PEER_MESSAGE_BYTES_MAX, world::rng::Rng},
+    world::rng::Rng,
 };
 
 /// Raft service of a node, for its peer port.
@@ -120,11 +121,7 @@ impl RaftHandler {
             .map(move |(number, message)| server.decode_append(&taken, number == 0, message))
             // The first error ends the stream, and is sent as the last response.
             .scan(pending.clone(), |pending, request| {
-                future::ready(
-                    request
-                        .map_err(|status| *pending.failure.lock() = Some(status))
-                        .ok(),
-                )
+                future::ready(request.map_err(|status| *pending.failure.lock() = Some(status)).ok())
             });
         let (answered, open) = (pending.clone(), OpenAppendStream(self.0.contact.clone()));
         let answers = self.0.raft.stream_append(requests).map(move |answer| {
@@ -136,9 +133,7 @@ impl RaftHandler {
             Ok(rpc::appended_message(&answer))
         });
         let last = stream::once(async move { pending.failure.lock().take() });
-        answers
-            .chain(last.filter_map(|failure| future::ready(failure.map(Err))))
-            .boxed()
+        answers.chain(last.filter_map(|failure| future::ready(failure.map(Err)))).boxed()
     }
 
     fn decode_append(
@@ -186,9 +181,7 @@ impl raft_server::Raft for RaftHandler {
         // Sends the response headers now. A leader that had to wait for them until the first response would wait
         // forever.
         let server = self.clone();
-        let answers = self
-            .scoped(async move { server.append_stream(request.into_inner()) })
-            .await;
+        let answers = self.scoped(async move { server.append_stream(request.into_inner()) }).await;
         Ok(Response::new(answers))
     }
 
@@ -240,9 +233,7 @@ impl raft_server::Raft for RaftHandler {
         let (answers, responses) = mpsc::channel(SNAPSHOT_ANSWERS);
         let snapshot_receiver = self.0.snapshot_receiver.clone();
         // The task ends when the sender has disconnected or stays silent.
-        self.0
-            .main
-            .spawn(snapshot_receiver.receive(self.clone(), request.into_inner(), answers));
+        self.0.main.spawn(snapshot_receiver.receive(self.clone(), request.into_inner(), answers));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 

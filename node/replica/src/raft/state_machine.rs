@@ -19,6 +19,7 @@ use openraft::{
 };
 use spine_core::{Entry, Event, Index, RULES_KNOWN, State, codec};
 use spine_registry::hub::Hub;
+use spine_storage::log::{LogStore, Position};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
@@ -31,7 +32,6 @@ use super::{
     wire,
 };
 use crate::{digests::Marks, metrics_sink::NodeMetrics, startup::StartError, trace::AppliedBatch};
-use spine_storage::log::{LogStore, Position};
 
 /// Maximum number of entries, and of requests in them, that are applied between two publications. A response waits for
 /// no more than those, and for the rest of the last entry.
@@ -72,18 +72,11 @@ impl Applied {
         let id = Some(wire::log_id(position));
         let membership = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, peer)]))
             .map_err(|error| StartError::Raft(error.to_string()))?;
-        Ok(Self {
-            position: id,
-            membership: Arc::new(StoredMembership::new(id, membership)),
-            state,
-        })
+        Ok(Self { position: id, membership: Arc::new(StoredMembership::new(id, membership)), state })
     }
 
     fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta {
-            last_log_id: self.position,
-            last_membership: (*self.membership).clone(),
-        }
+        SnapshotMeta { last_log_id: self.position, last_membership: (*self.membership).clone() }
     }
 }
 
@@ -133,25 +126,9 @@ pub(super) fn pair(
     let (applier, requests) = mpsc::channel(BATCHES);
     let (publish, published) = watch::channel(applied);
     let progress = Arc::new(ApplyProgress::new());
-    let machine = StateMachine {
-        applier,
-        applied: published,
-        checkpointed,
-        offers,
-        log,
-        progress: progress.clone(),
-    };
-    (
-        machine,
-        Applier {
-            requests,
-            applied: publish,
-            hub,
-            marks,
-            metrics,
-            progress,
-        },
-    )
+    let machine =
+        StateMachine { applier, applied: published, checkpointed, offers, log, progress: progress.clone() };
+    (machine, Applier { requests, applied: publish, hub, marks, metrics, progress })
 }
 
 impl StateMachine {
@@ -191,10 +168,7 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         let mut batches = entries.ready_chunks(BATCH_ENTRIES);
         while let Some(batch) = batches.next().await {
-            self.run_on_applier(ApplierTask::Entries(
-                batch.into_iter().collect::<io::Result<_>>()?,
-            ))
-            .await?;
+            self.run_on_applier(ApplierTask::Entries(batch.into_iter().collect::<io::Result<_>>()?)).await?;
         }
         Ok(())
     }
@@ -202,10 +176,9 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<ExistingSnapshot> {
         let checkpointed = self.checkpointed.borrow().clone();
         match checkpointed {
-            Some(meta) => Some(ExistingSnapshot {
-                meta,
-                data: SnapshotData(self.applied.borrow().state.clone()),
-            }),
+            Some(meta) => {
+                Some(ExistingSnapshot { meta, data: SnapshotData(self.applied.borrow().state.clone()) })
+            }
             None if force => Some(self.get_snapshot_builder().await),
             None => None,
         }
@@ -213,10 +186,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> ExistingSnapshot {
         let applied = self.applied.borrow();
-        ExistingSnapshot {
-            meta: applied.meta(),
-            data: SnapshotData(applied.state.clone()),
-        }
+        ExistingSnapshot { meta: applied.meta(), data: SnapshotData(applied.state.clone()) }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
@@ -236,10 +206,7 @@ impl RaftStateMachine<Types> for StateMachine {
         }
         let purged = self.log.state().purged.map(|purged| purged.index);
         let applied = self.offers.offer(&newest, purged);
-        Ok(Some(openraft::Snapshot {
-            meta: applied.meta(),
-            snapshot: SnapshotData(applied.state),
-        }))
+        Ok(Some(openraft::Snapshot { meta: applied.meta(), snapshot: SnapshotData(applied.state) }))
     }
 }
 
@@ -276,9 +243,7 @@ impl Applier {
             self.metrics.applied(response.0.len());
             self.progress.advance();
             unpublished.requests += response.0.len();
-            unpublished
-                .answers
-                .extend(responder.map(|responder| (responder, response)));
+            unpublished.answers.extend(responder.map(|responder| (responder, response)));
             if unpublished.requests >= BATCH_REQUESTS {
                 self.publish(next, unpublished).await;
                 // Lets other tasks use the thread.
@@ -291,13 +256,7 @@ impl Applier {
     }
 
     async fn publish(&self, next: &Applied, unpublished: Unpublished) {
-        let Unpublished {
-            first,
-            began,
-            events,
-            answers,
-            ..
-        } = unpublished;
+        let Unpublished { first, began, events, answers, .. } = unpublished;
         let applying = began..Instant::now();
         // The hub is first: when a reader learns that an entry is applied, it must find the state there.
         let woken = self.hub.publish(next.state.clone(), &events);
@@ -365,9 +324,7 @@ fn apply(next: &mut Applied, entry: RaftEntry, events: &mut Vec<Event>) -> io::R
 pub(super) fn decode_supported(payload: &[u8], position: impl fmt::Display) -> Result<Entry, String> {
     let impossible = |why: String| format!("the log entry at {position} can't be applied: {why}");
     let entry = codec::decode_entry(payload).map_err(|error| {
-        impossible(format!(
-            "{error}; if this server ran a newer release before, use that one again"
-        ))
+        impossible(format!("{error}; if this server ran a newer release before, use that one again"))
     })?;
     match entry.unknown_rules() {
         Some(rules) => Err(impossible(format!(

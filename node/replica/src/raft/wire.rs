@@ -9,13 +9,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use openraft::{EntryPayload, impls::leader_id_std::LeaderId, type_config::alias::CommittedLeaderIdOf};
 use prost::Message;
 use spine_proto::internal::v1 as proto;
+use spine_storage::log::Position;
 
 use super::{
     roster::{Roster, RosterMember},
     types::{LogId, Membership, Payload, Peer, RaftEntry, RaftVote, StoredMembership, Types},
 };
 use crate::startup::identity::ClusterId;
-use spine_storage::log::Position;
 
 /// Error for bytes that can't be decoded. Names the part that is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,19 +29,12 @@ const MEMBERSHIP_FORMAT: [u8; 2] = [0xff, 0xff];
 /// Converts openraft's log id to a position in the log. The leader's node id is left out, because a term has only one
 /// leader.
 pub(super) fn position(id: &LogId) -> Position {
-    Position {
-        term: id.leader_id.term,
-        leader: 0,
-        index: id.index,
-    }
+    Position { term: id.leader_id.term, leader: 0, index: id.index }
 }
 
 /// Converts a position in the log to openraft's log id.
 pub(super) fn log_id(position: Position) -> LogId {
-    LogId {
-        leader_id: CommittedLeaderIdOf::<Types>::new(position.term),
-        index: position.index,
-    }
+    LogId { leader_id: CommittedLeaderIdOf::<Types>::new(position.term), index: position.index }
 }
 
 /// Encodes the payload of an entry for the log.
@@ -76,10 +69,7 @@ pub(super) fn decode_entry(entry: spine_storage::log::LogEntry) -> Result<RaftEn
         }
         bytes => EntryPayload::Normal(Payload(bytes)),
     };
-    Ok(RaftEntry {
-        log_id: log_id(entry.position),
-        payload,
-    })
+    Ok(RaftEntry { log_id: log_id(entry.position), payload })
 }
 
 /// Decodes the membership in an entry of the log. `None` for other entries.
@@ -91,10 +81,7 @@ pub(super) fn membership_in(
     };
     let message = proto::Membership::decode(bytes).map_err(|_| Malformed("membership"))?;
     let id = log_id(entry.position);
-    Ok(Some(StoredMembership::new(
-        Some(id),
-        message_membership(message)?,
-    )))
+    Ok(Some(StoredMembership::new(Some(id), message_membership(message)?)))
 }
 
 /// Returns the encoded commands in an entry of the log. `None` for other entries.
@@ -116,10 +103,7 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> Result<RaftVote, Malformed> {
 /// Creates the message of a vote.
 pub(super) fn vote_message(vote: &RaftVote) -> proto::Vote {
     proto::Vote {
-        leader_id: Some(proto::LeaderId {
-            term: vote.leader_id.term,
-            node_id: vote.leader_id.voted_for,
-        }),
+        leader_id: Some(proto::LeaderId { term: vote.leader_id.term, node_id: vote.leader_id.voted_for }),
         committed: vote.committed,
     }
 }
@@ -127,34 +111,18 @@ pub(super) fn vote_message(vote: &RaftVote) -> proto::Vote {
 /// Reads a vote.
 pub(super) fn message_vote(message: &proto::Vote) -> Result<RaftVote, Malformed> {
     let proto::LeaderId { term, node_id } = message.leader_id.ok_or(Malformed("vote"))?;
-    Ok(RaftVote {
-        leader_id: LeaderId {
-            term,
-            voted_for: node_id,
-        },
-        committed: message.committed,
-    })
+    Ok(RaftVote { leader_id: LeaderId { term, voted_for: node_id }, committed: message.committed })
 }
 
 /// Creates the message of a log position.
 pub(super) fn position_message(id: &LogId) -> proto::LogId {
-    proto::LogId {
-        leader_id: Some(proto::LeaderId {
-            term: id.leader_id.term,
-            node_id: 0,
-        }),
-        index: id.index,
-    }
+    proto::LogId { leader_id: Some(proto::LeaderId { term: id.leader_id.term, node_id: 0 }), index: id.index }
 }
 
 /// Reads a log position.
 pub(super) fn message_position(message: proto::LogId) -> Result<LogId, Malformed> {
     let term = message.leader_id.ok_or(Malformed("position"))?.term;
-    Ok(log_id(Position {
-        term,
-        leader: 0,
-        index: message.index,
-    }))
+    Ok(log_id(Position { term, leader: 0, index: message.index }))
 }
 
 /// Creates the message of a position in the log.
@@ -169,30 +137,19 @@ pub(crate) fn message_log_position(message: proto::LogId) -> Result<Position, Ma
 
 /// Creates the message of a server's name and address.
 pub(crate) fn server_message(peer: &Peer) -> proto::Server {
-    proto::Server {
-        name: peer.name.clone(),
-        peer_address: peer.address.clone(),
-    }
+    proto::Server { name: peer.name.clone(), peer_address: peer.address.clone() }
 }
 
 /// Reads a server's name and address.
 pub(crate) fn message_server(message: proto::Server) -> Peer {
-    Peer {
-        name: message.name,
-        address: message.peer_address,
-    }
+    Peer { name: message.name, address: message.peer_address }
 }
 
 /// Creates the message of a roster.
 pub(crate) fn roster_message(roster: &Roster) -> proto::Roster {
     let servers = |votes: bool| {
-        let members = roster
-            .members
-            .iter()
-            .filter(move |(_, member)| member.votes == votes);
-        members
-            .map(|(id, member)| (*id, server_message(&member.peer)))
-            .collect()
+        let members = roster.members.iter().filter(move |(_, member)| member.votes == votes);
+        members.map(|(id, member)| (*id, server_message(&member.peer))).collect()
     };
     proto::Roster {
         cluster_id: roster.cluster.to_bytes(),
@@ -212,11 +169,7 @@ pub(crate) fn message_roster(message: proto::Roster) -> Result<Roster, Malformed
     };
     let learners = message.learners.into_iter().map(|learner| member(learner, false));
     let voters = message.voters.into_iter().map(|voter| member(voter, true));
-    Ok(Roster {
-        cluster,
-        at,
-        members: learners.chain(voters).collect(),
-    })
+    Ok(Roster { cluster, at, members: learners.chain(voters).collect() })
 }
 
 /// Creates the message of a membership.
@@ -224,21 +177,14 @@ pub(super) fn membership_message(membership: &Membership) -> proto::Membership {
     let configs = membership.get_joint_config().iter();
     let servers = membership.nodes();
     proto::Membership {
-        configs: configs
-            .map(|ids| proto::NodeIdSet {
-                node_ids: ids.iter().copied().collect(),
-            })
-            .collect(),
+        configs: configs.map(|ids| proto::NodeIdSet { node_ids: ids.iter().copied().collect() }).collect(),
         servers: servers.map(|(id, peer)| (*id, server_message(peer))).collect(),
     }
 }
 
 /// Reads a membership.
 pub(super) fn message_membership(message: proto::Membership) -> Result<Membership, Malformed> {
-    let configs = message
-        .configs
-        .into_iter()
-        .map(|set| set.node_ids.into_iter().collect::<BTreeSet<_>>());
+    let configs = message.configs.into_iter().map(|set| set.node_ids.into_iter().collect::<BTreeSet<_>>());
     let servers = message.servers.into_iter();
     let peers = servers.map(|(id, server)| (id, message_server(server)));
     Membership::new(configs.collect(), peers.collect::<BTreeMap<_, _>>()).map_err(|_| Malformed("membership"))
@@ -248,10 +194,7 @@ pub(super) fn message_membership(message: proto::Membership) -> Result<Membershi
 pub(super) fn stored_membership_message(stored: &StoredMembership) -> proto::StoredMembership {
     proto::StoredMembership {
         log_id: stored.log_id().as_ref().map(position_message),
-        membership: stored
-            .log_id()
-            .is_some()
-            .then(|| membership_message(stored.membership())),
+        membership: stored.log_id().is_some().then(|| membership_message(stored.membership())),
     }
 }
 
@@ -260,10 +203,9 @@ pub(super) fn message_stored_membership(
     message: proto::StoredMembership,
 ) -> Result<StoredMembership, Malformed> {
     match (message.log_id, message.membership) {
-        (Some(id), Some(membership)) => Ok(StoredMembership::new(
-            Some(message_position(id)?),
-            message_membership(membership)?,
-        )),
+        (Some(id), Some(membership)) => {
+            Ok(StoredMembership::new(Some(message_position(id)?), message_membership(membership)?))
+        }
         (None, None) => Ok(StoredMembership::default()),
         (Some(_), None) | (None, Some(_)) => Err(Malformed("stored membership")),
     }
@@ -274,31 +216,21 @@ mod tests {
     use super::*;
 
     fn membership() -> Membership {
-        let peer = |name: &str| Peer {
-            name: name.to_owned(),
-            address: format!("{name}:8300"),
-        };
+        let peer = |name: &str| Peer { name: name.to_owned(), address: format!("{name}:8300") };
         let peers = BTreeMap::from([(1, peer("a")), (2, peer("b")), (3, peer("c"))]);
         Membership::new(vec![BTreeSet::from([1, 2]), BTreeSet::from([2])], peers).unwrap()
     }
 
     #[test]
     fn payloads_survive_their_bytes() {
-        let place = Position {
-            term: 7,
-            leader: 0,
-            index: 9,
-        };
+        let place = Position { term: 7, leader: 0, index: 9 };
         let payloads = [
             EntryPayload::Blank,
             EntryPayload::Normal(Payload(Bytes::from_static(b"\x01\0entry"))),
             EntryPayload::Membership(membership()),
         ];
         for payload in payloads {
-            let stored = spine_storage::log::LogEntry {
-                position: place,
-                payload: encode_payload(&payload),
-            };
+            let stored = spine_storage::log::LogEntry { position: place, payload: encode_payload(&payload) };
             let entry = decode_entry(stored).unwrap();
             assert_eq!(wire_of(&entry), (place, payload));
         }
@@ -312,29 +244,15 @@ mod tests {
     fn votes_and_memberships_survive_their_bytes() {
         let vote = RaftVote::new_committed(3, 5);
         assert_eq!(decode_vote(&encode_vote(&vote)), Ok(vote));
-        let id = log_id(Position {
-            term: 1,
-            leader: 0,
-            index: 2,
-        });
-        for stored in [
-            StoredMembership::default(),
-            StoredMembership::new(Some(id), membership()),
-        ] {
-            assert_eq!(
-                message_stored_membership(stored_membership_message(&stored)),
-                Ok(stored)
-            );
+        let id = log_id(Position { term: 1, leader: 0, index: 2 });
+        for stored in [StoredMembership::default(), StoredMembership::new(Some(id), membership())] {
+            assert_eq!(message_stored_membership(stored_membership_message(&stored)), Ok(stored));
         }
     }
 
     #[test]
     fn rosters_survive_their_bytes() {
-        let id = log_id(Position {
-            term: 3,
-            leader: 0,
-            index: 9,
-        });
+        let id = log_id(Position { term: 3, leader: 0, index: 9 });
         let stored = StoredMembership::new(Some(id), membership());
         let roster = Roster::of(ClusterId(u128::MAX - 1), &stored).unwrap();
         assert_eq!(message_roster(roster_message(&roster)), Ok(roster.clone()));
@@ -349,11 +267,7 @@ mod tests {
     fn malformed_bytes_are_refused() {
         assert_eq!(decode_vote(b"\xff\xff"), Err(Malformed("vote")));
         let entry = spine_storage::log::LogEntry {
-            position: Position {
-                term: 1,
-                leader: 0,
-                index: 0,
-            },
+            position: Position { term: 1, leader: 0, index: 0 },
             payload: Bytes::from_static(b"\xff\xff\xff"),
         };
         assert_eq!(decode_entry(entry).unwrap_err(), Malformed("membership"));

@@ -135,8 +135,7 @@ impl Admission {
             Write::Renewal(_) => {}
         }
         let authorization =
-            self.authorizer
-                .authorize(&client.envelope.requester, write, content.id(), state)?;
+            self.authorizer.authorize(&client.envelope.requester, write, content.id(), state)?;
         let work = match write {
             Write::Command(command) => state.check_work(command)?,
             // The number of renewals in an entry bounds their work.
@@ -176,20 +175,12 @@ pub(super) fn check_size(bytes: u64, limit: u64) -> Result<(), Rejection> {
     if bytes <= limit {
         return Ok(());
     }
-    Err(Rejection::TooLarge {
-        what: "request".into(),
-        size: bytes,
-        limit,
-    })
+    Err(Rejection::TooLarge { what: "request".into(), size: bytes, limit })
 }
 
 /// Time that a command has to wait because it makes the state grow, and that is near its quota.
 pub(super) fn growth_pause(command: &Command, state: &State) -> Duration {
-    if command.grows(state.rules()) {
-        Quota(state.quota()).pause(state.bytes())
-    } else {
-        Duration::ZERO
-    }
+    if command.grows(state.rules()) { Quota(state.quota()).pause(state.bytes()) } else { Duration::ZERO }
 }
 
 #[cfg(test)]
@@ -228,10 +219,7 @@ mod tests {
     }
 
     fn admission() -> Admission {
-        Admission {
-            authorizer: Arc::new(Named),
-            request_bytes_max: BYTES_MAX,
-        }
+        Admission { authorizer: Arc::new(Named), request_bytes_max: BYTES_MAX }
     }
 
     fn pending<Q, A>(
@@ -268,12 +256,7 @@ mod tests {
             let cases = [
                 (Command::OpenSession, Some("ann"), BYTES_MAX, None),
                 (Command::OpenSession, None, BYTES_MAX, Some("no credential")),
-                (
-                    Command::OpenSession,
-                    Some("ann"),
-                    BYTES_MAX + 1,
-                    Some("request is 1001 bytes long"),
-                ),
+                (Command::OpenSession, Some("ann"), BYTES_MAX + 1, Some("request is 1001 bytes long")),
                 (invalid.clone(), Some("ann"), 10, Some("a quota of 0 bytes")),
                 (too_low.clone(), Some("ann"), 10, Some("rules")),
             ];
@@ -325,10 +308,7 @@ mod tests {
         let mut waiting = VecDeque::from([request(7)]);
         let admitted = admission().admit((1..=6).map(request).collect(), &State::new(), &mut waiting);
         assert_eq!(admitted.len(), 4);
-        let left: Vec<_> = waiting
-            .into_iter()
-            .map(|pending| pending.content.command)
-            .collect();
+        let left: Vec<_> = waiting.into_iter().map(|pending| pending.content.command).collect();
         assert_eq!(left, [5, 6, 7].map(Command::RulesRaise));
     }
 

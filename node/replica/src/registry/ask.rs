@@ -71,9 +71,7 @@ impl RequestStage {
     }
 
     fn step(&self, from: u8, to: u8) -> bool {
-        self.0
-            .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire)
-            .is_ok()
+        self.0.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
 
@@ -137,18 +135,8 @@ impl<Q, A> Pending<Q, A> {
     ) -> (Self, AnswerReceiver<A>) {
         let (to, answer) = oneshot::channel();
         let stage = Arc::new(RequestStage::default());
-        let waiting = AnswerReceiver {
-            answer,
-            stage: stage.clone(),
-        };
-        let client = WaitingClient {
-            envelope,
-            number: None,
-            uncertain: false,
-            stage,
-            to,
-            _share: share,
-        };
+        let waiting = AnswerReceiver { answer, stage: stage.clone() };
+        let client = WaitingClient { envelope, number: None, uncertain: false, stage, to, _share: share };
         (Self { content, client }, waiting)
     }
 }

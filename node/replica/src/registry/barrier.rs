@@ -77,10 +77,7 @@ impl ReadRounds {
     }
 
     async fn round(&self, leader_watch: &mut watch::Receiver<Option<Leader>>) -> Result<u64, ReadError> {
-        let leader = leader_watch
-            .borrow_and_update()
-            .clone()
-            .ok_or(ReadError::NotLeader)?;
+        let leader = leader_watch.borrow_and_update().clone().ok_or(ReadError::NotLeader)?;
         if leader.id == self.node {
             let confirmed = timeout(ROUND_WITHIN, self.consensus.read_index()).await;
             return confirmed.unwrap_or(Err(ReadError::NoQuorum));

@@ -55,10 +55,8 @@ impl<'a> Batcher<'a> {
     /// Returns whether the next commands wait for more. `is_busy` says that enough batches are in flight.
     pub(super) fn holds_commands(&mut self, is_busy: bool) -> bool {
         let (queued, now) = (self.queue.commands.len(), Instant::now());
-        let held = self.commands_taken.map(|taken| BatchDue {
-            size: ENTRY_REQUESTS_MAX,
-            at: taken + HOLD_MAX,
-        });
+        let held =
+            self.commands_taken.map(|taken| BatchDue { size: ENTRY_REQUESTS_MAX, at: taken + HOLD_MAX });
         let held = held.filter(|due| is_busy && queued < due.size && now < due.at);
         self.commands_due = held.or_else(|| self.commands.due(queued, now));
         self.commands_due.is_some()
@@ -71,8 +69,7 @@ impl<'a> Batcher<'a> {
 
     /// Notes that this number of commands is no longer in flight.
     pub(super) fn commands_landed(&mut self, count: usize) {
-        self.commands
-            .answered(count, self.queue.commands.len(), Instant::now());
+        self.commands.answered(count, self.queue.commands.len(), Instant::now());
     }
 
     /// Numbers the next commands that need it, until no number is free. Returns how many commands are ready.
@@ -111,8 +108,7 @@ impl<'a> Batcher<'a> {
     /// Notes that no renewals are in flight any more.
     pub(super) fn renewals_landed(&mut self) {
         let count = std::mem::take(&mut self.renewals_in_flight);
-        self.renewals
-            .answered(count, self.queue.renewals.len(), Instant::now());
+        self.renewals.answered(count, self.queue.renewals.len(), Instant::now());
     }
 
     /// Returns whether renewals are in flight.

@@ -26,10 +26,7 @@ pub struct ClusterClock {
 impl ClusterClock {
     /// Continues from `time`, at `now` of the monotonic clock.
     pub fn start(time: Time, now: Duration) -> Self {
-        Self {
-            time: Duration::from_millis(time.0),
-            updated_at: now,
-        }
+        Self { time: Duration::from_millis(time.0), updated_at: now }
     }
 
     /// Advances the time to `now`, unless deadlines are `held`. To be called many times a second.
@@ -67,9 +64,7 @@ impl Lag {
         if self.waiting.is_none() && committed > applied {
             self.waiting = Some((committed, now));
         }
-        self.over = self
-            .waiting
-            .is_some_and(|(_, since)| now.saturating_sub(since) > LAG_MAX);
+        self.over = self.waiting.is_some_and(|(_, since)| now.saturating_sub(since) > LAG_MAX);
         self.over
     }
 
@@ -131,9 +126,6 @@ mod tests {
         assert!(!lag.update(200, 100, ms(2_000)));
         assert!(!lag.update(300, 150, ms(2_200)));
         assert!(lag.update(300, 150, ms(2_201)));
-        assert!(
-            !lag.update(300, 200, ms(2_202)),
-            "the position waited for is applied"
-        );
+        assert!(!lag.update(300, 200, ms(2_202)), "the position waited for is applied");
     }
 }

@@ -159,9 +159,7 @@ impl LeaderForwarder<'_> {
             if batch.is_empty() {
                 return;
             }
-            let requests = batch
-                .iter()
-                .map(|pending| forwarded(&*pending.content, &pending.client));
+            let requests = batch.iter().map(|pending| forwarded(&*pending.content, &pending.client));
             let (requests, within) = (requests.collect(), longest(&batch));
             let (client, leader) = (self.forwarder.leader_client.clone(), self.leader.clone());
             let call = async move { client.propose(&leader, requests, within).await };
@@ -176,9 +174,7 @@ impl LeaderForwarder<'_> {
         if batch.is_empty() {
             return;
         }
-        let renewals = batch
-            .iter()
-            .map(|pending| forwarded(&pending.content, &pending.client));
+        let renewals = batch.iter().map(|pending| forwarded(&pending.content, &pending.client));
         let (renewals, within) = (renewals.collect(), longest(&batch));
         let (client, leader) = (self.forwarder.leader_client.clone(), self.leader.clone());
         let call = async move { client.propose_renewals(&leader, renewals, within).await };
@@ -201,8 +197,7 @@ impl LeaderForwarder<'_> {
         let number = self.next_call;
         self.next_call += 1;
         self.sent.insert(number, sent);
-        self.calls
-            .push(call.map(move |answers| (number, answers)).boxed());
+        self.calls.push(call.map(move |answers| (number, answers)).boxed());
     }
 
     fn call_ended(&mut self, call: u64, answers: CallResult) {
@@ -267,20 +262,14 @@ impl LeaderForwarder<'_> {
                         CommandFate::Retry(pending) => back.push(pending),
                         CommandFate::AlreadyAnswered => {}
                     },
-                    Err(error) => pending
-                        .client
-                        .answer(Err(Error::Unknown(error.to_string().into()))),
+                    Err(error) => pending.client.answer(Err(Error::Unknown(error.to_string().into()))),
                 },
                 RequestVerdict::Refused(error) => pending.client.refuse(error),
                 RequestVerdict::Retry => back.push(pending),
             }
         }
         self.return_for_retry(back, !settled.is_empty(), |queue| &mut queue.commands);
-        answer_when_applied(
-            self.forwarder.applied.clone(),
-            settled,
-            self.batcher.queue.give_back.clone(),
-        );
+        answer_when_applied(self.forwarder.applied.clone(), settled, self.batcher.queue.give_back.clone());
     }
 
     fn renewals_answered(&mut self, batch: Vec<PendingRenewal>, answers: CallResult) {
@@ -290,20 +279,14 @@ impl LeaderForwarder<'_> {
             match verdict {
                 RequestVerdict::Applied(bytes) => match codec::decode_row::<(Index, Renewed)>(&bytes) {
                     Ok(renewed) => settled.push((renewed.0, pending, renewed)),
-                    Err(error) => pending
-                        .client
-                        .answer(Err(Error::Unknown(error.to_string().into()))),
+                    Err(error) => pending.client.answer(Err(Error::Unknown(error.to_string().into()))),
                 },
                 RequestVerdict::Refused(error) => pending.client.refuse(error),
                 RequestVerdict::Retry => back.push(pending),
             }
         }
         self.return_for_retry(back, !settled.is_empty(), |queue| &mut queue.renewals);
-        answer_when_applied(
-            self.forwarder.applied.clone(),
-            settled,
-            self.batcher.queue.give_back.clone(),
-        );
+        answer_when_applied(self.forwarder.applied.clone(), settled, self.batcher.queue.give_back.clone());
     }
 
     /// Returns requests to the queue that have to be sent again. `done` is set if the call had an effect for other
@@ -328,9 +311,7 @@ impl LeaderForwarder<'_> {
         if self.batcher.is_paused() {
             return;
         }
-        let longest = self
-            .paused
-            .map_or(AGAIN_AFTER, |before| (before * 2).min(AGAIN_AFTER_MAX));
+        let longest = self.paused.map_or(AGAIN_AFTER, |before| (before * 2).min(AGAIN_AFTER_MAX));
         self.paused = Some(longest);
         self.batcher.pause(jittered(longest, self.forwarder.rng.bits()));
     }
@@ -369,10 +350,7 @@ fn with_verdicts<Q, A>(
             }
             Some(Answered::Overloaded(_)) if pending.client.is_uncertain() => RequestVerdict::Retry,
             Some(Answered::Overloaded(proto::Overloaded { what, limit })) => {
-                RequestVerdict::Refused(Error::Overloaded {
-                    what: what.into(),
-                    limit,
-                })
+                RequestVerdict::Refused(Error::Overloaded { what: what.into(), limit })
             }
             None if not_sent => {
                 pending.client.not_proposed();
@@ -420,9 +398,7 @@ fn message<T: Serialize>(content: &T, requester: &Requester, remaining: Duration
 /// Time until the last of these clients gives up.
 fn longest<Q, A>(batch: &[Pending<Q, A>]) -> Duration {
     let last = batch.iter().map(|pending| pending.client.envelope.deadline).max();
-    last.map_or(Duration::ZERO, |last| {
-        last.saturating_duration_since(Instant::now())
-    })
+    last.map_or(Duration::ZERO, |last| last.saturating_duration_since(Instant::now()))
 }
 
 /// Answers each client once this node has applied its request, so that the client's next read here shows it. Until then

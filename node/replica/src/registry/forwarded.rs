@@ -50,19 +50,12 @@ impl NodeRegistry {
         if self.leader_id() != self.settings.identity.node {
             return Err(ReadError::NotLeader);
         }
-        self.barrier
-            .read_index()
-            .await
-            .unwrap_or(Err(ReadError::NoQuorum))
+        self.barrier.read_index().await.unwrap_or(Err(ReadError::NoQuorum))
     }
 
     /// Node id of the leader, as far as this node knows; 0 if there is none.
     pub(crate) fn leader_id(&self) -> u64 {
-        self.consensus
-            .leader()
-            .borrow()
-            .as_ref()
-            .map_or(0, |leader| leader.id)
+        self.consensus.leader().borrow().as_ref().map_or(0, |leader| leader.id)
     }
 
     /// Begins to fetch what this node needs to judge the credentials of forwarded requests. They don't wait for it, because a
@@ -100,32 +93,25 @@ impl NodeRegistry {
     fn refusal(&self, error: Error) -> Answered {
         match error {
             Error::Refused(rejection) => Answered::Refused(codec::encode_row(&rejection).into()),
-            Error::NoLeader | Error::ShuttingDown => Answered::NotLeader(proto::NotLeader {
-                leader_id: self.leader_id(),
-            }),
-            Error::Overloaded { what, limit } => Answered::Overloaded(proto::Overloaded {
-                what: what.to_string(),
-                limit,
-            }),
+            Error::NoLeader | Error::ShuttingDown => {
+                Answered::NotLeader(proto::NotLeader { leader_id: self.leader_id() })
+            }
+            Error::Overloaded { what, limit } => {
+                Answered::Overloaded(proto::Overloaded { what: what.to_string(), limit })
+            }
             error @ (Error::Unknown(_)
             | Error::Deadline(_)
             | Error::Unsupported(_)
             | Error::NoMember(_)
             | Error::Unsafe(_)
-            | Error::NoSealKey(_)) => Answered::Unknown(proto::Unknown {
-                reason: error.to_string(),
-            }),
+            | Error::NoSealKey(_)) => Answered::Unknown(proto::Unknown { reason: error.to_string() }),
         }
     }
 }
 
 /// Decodes a forwarded request.
 fn decode<T: DeserializeOwned + Authorized>(forwarded: proto::Forwarded) -> Result<(T, Envelope), Error> {
-    let proto::Forwarded {
-        content,
-        remaining_ms,
-        requester,
-    } = forwarded;
+    let proto::Forwarded { content, remaining_ms, requester } = forwarded;
     let request: T = codec::decode_row(&content)
         .map_err(|error| Rejection::Invalid(format!("a forwarded request is {error}").into()))?;
     let remaining = Duration::from_millis(remaining_ms).min(limits::FORWARDED_WAIT_MAX);
@@ -169,14 +155,7 @@ mod tests {
 
     #[test]
     fn malformed_requests_are_refused() {
-        let forwarded = proto::Forwarded {
-            content: "nonsense".into(),
-            remaining_ms: 1,
-            requester: None,
-        };
-        assert!(matches!(
-            decode::<Box<Request>>(forwarded),
-            Err(Error::Refused(Rejection::Invalid(_)))
-        ));
+        let forwarded = proto::Forwarded { content: "nonsense".into(), remaining_ms: 1, requester: None };
+        assert!(matches!(decode::<Box<Request>>(forwarded), Err(Error::Refused(Rejection::Invalid(_)))));
     }
 }

@@ -80,11 +80,7 @@ pub(super) struct BatchDue {
 
 impl Gathering {
     pub(super) fn new(limits: WaitLimits) -> Self {
-        Self {
-            limits,
-            in_flight: 0,
-            wait: None,
-        }
+        Self { limits, in_flight: 0, wait: None }
     }
 
     /// Notes that a batch of this size was sent.
@@ -113,10 +109,7 @@ impl Gathering {
         if queued != wait.queued {
             (wait.queued, wait.grew) = (queued, now);
         }
-        let size = wait
-            .clients
-            .saturating_sub(self.in_flight)
-            .min(self.limits.enough);
+        let size = wait.clients.saturating_sub(self.in_flight).min(self.limits.enough);
         let at = wait.end.min(wait.grew + wait.silence);
         (queued < size && now < at).then_some(BatchDue { size, at })
     }

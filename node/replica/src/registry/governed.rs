@@ -67,10 +67,7 @@ impl NodeRegistry {
         let mut state = self.hub().newest();
         // The id of a session is the index of its opening, which another server may have answered.
         if session.0 > state.index().0 {
-            let cx = Context {
-                consistency: Consistency::Linearizable,
-                ..cx.clone()
-            };
+            let cx = Context { consistency: Consistency::Linearizable, ..cx.clone() };
             state = self.view(&cx).await?;
         }
         state.check_clients_session(session)?;
@@ -131,11 +128,7 @@ impl fmt::Debug for RefusalLog {
 
 impl RefusalLog {
     pub(super) fn new(metrics: Arc<dyn NodeMetrics>, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            metrics,
-            clock,
-            logged: Mutex::default(),
-        }
+        Self { metrics, clock, logged: Mutex::default() }
     }
 
     fn is_due(&self, refusal: &Refusal) -> bool {
@@ -176,11 +169,7 @@ mod tests {
     #[test]
     fn a_repeated_refusal_is_logged_once_in_a_while() {
         let log = RefusalLog::new(Arc::new(Uncounted), Arc::new(OsClock));
-        let refusal = |principal: &str, reason| Refusal {
-            reason,
-            principal: principal.into(),
-            need: None,
-        };
+        let refusal = |principal: &str, reason| Refusal { reason, principal: principal.into(), need: None };
         assert!(log.is_due(&refusal("a", Reason::Expired)));
         assert!(!log.is_due(&refusal("a", Reason::Expired)));
         assert!(log.is_due(&refusal("a", Reason::NoRule)));

@@ -150,10 +150,7 @@ impl LeaderWriter {
             self.do_duties(&batcher).await;
         }
         loop {
-            let leader_now = leader_watch
-                .borrow_and_update()
-                .as_ref()
-                .map(|leader| (leader.id, leader.term));
+            let leader_now = leader_watch.borrow_and_update().as_ref().map(|leader| (leader.id, leader.term));
             if leader_now != Some((self.node, self.term)) {
                 return StopReason::LeaderChanged;
             }
@@ -194,27 +191,19 @@ impl LeaderWriter {
             if batch.is_empty() {
                 break;
             }
-            let mut admitted = self
-                .admission
-                .admit(batch, &self.hub.newest(), &mut batcher.queue.commands);
+            let mut admitted = self.admission.admit(batch, &self.hub.newest(), &mut batcher.queue.commands);
             if admitted.is_empty() {
                 continue;
             }
             let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
             put_back(&mut batcher.queue.commands, excess);
-            let (requests, clients): (Vec<_>, Vec<_>) = admitted
-                .into_iter()
-                .map(|Pending { content, client }| (*content, client))
-                .unzip();
+            let (requests, clients): (Vec<_>, Vec<_>) =
+                admitted.into_iter().map(|Pending { content, client }| (*content, client)).unzip();
             let back = batcher.queue.give_back.clone();
             batcher.commands_sent(requests.len());
-            self.propose(
-                EntryKind::Commands(requests.len()),
-                requests,
-                move |result, requests| {
-                    answer_commands(result, clients, requests, &back);
-                },
-            )
+            self.propose(EntryKind::Commands(requests.len()), requests, move |result, requests| {
+                answer_commands(result, clients, requests, &back);
+            })
             .await;
         }
     }
@@ -258,9 +247,7 @@ impl LeaderWriter {
             if batch.is_empty() {
                 return;
             }
-            let mut admitted = self
-                .admission
-                .admit(batch, &self.hub.newest(), &mut batcher.queue.renewals);
+            let mut admitted = self.admission.admit(batch, &self.hub.newest(), &mut batcher.queue.renewals);
             if !admitted.is_empty() {
                 let excess = admission::take_excess(&mut admitted, self.admission.request_bytes_max);
                 put_back(&mut batcher.queue.renewals, excess);
@@ -268,10 +255,8 @@ impl LeaderWriter {
             }
             batcher.renewals_landed();
         };
-        let (renewals, clients): (Vec<_>, Vec<_>) = admitted
-            .into_iter()
-            .map(|Pending { content, client }| (content, client))
-            .unzip();
+        let (renewals, clients): (Vec<_>, Vec<_>) =
+            admitted.into_iter().map(|Pending { content, client }| (content, client)).unzip();
         let command = Request::internal(Command::Renew(renewals));
         let back = batcher.queue.give_back.clone();
         self.propose(EntryKind::Renewals, vec![command], move |result, requests| {
@@ -283,12 +268,7 @@ impl LeaderWriter {
     /// Updates cluster time and sends it to the followers.
     fn update_time(&mut self) -> Duration {
         let now = self.clock.monotonic();
-        let applied = self
-            .consensus
-            .applied()
-            .borrow()
-            .position
-            .map_or(0, |position| position.index);
+        let applied = self.consensus.applied().borrow().position.map_or(0, |position| position.index);
         let lags = self.lag.update(self.consensus.committed(), applied, now);
         self.time.advance(now, lags);
         self.consensus.tell_time(self.term, self.time.stamp());
@@ -303,9 +283,7 @@ impl LeaderWriter {
         }
         self.refresh_at = now + TURN_EVERY;
         let contacts = self.consensus.contacts().into_iter();
-        self.heard = contacts
-            .filter_map(|(id, ago)| Some((id, now.saturating_sub(ago?))))
-            .collect();
+        self.heard = contacts.filter_map(|(id, ago)| Some((id, now.saturating_sub(ago?)))).collect();
         self.members = self.consensus.member_names();
         self.releases = self.condition.releases(self.node);
         self.root_key = self.requested_root_key();
@@ -320,9 +298,7 @@ impl LeaderWriter {
         let composition = self.consensus.composition()?;
         let voters = composition.members.iter().filter(|(_, member)| member.votes);
         let voters = voters.map(|(id, _)| *id).collect();
-        (composition.phase == Phase::Settled)
-            .then(|| agreed(&requests, &voters))
-            .flatten()
+        (composition.phase == Phase::Settled).then(|| agreed(&requests, &voters)).flatten()
     }
 
     async fn do_duties(&mut self, batcher: &Batcher<'_>) {
@@ -351,11 +327,7 @@ impl LeaderWriter {
             Some(Duty::Pulses(count)) => vec![Request::internal(Command::Pulse); count],
             Some(Duty::Stamp) => Vec::new(),
         };
-        let kind = if requests.is_empty() {
-            EntryKind::Other
-        } else {
-            EntryKind::Duty
-        };
+        let kind = if requests.is_empty() { EntryKind::Other } else { EntryKind::Duty };
         self.propose(kind, requests, |result, requests| match result {
             Ok(applied) => {
                 for (request, Applied { index, result }) in requests.iter().zip(applied) {
@@ -378,11 +350,7 @@ impl LeaderWriter {
         answer: impl FnOnce(Result<Vec<Applied>, ProposeError>, Vec<Request>) + Send + 'static,
     ) {
         let now = self.update_time();
-        let entry = Entry {
-            time: self.time.stamp(),
-            wall: self.clock.wall(),
-            requests,
-        };
+        let entry = Entry { time: self.time.stamp(), wall: self.clock.wall(), requests };
         let bytes = Bytes::from(codec::encode_entry(&entry, self.hub.newest().rules()));
         let requests = entry.requests;
         let mut in_flight = InFlightEntry {
@@ -395,11 +363,7 @@ impl LeaderWriter {
         self.duties.entry_made(now);
         let answer = move |result: Result<Vec<Applied>, ProposeError>| {
             if let Ok(applied) = &result {
-                assert_eq!(
-                    applied.len(),
-                    requests.len(),
-                    "each request of an entry has one outcome"
-                );
+                assert_eq!(applied.len(), requests.len(), "each request of an entry has one outcome");
             }
             in_flight.landed.refused = matches!(result, Err(ProposeError::NotLeader));
             answer(result, requests);

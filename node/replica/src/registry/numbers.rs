@@ -130,10 +130,7 @@ mod tests {
             session_fault(session, Index(10), &Applied { index, result }).is_some()
         };
         assert!(is_fault(11, Err(Rejection::UnknownSession(session))));
-        assert!(is_fault(
-            11,
-            Err(Rejection::AnsweredBefore { session, sequence: 1 })
-        ));
+        assert!(is_fault(11, Err(Rejection::AnsweredBefore { session, sequence: 1 })));
         assert!(is_fault(11, Err(Rejection::session_is_full())));
         assert!(is_fault(10, Ok(Outcome::Compacted)));
         assert!(!is_fault(11, Ok(Outcome::Compacted)));

@@ -25,10 +25,7 @@ impl NodeRegistry {
         if state.governance().settings().content.mode == Mode::Open || state.admits(&record).is_err() {
             return Ok(());
         }
-        let mut cx = Context {
-            request: None,
-            ..cx.clone()
-        };
+        let mut cx = Context { request: None, ..cx.clone() };
         if is_transfer {
             cx.deadline = cx.deadline.min(Instant::now() + TRANSFER_RECORD_TIME);
         }

@@ -65,10 +65,7 @@ impl Readiness {
             match self.barrier.read_index().await {
                 Some(Err(ReadError::Ended)) => return None,
                 Some(Ok(index)) => {
-                    self.applied
-                        .wait_for(|applied| applied.reaches(index))
-                        .await
-                        .ok()?;
+                    self.applied.wait_for(|applied| applied.reaches(index)).await.ok()?;
                     return Some(());
                 }
                 Some(Err(ReadError::NotLeader | ReadError::NoQuorum)) | None => {
@@ -90,9 +87,7 @@ impl Readiness {
             if self.consensus.hears_cluster() {
                 heard = Instant::now();
             } else if heard.elapsed() >= unready_after {
-                return Some(format!(
-                    "no leader, or no majority, has answered for {unready_after:?}"
-                ));
+                return Some(format!("no leader, or no majority, has answered for {unready_after:?}"));
             }
         }
     }

@@ -29,10 +29,7 @@ impl Requester {
 
     /// Size in a message to the leader, in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        let credential = self
-            .credential
-            .as_ref()
-            .map_or(0, |Credential(secret)| secret.len());
+        let credential = self.credential.as_ref().map_or(0, |Credential(secret)| secret.len());
         let address = self.address.as_ref().map_or(0, |address| address.len());
         let trace = self.trace.map_or(0, |span| span.to_string().len());
         (credential + address + trace) as u64 + MESSAGE_OVERHEAD
@@ -44,24 +41,14 @@ const MESSAGE_OVERHEAD: u64 = 16;
 
 impl From<&Context> for Requester {
     fn from(cx: &Context) -> Self {
-        Self {
-            credential: cx.credential.clone(),
-            address: cx.peer.clone(),
-            dialect: cx.dialect,
-            trace: None,
-        }
+        Self { credential: cx.credential.clone(), address: cx.peer.clone(), dialect: cx.dialect, trace: None }
     }
 }
 
 /// Client of a request that a release up to 0.3 has forwarded. Such a release tells nothing but the author.
 impl From<&RequestAuthor> for Requester {
     fn from(author: &RequestAuthor) -> Self {
-        Self {
-            credential: None,
-            address: author.peer.clone(),
-            dialect: author.dialect,
-            trace: None,
-        }
+        Self { credential: None, address: author.peer.clone(), dialect: author.dialect, trace: None }
     }
 }
 
@@ -95,10 +82,7 @@ impl TryFrom<proto::Requester> for Requester {
             Ok(proto::Dialect::Etcd) => Dialect::Etcd,
             Ok(proto::Dialect::Probe) => Dialect::Probe,
             Ok(proto::Dialect::Unspecified) | Err(_) => {
-                let text = format!(
-                    "a forwarded request came through an unknown API: {}",
-                    requester.dialect
-                );
+                let text = format!("a forwarded request came through an unknown API: {}", requester.dialect);
                 return Err(Rejection::Invalid(text.into()));
             }
         };
@@ -106,9 +90,7 @@ impl TryFrom<proto::Requester> for Requester {
             credential: requester.credential.map(|secret| Credential(secret.into())),
             address: requester.address.map(Into::into),
             dialect,
-            trace: requester
-                .trace
-                .and_then(|header| Some(SpanContext::parse(&header)?.0)),
+            trace: requester.trace.and_then(|header| Some(SpanContext::parse(&header)?.0)),
         })
     }
 }
@@ -128,33 +110,22 @@ mod tests {
 
     #[test]
     fn the_leader_learns_everything_about_the_client() {
-        let dialects = [
-            Dialect::Internal,
-            Dialect::Native,
-            Dialect::Consul,
-            Dialect::Etcd,
-            Dialect::Probe,
-        ];
+        let dialects = [Dialect::Internal, Dialect::Native, Dialect::Consul, Dialect::Etcd, Dialect::Probe];
         for dialect in dialects {
             let sent = proto::Requester::from(&requester(dialect));
             let received = Requester::try_from(sent).unwrap();
             assert_eq!(received.author(), requester(dialect).author());
             assert_eq!(&*received.credential.unwrap().0, "s3cret");
         }
-        let unknown = proto::Requester {
-            dialect: 99,
-            ..proto::Requester::default()
-        };
+        let unknown = proto::Requester { dialect: 99, ..proto::Requester::default() };
         assert!(matches!(Requester::try_from(unknown), Err(Rejection::Invalid(_))));
     }
 
     #[test]
     fn debug_output_hides_the_credential() {
         let requester = requester(Dialect::Consul);
-        let forwarded = proto::Forwarded {
-            requester: Some((&requester).into()),
-            ..proto::Forwarded::default()
-        };
+        let forwarded =
+            proto::Forwarded { requester: Some((&requester).into()), ..proto::Forwarded::default() };
         for text in [format!("{requester:?}"), format!("{forwarded:#?}")] {
             assert!(text.contains("10.0.0.7") && text.contains("Consul"), "{text}");
             assert!(!text.contains("s3cret"), "{text}");

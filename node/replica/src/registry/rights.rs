@@ -96,10 +96,7 @@ impl NodeRegistry {
             newest
         } else {
             // Nobody may use a credential whose revocation was acknowledged.
-            let cx = Context {
-                consistency: Consistency::Linearizable,
-                ..cx.clone()
-            };
+            let cx = Context { consistency: Consistency::Linearizable, ..cx.clone() };
             self.view(&cx).await?
         };
         Ok(self.access.require(&state, Sender::from(cx), &[need])?)

@@ -60,11 +60,7 @@ impl Submitter {
             let leader = leader_watch.borrow_and_update().clone();
             let stop = match leader {
                 Some(leader) if leader.id == self.node => self.lead(leader.term, &mut leader_watch).await,
-                Some(leader) => {
-                    self.forwarder
-                        .run(&mut self.queue, leader, &mut leader_watch)
-                        .await
-                }
+                Some(leader) => self.forwarder.run(&mut self.queue, leader, &mut leader_watch).await,
                 None => wait_for_leader(&mut self.queue, &mut leader_watch).await,
             };
             if stop != StopReason::LeaderChanged {
@@ -77,9 +73,7 @@ impl Submitter {
         match self.take_lead(term, leader_watch).await {
             Ok(leading) => {
                 let batcher = Batcher::new(&mut self.queue, self.admission.request_bytes_max);
-                let stop = leading
-                    .run(batcher, leader_watch, &mut self.forwarder.numbering)
-                    .await;
+                let stop = leading.run(batcher, leader_watch, &mut self.forwarder.numbering).await;
                 tracing::info!("this node does not lead any more");
                 stop
             }
@@ -95,16 +89,10 @@ impl Submitter {
         leader_watch: &mut watch::Receiver<Option<Leader>>,
     ) -> Result<LeaderWriter, StopReason> {
         let confirmed = async {
-            let index = self
-                .consensus
-                .read_index()
-                .await
-                .map_err(|error| error.to_string())?;
+            let index = self.consensus.read_index().await.map_err(|error| error.to_string())?;
             let mut applied = self.consensus.applied();
             let reached = applied.wait_for(|applied| applied.reaches(index)).await;
-            reached
-                .map(drop)
-                .map_err(|_| "the state machine has ended".to_owned())
+            reached.map(drop).map_err(|_| "the state machine has ended".to_owned())
         };
         tokio::select! {
             biased;

@@ -18,20 +18,13 @@ impl NodeRegistry {
         let (members, releases) = (self.consensus.member_names(), self.condition.releases(node));
         let leader = self.consensus.leader().borrow().as_ref().map(|leader| leader.id);
         let hold = leader.and_then(|leader| releases.get(&leader)?.hold);
-        let servers = Servers {
-            state,
-            members: &members,
-            releases: &releases,
-        };
+        let servers = Servers { state, members: &members, releases: &releases };
         servers.status(hold, self.cluster_time())
     }
 
     /// Raises the rules to the newest ones that all servers know.
     pub(super) async fn finalize_upgrade(&self, cx: &Context) -> Result<UpgradeStatus, Error> {
-        let cx = Context {
-            consistency: Consistency::Linearizable,
-            ..cx.clone()
-        };
+        let cx = Context { consistency: Consistency::Linearizable, ..cx.clone() };
         let state = self.view(&cx).await?;
         let members = self.consensus.member_names();
         let servers = Servers {
@@ -51,13 +44,8 @@ impl NodeRegistry {
         }
         let status = self.upgrade_status(&state);
         if status.next_rules > status.rules {
-            let UpgradeStatus {
-                next_rules, held_by, ..
-            } = status;
-            let text = format!(
-                "not every server knows rules {next_rules}: {}",
-                held_by.join("; ")
-            );
+            let UpgradeStatus { next_rules, held_by, .. } = status;
+            let text = format!("not every server knows rules {next_rules}: {}", held_by.join("; "));
             return Err(Error::Unsafe(text.into()));
         }
         Ok(status)

@@ -19,20 +19,12 @@ pub(crate) async fn announce(
     addresses: Addresses,
     mut applied: watch::Receiver<Applied>,
 ) {
-    let own = MemberName {
-        name: member.name.clone(),
-        id: member.id,
-    };
+    let own = MemberName { name: member.name.clone(), id: member.id };
     propose_until_answered(&registry, Command::MemberUp(member)).await;
     let name = own.name.clone();
-    let command = Command::MemberAddresses(MemberAddresses {
-        member: own,
-        addresses: addresses.clone(),
-    });
+    let command = Command::MemberAddresses(MemberAddresses { member: own, addresses: addresses.clone() });
     // The rules that admit this command may come into force long after this start.
-    let admitted = applied
-        .wait_for(|applied| applied.state.admits(&command).is_ok())
-        .await;
+    let admitted = applied.wait_for(|applied| applied.state.admits(&command).is_ok()).await;
     if admitted.is_ok_and(|applied| applied.state.addresses_of(&name) != addresses) {
         propose_until_answered(&registry, command).await;
     }
@@ -41,10 +33,7 @@ pub(crate) async fn announce(
 /// Proposes a command again and again until it is applied or refused.
 async fn propose_until_answered(registry: &NodeRegistry, command: Command) {
     while registry.ready().wait_for(|ready| *ready).await.is_ok() {
-        match registry
-            .propose(&Context::new(Dialect::Internal), command.clone())
-            .await
-        {
+        match registry.propose(&Context::new(Dialect::Internal), command.clone()).await {
             Ok(applied) => {
                 if let Err(rejection) = applied.result {
                     tracing::error!(%rejection, "the announcement of this node was refused: {}", command.name());

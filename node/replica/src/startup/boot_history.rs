@@ -13,12 +13,12 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use prost::Message;
 use spine_core::{RULES_KNOWN, Time};
-
-use crate::world::rng::Rng;
 use spine_storage::{
     atomic_file::{self, AtomicFile},
     files::{Files, Open},
 };
+
+use crate::world::rng::Rng;
 
 const HISTORY_FILE: &str = "starts";
 /// Maximum number of starts that are stored. If a peer remembers an older one, it counts as known.
@@ -88,14 +88,9 @@ impl BootHistory {
     }
 
     fn write(&self, file: &AtomicFile) -> io::Result<()> {
-        let release = self.release_since.map(|since| ReleaseMessage {
-            rules: RULES_KNOWN,
-            since_ms: since.0,
-        });
-        let message = HistoryMessage {
-            nonces: self.nonces.clone(),
-            release,
-        };
+        let release =
+            self.release_since.map(|since| ReleaseMessage { rules: RULES_KNOWN, since_ms: since.0 });
+        let message = HistoryMessage { nonces: self.nonces.clone(), release };
         file.write(&message.encode_to_vec())
     }
 
@@ -159,11 +154,7 @@ pub fn raise_boot_number(files: &dyn Files, directory: &Path) -> io::Result<u64>
 /// Reads the boot number of the last start in `directory`. 0 before the first start.
 pub fn boot_number(files: &dyn Files, directory: &Path) -> io::Result<u64> {
     let names = files.list(directory)?;
-    if names.iter().any(|name| name == BOOT_FILE) {
-        read_boot(files, directory)
-    } else {
-        Ok(0)
-    }
+    if names.iter().any(|name| name == BOOT_FILE) { read_boot(files, directory) } else { Ok(0) }
 }
 
 fn read_boot(files: &dyn Files, directory: &Path) -> io::Result<u64> {
@@ -193,9 +184,10 @@ fn boot_bytes(number: u64) -> [u8; BOOT_BYTES] {
 
 #[cfg(test)]
 mod tests {
+    use spine_storage::files::OsFiles;
+
     use super::*;
     use crate::world::rng::OsRng;
-    use spine_storage::files::OsFiles;
 
     fn start(directory: &Path) -> BootHistory {
         let files: Arc<dyn Files> = Arc::new(OsFiles);
@@ -210,10 +202,7 @@ mod tests {
         let second = history.current();
         assert_eq!((first.number, second.number), (1, 2));
         assert!(history.contains(first) && history.contains(second));
-        let elsewhere = Boot {
-            nonce: !second.nonce,
-            ..second
-        };
+        let elsewhere = Boot { nonce: !second.nonce, ..second };
         assert!(!history.contains(elsewhere));
         assert!(!history.contains(Boot { number: 3, nonce: 0 }));
     }
@@ -235,11 +224,7 @@ mod tests {
     #[test]
     fn starts_older_than_the_stored_ones_count_as_known() {
         let nonces = (5..9).map(|number| (number, number)).collect();
-        let history = BootHistory {
-            current: Boot { number: 8, nonce: 8 },
-            nonces,
-            release_since: None,
-        };
+        let history = BootHistory { current: Boot { number: 8, nonce: 8 }, nonces, release_since: None };
         assert!(history.contains(Boot { number: 4, nonce: 99 }));
         assert!(!history.contains(Boot { number: 5, nonce: 99 }));
     }
@@ -282,13 +267,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(raise_boot_number(&OsFiles, directory.path()).unwrap(), 1);
         // A crash before the rename leaves a temporary file.
-        OsFiles
-            .open(&directory.path().join("boot.new"), Open::New)
-            .unwrap();
+        OsFiles.open(&directory.path().join("boot.new"), Open::New).unwrap();
         assert_eq!(raise_boot_number(&OsFiles, directory.path()).unwrap(), 2);
-        let file = OsFiles
-            .open(&directory.path().join(BOOT_FILE), Open::Existing)
-            .unwrap();
+        let file = OsFiles.open(&directory.path().join(BOOT_FILE), Open::Existing).unwrap();
         file.write_at(&[7], 9).unwrap();
         let error = raise_boot_number(&OsFiles, directory.path()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);

@@ -53,10 +53,7 @@ pub struct ClusterBootstrap {
 impl ClusterBootstrap {
     /// Returns the identity of the member with this node id. `None` if it isn't a member.
     pub fn identity(&self, node: u64) -> Option<Identity> {
-        self.members.contains_key(&node).then_some(Identity {
-            cluster: self.cluster,
-            node,
-        })
+        self.members.contains_key(&node).then_some(Identity { cluster: self.cluster, node })
     }
 
     /// Returns true if this node writes the first entry of the cluster's log. That is the first member by name.
@@ -125,10 +122,9 @@ pub fn next_step(own: &EmptyServer, answers: &FounderAnswers) -> BootstrapStep {
     for peer in own.founders.others(&own.name) {
         let unanswered = || Err("not asked yet".to_owned());
         match answers.get(&peer.name).cloned().unwrap_or_else(unanswered) {
-            Ok(other) if other.name != peer.name => missing.push(MissingServer {
-                reason: format!("the server there is {}", other.name),
-                peer,
-            }),
+            Ok(other) if other.name != peer.name => {
+                missing.push(MissingServer { reason: format!("the server there is {}", other.name), peer })
+            }
             Ok(other) => present.push(other),
             Err(reason) => missing.push(MissingServer { peer, reason }),
         }
@@ -166,9 +162,8 @@ fn find_bootstrap(
         }
         return Ok(Some(bootstrap.clone()));
     }
-    if let Some((other, bootstrap)) = present
-        .iter()
-        .find_map(|other| Some((other, other.bootstrap.as_ref()?)))
+    if let Some((other, bootstrap)) =
+        present.iter().find_map(|other| Some((other, other.bootstrap.as_ref()?)))
     {
         check_is_member(own, other, bootstrap)?;
         return Ok(Some(bootstrap.clone()));
@@ -187,9 +182,7 @@ fn find_bootstrap(
 /// Checks that all servers that have a cluster are in the same one.
 fn check_one_cluster(own: &EmptyServer, present: &[Introduction]) -> Result<(), StartRefusal> {
     let known = own.bootstrap.as_ref().map(|bootstrap| (&own.name, bootstrap));
-    let others = present
-        .iter()
-        .filter_map(|other| Some((&other.name, other.bootstrap.as_ref()?)));
+    let others = present.iter().filter_map(|other| Some((&other.name, other.bootstrap.as_ref()?)));
     let mut members = known.into_iter().chain(others);
     let Some((first, bootstrap)) = members.next() else {
         return Ok(());
@@ -213,10 +206,7 @@ fn check_is_member(
 ) -> Result<(), StartRefusal> {
     if let Some(peer) = bootstrap.members.get(&own.node) {
         if peer.name != own.name {
-            return Err(StartRefusal::Renamed {
-                founded: peer.name.clone(),
-                own: own.name.clone(),
-            });
+            return Err(StartRefusal::Renamed { founded: peer.name.clone(), own: own.name.clone() });
         }
         return Ok(());
     }
@@ -255,14 +245,8 @@ fn first_voters(own: &EmptyServer, present: &[Introduction]) -> BTreeMap<u64, Pe
     let others = present.iter().map(|other| (other.node, &other.name));
     let all = others.chain([(own.node, &own.name)]);
     all.map(|(node, name)| {
-        let address = own
-            .founders
-            .address(name)
-            .expect("each answered as one of the list");
-        let peer = Peer {
-            name: name.clone(),
-            address: address.to_owned(),
-        };
+        let address = own.founders.address(name).expect("each answered as one of the list");
+        let peer = Peer { name: name.clone(), address: address.to_owned() };
         (node, peer)
     })
     .collect()

@@ -55,12 +55,7 @@ pub struct ClusterFormation {
 impl ClusterFormation {
     /// Creates the contacts of the server that introduces itself with `hello`.
     pub fn new(hello: HelloService, links: Arc<Links>, wait_status: WaitStatus) -> Self {
-        Self {
-            hello,
-            links,
-            wait_status,
-            last_logged: Mutex::default(),
-        }
+        Self { hello, links, wait_status, last_logged: Mutex::default() }
     }
 
     /// Creates a cluster together with the other founders, or finds that it exists already. Afterwards this directory
@@ -81,19 +76,13 @@ impl ClusterFormation {
             founders: founders.clone(),
             bootstrap: directory.bootstrap().cloned(),
         };
-        let report = DurabilityReport {
-            boot: directory.boots().current(),
-            vote: None,
-            committed: None,
-        };
+        let report = DurabilityReport { boot: directory.boots().current(), vote: None, committed: None };
         let bootstrap = self.agree_on_bootstrap(&own, report, rng).await?;
         let recorded = home.blocking(move || {
             let done = directory.record_bootstrap(bootstrap.clone());
             done.map(|()| (directory, bootstrap))
         });
-        let (directory, bootstrap) = recorded
-            .await
-            .map_err(StartError::io("recording the founding"))??;
+        let (directory, bootstrap) = recorded.await.map_err(StartError::io("recording the founding"))??;
         // The bootstrap is durable now, so other servers may learn of it.
         let roster = Roster::founded(&bootstrap);
         self.create_log(directory, bootstrap, roster, home).await
@@ -113,9 +102,7 @@ impl ClusterFormation {
         if directory.joined().is_none() {
             let roster = self.request_admission(seeds).await?;
             let recorded = home.blocking(move || directory.record_join(roster).map(|()| directory));
-            directory = recorded
-                .await
-                .map_err(StartError::io("recording the cluster"))??;
+            directory = recorded.await.map_err(StartError::io("recording the cluster"))??;
         }
         let roster = directory.joined().expect("it was admitted").clone();
         let bootstrap = roster.as_bootstrap();
@@ -132,10 +119,7 @@ impl ClusterFormation {
     ) -> Result<OpenedNode, StartError> {
         self.hello.set_cluster(ClusterMembership {
             bootstrap,
-            rosters: Rosters {
-                newest: roster.clone(),
-                committed: roster,
-            },
+            rosters: Rosters { newest: roster.clone(), committed: roster },
             lineage: Lineage::default(),
         });
         let created = home.blocking(move || directory.create_log()).await;
@@ -151,10 +135,7 @@ impl ClusterFormation {
         loop {
             let mut missing = Vec::new();
             for seed in seeds {
-                let refused = |why| StartRefusal::NotTakenIn {
-                    at: seed.clone(),
-                    why,
-                };
+                let refused = |why| StartRefusal::NotTakenIn { at: seed.clone(), why };
                 let why = match link::join(&self.links, seed, self.hello.own(), node).await {
                     Ok(Joined::Member(roster)) if roster.member(node).is_some() => return Ok(roster),
                     Ok(Joined::Member(_)) => "it answered for another server".to_owned(),
@@ -193,8 +174,7 @@ impl ClusterFormation {
                     self.wait_for_servers(&missing, "to found the cluster");
                 }
                 BootstrapStep::WaitForDecision(first) => {
-                    self.wait_status
-                        .set(format!("{} is about to found the cluster", first.name));
+                    self.wait_status.set(format!("{} is about to found the cluster", first.name));
                 }
             }
             sleep(ASK_AGAIN).await;
@@ -229,11 +209,7 @@ impl ClusterFormation {
     ) -> Result<DurabilityReporter, StartError> {
         let reporter = DurabilityReporter::new(self.hello.clone(), boots, seeds.to_vec());
         let node = self.hello.node();
-        while self
-            .hello
-            .roster()
-            .is_some_and(|roster| roster.has_other_voters(node))
-        {
+        while self.hello.roster().is_some_and(|roster| roster.has_other_voters(node)) {
             match reporter.report_to_all(report).await? {
                 Ok(()) => break,
                 Err(missing) => self.wait_for_servers(&missing, "to be recognized by one other voter"),

@@ -5,6 +5,7 @@ use std::{io, path::Path, sync::Arc};
 
 use prost::Message;
 use spine_proto::internal::v1 as proto;
+use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 use super::{
     bootstrap::ClusterBootstrap,
@@ -18,7 +19,6 @@ use crate::{
     },
     world::rng::Rng,
 };
-use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 const FILE: &str = "founding";
 
@@ -72,10 +72,7 @@ impl ClusterRecord {
     pub(crate) fn identity(&self) -> Option<Identity> {
         if let Some(roster) = &self.joined {
             let cluster = roster.cluster;
-            return Some(Identity {
-                cluster,
-                node: self.node,
-            });
+            return Some(Identity { cluster, node: self.node });
         }
         self.bootstrap.as_ref()?.identity(self.node)
     }
@@ -131,9 +128,10 @@ struct RecordMessage {
 mod tests {
     use std::collections::BTreeMap;
 
+    use spine_storage::files::OsFiles;
+
     use super::*;
     use crate::{raft::Peer, startup::identity::ClusterId, world::rng::OsRng};
-    use spine_storage::files::OsFiles;
 
     #[test]
     fn each_step_of_the_bootstrap_is_durable() {
@@ -143,14 +141,8 @@ mod tests {
         assert!(read().is_none());
         let mut record = ClusterRecord::create(&files, directory.path(), &OsRng).unwrap();
         let again = read().unwrap();
-        assert_eq!(
-            (again.node, again.bootstrap, again.has_log),
-            (record.node, None, false)
-        );
-        let peer = Peer {
-            name: "a".to_owned(),
-            address: "a:8300".to_owned(),
-        };
+        assert_eq!((again.node, again.bootstrap, again.has_log), (record.node, None, false));
+        let peer = Peer { name: "a".to_owned(), address: "a:8300".to_owned() };
         let bootstrap = ClusterBootstrap {
             cluster: ClusterId(7),
             members: BTreeMap::from([(record.node, peer)]),
@@ -159,10 +151,7 @@ mod tests {
         record.record_bootstrap(bootstrap.clone()).unwrap();
         record.record_log().unwrap();
         let again = read().unwrap();
-        assert_eq!(
-            (again.node, again.bootstrap, again.has_log),
-            (record.node, Some(bootstrap), true)
-        );
+        assert_eq!((again.node, again.bootstrap, again.has_log), (record.node, Some(bootstrap), true));
     }
 
     #[test]
@@ -171,10 +160,7 @@ mod tests {
         let files: Arc<dyn Files> = Arc::new(OsFiles);
         let mut record = ClusterRecord::create(&files, directory.path(), &OsRng).unwrap();
         assert_eq!(record.identity(), None);
-        let identity = Identity {
-            cluster: ClusterId(7),
-            node: record.node,
-        };
+        let identity = Identity { cluster: ClusterId(7), node: record.node };
         let roster = Roster::alone(identity, Peer::default());
         record.record_join(roster.clone()).unwrap();
         let again = ClusterRecord::read(&files, directory.path()).unwrap().unwrap();

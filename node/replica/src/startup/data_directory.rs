@@ -14,6 +14,11 @@ mod stopped;
 use std::{fmt, io, path::Path, sync::Arc};
 
 use spine_core::{Index, State};
+use spine_storage::{
+    checkpoint::{CheckpointError, Generation},
+    lock::DirLock,
+    log::{LogHooks, LogOptions, LogStore},
+};
 
 pub use self::empty::EmptyDirectory;
 pub(crate) use self::stopped::{StoppedServer, open_stopped};
@@ -30,11 +35,6 @@ use crate::{
         roster::Roster,
     },
     world::World,
-};
-use spine_storage::{
-    checkpoint::{CheckpointError, Generation},
-    lock::DirLock,
-    log::{LogHooks, LogOptions, LogStore},
 };
 
 /// Storage of a node, opened and checked for consistency.
@@ -61,9 +61,7 @@ pub struct OpenedNode {
 
 impl fmt::Debug for OpenedNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OpenedNode")
-            .field("identity", &self.identity)
-            .finish_non_exhaustive()
+        f.debug_struct("OpenedNode").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 
@@ -118,10 +116,7 @@ pub fn open(
     world
         .files
         .create_dir(directory)
-        .map_err(|source| StartError::Directory {
-            directory: directory.to_owned(),
-            source,
-        })?;
+        .map_err(|source| StartError::Directory { directory: directory.to_owned(), source })?;
     let lock = lock_directory(world, directory)?;
     let record = ClusterRecord::read(&world.files, directory)
         .map_err(StartError::io("reading the record of the founding"))?;
@@ -177,10 +172,7 @@ fn lock_directory(world: &World, directory: &Path) -> Result<Arc<dyn DirLock>, S
         io::ErrorKind::WouldBlock => StartError::InUse(directory.to_owned()),
         _ => StartError::io("locking the data directory")(error),
     })?;
-    let names = world
-        .files
-        .list(directory)
-        .map_err(StartError::io("looking into the data directory"))?;
+    let names = world.files.list(directory).map_err(StartError::io("looking into the data directory"))?;
     if names.iter().any(|name| name == RESTORING) {
         return Err(StartError::HalfRestored(directory.to_owned()));
     }
@@ -211,18 +203,12 @@ fn refuse_lost_log(
 ) -> Result<(), StartError> {
     let had_log = record.filter(|record| record.has_log);
     if let Some(identity) = had_log.and_then(ClusterRecord::identity) {
-        return Err(StartError::LogLost {
-            directory: directory.to_owned(),
-            identity,
-        });
+        return Err(StartError::LogLost { directory: directory.to_owned(), identity });
     }
     match loaded {
         // Without a position it contains no log entry, like generation 0.
         Some(loaded) if loaded.generation > Generation(0) && loaded.applied.position.is_some() => {
-            Err(StartError::LogGone {
-                directory: directory.to_owned(),
-                generation: loaded.generation.0,
-            })
+            Err(StartError::LogGone { directory: directory.to_owned(), generation: loaded.generation.0 })
         }
         _ => Ok(()),
     }
@@ -255,16 +241,12 @@ fn own_record(
         let stranger = || format!("node {:016x}, which is not in it", record.node);
         return Err(StartError::RecordDiffers {
             directory: directory.to_owned(),
-            record: record
-                .identity()
-                .map_or_else(stranger, |identity| identity.to_string()),
+            record: record.identity().map_or_else(stranger, |identity| identity.to_string()),
             checkpoint: identity,
         });
     }
     // A crash right after the creation of the log leaves this undone.
-    record
-        .record_log()
-        .map_err(StartError::io("recording the beginning"))?;
+    record.record_log().map_err(StartError::io("recording the beginning"))?;
     Ok(Some(record))
 }
 
@@ -274,10 +256,7 @@ fn find_checkpoint(
     directory: &Path,
     has_log: bool,
 ) -> Result<Option<Loaded>, StartError> {
-    let refuse = |reason: String| StartError::NoCheckpoint {
-        directory: directory.to_owned(),
-        reason,
-    };
+    let refuse = |reason: String| StartError::NoCheckpoint { directory: directory.to_owned(), reason };
     match checkpoints.load() {
         Ok(None) if has_log => Err(refuse("there is none".to_owned())),
         Err(CheckpointError::NoneVerified(reason)) => Err(refuse(reason)),
@@ -312,19 +291,9 @@ pub fn write_first_checkpoint(
     checkpoints: &Checkpoints,
     progress: Progress<'_>,
 ) -> Result<Loaded, CheckpointError> {
-    let applied = Applied {
-        position: None,
-        membership: Arc::default(),
-        state: state.clone(),
-    };
+    let applied = Applied { position: None, membership: Arc::default(), state: state.clone() };
     let generation = checkpoints.write_telling(&identity, &applied, 0, progress)?;
-    Ok(Loaded {
-        generation,
-        identity,
-        applied,
-        stream_bytes: 0,
-        passed_over: Vec::new(),
-    })
+    Ok(Loaded { generation, identity, applied, stream_bytes: 0, passed_over: Vec::new() })
 }
 
 /// Checks that the log belongs to the checkpoint and continues it.
@@ -333,11 +302,7 @@ fn check_log_continues(loaded: &Loaded, log: &dyn LogStore, directory: &Path) ->
     let log_identity = Identity::decode(&log.identity());
     if log_identity.as_ref() != Ok(&loaded.identity) {
         let log = log_identity.map_or_else(|error| error.to_string(), |identity| identity.to_string());
-        return Err(StartError::IdentitiesDiffer {
-            directory,
-            log,
-            checkpoint: loaded.identity,
-        });
+        return Err(StartError::IdentitiesDiffer { directory, log, checkpoint: loaded.identity });
     }
     let purged = log.state().purged;
     if let Some(purged) = purged.filter(|purged| !loaded.applied.includes(*purged)) {
@@ -348,12 +313,7 @@ fn check_log_continues(loaded: &Loaded, log: &dyn LogStore, directory: &Path) ->
             passed_over.push_str(why);
             passed_over.push_str("; ");
         }
-        return Err(StartError::Gap {
-            directory,
-            checkpoint,
-            purged: purged.index,
-            passed_over,
-        });
+        return Err(StartError::Gap { directory, checkpoint, purged: purged.index, passed_over });
     }
     Ok(())
 }

@@ -2,9 +2,10 @@
 
 use std::{io, path::PathBuf};
 
+use spine_storage::{checkpoint::CheckpointError, log::LogError};
+
 use super::{founders::FoundersError, identity::Identity, old_disk::OldDisk, refusal::StartRefusal};
 use crate::tls::TlsError;
-use spine_storage::{checkpoint::CheckpointError, log::LogError};
 
 /// Safe instructions for a directory that can't be started.
 const SAFE_RECOVERY: &str = "if this server is the whole cluster, restore its data directory from a copy taken while it was \

@@ -51,10 +51,7 @@ impl Founders {
             return Ok(founders);
         }
         let names: Vec<_> = founders.0.keys().map(|name| format!("{name:?}")).collect();
-        Err(FoundersError::OwnNameMissing {
-            names: names.join(", "),
-            own: own.to_owned(),
-        })
+        Err(FoundersError::OwnNameMissing { names: names.join(", "), own: own.to_owned() })
     }
 
     /// Checks a list of founders that another server was given.
@@ -65,11 +62,7 @@ impl Founders {
             if let Some(first) = addresses.insert(address.clone(), name.clone())
                 && first != name
             {
-                return Err(FoundersError::AddressTwice {
-                    address,
-                    first,
-                    second: name,
-                });
+                return Err(FoundersError::AddressTwice { address, first, second: name });
             }
             if founders.insert(name.clone(), address).is_some() {
                 return Err(FoundersError::NameTwice(name));
@@ -83,11 +76,7 @@ impl Founders {
 
     /// Returns the list that has led to a cluster with these first voters.
     pub(super) fn from_members<'a>(members: impl Iterator<Item = &'a Peer>) -> Self {
-        Self(
-            members
-                .map(|peer| (peer.name.clone(), peer.address.clone()))
-                .collect(),
-        )
+        Self(members.map(|peer| (peer.name.clone(), peer.address.clone())).collect())
     }
 
     /// Returns the address of a founder.
@@ -97,10 +86,7 @@ impl Founders {
 
     /// Returns all founders, sorted by name.
     pub fn peers(&self) -> impl Iterator<Item = Peer> + '_ {
-        self.0.iter().map(|(name, address)| Peer {
-            name: name.clone(),
-            address: address.clone(),
-        })
+        self.0.iter().map(|(name, address)| Peer { name: name.clone(), address: address.clone() })
     }
 
     /// Returns all founders except the server `own`.
@@ -141,10 +127,7 @@ mod tests {
         let peers = |text: &str| {
             let peers = text.split(',').map(|entry| {
                 let (name, address) = entry.split_once('=').unwrap();
-                Peer {
-                    name: name.to_owned(),
-                    address: address.to_owned(),
-                }
+                Peer { name: name.to_owned(), address: address.to_owned() }
             });
             peers.collect::<Vec<_>>()
         };
@@ -154,28 +137,12 @@ mod tests {
         assert!(
             matches!(Founders::new("a", peers("a=h:1,a=h:2")), Err(FoundersError::NameTwice(name)) if name == "a")
         );
-        assert!(matches!(
-            Founders::new("a", peers("a=h:1,a=h:1")),
-            Err(FoundersError::NameTwice(_))
-        ));
-        assert!(matches!(
-            Founders::new("a", peers("a=h:1,b=h:1")),
-            Err(FoundersError::AddressTwice { .. })
-        ));
+        assert!(matches!(Founders::new("a", peers("a=h:1,a=h:1")), Err(FoundersError::NameTwice(_))));
+        assert!(matches!(Founders::new("a", peers("a=h:1,b=h:1")), Err(FoundersError::AddressTwice { .. })));
         let error = Founders::new("x", peers(LIST)).unwrap_err().to_string();
-        assert!(
-            error.contains("\"a\", \"b\", \"c\"") && error.contains("\"x\""),
-            "{error}"
-        );
-        let many: Vec<_> = (0..=FOUNDERS_MAX)
-            .map(|n| Peer {
-                name: format!("n{n}"),
-                address: format!("h:{n}"),
-            })
-            .collect();
-        assert_eq!(
-            Founders::new("n0", many),
-            Err(FoundersError::TooMany(FOUNDERS_MAX + 1))
-        );
+        assert!(error.contains("\"a\", \"b\", \"c\"") && error.contains("\"x\""), "{error}");
+        let many: Vec<_> =
+            (0..=FOUNDERS_MAX).map(|n| Peer { name: format!("n{n}"), address: format!("h:{n}") }).collect();
+        assert_eq!(Founders::new("n0", many), Err(FoundersError::TooMany(FOUNDERS_MAX + 1)));
     }
 }

@@ -13,7 +13,9 @@ use std::{
 
 use parking_lot::RwLock;
 use spine_proto::internal::v1::{
-    self as proto, hello_client::HelloClient, hello_server::Hello, hello_server::HelloServer,
+    self as proto,
+    hello_client::HelloClient,
+    hello_server::{Hello, HelloServer},
 };
 use tonic::{Request, Response, Status, async_trait};
 
@@ -148,11 +150,7 @@ impl HelloService {
         let known = self.0.links.addresses();
         let listed = self.0.founders.address(&member.peer.name).map(ToOwned::to_owned);
         let mut all = vec![known.current(node, &member.peer.address)];
-        let others = [
-            Some(member.peer.address.clone()),
-            known.reported_by_another(node),
-            listed,
-        ];
+        let others = [Some(member.peer.address.clone()), known.reported_by_another(node), listed];
         for address in others.into_iter().flatten() {
             if !all.contains(&address) {
                 all.push(address);
@@ -186,10 +184,7 @@ impl HelloService {
 
     /// Message with this server's introduction.
     fn message(&self) -> proto::Introduction {
-        proto::Introduction {
-            accepts_tls: self.0.links.tls().is_some(),
-            ..self.introduction().to_message()
-        }
+        proto::Introduction { accepts_tls: self.0.links.tls().is_some(), ..self.introduction().to_message() }
     }
 
     /// Service for the port.
@@ -263,9 +258,7 @@ impl HelloService {
         let (shared, node) = (self.0.clone(), from.node);
         let recorded = self.0.home.blocking(move || {
             let cluster = shared.cluster.read().clone();
-            shared
-                .peer_reports
-                .retain(|node| cluster.as_ref().is_none_or(|own| own.rosters.has(node)));
+            shared.peer_reports.retain(|node| cluster.as_ref().is_none_or(|own| own.rosters.has(node)));
             shared.peer_reports.record(node, report, known_boot)
         });
         match recorded.await {
@@ -294,9 +287,7 @@ impl Hello for HelloService {
         let malformed = |error: Malformed| Status::invalid_argument(error.to_string());
         let over_tls = request.extensions().get::<OverTls>().is_some();
         let proto::HelloRequest { me, durable, known } = request.into_inner();
-        let release = me
-            .as_ref()
-            .map(|me| Release::reported(me.version.clone(), me.rules));
+        let release = me.as_ref().map(|me| Release::reported(me.version.clone(), me.rules));
         let from = Introduction::from_message(me).map_err(malformed)?;
         // A server that was a member and returns with an older release must not take part.
         let in_force = self.0.rules.load(Ordering::Relaxed);
@@ -306,9 +297,7 @@ impl Hello for HelloService {
         let report = durable.ok_or(Malformed("durable")).map_err(malformed)?;
         let report = message_report(report).map_err(malformed)?;
         let before = self.record_report(&from, report, known.map(message_boot)).await?;
-        let is_member = self
-            .roster()
-            .is_some_and(|roster| roster.member(from.node).is_some());
+        let is_member = self.roster().is_some_and(|roster| roster.member(from.node).is_some());
         if let Some(tls) = self.0.links.tls().filter(|_| is_member) {
             tls.record_introduction(from.node, over_tls);
         }
@@ -371,10 +360,7 @@ pub async fn ask_introduction(links: &Links, address: &str) -> Result<Introducti
             version: own.version,
             ..proto::Introduction::default()
         }),
-        durable: Some(proto::Durable {
-            boot: Some(proto::Boot::default()),
-            ..proto::Durable::default()
-        }),
+        durable: Some(proto::Durable { boot: Some(proto::Boot::default()), ..proto::Durable::default() }),
         known: None,
     };
     let answer = hello(links, address, request).await?;

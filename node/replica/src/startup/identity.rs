@@ -84,28 +84,19 @@ impl fmt::Display for Identity {
 impl Identity {
     /// Creates the identity of the first node of a new cluster.
     pub fn random(rng: &dyn Rng) -> Self {
-        Self {
-            cluster: ClusterId::random(rng),
-            node: random_node_id(rng),
-        }
+        Self { cluster: ClusterId::random(rng), node: random_node_id(rng) }
     }
 
     /// Id of this server's node in the catalog: a UUID derived from the cluster id and the node id.
     pub fn catalog_uuid(&self) -> Arc<str> {
         let node = u128::from(self.node);
         let bits = self.cluster.0 ^ (node << 64 | node);
-        uuid::Builder::from_random_bytes(bits.to_be_bytes())
-            .into_uuid()
-            .to_string()
-            .into()
+        uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string().into()
     }
 
     /// Encodes the identity.
     pub fn encode(&self) -> Bytes {
-        let message = IdentityMessage {
-            cluster: self.cluster.to_bytes(),
-            node: self.node,
-        };
+        let message = IdentityMessage { cluster: self.cluster.to_bytes(), node: self.node };
         message.encode_to_vec().into()
     }
 
@@ -113,10 +104,7 @@ impl Identity {
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let message = IdentityMessage::decode(bytes).map_err(|_| Malformed("identity"))?;
         let cluster = ClusterId::from_bytes(&message.cluster).ok_or(Malformed("identity"))?;
-        Ok(Self {
-            cluster,
-            node: message.node,
-        })
+        Ok(Self { cluster, node: message.node })
     }
 }
 

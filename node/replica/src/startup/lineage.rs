@@ -7,10 +7,10 @@ use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
+use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 use super::identity::ClusterId;
 use crate::limits::LINEAGE_MAX;
-use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 pub(crate) const FILE: &str = "lineage";
 
@@ -60,9 +60,7 @@ impl Lineage {
     /// Stores the lineage in `directory`. Durable on return.
     pub(crate) fn write(&self, files: &Arc<dyn Files>, directory: &Path) -> io::Result<()> {
         let ids = self.0.iter().map(|id| id.to_bytes());
-        let message = LineageMessage {
-            clusters: ids.collect(),
-        };
+        let message = LineageMessage { clusters: ids.collect() };
         AtomicFile::new(files.clone(), directory, FILE).write(&message.encode_to_vec())
     }
 }
@@ -75,9 +73,10 @@ struct LineageMessage {
 
 #[cfg(test)]
 mod tests {
+    use spine_storage::files::OsFiles;
+
     use super::*;
     use crate::limits::LINEAGE_MAX;
-    use spine_storage::files::OsFiles;
 
     #[test]
     fn a_lineage_is_read_as_written_and_drops_the_oldest_clusters() {

@@ -11,12 +11,13 @@
 
 use std::fmt;
 
+use spine_storage::log::{LogState, Position};
+
 use super::{
     boot_history::{Boot, BootHistory},
     refusal::REJOIN,
 };
 use crate::raft::wire;
-use spine_storage::log::{LogState, Position};
 
 /// Vote that a node must keep to. In each term it votes for one candidate, and then for the elected leader, which may
 /// be another node: a candidate votes for itself and then follows the winner.
@@ -69,11 +70,7 @@ impl DurabilityReport {
             (Some(now), Some(then)) if then.rank() > now.rank() => Some(then),
             (now, then) => now.or(then),
         };
-        Self {
-            boot: self.boot,
-            vote,
-            committed: self.committed.max(before.committed),
-        }
+        Self { boot: self.boot, vote, committed: self.committed.max(before.committed) }
     }
 }
 
@@ -126,15 +123,9 @@ impl fmt::Display for MissingData {
                 write!(f, "a start {known} of it that this directory knows nothing of")
             }
             Self::Vote { own: None, known } => write!(f, "a vote in term {}, and here is none", known.term),
-            Self::Vote {
-                own: Some(own),
-                known,
-            } => {
+            Self::Vote { own: Some(own), known } => {
                 let (term, node) = (known.term, known.node);
-                write!(
-                    f,
-                    "a vote in term {term} for node {node:016x}, and here the last one is "
-                )?;
+                write!(f, "a vote in term {term} for node {node:016x}, and here the last one is ")?;
                 write!(f, "in term {} for node {:016x}", own.term, own.node)
             }
             Self::Log { own, known } => {
@@ -162,20 +153,14 @@ pub fn check_disk(
         return Ok(());
     };
     if !starts.contains(known.boot) {
-        return Err(MissingData::Start {
-            own: own.boot.number,
-            known: known.boot.number,
-        });
+        return Err(MissingData::Start { own: own.boot.number, known: known.boot.number });
     }
     if let Some(vote) = known.vote {
         let fell = own
             .vote
             .is_none_or(|own| own.rank() < vote.rank() || own.rank() == vote.rank() && own.node != vote.node);
         if fell {
-            return Err(MissingData::Vote {
-                own: own.vote,
-                known: vote,
-            });
+            return Err(MissingData::Vote { own: own.vote, known: vote });
         }
     }
     let index = |position: Option<Position>| position.map(|position| position.index);
@@ -192,29 +177,15 @@ pub(super) mod tests {
     /// Report of the server's start `number`, with a vote in `term` and a committed log up to `index`.
     pub(in crate::startup) fn report(number: u64, term: u64, index: u64) -> DurabilityReport {
         DurabilityReport {
-            boot: Boot {
-                number,
-                nonce: number,
-            },
-            vote: Some(VoteRecord {
-                term,
-                elected: false,
-                node: 1,
-            }),
-            committed: Some(Position {
-                term,
-                leader: 0,
-                index,
-            }),
+            boot: Boot { number, nonce: number },
+            vote: Some(VoteRecord { term, elected: false, node: 1 }),
+            committed: Some(Position { term, leader: 0, index }),
         }
     }
 
     /// Checks a server at its fifth start against a remembered state.
     fn check_fifth(own: &DurabilityReport, known: &DurabilityReport) -> Result<(), MissingData> {
-        let starts = BootHistory::of((1..=5).map(|number| Boot {
-            number,
-            nonce: number,
-        }));
+        let starts = BootHistory::of((1..=5).map(|number| Boot { number, nonce: number }));
         check_disk(own, &starts, Some(known))
     }
 
@@ -223,11 +194,7 @@ pub(super) mod tests {
         let own = report(5, 3, 10);
         let starts = BootHistory::of([own.boot]);
         assert_eq!(check_disk(&own, &starts, None), Ok(()));
-        let nothing = DurabilityReport {
-            vote: None,
-            committed: None,
-            ..report(4, 0, 0)
-        };
+        let nothing = DurabilityReport { vote: None, committed: None, ..report(4, 0, 0) };
         for known in [own, report(4, 3, 10), report(1, 1, 1), nothing] {
             assert_eq!(check_fifth(&own, &known), Ok(()));
         }
@@ -247,43 +214,23 @@ pub(super) mod tests {
         let vote = |known| check_fifth(&own, &known);
         assert!(matches!(vote(report(4, 4, 10)), Err(MissingData::Vote { .. })));
         let mut other = report(4, 3, 10);
-        other.vote = Some(VoteRecord {
-            term: 3,
-            elected: false,
-            node: 2,
-        });
+        other.vote = Some(VoteRecord { term: 3, elected: false, node: 2 });
         assert!(matches!(vote(other), Err(MissingData::Vote { .. })));
-        let log = Err(MissingData::Log {
-            own: Some(10),
-            known: 11,
-        });
+        let log = Err(MissingData::Log { own: Some(10), known: 11 });
         assert_eq!(check_fifth(&own, &report(4, 3, 11)), log);
-        let fresh = DurabilityReport {
-            vote: None,
-            committed: None,
-            ..own
-        };
-        assert!(matches!(
-            check_fifth(&fresh, &report(4, 3, 0)),
-            Err(MissingData::Vote { .. })
-        ));
+        let fresh = DurabilityReport { vote: None, committed: None, ..own };
+        assert!(matches!(check_fifth(&fresh, &report(4, 3, 0)), Err(MissingData::Vote { .. })));
     }
 
     /// In one term a node may vote for itself and then follow another that won; never the other way round.
     #[test]
     fn a_candidate_that_lost_follows_the_winner_of_its_term() {
         let voted = |elected, node| DurabilityReport {
-            vote: Some(VoteRecord {
-                term: 3,
-                elected,
-                node,
-            }),
+            vote: Some(VoteRecord { term: 3, elected, node }),
             ..report(5, 3, 10)
         };
-        let earlier = |elected, node| DurabilityReport {
-            boot: report(4, 3, 10).boot,
-            ..voted(elected, node)
-        };
+        let earlier =
+            |elected, node| DurabilityReport { boot: report(4, 3, 10).boot, ..voted(elected, node) };
         assert_eq!(check_fifth(&voted(true, 2), &earlier(false, 1)), Ok(()));
         let fell = check_fifth(&voted(false, 1), &earlier(true, 2));
         assert!(matches!(fell, Err(MissingData::Vote { .. })));
@@ -292,41 +239,13 @@ pub(super) mod tests {
 
     #[test]
     fn every_kind_of_missing_data_has_an_error_text() {
-        let vote = |term| VoteRecord {
-            term,
-            elected: false,
-            node: 1,
-        };
+        let vote = |term| VoteRecord { term, elected: false, node: 1 };
         for (what, words) in [
-            (
-                MissingData::Start { own: 5, known: 6 },
-                "start 6 of it, and this is start 5",
-            ),
-            (
-                MissingData::Start { own: 5, known: 5 },
-                "a start 5 of it that this directory",
-            ),
-            (
-                MissingData::Vote {
-                    own: Some(vote(2)),
-                    known: vote(3),
-                },
-                "term 3",
-            ),
-            (
-                MissingData::Vote {
-                    own: None,
-                    known: vote(3),
-                },
-                "here is none",
-            ),
-            (
-                MissingData::Log {
-                    own: Some(4),
-                    known: 9,
-                },
-                "at 4",
-            ),
+            (MissingData::Start { own: 5, known: 6 }, "start 6 of it, and this is start 5"),
+            (MissingData::Start { own: 5, known: 5 }, "a start 5 of it that this directory"),
+            (MissingData::Vote { own: Some(vote(2)), known: vote(3) }, "term 3"),
+            (MissingData::Vote { own: None, known: vote(3) }, "here is none"),
+            (MissingData::Log { own: Some(4), known: 9 }, "at 4"),
             (MissingData::Log { own: None, known: 9 }, "before the first"),
         ] {
             let witness = "b".to_owned();

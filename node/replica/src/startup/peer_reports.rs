@@ -11,13 +11,13 @@ use std::{
 use parking_lot::Mutex;
 use prost::Message;
 use spine_proto::internal::v1 as proto;
+use spine_storage::{atomic_file::AtomicFile, files::Files, lock::DirLock};
 
 use super::{
     boot_history::Boot,
     old_disk::DurabilityReport,
     wire::{message_report, report_message},
 };
-use spine_storage::{atomic_file::AtomicFile, files::Files, lock::DirLock};
 
 const FILE: &str = "peers";
 
@@ -41,21 +41,13 @@ impl PeerReports {
             None => BTreeMap::new(),
             Some(bytes) => decode(&bytes).ok_or_else(|| file.damaged())?,
         };
-        Ok(Self {
-            file,
-            reports: Mutex::new(reports),
-            writing: Mutex::default(),
-            lock: None,
-        })
+        Ok(Self { file, reports: Mutex::new(reports), writing: Mutex::default(), lock: None })
     }
 
     /// Returns the same data, bound to the lock of the data directory. Once nothing else holds the lock, writes fail.
     #[must_use]
     pub fn with_lock(self, lock: &Arc<dyn DirLock>) -> Self {
-        Self {
-            lock: Some(Arc::downgrade(lock)),
-            ..self
-        }
+        Self { lock: Some(Arc::downgrade(lock)), ..self }
     }
 
     fn hold_lock(&self) -> io::Result<Option<Arc<dyn DirLock>>> {
@@ -117,31 +109,25 @@ struct PeerReportsMessage {
 }
 
 fn encode(reports: &BTreeMap<u64, DurabilityReport>) -> Vec<u8> {
-    let reports = reports
-        .iter()
-        .map(|(node, report)| (*node, report_message(report)));
-    PeerReportsMessage {
-        reports: reports.collect(),
-    }
-    .encode_to_vec()
+    let reports = reports.iter().map(|(node, report)| (*node, report_message(report)));
+    PeerReportsMessage { reports: reports.collect() }.encode_to_vec()
 }
 
 fn decode(bytes: &[u8]) -> Option<BTreeMap<u64, DurabilityReport>> {
     let message = PeerReportsMessage::decode(bytes).ok()?;
     let reports = message.reports.into_iter();
-    reports
-        .map(|(node, report)| Some((node, message_report(report).ok()?)))
-        .collect()
+    reports.map(|(node, report)| Some((node, message_report(report).ok()?))).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::startup::old_disk::tests::report;
     use spine_storage::{
         files::OsFiles,
         lock::{DirLocks, OsDirLocks},
     };
+
+    use super::*;
+    use crate::startup::old_disk::tests::report;
 
     #[test]
     fn the_greatest_reports_are_remembered_and_a_new_start_needs_proof() {
@@ -152,22 +138,13 @@ mod tests {
         // A later start must prove that it knows the earlier one.
         let reports = open();
         for known_boot in [None, Some(report(1, 0, 0).boot)] {
-            assert_eq!(
-                reports.record(7, report(3, 9, 99), known_boot).unwrap(),
-                Some(report(2, 3, 10))
-            );
+            assert_eq!(reports.record(7, report(3, 9, 99), known_boot).unwrap(), Some(report(2, 3, 10)));
         }
         assert_eq!(open().get(7), Some(report(2, 3, 10)));
         // A report with less data doesn't lower the remembered state.
         let known_boot = Some(report(2, 0, 0).boot);
-        assert_eq!(
-            reports.record(7, report(3, 2, 5), known_boot).unwrap(),
-            Some(report(2, 3, 10))
-        );
-        let merged = DurabilityReport {
-            boot: report(3, 0, 0).boot,
-            ..report(2, 3, 10)
-        };
+        assert_eq!(reports.record(7, report(3, 2, 5), known_boot).unwrap(), Some(report(2, 3, 10)));
+        let merged = DurabilityReport { boot: report(3, 0, 0).boot, ..report(2, 3, 10) };
         assert_eq!(open().get(7), Some(merged));
         let mut twin = report(3, 9, 99);
         twin.boot.nonce = 77;

@@ -14,18 +14,12 @@ pub struct Release {
 impl Release {
     /// Release of this server.
     pub fn own() -> Self {
-        Self {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            rules: RULES_KNOWN,
-        }
+        Self { version: env!("CARGO_PKG_VERSION").to_owned(), rules: RULES_KNOWN }
     }
 
     /// Release from a server's message. Releases before 0.3.0 don't send theirs, and support rules 1.
     pub fn reported(version: String, rules: u32) -> Self {
-        Self {
-            version,
-            rules: rules.max(1),
-        }
+        Self { version, rules: rules.max(1) }
     }
 
     /// Checks that the server `name` can take part in a cluster with the rules version `in_force`.
@@ -37,11 +31,7 @@ impl Release {
         if *rules >= in_force {
             return Ok(());
         }
-        let version = if version.is_empty() {
-            "an older release"
-        } else {
-            version
-        };
+        let version = if version.is_empty() { "an older release" } else { version };
         Err(format!(
             "the cluster is at rules {in_force}, and {name} runs {version}, which knows up to {rules}: start it with a newer \
              release (`spine members` shows what the others run)"
@@ -63,12 +53,7 @@ mod tests {
             "{refused}"
         );
         assert_eq!(Release::own().check_supports(RULES_KNOWN, "n1"), Ok(()));
-        let refused = Release::reported("0.3.0".into(), 2)
-            .check_supports(3, "n1")
-            .unwrap_err();
-        assert!(
-            refused.contains("n1 runs 0.3.0, which knows up to 2"),
-            "{refused}"
-        );
+        let refused = Release::reported("0.3.0".into(), 2).check_supports(3, "n1").unwrap_err();
+        assert!(refused.contains("n1 runs 0.3.0, which knows up to 2"), "{refused}");
     }
 }

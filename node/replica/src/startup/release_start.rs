@@ -5,6 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use spine_core::{RULES_KNOWN, Time};
 use spine_registry::Registry;
+use spine_storage::{files::Files, lock::DirLock};
 
 use super::boot_history::BootHistory;
 use crate::{
@@ -12,7 +13,6 @@ use crate::{
     registry::NodeRegistry,
     world::RaftHome,
 };
-use spine_storage::{files::Files, lock::DirLock};
 
 /// Records the start of a release, once the server has caught up. The server doesn't know the cluster time before.
 pub(crate) struct ReleaseStartRecorder {
@@ -37,14 +37,7 @@ impl ReleaseStartRecorder {
     /// Records that this release runs here since the cluster time `now`, and reports that to other servers from then
     /// on.
     async fn record(self, now: Time) {
-        let Self {
-            condition,
-            mut boots,
-            files,
-            directory,
-            lock,
-            home,
-        } = self;
+        let Self { condition, mut boots, files, directory, lock, home } = self;
         let recorded = home.blocking(move || {
             let recorded = boots.record_release(&files, &directory, now);
             drop(lock);
@@ -53,10 +46,7 @@ impl ReleaseStartRecorder {
         match recorded.await {
             Ok(Ok(())) => {
                 let hold = condition.release().hold;
-                condition.runs_release(ReleaseRun {
-                    since: Some(now),
-                    hold,
-                });
+                condition.runs_release(ReleaseRun { since: Some(now), hold });
             }
             Ok(Err(error)) | Err(error) => {
                 tracing::error!(%error, "can't record since when this release runs here: newer rules wait for the next start");

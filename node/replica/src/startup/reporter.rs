@@ -11,6 +11,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
+use spine_storage::log::LogStore;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout_at},
@@ -29,7 +30,6 @@ use crate::raft::{
     Leader,
     roster::{Roster, RosterMember},
 };
-use spine_storage::log::LogStore;
 
 /// Time that the other servers get to object, once one voter has confirmed the disk.
 const OBJECTION_TIMEOUT: Duration = Duration::from_millis(100);
@@ -79,9 +79,7 @@ impl DurabilityReporter {
     ) -> Result<Result<(), Vec<MissingServer>>, StartError> {
         let roster = self.roster();
         let others: Vec<_> = roster.others(self.hello.node()).collect();
-        let addresses = others
-            .iter()
-            .flat_map(|(id, member)| self.hello.addresses(*id, member));
+        let addresses = others.iter().flat_map(|(id, member)| self.hello.addresses(*id, member));
         let addresses: BTreeSet<String> = addresses.chain(self.seeds.iter().cloned()).collect();
         let mut reports: FuturesUnordered<_> = addresses
             .into_iter()
@@ -128,9 +126,7 @@ impl DurabilityReporter {
 
     /// The other voters, each with the reason why it did not answer. `failures` has the reasons by address.
     fn missing_voters(&self, roster: &Roster, failures: &BTreeMap<String, String>) -> Vec<MissingServer> {
-        let voters = roster
-            .others(self.hello.node())
-            .filter(|(_, member)| member.votes);
+        let voters = roster.others(self.hello.node()).filter(|(_, member)| member.votes);
         let missing = |(id, member): (u64, &RosterMember)| {
             let addresses = self.hello.addresses(id, member);
             let reason = addresses.iter().find_map(|address| failures.get(address));
@@ -168,9 +164,8 @@ impl DurabilityReporter {
             next.retain(|node, _| roster.member(*node).is_some());
             let others = roster.others(self.hello.node());
             let due = others.filter(|(node, _)| next.get(node).is_none_or(|next| *next <= now));
-            let mut reports: FuturesUnordered<_> = due
-                .map(|(node, member)| self.report_to_member(node, member, &*log))
-                .collect();
+            let mut reports: FuturesUnordered<_> =
+                due.map(|(node, member)| self.report_to_member(node, member, &*log)).collect();
             let mut is_one_missing = false;
             while let Some((node, verdict)) = reports.next().await {
                 is_one_missing |= verdict.is_none();
@@ -200,11 +195,8 @@ impl DurabilityReporter {
     /// reason why this server ends, if one of them gives one.
     async fn report_to_seeds(&self, log: &dyn LogStore) -> Option<StartError> {
         let report = self.report(log);
-        let mut reports: FuturesUnordered<_> = self
-            .seeds
-            .iter()
-            .map(|seed| self.report_to_address(seed, report))
-            .collect();
+        let mut reports: FuturesUnordered<_> =
+            self.seeds.iter().map(|seed| self.report_to_address(seed, report)).collect();
         while let Some(verdict) = reports.next().await {
             match verdict {
                 Ok((_, ReportVerdict::Objection(old))) => return Some(old.into()),

@@ -6,17 +6,13 @@
 //! as a snapshot.
 
 use spine_core::Index;
+use spine_storage::log::{LogState, Position};
 
 use super::{StartError, data_directory::OpenedNode};
 use crate::raft::{Applied, Peer, checkpoint::Loaded};
-use spine_storage::log::{LogState, Position};
 
 /// Position of the entry that creates a cluster. It is the first one, written before there is a leader.
-const FIRST_ENTRY: Position = Position {
-    term: 0,
-    leader: 0,
-    index: 0,
-};
+const FIRST_ENTRY: Position = Position { term: 0, leader: 0, index: 0 };
 
 impl OpenedNode {
     /// Saves the restored state with the position of the entry that creates a cluster of the server `own` alone. Does
@@ -33,11 +29,7 @@ impl OpenedNode {
         // openraft purges a log that ends before the applied position. This log is empty, so it will begin after that
         // position.
         let generation = self.checkpoints.write(&self.identity, &applied, 0)?;
-        self.loaded = Loaded {
-            generation,
-            applied,
-            ..self.loaded
-        };
+        self.loaded = Loaded { generation, applied, ..self.loaded };
         Ok(self)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use spine_storage::log::{LogHooks, LogStore};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -32,7 +33,6 @@ use crate::{
     tasks::{NodeFailure, Task},
     world::{World, home::RaftRuntime, net::Listener},
 };
-use spine_storage::log::{LogHooks, LogStore};
 
 /// Longest wait for a directory that is in use. A node that was dropped or halted may still be writing there.
 const IN_USE_MAX: Duration = Duration::from_secs(5);
@@ -89,8 +89,7 @@ impl StartSequence<'_> {
     pub(crate) async fn run(self) -> Result<PreparedNode, StartError> {
         let founders = self.founders()?;
         let (files, directory) = (self.world.files.clone(), &self.settings.data_dir);
-        self.condition
-            .watch_root_key(RootKeyFile::new(files, directory, self.world.raft_home));
+        self.condition.watch_root_key(RootKeyFile::new(files, directory, self.world.raft_home));
         let raft_runtime = self
             .world
             .raft_home
@@ -112,11 +111,7 @@ impl StartSequence<'_> {
         let (content, peer_reports) = self.open_directory(founders.len(), tls.as_ref()).await?;
         let mut peer_tls = None;
         let (opened, gate, reporter) = match &self.settings.peers {
-            None => (
-                self.open_without_peers(content).await?,
-                Arc::new(OpenGate) as Arc<dyn Gate>,
-                None,
-            ),
+            None => (self.open_without_peers(content).await?, Arc::new(OpenGate) as Arc<dyn Gate>, None),
             Some(peers) => {
                 let hello = HelloService::new(
                     self.settings.peer(),
@@ -126,13 +121,9 @@ impl StartSequence<'_> {
                     links.clone(),
                     self.world.raft_home,
                 );
-                let (opened, reporter) = self
-                    .enter_cluster(content, &hello, &peers.join, &services, &links)
-                    .await?;
-                peer_tls = tls.map(|tls| MemberTls {
-                    hello: hello.clone(),
-                    tls,
-                });
+                let (opened, reporter) =
+                    self.enter_cluster(content, &hello, &peers.join, &services, &links).await?;
+                peer_tls = tls.map(|tls| MemberTls { hello: hello.clone(), tls });
                 (opened, Arc::new(hello) as Arc<dyn Gate>, Some(reporter))
             }
         };
@@ -178,12 +169,9 @@ impl StartSequence<'_> {
         };
         let listener = match &peers.port {
             PeerPort::Bound(listener) => listener.clone(),
-            PeerPort::At(address) => self
-                .world
-                .net
-                .listen(*address)
-                .await
-                .map_err(StartError::io("listening for peers"))?,
+            PeerPort::At(address) => {
+                self.world.net.listen(*address).await.map_err(StartError::io("listening for peers"))?
+            }
         };
         Ok(Some(listener))
     }
@@ -200,16 +188,8 @@ impl StartSequence<'_> {
             observer: Arc::new(FlushTimer::new(self.condition.clone(), self.metrics.clone())),
             held: None,
         };
-        let joins = self
-            .settings
-            .peers
-            .as_ref()
-            .is_some_and(|peers| !peers.join.is_empty());
-        let first = if founders > 1 || joins {
-            FirstStart::Together
-        } else {
-            FirstStart::Alone
-        };
+        let joins = self.settings.peers.as_ref().is_some_and(|peers| !peers.join.is_empty());
+        let first = if founders > 1 || joins { FirstStart::Together } else { FirstStart::Alone };
         let until = Instant::now() + IN_USE_MAX;
         loop {
             match self.try_open_directory(hooks.clone(), first, tls).await {
@@ -253,10 +233,7 @@ impl StartSequence<'_> {
             }
             DirectoryContent::Empty(directory) => directory.members(),
         };
-        Err(StartError::NoPeerPort {
-            directory: self.settings.data_dir.clone(),
-            members,
-        })
+        Err(StartError::NoPeerPort { directory: self.settings.data_dir.clone(), members })
     }
 
     /// Creates a cluster with the other founders, joins one, or returns to the cluster that this directory belongs to.
@@ -281,16 +258,12 @@ impl StartSequence<'_> {
                 formation.join(directory, seeds, home).await?
             }
             DirectoryContent::Empty(directory) => {
-                formation
-                    .bootstrap(directory, &self.founders()?, rng, home)
-                    .await?
+                formation.bootstrap(directory, &self.founders()?, rng, home).await?
             }
         };
         let report = DurabilityReport::of(opened.boots.current(), &opened.log.durable());
         let report = report.map_err(|error| StartError::Raft(error.to_string()))?;
-        let reporter = formation
-            .confirm_disk(report, opened.boots.clone(), seeds)
-            .await?;
+        let reporter = formation.confirm_disk(report, opened.boots.clone(), seeds).await?;
         Ok((opened, reporter))
     }
 
@@ -311,11 +284,7 @@ impl StartSequence<'_> {
             (None, Some(joined)) => joined.as_bootstrap(),
             (None, None) => Roster::alone(identity, own).as_bootstrap(),
         };
-        hello.set_cluster(ClusterMembership {
-            bootstrap,
-            rosters,
-            lineage: opened.lineage.clone(),
-        });
+        hello.set_cluster(ClusterMembership { bootstrap, rosters, lineage: opened.lineage.clone() });
         hello.rules_are(opened.loaded.applied.state.rules());
         hello.removal().map_or(Ok(()), |removal| Err(removal.into()))
     }
@@ -336,10 +305,7 @@ impl StartSequence<'_> {
     /// Puts a restored state behind the entry that creates its cluster, before Raft begins.
     async fn place_restored_state(&self, opened: OpenedNode) -> Result<OpenedNode, StartError> {
         let own = self.settings.peer();
-        let done = self
-            .world
-            .raft_home
-            .blocking(move || opened.place_restored_state(own));
+        let done = self.world.raft_home.blocking(move || opened.place_restored_state(own));
         done.await.map_err(StartError::io("writing the restored state"))?
     }
 }

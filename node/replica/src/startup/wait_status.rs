@@ -28,10 +28,7 @@ impl WaitStatus {
 
     /// Records that the node waits, although the other servers answer.
     pub fn set(&self, reason: impl Into<Arc<str>>) {
-        *self.0.lock() = CurrentWait {
-            reason: Some(reason.into()),
-            missing_since: None,
-        };
+        *self.0.lock() = CurrentWait { reason: Some(reason.into()), missing_since: None };
     }
 
     /// Records that the node waits for other servers that don't answer.

@@ -37,28 +37,19 @@ pub(super) fn message_bootstrap(message: proto::Founding) -> Result<ClusterBoots
 
 /// Creates the message of a server's start.
 pub(super) fn boot_message(boot: Boot) -> proto::Boot {
-    proto::Boot {
-        number: boot.number,
-        start: boot.nonce,
-    }
+    proto::Boot { number: boot.number, start: boot.nonce }
 }
 
 /// Reads a server's start.
 pub(super) fn message_boot(message: proto::Boot) -> Boot {
-    Boot {
-        number: message.number,
-        nonce: message.start,
-    }
+    Boot { number: message.number, nonce: message.start }
 }
 
 /// Creates the message of a durability report.
 pub(super) fn report_message(report: &DurabilityReport) -> proto::Durable {
     proto::Durable {
         boot: Some(boot_message(report.boot)),
-        vote: report.vote.map(|vote| proto::LeaderId {
-            term: vote.term,
-            node_id: vote.node,
-        }),
+        vote: report.vote.map(|vote| proto::LeaderId { term: vote.term, node_id: vote.node }),
         vote_won: report.vote.is_some_and(|vote| vote.elected),
         committed: report.committed.map(log_position_message),
     }

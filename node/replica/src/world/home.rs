@@ -30,16 +30,11 @@ impl RaftHome {
     }
 
     /// Starts the runtime for Raft. It runs until [`RaftRuntime::end`].
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "Raft's own thread; `RaftRuntime::end` joins it"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "Raft's own thread; `RaftRuntime::end` joins it")]
     pub fn open(self, name: &str) -> io::Result<RaftRuntime> {
         match self {
             Self::OwnThread => {
-                let runtime = tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build()?;
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 let handle = runtime.handle().clone();
                 let (leave, left) = oneshot::channel::<()>();
                 // Dropping a `RaftRuntime` drops the sender, which ends the runtime as well.
@@ -47,17 +42,9 @@ impl RaftHome {
                     let _ = runtime.block_on(left);
                 };
                 let thread = thread::Builder::new().name(format!("raft-{name}")).spawn(body)?;
-                Ok(RaftRuntime {
-                    home: self,
-                    handle,
-                    own: Some((leave, thread)),
-                })
+                Ok(RaftRuntime { home: self, handle, own: Some((leave, thread)) })
             }
-            Self::Here => Ok(RaftRuntime {
-                home: self,
-                handle: Handle::current(),
-                own: None,
-            }),
+            Self::Here => Ok(RaftRuntime { home: self, handle: Handle::current(), own: None }),
         }
     }
 }

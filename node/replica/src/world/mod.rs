@@ -10,15 +10,15 @@ pub mod rng;
 
 use std::{path::Path, sync::Arc};
 
-pub use spine_storage::{files, lock};
-
-pub use self::home::RaftHome;
 use spine_storage::{
     checkpoint::{CheckpointError, Engine},
     log::{LogError, LogStore},
     segment::Opened,
     sled::{SledEngine, SledOptions},
 };
+pub use spine_storage::{files, lock};
+
+pub use self::home::RaftHome;
 
 /// Opens the checkpoints in a directory.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, CheckpointError> + Send + Sync>;
@@ -58,10 +58,7 @@ impl World {
             run_log: Arc::new(|opened| Ok(Arc::new(opened.start()?))),
             locks: Arc::new(lock::OsDirLocks),
             engine: Arc::new(|directory| {
-                Ok(Arc::new(SledEngine::open(
-                    directory.to_owned(),
-                    SledOptions::default(),
-                )?))
+                Ok(Arc::new(SledEngine::open(directory.to_owned(), SledOptions::default())?))
             }),
             raft_home: RaftHome::OwnThread,
         }

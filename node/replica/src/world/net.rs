@@ -41,9 +41,7 @@ pub struct OsNet;
 impl Net for OsNet {
     #[expect(clippy::disallowed_methods, reason = "this is World's network")]
     async fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
-        Ok(Arc::new(OsListener(
-            tokio::net::TcpListener::bind(address).await?,
-        )))
+        Ok(Arc::new(OsListener(tokio::net::TcpListener::bind(address).await?)))
     }
 
     #[expect(clippy::disallowed_methods, reason = "this is World's network")]
@@ -64,10 +62,7 @@ impl Net for OsNet {
 /// Splits `HOST:PORT`. The brackets of an IPv6 address are removed.
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
-    let host = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-        .unwrap_or(host);
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     Some((host, port.parse().ok()?))
 }
 

@@ -7,33 +7,23 @@ use spine_core::{
     access::Mode,
     audit::{ChainVerifier, LinkedRecord},
 };
+use spine_fixtures::node::put;
 use spine_registry::{AdminCommand, Registry};
 
-use crate::governance::client;
-use crate::governance::{ALL, ROOT, create_token, governed_cluster};
-use spine_fixtures::node::put;
+use crate::governance::{ALL, ROOT, client, create_token, governed_cluster};
 
 const KEY: &str = "app/photo/size";
 
 fn records(state: &State, filter: AuditFilter) -> Vec<LinkedRecord> {
-    let query = AuditRecords {
-        filter,
-        from: Index(0),
-        limit: usize::MAX,
-    };
+    let query = AuditRecords { filter, from: Index(0), limit: usize::MAX };
     query.ask(state).value.records
 }
 
 /// Principals that changed the key, the first one first.
 fn authors(state: &State) -> Vec<String> {
-    let filter = AuditFilter {
-        keys: Some(KeyRange::one(KEY.into())),
-        ..AuditFilter::default()
-    };
+    let filter = AuditFilter { keys: Some(KeyRange::one(KEY.into())), ..AuditFilter::default() };
     let found = records(state, filter).into_iter();
-    found
-        .map(|linked| linked.record.author.principal.to_string())
-        .collect()
+    found.map(|linked| linked.record.author.principal.to_string()).collect()
 }
 
 async fn write(registry: &dyn Registry, token: &str) {
@@ -85,10 +75,7 @@ async fn operations_on_the_cluster_are_recorded_with_their_operator() {
     let leader = cluster.leader_among(&ALL).await;
     let [next, removed] = [1, 2].map(|step| (leader + step) % ALL.len());
     let [next_name, removed_name] = [next, removed].map(|node| cluster.registry(node).status().name);
-    let remove = |name: &str| AdminCommand::RemoveMember {
-        name: name.into(),
-        forced: true,
-    };
+    let remove = |name: &str| AdminCommand::RemoveMember { name: name.into(), forced: true };
     let admin = async |token, command| cluster.registry(next).admin(&client(token), command).await;
     admin(None, remove(removed_name.as_str())).await.unwrap_err();
     admin(Some(ROOT), remove("nobody")).await.unwrap_err();
@@ -97,10 +84,7 @@ async fn operations_on_the_cluster_are_recorded_with_their_operator() {
     admin(Some(ROOT), remove(removed_name.as_str())).await.unwrap();
 
     let all = records(&cluster.state(next), AuditFilter::default());
-    let by_operator = all
-        .iter()
-        .map(|linked| &linked.record)
-        .filter(|record| !record.author.is_cluster);
+    let by_operator = all.iter().map(|linked| &linked.record).filter(|record| !record.author.is_cluster);
     let shown: Vec<_> = by_operator
         .inspect(|record| assert!(!record.author.principal.is_empty(), "{record:?}"))
         .map(|record| format!("{} {}", record.command, record.items.last().unwrap()))

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use spine_core::RULES_KNOWN;
+use spine_fixtures::disk::{Faults, Rng, SimDisk, Unlocked};
 use spine_replica::{
     World,
     raft::Peer,
@@ -20,8 +21,6 @@ use spine_replica::{
     },
 };
 use spine_storage::{files::Files, log::LogHooks, memory::MemoryEngine, segment::LogOptions};
-
-use spine_fixtures::disk::{Faults, Rng, SimDisk, Unlocked};
 
 const DIR: &str = "/data";
 /// Number of power cuts at each step. Each time, the disk keeps another part of the unflushed data.
@@ -43,21 +42,14 @@ impl DurableState {
             engine: Arc::new(move |_| Ok(Arc::new(engine.clone()))),
             ..World::real()
         };
-        let options = LogOptions {
-            segment_bytes: 64 << 10,
-            spares: 0,
-            ..LogOptions::default()
-        };
+        let options = LogOptions { segment_bytes: 64 << 10, spares: 0, ..LogOptions::default() };
         let hooks = LogHooks::fatal(|_| {});
         data_directory::open(&world, Path::new(DIR), options, hooks, FirstStart::Together)
     }
 
     fn after_crash(&self, rng: &mut Rng) -> Self {
         self.engine.crash();
-        Self {
-            disk: self.disk.after_crash(rng),
-            engine: self.engine.clone(),
-        }
+        Self { disk: self.disk.after_crash(rng), engine: self.engine.clone() }
     }
 }
 
@@ -71,10 +63,7 @@ struct AnnouncedState {
 }
 
 fn bootstrap(node: u64) -> ClusterBootstrap {
-    let peer = |name: &str| Peer {
-        name: name.to_owned(),
-        address: format!("{name}:8300"),
-    };
+    let peer = |name: &str| Peer { name: name.to_owned(), address: format!("{name}:8300") };
     ClusterBootstrap {
         cluster: ClusterId(77),
         members: BTreeMap::from([(node, peer("a")), (u64::MAX, peer("b"))]),
@@ -109,11 +98,7 @@ fn come_back(remains: &DurableState, told: &AnnouncedState) -> OpenedNode {
         DirectoryContent::Empty(mut directory) => {
             assert!(!told.began, "a node is never empty again");
             if let Some(bootstrap) = &told.bootstrap {
-                assert_eq!(
-                    directory.bootstrap(),
-                    Some(bootstrap),
-                    "the same bootstrap is repeated"
-                );
+                assert_eq!(directory.bootstrap(), Some(bootstrap), "the same bootstrap is repeated");
             }
             if directory.bootstrap().is_none() {
                 let bootstrap = bootstrap(directory.node());
@@ -158,23 +143,14 @@ fn whatever_was_told_is_there_after_a_crash() {
             began += u64::from(told.began);
         }
     }
-    assert!(
-        untold > 0 && began > 0,
-        "from the first step to the last: {untold}, {began}"
-    );
+    assert!(untold > 0 && began > 0, "from the first step to the last: {untold}, {began}");
 }
 
 /// Records starts 2 to 7 of a node until the power fails at this step. Returns the last start that was confirmed, and the one
 /// that is stored afterwards.
 fn record_until(step: u64, faults: Faults, rng: &mut Rng) -> (u64, u64) {
-    let report = |number| DurabilityReport {
-        boot: Boot {
-            number,
-            nonce: number,
-        },
-        vote: None,
-        committed: None,
-    };
+    let report =
+        |number| DurabilityReport { boot: Boot { number, nonce: number }, vote: None, committed: None };
     let (disk, dir) = (SimDisk::new(), Path::new(DIR));
     disk.create_dir(dir).unwrap();
     let reports = PeerReports::open(Arc::new(disk.clone()), dir).unwrap();
@@ -197,16 +173,10 @@ fn a_report_is_remembered_once_it_is_answered() {
             let seed = step * CUTS + cut + 1;
             let (answered, known) = record_until(step, Faults::default(), &mut Rng::new(seed));
             assert!(known >= answered, "{known} is known, {answered} was answered");
-            let lies = Faults {
-                skip_sync: true,
-                ..Faults::default()
-            };
+            let lies = Faults { skip_sync: true, ..Faults::default() };
             let (answered, known) = record_until(step, lies, &mut Rng::new(seed));
             lied_to += u64::from(known < answered);
         }
     }
-    assert!(
-        lied_to > 0,
-        "a disk that only pretends to flush is found out here"
-    );
+    assert!(lied_to > 0, "a disk that only pretends to flush is found out here");
 }

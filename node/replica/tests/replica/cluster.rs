@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use prost::Message;
 use spine_core::{GetKey, Index, RULES_KNOWN};
+use spine_fixtures::{
+    cluster::Cluster,
+    node::{cx, write},
+};
 use spine_proto::internal::v1::{
     self, entry::Payload, hello_client::HelloClient, join_response::Result as JoinResult,
     members_client::MembersClient, raft_client::RaftClient,
@@ -15,11 +19,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tonic::{Code, transport::Endpoint};
-
-use spine_fixtures::{
-    cluster::Cluster,
-    node::{cx, write},
-};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_applied_on_all_and_survive_the_leader() {
@@ -56,12 +55,7 @@ async fn entries_of_many_megabytes_pass_within_the_bounds_of_a_message() {
     let away = (leader + 1) % 3;
     cluster.halt(away).await;
     for number in 0..24 {
-        write(
-            &*cluster.registry(leader),
-            &format!("large{number}"),
-            vec![number; 500 << 10],
-        )
-        .await;
+        write(&*cluster.registry(leader), &format!("large{number}"), vec![number; 500 << 10]).await;
     }
     cluster.revive(away).await;
     cluster.until_equal(&[0, 1, 2]).await;
@@ -93,10 +87,7 @@ fn wait_for(
     let registry = cluster.registry(node);
     tokio::spawn(async move {
         let cx = Context { consistency, ..cx() };
-        let blocking = Blocking {
-            floor,
-            until: Instant::now() + Duration::from_hours(1),
-        };
+        let blocking = Blocking { floor, until: Instant::now() + Duration::from_hours(1) };
         let answer = registry.read(&cx, &GetKey("k".into()), Some(blocking)).await;
         answer.map(|answer| answer.index)
     })
@@ -109,9 +100,7 @@ async fn who_waits_at_a_node_that_has_lost_the_others_is_told() {
         let leader = cluster.leader_among(&[0, 1, 2]).await;
         let left = if leads { leader } else { (leader + 1) % 3 };
         let others = (0..3).filter(|node| *node != left);
-        let floor = write(&*cluster.registry(left), "k", format!("{leads}"))
-            .await
-            .index;
+        let floor = write(&*cluster.registry(left), "k", format!("{leads}")).await.index;
         let waited = cluster.registry(left).hub().waiting();
         let fresh = wait_for(&cluster, left, Consistency::Linearizable, floor);
         let stale = wait_for(&cluster, left, Consistency::Stale, floor);
@@ -147,10 +136,7 @@ async fn a_wait_may_be_longer_than_the_deadline_of_a_call() {
     let registry = cluster.registry((leader + 1) % 3);
     let floor = write(&*registry, "k", "1").await.index;
     let began = cx();
-    let blocking = Blocking {
-        floor,
-        until: began.deadline + Duration::from_millis(1),
-    };
+    let blocking = Blocking { floor, until: began.deadline + Duration::from_millis(1) };
     let answer = registry.read(&began, &GetKey("k".into()), Some(blocking)).await;
     assert_eq!(answer.map(|answer| answer.index), Ok(floor));
     cluster.stop().await;
@@ -173,64 +159,36 @@ async fn messages_of_peers_have_bounds() {
     let channel = || endpoint.connect_lazy();
 
     let append = |bytes: usize| {
-        let entry = v1::Entry {
-            log_id: None,
-            payload: Some(Payload::Normal(vec![0; bytes].into())),
-        };
-        v1::AppendRequest {
-            entries: vec![entry],
-            ..v1::AppendRequest::default()
-        }
+        let entry = v1::Entry { log_id: None, payload: Some(Payload::Normal(vec![0; bytes].into())) };
+        v1::AppendRequest { entries: vec![entry], ..v1::AppendRequest::default() }
     };
     // A message that is short enough is read, and refused because it doesn't name its sender.
-    for (bytes, code) in [
-        (PEER_MESSAGE_BYTES_MAX, Code::InvalidArgument),
-        (PEER_MESSAGE_BYTES_MAX + 1, Code::OutOfRange),
-    ] {
-        let refused = RaftClient::new(channel())
-            .heartbeat(filled(bytes, append))
-            .await
-            .unwrap_err();
+    for (bytes, code) in
+        [(PEER_MESSAGE_BYTES_MAX, Code::InvalidArgument), (PEER_MESSAGE_BYTES_MAX + 1, Code::OutOfRange)]
+    {
+        let refused = RaftClient::new(channel()).heartbeat(filled(bytes, append)).await.unwrap_err();
         assert_eq!(refused.code(), code, "{bytes}: {refused}");
     }
 
     let hello = |bytes: usize| v1::HelloRequest {
-        me: Some(v1::Introduction {
-            name: "x".repeat(bytes),
-            ..v1::Introduction::default()
-        }),
+        me: Some(v1::Introduction { name: "x".repeat(bytes), ..v1::Introduction::default() }),
         ..v1::HelloRequest::default()
     };
     let join = |bytes: usize| v1::JoinRequest {
-        me: Some(v1::Server {
-            name: "x".repeat(bytes),
-            ..v1::Server::default()
-        }),
+        me: Some(v1::Server { name: "x".repeat(bytes), ..v1::Server::default() }),
         ..v1::JoinRequest::default()
     };
     // A message that is short enough is read, and refused because it has no address.
-    for (bytes, code) in [
-        (MEMBERSHIP_BYTES_MAX, Code::InvalidArgument),
-        (MEMBERSHIP_BYTES_MAX + 1, Code::OutOfRange),
-    ] {
-        let refused = MembersClient::new(channel())
-            .join(filled(bytes, join))
-            .await
-            .unwrap_err();
+    for (bytes, code) in
+        [(MEMBERSHIP_BYTES_MAX, Code::InvalidArgument), (MEMBERSHIP_BYTES_MAX + 1, Code::OutOfRange)]
+    {
+        let refused = MembersClient::new(channel()).join(filled(bytes, join)).await.unwrap_err();
         assert_eq!(refused.code(), code, "{bytes}: {refused}");
     }
 
-    let read = HelloClient::new(channel())
-        .hello(filled(HELLO_BYTES_MAX, hello))
-        .await;
-    assert!(
-        !matches!(&read, Err(refused) if refused.code() == Code::OutOfRange),
-        "{read:?}"
-    );
-    let refused = HelloClient::new(channel())
-        .hello(filled(HELLO_BYTES_MAX + 1, hello))
-        .await
-        .unwrap_err();
+    let read = HelloClient::new(channel()).hello(filled(HELLO_BYTES_MAX, hello)).await;
+    assert!(!matches!(&read, Err(refused) if refused.code() == Code::OutOfRange), "{read:?}");
+    let refused = HelloClient::new(channel()).hello(filled(HELLO_BYTES_MAX + 1, hello)).await.unwrap_err();
     assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
     cluster.stop().await;
 }
@@ -242,20 +200,14 @@ async fn a_server_of_an_older_release_has_no_part_once_newer_rules_are_in_force(
     for at in 0..3 {
         let mut applied = cluster.node(at).applied();
         let raised = applied.wait_for(|applied| applied.state.rules() == RULES_KNOWN);
-        timeout(Duration::from_secs(30), raised)
-            .await
-            .expect("in time")
-            .expect("it runs");
+        timeout(Duration::from_secs(30), raised).await.expect("in time").expect("it runs");
     }
     for at in 0..3 {
         let address = cluster.node(at).peer_address().unwrap();
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let channel = endpoint.connect().await.unwrap();
         let join = v1::JoinRequest {
-            me: Some(v1::Server {
-                name: "old".into(),
-                peer_address: "127.0.0.1:1".into(),
-            }),
+            me: Some(v1::Server { name: "old".into(), peer_address: "127.0.0.1:1".into() }),
             node_id: 77,
             ..v1::JoinRequest::default()
         };
@@ -266,25 +218,16 @@ async fn a_server_of_an_older_release_has_no_part_once_newer_rules_are_in_force(
             "{refused:?}"
         );
         let hello = v1::HelloRequest {
-            me: Some(v1::Introduction {
-                name: "n1".into(),
-                ..v1::Introduction::default()
-            }),
+            me: Some(v1::Introduction { name: "n1".into(), ..v1::Introduction::default() }),
             ..v1::HelloRequest::default()
         };
         let deadline = Instant::now() + Duration::from_secs(10);
         // The peer port gets the new rules a moment after they are applied. Until then, it refuses the request for another
         // reason.
         loop {
-            let refused = HelloClient::new(channel.clone())
-                .hello(hello.clone())
-                .await
-                .unwrap_err();
+            let refused = HelloClient::new(channel.clone()).hello(hello.clone()).await.unwrap_err();
             if refused.code() == Code::FailedPrecondition {
-                assert!(
-                    refused.message().contains("start it with a newer release"),
-                    "{refused}"
-                );
+                assert!(refused.message().contains("start it with a newer release"), "{refused}");
                 break;
             }
             assert!(Instant::now() < deadline, "{refused}");
@@ -317,25 +260,14 @@ async fn strangers_are_refused() {
     another_sender.from = 77;
     let headers = [
         (None, Code::InvalidArgument, "a request without a header"),
-        (
-            Some(another_cluster),
-            Code::FailedPrecondition,
-            "this server is of cluster",
-        ),
+        (Some(another_cluster), Code::FailedPrecondition, "this server is of cluster"),
         (Some(another_node), Code::FailedPrecondition, "this is node"),
-        (
-            Some(another_sender),
-            Code::FailedPrecondition,
-            "node 000000000000004d is not a member",
-        ),
+        (Some(another_sender), Code::FailedPrecondition, "node 000000000000004d is not a member"),
         // The header is accepted, but the request has no valid vote.
         (Some(header), Code::InvalidArgument, "malformed vote"),
     ];
     for (header, code, text) in headers {
-        let request = v1::VoteRequest {
-            header,
-            ..v1::VoteRequest::default()
-        };
+        let request = v1::VoteRequest { header, ..v1::VoteRequest::default() };
         let refused = client.pre_vote(request).await.unwrap_err();
         assert_eq!(refused.code(), code, "{refused}");
         assert!(refused.message().starts_with(text), "{refused}");

@@ -7,12 +7,11 @@ use std::{path::Path, time::Duration};
 use futures::FutureExt;
 use prost::Message;
 use spine_core::{Command, Entry, Index, Request, Time, WallTime};
+use spine_fixtures::{cluster::Cluster, node::write};
 use spine_proto::internal::v1::{Header, MarksRequest, digests_client::DigestsClient};
 use spine_replica::{World, limits::DIGESTS_BYTES_MAX, raft::checkpoint::Checkpoints};
 use tokio::time::timeout;
 use tonic::{Code, transport::Endpoint};
-
-use spine_fixtures::{cluster::Cluster, node::write};
 
 /// Puts keys, many at the same time, until the index has passed a multiple of 1,000.
 async fn write_past_a_mark(cluster: &Cluster, leader: usize) {
@@ -51,10 +50,7 @@ async fn a_server_that_most_others_contradict_ends_and_they_go_on() {
 
     let reason = timeout(Duration::from_secs(30), cluster.node(astray).fatal());
     let reason = reason.await.expect("it ends");
-    assert!(
-        reason.contains("contradicts this one's state: here digest"),
-        "{reason}"
-    );
+    assert!(reason.contains("contradicts this one's state: here digest"), "{reason}");
     cluster.halt(astray).await;
 
     // The other servers have noticed, and still serve.
@@ -74,17 +70,11 @@ async fn messages_about_digests_have_a_bound() {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let mut client = DigestsClient::new(endpoint.connect().await.unwrap());
     let request = |id: usize| MarksRequest {
-        header: Some(Header {
-            cluster_id: vec![0; id].into(),
-            ..Header::default()
-        }),
+        header: Some(Header { cluster_id: vec![0; id].into(), ..Header::default() }),
         after: 0,
     };
     let beside = request(DIGESTS_BYTES_MAX).encoded_len() - DIGESTS_BYTES_MAX;
-    let refused = client
-        .marks(request(DIGESTS_BYTES_MAX - beside))
-        .await
-        .unwrap_err();
+    let refused = client.marks(request(DIGESTS_BYTES_MAX - beside)).await.unwrap_err();
     // The request is read, and refused because it is from another cluster.
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     let refused = client.marks(request(DIGESTS_BYTES_MAX)).await.unwrap_err();

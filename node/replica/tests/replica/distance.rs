@@ -5,14 +5,13 @@
 use std::time::Duration;
 
 use spine_core::{Command, LeaseGrant, LeaseId, State, Ttl};
-use spine_registry::AdminCommand;
-use spine_replica::{NodeSettings, raft::Timing};
-
 use spine_fixtures::{
     cluster::Cluster,
     far,
     node::{cx, write},
 };
+use spine_registry::AdminCommand;
+use spine_replica::{NodeSettings, raft::Timing};
 
 /// Writes nothing for three seconds, until a lease ends, so that only heartbeats keep the leader. Returns the terms before
 /// and after.
@@ -20,10 +19,7 @@ async fn terms_over_a_rest(cluster: &Cluster) -> [u64; 2] {
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let registry = cluster.registry(leader);
     let before = registry.status().term;
-    let lease = LeaseGrant {
-        id: LeaseId(7),
-        ttl: Ttl::seconds(3),
-    };
+    let lease = LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(3) };
     registry.propose(&cx(), Command::LeaseGrant(lease)).await.unwrap();
     let is_over = |state: &State| state.counts().contains(&("leases", 0));
     cluster.until_state(leader, is_over).await;
@@ -59,10 +55,7 @@ async fn a_leader_sends_heartbeats_as_often_as_the_others_want() {
     let cluster = Cluster::start_with(change).await;
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let (registry, name) = (cluster.registry(leader), Some("n0".into()));
-    registry
-        .admin(&cx(), AdminCommand::Transfer { name })
-        .await
-        .unwrap();
+    registry.admin(&cx(), AdminCommand::Transfer { name }).await.unwrap();
     let [before, after] = terms_over_a_rest(&cluster).await;
     assert_eq!(before, after);
     assert_eq!(cluster.leader_among(&[0, 1, 2]).await, 0);

@@ -16,6 +16,10 @@ use spine_core::{
     Applied, Command, Dialect, GetKey, Guard, Index, LeaseGrant, LeaseId, Outcome, Put, Query, Rejection,
     Renewal, Renewed, Repeat, Request, RequestId, SessionId, Ttl, codec,
 };
+use spine_fixtures::{
+    cluster::Cluster,
+    node::{cx, put, read, write},
+};
 use spine_proto::internal::v1::{self, answer::Result as Answered, forward_client::ForwardClient};
 use spine_registry::{Blocking, Consistency, Context, Error, Read, Registry};
 use spine_replica::limits;
@@ -28,25 +32,14 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use spine_fixtures::{
-    cluster::Cluster,
-    node::{cx, put, read, write},
-};
-
 const ALL: [usize; 3] = [0, 1, 2];
 
 fn until(within: Duration) -> Context {
-    Context {
-        deadline: Instant::now() + within,
-        ..Context::new(Dialect::Internal)
-    }
+    Context { deadline: Instant::now() + within, ..Context::new(Dialect::Internal) }
 }
 
 fn stale() -> Context {
-    Context {
-        consistency: Consistency::Stale,
-        ..cx()
-    }
+    Context { consistency: Consistency::Stale, ..cx() }
 }
 
 /// Write that creates a new version each time, so that a second application is noticed.
@@ -97,10 +90,7 @@ async fn refusals_come_back_as_they_are() {
     let leader = cluster.leader_among(&ALL).await;
     for node in ALL {
         let registry = cluster.registry(node);
-        let refused = registry
-            .propose(&cx(), Command::LeaseRevoke(LeaseId(7)))
-            .await
-            .unwrap();
+        let refused = registry.propose(&cx(), Command::LeaseRevoke(LeaseId(7))).await.unwrap();
         assert_eq!(refused.result.unwrap_err().to_string(), "lease 7 not found");
         let renewed = registry.renew(&cx(), Renewal::Lease(LeaseId(7))).await.unwrap();
         assert_eq!(renewed, Renewed::NotARenewal, "through {node}, {leader} leads");
@@ -109,15 +99,8 @@ async fn refusals_come_back_as_they_are() {
 }
 
 fn numbered(dialect: Dialect, session: u64, sequence: u64) -> Context {
-    let id = RequestId {
-        session: SessionId(session),
-        sequence,
-        answered_up_to: sequence - 1,
-    };
-    Context {
-        request: Some(id),
-        ..Context::new(dialect)
-    }
+    let id = RequestId { session: SessionId(session), sequence, answered_up_to: sequence - 1 };
+    Context { request: Some(id), ..Context::new(dialect) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,22 +111,16 @@ async fn a_client_names_its_own_session_through_any_node_and_never_a_servers() {
         write(&*cluster.registry(node), &format!("opens-a-session-{node}"), "x").await;
     }
     let opened = cluster.registry(0);
-    let opened = opened
-        .propose(&Context::new(Dialect::Native), Command::OpenSession)
-        .await;
+    let opened = opened.propose(&Context::new(Dialect::Native), Command::OpenSession).await;
     let Ok(Outcome::SessionOpened(SessionId(own))) = opened.unwrap().result else {
         panic!("no session");
     };
     for node in ALL.into_iter().rev() {
         let registry = cluster.registry(node);
-        let applied = registry
-            .propose(&numbered(Dialect::Native, own, 1), once("own"))
-            .await;
+        let applied = registry.propose(&numbered(Dialect::Native, own, 1), once("own")).await;
         assert!(applied.unwrap().result.is_ok(), "through {node}");
         for guessed in (1..own + 10).filter(|id| *id != own) {
-            let refused = registry
-                .propose(&numbered(Dialect::Native, guessed, 2), once("guessed"))
-                .await;
+            let refused = registry.propose(&numbered(Dialect::Native, guessed, 2), once("guessed")).await;
             assert!(
                 matches!(refused, Err(Error::Refused(Rejection::UnknownSession(_)))),
                 "session {guessed} through {node}: {refused:?}"
@@ -191,9 +168,7 @@ struct Writers {
 impl Writers {
     /// Starts four clients for each of these nodes.
     fn start(&self, cluster: &Cluster, nodes: &[usize], life: &str) -> Vec<JoinHandle<Vec<WriteResult>>> {
-        let clients = nodes
-            .iter()
-            .flat_map(|node| (0..4).map(move |number| (*node, number)));
+        let clients = nodes.iter().flat_map(|node| (0..4).map(move |number| (*node, number)));
         clients
             .map(|(node, number)| {
                 let name = format!("{life}-{node}-{number}");
@@ -208,8 +183,7 @@ impl Writers {
             let key = format!("{name}-{}", written.len());
             let outcome = registry.propose(&cx(), once(&key)).await;
             let over = outcome == Err(Error::ShuttingDown);
-            self.acknowledged
-                .fetch_add(usize::from(outcome.is_ok()), Ordering::Relaxed);
+            self.acknowledged.fetch_add(usize::from(outcome.is_ok()), Ordering::Relaxed);
             written.push(WriteResult {
                 key,
                 outcome: outcome.map(|applied| assert!(applied.result.is_ok())),
@@ -230,28 +204,19 @@ impl Writers {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), written)
-            .await
-            .expect("writes go on");
+        tokio::time::timeout(Duration::from_secs(20), written).await.expect("writes go on");
     }
 
     async fn stop(&self, writing: Vec<JoinHandle<Vec<WriteResult>>>) -> Vec<WriteResult> {
         self.stop.store(true, Ordering::Relaxed);
-        join_all(writing)
-            .await
-            .into_iter()
-            .flat_map(Result::unwrap)
-            .collect()
+        join_all(writing).await.into_iter().flat_map(Result::unwrap).collect()
     }
 }
 
 /// Longest time without an acknowledged write.
 fn longest_gap(written: &[WriteResult]) -> Duration {
-    let mut moments: Vec<_> = written
-        .iter()
-        .filter(|write| write.outcome.is_ok())
-        .map(|write| write.at)
-        .collect();
+    let mut moments: Vec<_> =
+        written.iter().filter(|write| write.outcome.is_ok()).map(|write| write.at).collect();
     moments.sort();
     let gaps = moments.windows(2).map(|two| two[1] - two[0]);
     gaps.max().unwrap_or_default()
@@ -270,10 +235,7 @@ async fn the_leader_dies_and_what_followers_took_is_applied_once() {
         cluster.leader_among(&followers).await;
         writers.more(200).await;
         let written = writers.stop(writing).await;
-        let failed: Vec<_> = written
-            .iter()
-            .filter_map(|write| write.outcome.as_ref().err())
-            .collect();
+        let failed: Vec<_> = written.iter().filter_map(|write| write.outcome.as_ref().err()).collect();
         println!(
             "life {life}: {} writes, {} not acknowledged ({failed:?}), longest gap {:?}",
             written.len(),
@@ -309,17 +271,10 @@ async fn leadership_is_handed_over_without_a_break() {
         }
         let next = cluster.leader_among(&others).await;
         assert_ne!(next, leader);
-        println!(
-            "life {life}: from {leader} to {next} within {:?}",
-            began.elapsed()
-        );
+        println!("life {life}: from {leader} to {next} within {:?}", began.elapsed());
         writers.more(200).await;
         let written = writers.stop(writing).await;
-        println!(
-            "life {life}: {} writes, longest gap {:?}",
-            written.len(),
-            longest_gap(&written)
-        );
+        println!("life {life}: {} writes, longest gap {:?}", written.len(), longest_gap(&written));
         for node in &others {
             assert_once(&*cluster.registry(*node), &written).await;
         }
@@ -335,12 +290,8 @@ async fn leadership_is_handed_over_without_a_break() {
 async fn without_a_quorum_everything_ends_at_its_deadline() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader_among(&ALL).await;
-    let [one, other]: [usize; 2] = ALL
-        .into_iter()
-        .filter(|node| *node != leader)
-        .collect::<Vec<_>>()
-        .try_into()
-        .unwrap();
+    let [one, other]: [usize; 2] =
+        ALL.into_iter().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
     write(&*cluster.registry(one), "before", "x").await;
 
     // A follower without the other two nodes.
@@ -363,33 +314,16 @@ async fn without_a_quorum_everything_ends_at_its_deadline() {
             registry.view(&cx).await.map(drop)
         },
     );
-    assert!(
-        began.elapsed() < within + Duration::from_millis(500),
-        "{:?}",
-        began.elapsed()
-    );
-    assert!(
-        matches!(written, Err(Error::NoLeader | Error::Unknown(_))),
-        "{written:?}"
-    );
-    assert!(
-        matches!(renewed, Err(Error::NoLeader | Error::Unknown(_))),
-        "{renewed:?}"
-    );
+    assert!(began.elapsed() < within + Duration::from_millis(500), "{:?}", began.elapsed());
+    assert!(matches!(written, Err(Error::NoLeader | Error::Unknown(_))), "{written:?}");
+    assert!(matches!(renewed, Err(Error::NoLeader | Error::Unknown(_))), "{renewed:?}");
     assert_eq!(seen, Err(Error::NoLeader));
     // There is no leader any more, so a new write is certainly not proposed.
-    let written = registry
-        .propose(&until(Duration::from_millis(300)), put("nobody", "hears"))
-        .await;
+    let written = registry.propose(&until(Duration::from_millis(300)), put("nobody", "hears")).await;
     assert_eq!(written, Err(Error::NoLeader));
     assert_eq!(registry.status().leader, None);
     // Stale reads still work.
-    assert!(
-        GetKey("before".into())
-            .ask(&registry.view(&stale()).await.unwrap())
-            .value
-            .is_some()
-    );
+    assert!(GetKey("before".into()).ask(&registry.view(&stale()).await.unwrap()).value.is_some());
     let mut ready = true;
     let not_ready = async {
         while ready {
@@ -397,18 +331,13 @@ async fn without_a_quorum_everything_ends_at_its_deadline() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), not_ready)
-        .await
-        .expect("it says that it is not ready");
+    tokio::time::timeout(Duration::from_secs(10), not_ready).await.expect("it says that it is not ready");
 
     cluster.revive(other).await;
     cluster.node(other).ready().await.unwrap();
     cluster.node(one).ready().await.unwrap();
     write(&*registry, "after", "x").await;
-    assert_eq!(
-        read(&*cluster.registry(other), "after").await.as_deref(),
-        Some("x")
-    );
+    assert_eq!(read(&*cluster.registry(other), "after").await.as_deref(), Some("x"));
     drop(registry);
     cluster.stop().await;
 }
@@ -434,15 +363,8 @@ async fn a_leader_that_is_left_alone_says_so() {
             registry.view(&cx).await.map(drop)
         },
     );
-    assert!(
-        began.elapsed() < Duration::from_millis(2_500),
-        "{:?}",
-        began.elapsed()
-    );
-    assert!(
-        matches!(written, Err(Error::NoLeader | Error::Unknown(_))),
-        "{written:?}"
-    );
+    assert!(began.elapsed() < Duration::from_millis(2_500), "{:?}", began.elapsed());
+    assert!(matches!(written, Err(Error::NoLeader | Error::Unknown(_))), "{written:?}");
     assert_eq!(seen, Err(Error::NoLeader));
     drop(registry);
     cluster.stop().await;
@@ -507,16 +429,8 @@ async fn the_leader_judges_what_a_follower_forwards() {
     });
     let refused: Vec<_> = refused.collect();
     assert_eq!(refused[..2], [None, None]);
-    assert!(
-        refused[2].as_ref().is_some_and(|text| text.contains("key")),
-        "{refused:?}"
-    );
-    assert!(
-        refused[3]
-            .as_ref()
-            .is_some_and(|text| text.contains("unknown API")),
-        "{refused:?}"
-    );
+    assert!(refused[2].as_ref().is_some_and(|text| text.contains("key")), "{refused:?}");
+    assert!(refused[3].as_ref().is_some_and(|text| text.contains("unknown API")), "{refused:?}");
     cluster.stop().await;
 }
 
@@ -557,12 +471,7 @@ async fn one_peer_has_only_so_many_calls_on_their_way() {
     assert!(waiting.try_join_next().is_none(), "the others wait");
     // Calls that are given up make room for others.
     waiting.shutdown().await;
-    let room = async {
-        while tokio::time::timeout(Duration::from_millis(100), call())
-            .await
-            .is_ok()
-        {}
-    };
+    let room = async { while tokio::time::timeout(Duration::from_millis(100), call()).await.is_ok() {} };
     tokio::time::timeout(Duration::from_secs(20), room).await.unwrap();
     cluster.stop().await;
 }
@@ -573,10 +482,7 @@ async fn renewals_through_all_nodes_share_entries() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader_among(&ALL).await;
     let grants = (1..=3 * EACH).map(|id| {
-        let grant = LeaseGrant {
-            id: LeaseId(id),
-            ttl: Ttl::seconds(60),
-        };
+        let grant = LeaseGrant { id: LeaseId(id), ttl: Ttl::seconds(60) };
         let registry = cluster.registry(leader);
         async move { registry.propose(&cx(), Command::LeaseGrant(grant)).await.unwrap() }
     });
@@ -609,10 +515,7 @@ async fn a_blocking_query_goes_on_at_another_node() {
         // The index is new at one node, and the next node may not have reached it yet.
         let applied = write(&*cluster.registry(round % 3), "turn", format!("{round}")).await;
         let floor = Index(applied.index.0 - 1);
-        let blocking = Blocking {
-            floor,
-            until: Instant::now() + Duration::from_secs(5),
-        };
+        let blocking = Blocking { floor, until: Instant::now() + Duration::from_secs(5) };
         let answer = cluster
             .registry((round + 1) % 3)
             .read(&cx(), &GetKey("turn".into()), Some(blocking))
@@ -623,16 +526,9 @@ async fn a_blocking_query_goes_on_at_another_node() {
     }
     // No node has this index. The response comes at once, and has the present value with its lower index.
     let began = Instant::now();
-    let future = Blocking {
-        floor: Index(1_000_000),
-        until: Instant::now() + Duration::from_secs(30),
-    };
+    let future = Blocking { floor: Index(1_000_000), until: Instant::now() + Duration::from_secs(30) };
     for node in ALL {
-        let answer = cluster
-            .registry(node)
-            .read(&cx(), &GetKey("turn".into()), Some(future))
-            .await
-            .unwrap();
+        let answer = cluster.registry(node).read(&cx(), &GetKey("turn".into()), Some(future)).await.unwrap();
         assert!(answer.index < Index(1_000_000));
     }
     assert!(began.elapsed() < Duration::from_secs(10));

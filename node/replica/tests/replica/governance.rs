@@ -26,6 +26,7 @@ use spine_core::{
         NamePattern, Policy, Principal, Reason, Resource, Rule, RuleSet, Token,
     },
 };
+use spine_fixtures::{cluster::Cluster, node::put};
 use spine_registry::{
     AdminCommand, Context, Error, Registry,
     access::{ExternalIdentities, IdentityError, hash_secret},
@@ -33,8 +34,6 @@ use spine_registry::{
 };
 use spine_replica::leader::{ConfiguredGovernance, ManagementToken};
 use tokio::sync::Notify;
-
-use spine_fixtures::{cluster::Cluster, node::put};
 
 pub(crate) const ALL: [usize; 3] = [0, 1, 2];
 pub(crate) const ROOT: &str = "root-of-the-tests";
@@ -47,20 +46,14 @@ pub(crate) fn now() -> WallTime {
 
 /// Context of a client with a token, or without one.
 pub(crate) fn client(secret: Option<&str>) -> Context {
-    Context {
-        credential: secret.map(|secret| Credential(secret.into())),
-        ..Context::new(Dialect::Native)
-    }
+    Context { credential: secret.map(|secret| Credential(secret.into())), ..Context::new(Dialect::Native) }
 }
 
 pub(crate) fn governed(mode: Mode) -> ConfiguredGovernance {
     ConfiguredGovernance {
         mode,
         dry_run: false,
-        management: Some(ManagementToken {
-            secret: hash_secret(ROOT),
-            accessor: 1,
-        }),
+        management: Some(ManagementToken { secret: hash_secret(ROOT), accessor: 1 }),
         root: None,
     }
 }
@@ -81,21 +74,14 @@ pub(crate) async fn governed_cluster(mode: Mode) -> Cluster {
 
 /// Changes the governance tables as the holder of the management token.
 pub(crate) async fn govern(registry: &dyn Registry, change: GovernanceChange) -> Index {
-    let Applied { index, result } = registry
-        .propose(&client(Some(ROOT)), update(change))
-        .await
-        .unwrap();
+    let Applied { index, result } = registry.propose(&client(Some(ROOT)), update(change)).await.unwrap();
     result.unwrap();
     index
 }
 
 /// Creates a token that may write the service `photo` and the keys below `app/photo/`.
 pub(crate) async fn create_token(registry: &dyn Registry, name: &str, expires: Option<WallTime>) {
-    let write = |resource, names| Rule {
-        resource,
-        names,
-        access: Access::Write,
-    };
+    let write = |resource, names| Rule { resource, names, access: Access::Write };
     let mut policy = Policy::default();
     (policy.id, policy.name) = ("photo".into(), "photo".into());
     policy.rules = RuleSet::new([
@@ -154,74 +140,27 @@ async fn a_write_beyond_the_rights_is_refused_with_its_reason_on_each_node() {
     create_token(&*registry, "team", None).await;
     create_token(&*registry, "expired", Some(WallTime(now().0 - 3_600_000))).await;
     create_token(&*registry, "deleted", None).await;
-    govern(
-        &*registry,
-        GovernanceChange::RemoveToken("accessor-deleted".into()),
-    )
-    .await;
+    govern(&*registry, GovernanceChange::RemoveToken("accessor-deleted".into())).await;
     let revision = registry.hub().newest().revision();
     for node in ALL {
         let registry = cluster.registry(node);
         let cases = [
-            (
-                None,
-                put("app/photo/a", "x"),
-                Reason::NoCredential,
-                "write key \"app/photo/a\"",
-            ),
-            (
-                Some("deleted"),
-                put("app/photo/a", "x"),
-                Reason::UnknownCredential,
-                "",
-            ),
-            (
-                Some("forged"),
-                put("app/photo/a", "x"),
-                Reason::UnknownCredential,
-                "",
-            ),
+            (None, put("app/photo/a", "x"), Reason::NoCredential, "write key \"app/photo/a\""),
+            (Some("deleted"), put("app/photo/a", "x"), Reason::UnknownCredential, ""),
+            (Some("forged"), put("app/photo/a", "x"), Reason::UnknownCredential, ""),
             (Some("expired"), put("app/photo/a", "x"), Reason::Expired, ""),
-            (
-                Some("team"),
-                put("app/phot", "x"),
-                Reason::NoRule,
-                "write key \"app/phot\"",
-            ),
-            (
-                Some("team"),
-                registration("web"),
-                Reason::NoRule,
-                "write service \"web\"",
-            ),
-            (
-                Some("team"),
-                Command::HoldRelease,
-                Reason::NoRule,
-                "write operator",
-            ),
+            (Some("team"), put("app/phot", "x"), Reason::NoRule, "write key \"app/phot\""),
+            (Some("team"), registration("web"), Reason::NoRule, "write service \"web\""),
+            (Some("team"), Command::HoldRelease, Reason::NoRule, "write operator"),
         ];
         for (secret, command, reason, need) in cases {
             let refused = refusal(registry.propose(&client(secret), command).await);
-            assert_eq!(
-                refused,
-                (reason, need.to_owned()),
-                "{secret:?} on {node}, {leader} leads"
-            );
+            assert_eq!(refused, (reason, need.to_owned()), "{secret:?} on {node}, {leader} leads");
         }
-        let checkpoint = registry
-            .admin(&client(Some("team")), AdminCommand::Checkpoint)
-            .await;
-        assert!(
-            matches!(checkpoint, Err(Error::Refused(Rejection::Forbidden(_)))),
-            "{checkpoint:?}"
-        );
+        let checkpoint = registry.admin(&client(Some("team")), AdminCommand::Checkpoint).await;
+        assert!(matches!(checkpoint, Err(Error::Refused(Rejection::Forbidden(_)))), "{checkpoint:?}");
     }
-    assert_eq!(
-        registry.hub().newest().revision(),
-        revision,
-        "nothing was written"
-    );
+    assert_eq!(registry.hub().newest().revision(), revision, "nothing was written");
     for node in ALL {
         let registry = cluster.registry(node);
         let team = client(Some("team"));
@@ -278,10 +217,7 @@ async fn no_write_takes_effect_after_the_acknowledged_revocation() {
     let keys = KeyRange::prefix("app/photo/".into());
     let count = |index: Index| {
         let state = cluster.registry(1).hub().newest();
-        let query = ListKeys {
-            range: keys.clone(),
-            limit: None,
-        };
+        let query = ListKeys { range: keys.clone(), limit: None };
         let rows = query.ask(&state).value.rows;
         rows.iter().filter(|(_, row)| row.modify_index > index).count()
     };
@@ -312,9 +248,7 @@ async fn a_server_with_a_stricter_flag_takes_no_writes_until_the_cluster_agrees(
     let mut settings = AccessSettings::default();
     settings.mode = Mode::Writes;
     let switched = cluster.registry(2);
-    let switched = switched
-        .propose(&anybody, update(GovernanceChange::SetSettings(settings)))
-        .await;
+    let switched = switched.propose(&anybody, update(GovernanceChange::SetSettings(settings))).await;
     switched.unwrap().result.unwrap();
     for node in ALL {
         let refused = refusal(cluster.registry(node).propose(&anybody, put("a", "y")).await);
@@ -336,11 +270,7 @@ struct Issuer {
 
 impl Issuer {
     fn new(has_keys: bool, reason: Reason) -> Arc<Self> {
-        Arc::new(Self {
-            has_keys: has_keys.into(),
-            reason,
-            refused: Notify::new(),
-        })
+        Arc::new(Self { has_keys: has_keys.into(), reason, refused: Notify::new() })
     }
 }
 
@@ -425,10 +355,7 @@ async fn a_read_fetches_keys_and_is_answered_while_the_issuer_is_silent() {
     let registry = cluster.registry(cluster.leader_among(&ALL).await);
     let issuer = Issuer::new(false, Reason::KeysUnavailable);
     registry.access().accept_identities(issuer.clone());
-    let job = || Context {
-        consistency: spine_registry::Consistency::Stale,
-        ..client(Some(JWT))
-    };
+    let job = || Context { consistency: spine_registry::Consistency::Stale, ..client(Some(JWT)) };
     registry.view(&job()).await.unwrap();
     assert!(!issuer.has_keys.load(Ordering::Acquire));
 

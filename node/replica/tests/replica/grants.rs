@@ -9,22 +9,18 @@ use spine_core::{
     Command, Dialect, GetKey, GovernanceChange, GrantRevocation, KeyRange, ListKeys, Query, Ttl, WallTime,
     access::{Access, Authority, Mode, NamePattern, Reason, Resource, Rule, RuleSet},
 };
+use spine_fixtures::{cluster::Cluster, node::put};
 use spine_grant::{Caveats, Contents, Networks, NewGrant, Restrictions, SigningKey, issue, narrow};
 use spine_registry::Registry;
 use spine_replica::leader::ConfiguredGovernance;
 
-use crate::governance::client;
-use crate::governance::{ALL, govern, governed, now, refusal, registration};
-use spine_fixtures::{cluster::Cluster, node::put};
+use crate::governance::{ALL, client, govern, governed, now, refusal, registration};
 
 const MINUTE: u64 = 60_000;
 
 /// Starts three nodes that are configured with the key of a root authority, and waits until it is registered.
 pub(crate) async fn start(root: &SigningKey) -> Cluster {
-    let configured = ConfiguredGovernance {
-        root: Some(root.public().to_bytes()),
-        ..governed(Mode::Writes)
-    };
+    let configured = ConfiguredGovernance { root: Some(root.public().to_bytes()), ..governed(Mode::Writes) };
     let cluster = Cluster::start_with(|settings| settings.governance = configured).await;
     for node in ALL {
         let is_registered = |state: &spine_core::State| !state.governance().authorities().is_empty();
@@ -34,11 +30,7 @@ pub(crate) async fn start(root: &SigningKey) -> Cluster {
 }
 
 fn write(resource: Resource, names: NamePattern) -> Rule {
-    Rule {
-        resource,
-        names,
-        access: Access::Write,
-    }
+    Rule { resource, names, access: Access::Write }
 }
 
 /// Rights to write the service `photo` and the keys below `app/photo/`, for an hour.
@@ -56,11 +48,7 @@ pub(crate) fn photo() -> Restrictions {
 }
 
 pub(crate) fn grant(key: &SigningKey, issued: WallTime, restrictions: Restrictions) -> String {
-    let grant = NewGrant {
-        subject: "deploy".into(),
-        issued,
-        restrictions,
-    };
+    let grant = NewGrant { subject: "deploy".into(), issued, restrictions };
     issue(&grant, key).unwrap().as_str().to_owned()
 }
 
@@ -69,11 +57,7 @@ async fn revoke(registry: &dyn Registry, grant: &str) -> spine_core::Index {
     let contents = Contents::read(grant).unwrap();
     let ids = vec![contents.blocks.last().unwrap().id.clone()];
     let expires = Some(contents.expires());
-    govern(
-        registry,
-        GovernanceChange::RevokeGrants(GrantRevocation { ids, expires }),
-    )
-    .await
+    govern(registry, GovernanceChange::RevokeGrants(GrantRevocation { ids, expires })).await
 }
 
 /// Registers an authority below the root that may grant the service `photo` for an hour.
@@ -91,26 +75,14 @@ async fn register(registry: &dyn Registry, name: &str) -> SigningKey {
 async fn refused_grants(registry: &dyn Registry, root: &SigningKey) -> Vec<(&'static str, String, Reason)> {
     let (time, ago) = (now(), WallTime(now().0 - 60 * MINUTE));
     let valid = grant(root, time, photo());
-    let expired = Restrictions {
-        expires: Some(WallTime(time.0 - 30 * MINUTE)),
-        ..photo()
-    };
-    let future = Restrictions {
-        not_before: Some(WallTime(time.0 + 30 * MINUTE)),
-        ..photo()
-    };
+    let expired = Restrictions { expires: Some(WallTime(time.0 - 30 * MINUTE)), ..photo() };
+    let future = Restrictions { not_before: Some(WallTime(time.0 + 30 * MINUTE)), ..photo() };
     let wide = Restrictions {
         rules: Some(RuleSet::new([write(Resource::Service, NamePattern::ALL)]).unwrap()),
         ..photo()
     };
-    let long = Restrictions {
-        expires: Some(WallTime(time.0 + 180 * MINUTE)),
-        ..photo()
-    };
-    let consul = Caveats {
-        dialects: Some([Dialect::Consul].into()),
-        ..Caveats::default()
-    };
+    let long = Restrictions { expires: Some(WallTime(time.0 + 180 * MINUTE)), ..photo() };
+    let consul = Caveats { dialects: Some([Dialect::Consul].into()), ..Caveats::default() };
     let (team, gone) = (register(registry, "team").await, register(registry, "gone").await);
     govern(registry, GovernanceChange::RevokeAuthority("gone".into())).await;
     let revoked = grant(root, time, photo());
@@ -124,33 +96,14 @@ async fn refused_grants(registry: &dyn Registry, root: &SigningKey) -> Vec<(&'st
         ("revoked", revoked, Reason::Revoked),
         ("narrowed from a revoked one", below_revoked, Reason::Revoked),
         ("forged", forged, Reason::BadSignature),
-        (
-            "another root's",
-            grant(&SigningKey::generate(), time, photo()),
-            Reason::UnknownAuthority,
-        ),
+        ("another root's", grant(&SigningKey::generate(), time, photo()), Reason::UnknownAuthority),
         ("too wide", grant(&team, time, wide), Reason::TooWide),
         ("too long", grant(&team, time, long), Reason::TooLong),
-        (
-            "a revoked authority's",
-            grant(&gone, time, photo()),
-            Reason::AuthorityRevoked,
-        ),
-        (
-            "malformed",
-            valid[..valid.len() / 2].to_owned(),
-            Reason::Malformed,
-        ),
+        ("a revoked authority's", grant(&gone, time, photo()), Reason::AuthorityRevoked),
+        ("malformed", valid[..valid.len() / 2].to_owned(), Reason::Malformed),
         (
             "for another API",
-            grant(
-                root,
-                time,
-                Restrictions {
-                    caveats: consul,
-                    ..photo()
-                },
-            ),
+            grant(root, time, Restrictions { caveats: consul, ..photo() }),
             Reason::WrongDialect,
         ),
     ]
@@ -167,22 +120,15 @@ async fn a_grant_is_refused_with_its_reason_on_each_node() {
         rules: Some(RuleSet::new([write(Resource::Key, NamePattern::Prefix("app/".into()))]).unwrap()),
         ..Restrictions::default()
     };
-    assert!(
-        narrow(&valid, &only_key).is_err(),
-        "a narrowed grant can't be wider"
-    );
-    let caveats = Caveats {
-        addresses: Some(Networks::new(["10.0.0.0/8".parse().unwrap()])),
-        ..Caveats::default()
-    };
+    assert!(narrow(&valid, &only_key).is_err(), "a narrowed grant can't be wider");
+    let caveats =
+        Caveats { addresses: Some(Networks::new(["10.0.0.0/8".parse().unwrap()])), ..Caveats::default() };
     let in_network = grant(&root, now(), Restrictions { caveats, ..photo() });
     let revision = registry.hub().newest().revision();
     for node in ALL {
         let registry = cluster.registry(node);
         for (name, grant, reason) in &refused {
-            let result = registry
-                .propose(&client(Some(grant)), put("app/photo/a", "x"))
-                .await;
+            let result = registry.propose(&client(Some(grant)), put("app/photo/a", "x")).await;
             assert_eq!(refusal(result).0, *reason, "{name} on {node}");
         }
         for (grant, command, reason) in [
@@ -198,14 +144,8 @@ async fn a_grant_is_refused_with_its_reason_on_each_node() {
     }
     let state = registry.hub().newest();
     assert_eq!(state.revision(), revision, "nothing was written");
-    let mut services = state
-        .catalog()
-        .instances()
-        .map(|instance| instance.service.name.as_str());
-    assert!(
-        !services.any(|name| name == "photo" || name == "web"),
-        "nothing was registered"
-    );
+    let mut services = state.catalog().instances().map(|instance| instance.service.name.as_str());
+    assert!(!services.any(|name| name == "photo" || name == "web"), "nothing was registered");
     for node in ALL {
         let registry = cluster.registry(node);
         for (grant, command) in [
@@ -268,18 +208,13 @@ async fn no_write_takes_effect_after_the_acknowledged_revocation_of_a_grant() {
         let key = format!("app/photo/{node}-7/20");
         GetKey(key.into()).ask(state).value.is_some()
     };
-    cluster
-        .until_state(0, |state| ALL.iter().all(|node| has_written(state, node)))
-        .await;
+    cluster.until_state(0, |state| ALL.iter().all(|node| has_written(state, node))).await;
     let revoked = revoke(&*cluster.registry(1), &held).await;
     for written in join_all(writers).await {
         assert!(written.unwrap() > 0);
     }
     cluster.until_equal(&ALL).await;
-    let query = ListKeys {
-        range: KeyRange::prefix("app/photo/".into()),
-        limit: None,
-    };
+    let query = ListKeys { range: KeyRange::prefix("app/photo/".into()), limit: None };
     let rows = query.ask(&cluster.registry(1).hub().newest()).value.rows;
     let later = rows.iter().filter(|(_, row)| row.modify_index > revoked);
     assert_eq!(later.count(), 0, "writes behind the revocation");

@@ -3,15 +3,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use spine_core::NodeName;
-use spine_registry::{AdminCommand, AdminOutcome, Error};
-use spine_replica::limits;
-use tokio::time::timeout;
-
 use spine_fixtures::{
     cluster::{Cluster, Writer},
     deaf::InboundLoss,
     node::cx,
 };
+use spine_registry::{AdminCommand, AdminOutcome, Error};
+use spine_replica::limits;
+use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -35,11 +34,8 @@ async fn a_cluster_of_one_grows_to_five_while_it_takes_writes() {
     for number in 0..5 {
         cluster.until_ready(number).await;
         written.are_in(&cluster.state(number));
-        let known: Vec<NodeName> = cluster
-            .state(number)
-            .members()
-            .map(|member| member.name.clone())
-            .collect();
+        let known: Vec<NodeName> =
+            cluster.state(number).members().map(|member| member.name.clone()).collect();
         assert_eq!(known.len(), 5, "{known:?}");
     }
     // Two of five nodes may fail.
@@ -153,10 +149,7 @@ async fn remove(cluster: &Cluster, by: usize, name: &str, forced: bool) -> Resul
 async fn ends_as_removed(cluster: &mut Cluster, number: usize) {
     let reason = timeout(PATIENCE, cluster.node(number).fatal()).await;
     let reason = reason.expect("it notices");
-    assert!(
-        reason.contains("was removed from cluster") && reason.contains("spine join"),
-        "{reason}"
-    );
+    assert!(reason.contains("was removed from cluster") && reason.contains("spine join"), "{reason}");
     assert!(cluster.node(number).is_refused());
     cluster.halt(number).await;
 }
@@ -174,14 +167,10 @@ async fn a_cluster_shrinks_from_five_to_three_while_it_takes_writes() {
     let writer = Writer::start("shrink", cluster.registry(others[3]));
     writer.until_more(20).await;
     // First a follower, through another follower, then the leader, through itself.
-    remove(&cluster, others[1], &format!("n{}", others[0]), false)
-        .await
-        .unwrap();
+    remove(&cluster, others[1], &format!("n{}", others[0]), false).await.unwrap();
     ends_as_removed(&mut cluster, others[0]).await;
     writer.until_more(20).await;
-    remove(&cluster, leader, &format!("n{leader}"), false)
-        .await
-        .unwrap();
+    remove(&cluster, leader, &format!("n{leader}"), false).await.unwrap();
     writer.until_more(20).await;
     ends_as_removed(&mut cluster, leader).await;
     let rest = &others[1..];
@@ -199,10 +188,7 @@ async fn a_cluster_shrinks_from_five_to_three_while_it_takes_writes() {
     // A removed server that returns is refused with instructions.
     let refused = cluster.try_revive(others[0]).await.unwrap_err();
     assert!(refused.is_refusal(), "{refused}");
-    assert!(
-        refused.to_string().contains("was removed from cluster"),
-        "{refused}"
-    );
+    assert!(refused.to_string().contains("was removed from cluster"), "{refused}");
     // With an empty directory, it is accepted.
     cluster.wipe(others[0]);
     cluster.revive(others[0]).await;
@@ -240,10 +226,7 @@ async fn a_removal_whose_answer_was_lost_does_not_remove_the_next_of_the_name() 
     assert!(!removal.is_finished(), "its answer was lost");
     deaf.set(false);
     let removed = timeout(PATIENCE * 2, removal).await.expect("it ends").unwrap();
-    assert!(
-        matches!(&removed, Ok(AdminOutcome::Removed { id }) if *id == gone),
-        "{removed:?}"
-    );
+    assert!(matches!(&removed, Ok(AdminOutcome::Removed { id }) if *id == gone), "{removed:?}");
     cluster.until_voters(&names(3)).await;
     assert_ne!(cluster.node(going).identity().node, gone);
     cluster.stop().await;
@@ -260,25 +243,15 @@ async fn what_would_leave_no_quorum_is_refused() {
     let name = format!("n{second}");
     let refused = remove(&cluster, leader, &name, false).await;
     let until = format!("until n{lost} is back");
-    assert!(
-        matches!(&refused, Err(Error::Unsafe(why)) if why.contains(&until)),
-        "{refused:?}"
-    );
+    assert!(matches!(&refused, Err(Error::Unsafe(why)) if why.contains(&until)), "{refused:?}");
     // The lost member can be removed.
-    remove(&cluster, second, &format!("n{lost}"), false)
-        .await
-        .unwrap();
-    cluster
-        .until_members(leader, &[format!("n{leader}"), name.clone()])
-        .await;
+    remove(&cluster, second, &format!("n{lost}"), false).await.unwrap();
+    cluster.until_members(leader, &[format!("n{leader}"), name.clone()]).await;
     // Then the other one can be removed. The last voter can't.
     remove(&cluster, second, &name, false).await.unwrap();
     for forced in [false, true] {
         let refused = remove(&cluster, leader, &format!("n{leader}"), forced).await;
-        assert!(
-            matches!(&refused, Err(Error::Unsafe(why)) if why.contains("the only voter")),
-            "{refused:?}"
-        );
+        assert!(matches!(&refused, Err(Error::Unsafe(why)) if why.contains("the only voter")), "{refused:?}");
     }
     cluster.stop().await;
 }
@@ -291,9 +264,7 @@ async fn a_leader_leaves_by_its_own_wish() {
     cx.deadline = tokio::time::Instant::now() + PATIENCE;
     let left = cluster.registry(leader).admin(&cx, AdminCommand::Leave).await;
     assert!(matches!(left, Ok(AdminOutcome::Left)), "{left:?}");
-    timeout(PATIENCE, cluster.node(leader).left())
-        .await
-        .expect("it knows");
+    timeout(PATIENCE, cluster.node(leader).left()).await.expect("it knows");
     cluster.stop_one(leader).await;
     let rest: Vec<_> = (0..3).filter(|number| *number != leader).collect();
     cluster.leader_among(&rest).await;
@@ -310,10 +281,7 @@ async fn a_leader_hands_over_to_whom_it_is_told() {
     cx.deadline = tokio::time::Instant::now() + PATIENCE;
     let transfer = async |by: usize, name: Option<&str>| {
         let name = name.map(Into::into);
-        cluster
-            .registry(by)
-            .admin(&cx, AdminCommand::Transfer { name })
-            .await
+        cluster.registry(by).admin(&cx, AdminCommand::Transfer { name }).await
     };
     let other = (leader + 1) % 3;
     let named = format!("n{other}");
@@ -321,18 +289,12 @@ async fn a_leader_hands_over_to_whom_it_is_told() {
     assert!(matches!(nobody, Err(Error::NoMember(_))), "{nobody:?}");
     // A follower passes the request on to the leader.
     let done = transfer(other, Some(&named)).await;
-    assert!(
-        matches!(&done, Ok(AdminOutcome::Transferred { name }) if **name == *named),
-        "{done:?}"
-    );
+    assert!(matches!(&done, Ok(AdminOutcome::Transferred { name }) if **name == *named), "{done:?}");
     assert_eq!(cluster.leader_among(&[0, 1, 2]).await, other);
     // It already is the leader.
     let again = transfer(other, Some(&named)).await;
     assert!(matches!(again, Ok(AdminOutcome::Transferred { .. })), "{again:?}");
     let done = transfer(other, None).await;
-    assert!(
-        matches!(&done, Ok(AdminOutcome::Transferred { name }) if **name != *named),
-        "{done:?}"
-    );
+    assert!(matches!(&done, Ok(AdminOutcome::Transferred { name }) if **name != *named), "{done:?}");
     cluster.stop().await;
 }

@@ -6,6 +6,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use spine_core::{Command, GetKey, LeaseGrant, LeaseId, Members, NodeName, Query, Renewal, Renewed, Ttl};
+use spine_fixtures::node::{cx, put, read, settings, start, try_start, write};
 use spine_registry::{AdminCommand, AdminOutcome, Consistency, Context, Error, Read};
 use spine_replica::{Node, World, metrics_sink::Uncounted, startup::StartError};
 use spine_storage::{
@@ -13,8 +14,6 @@ use spine_storage::{
     log::{LogEngine, LogHooks, LogStore},
     segment::SegmentLogDirectory,
 };
-
-use spine_fixtures::node::{cx, put, read, settings, start, try_start, write};
 
 /// Index up to which the log of a stopped node is purged.
 fn log_purged(directory: &Path) -> Option<u64> {
@@ -36,10 +35,7 @@ async fn what_was_written_is_there_after_a_stop_and_after_a_crash() {
     assert_eq!(node.boot_number(), 1);
     let first = write(&*registry, "a", "1").await;
     node.stop().await.unwrap();
-    assert_eq!(
-        registry.propose(&cx(), put("b", "2")).await.unwrap_err(),
-        Error::ShuttingDown
-    );
+    assert_eq!(registry.propose(&cx(), put("b", "2")).await.unwrap_err(), Error::ShuttingDown);
 
     let node = start(directory.path()).await;
     assert_eq!((node.identity(), node.boot_number()), (identity, 2));
@@ -65,9 +61,7 @@ async fn a_node_whose_log_is_in_sled_keeps_it_there() {
         settings
     };
     let begin = || async {
-        let node = Node::start(in_sled(), World::real(), Arc::new(Uncounted))
-            .await
-            .unwrap();
+        let node = Node::start(in_sled(), World::real(), Arc::new(Uncounted)).await.unwrap();
         node.ready().await.unwrap();
         node
     };
@@ -80,25 +74,14 @@ async fn a_node_whose_log_is_in_sled_keeps_it_there() {
     assert_eq!(node.identity(), identity);
     assert_eq!(read(&*node.registry(), "a").await.as_deref(), Some("1"));
     write(&*node.registry(), "b", vec![b'x'; 400_000]).await;
-    node.registry()
-        .admin(&cx(), AdminCommand::Checkpoint)
-        .await
-        .unwrap();
+    node.registry().admin(&cx(), AdminCommand::Checkpoint).await.unwrap();
     node.stop().await.unwrap();
 
     let refused = try_start(directory.path()).await.err().expect("it is refused");
     assert!(refused.is_refusal(), "{refused}");
-    assert!(
-        refused
-            .to_string()
-            .contains("start this server with --log-engine sled"),
-        "{refused}"
-    );
+    assert!(refused.to_string().contains("start this server with --log-engine sled"), "{refused}");
     let node = begin().await;
-    assert_eq!(
-        read(&*node.registry(), "b").await.map(|value| value.len()),
-        Some(400_000)
-    );
+    assert_eq!(read(&*node.registry(), "b").await.map(|value| value.len()), Some(400_000));
     node.stop().await.unwrap();
 }
 
@@ -132,19 +115,9 @@ async fn many_writers_each_read_what_they_wrote() {
             for round in 0..20 {
                 let (key, value) = (format!("w{writer}"), format!("{round}"));
                 write(&*registry, &key, value.clone()).await;
-                let stale = Context {
-                    consistency: Consistency::Stale,
-                    ..cx()
-                };
+                let stale = Context { consistency: Consistency::Stale, ..cx() };
                 let query = GetKey(key.clone().into());
-                let seen = registry
-                    .read(&stale, &query, None)
-                    .await
-                    .unwrap()
-                    .value
-                    .unwrap()
-                    .value
-                    .clone();
+                let seen = registry.read(&stale, &query, None).await.unwrap().value.unwrap().value.clone();
                 assert_eq!(seen, value, "the next read here shows the write");
                 assert_eq!(read(&*registry, &key).await, Some(value));
             }
@@ -199,19 +172,11 @@ async fn a_stop_after_much_writing_leaves_little_to_replay() {
     }
     node.stop().await.unwrap();
     let generations = directory.path().join("checkpoint").read_dir().unwrap();
-    assert!(
-        generations
-            .filter(|entry| entry.as_ref().unwrap().path().is_dir())
-            .count()
-            >= 2
-    );
+    assert!(generations.filter(|entry| entry.as_ref().unwrap().path().is_dir()).count() >= 2);
 
     let node = start(directory.path()).await;
     let state = node.registry().view(&cx()).await.unwrap();
-    assert_eq!(
-        GetKey("k7".into()).ask(&state).value.unwrap().value.len(),
-        200 << 10
-    );
+    assert_eq!(GetKey("k7".into()).ask(&state).value.unwrap().value.len(), 200 << 10);
     node.stop().await.unwrap();
 }
 
@@ -220,30 +185,15 @@ async fn leases_end_when_they_are_not_renewed_and_not_before() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path()).await;
     let registry = node.registry();
-    let grant = |id| {
-        Command::LeaseGrant(LeaseGrant {
-            id: LeaseId(id),
-            ttl: Ttl::seconds(2),
-        })
-    };
+    let grant = |id| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl: Ttl::seconds(2) });
     for id in [1, 2] {
         registry.propose(&cx(), grant(id)).await.unwrap().result.unwrap();
     }
     let began = tokio::time::Instant::now();
     let ended = loop {
         let renewed = registry.renew(&cx(), Renewal::Lease(LeaseId(1))).await.unwrap();
-        assert!(
-            matches!(renewed, Renewed::Until(Some(_))),
-            "a renewed lease lives"
-        );
-        if registry
-            .view(&cx())
-            .await
-            .unwrap()
-            .leases()
-            .get(LeaseId(2))
-            .is_none()
-        {
+        assert!(matches!(renewed, Renewed::Until(Some(_))), "a renewed lease lives");
+        if registry.view(&cx()).await.unwrap().leases().get(LeaseId(2)).is_none() {
             break began.elapsed();
         }
         assert!(began.elapsed() < Duration::from_secs(10));
@@ -251,10 +201,7 @@ async fn leases_end_when_they_are_not_renewed_and_not_before() {
     };
     assert!(ended >= Duration::from_millis(1_900), "{ended:?}");
     assert!(ended <= Duration::from_secs(4), "{ended:?}");
-    assert_eq!(
-        registry.renew(&cx(), Renewal::Lease(LeaseId(2))).await,
-        Ok(Renewed::NotARenewal)
-    );
+    assert_eq!(registry.renew(&cx(), Renewal::Lease(LeaseId(2))).await, Ok(Renewed::NotARenewal));
     node.stop().await.unwrap();
 }
 
@@ -262,10 +209,7 @@ async fn leases_end_when_they_are_not_renewed_and_not_before() {
 async fn a_second_process_on_the_same_directory_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path()).await;
-    assert!(matches!(
-        try_start(directory.path()).await,
-        Err(StartError::InUse(_))
-    ));
+    assert!(matches!(try_start(directory.path()).await, Err(StartError::InUse(_))));
     node.stop().await.unwrap();
     start(directory.path()).await.stop().await.unwrap();
 }
@@ -286,10 +230,7 @@ async fn a_checkpoint_without_its_log_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path()).await;
     write(&*node.registry(), "a", "1").await;
-    node.registry()
-        .admin(&cx(), AdminCommand::Checkpoint)
-        .await
-        .unwrap();
+    node.registry().admin(&cx(), AdminCommand::Checkpoint).await.unwrap();
     node.stop().await.unwrap();
     std::fs::remove_dir_all(directory.path().join("log")).unwrap();
     let error = try_start(directory.path()).await.err().unwrap();
@@ -312,9 +253,7 @@ async fn files_of_two_nodes_are_refused() {
         start(directory.path()).await.stop().await.unwrap();
     }
     std::fs::remove_dir_all(one.path().join("log")).unwrap();
-    OsFiles
-        .rename(&other.path().join("log"), &one.path().join("log"))
-        .unwrap();
+    OsFiles.rename(&other.path().join("log"), &one.path().join("log")).unwrap();
     let error = try_start(one.path()).await.err().unwrap();
     assert!(matches!(error, StartError::IdentitiesDiffer { .. }), "{error}");
 }

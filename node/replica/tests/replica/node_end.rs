@@ -4,17 +4,16 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use spine_fixtures::{
+    cluster::Cluster,
+    node::{cx, put, read, settings, start, try_start, write},
+    stall::Stall,
+};
 use spine_registry::{AdminCommand, Error};
 use spine_replica::{Node, metrics_sink::Uncounted, startup::StartError};
 use tokio::{
     runtime::{Builder, Runtime},
     time::{sleep, timeout},
-};
-
-use spine_fixtures::{
-    cluster::Cluster,
-    node::{cx, put, read, settings, start, try_start, write},
-    stall::Stall,
 };
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -47,10 +46,7 @@ fn nodes_that_are_dropped_leave_no_task_behind_whoever_still_has_their_registrie
             let registry = cluster.registry(number);
             cluster.until_ready(number).await;
             write(&*registry, &format!("k{number}"), "v").await;
-            assert_eq!(
-                read(&*registry, &format!("k{number}")).await.as_deref(),
-                Some("v")
-            );
+            assert_eq!(read(&*registry, &format!("k{number}")).await.as_deref(), Some("v"));
             registries.push(registry);
         }
         (cluster, registries)
@@ -103,11 +99,7 @@ async fn stalled(directory: &Path) -> (Arc<Stall>, Node) {
 
 async fn is_held(directory: &Path) {
     let started = timeout(PATIENCE, try_start(directory)).await.unwrap();
-    assert!(
-        matches!(started, Err(StartError::InUse(_))),
-        "{:?}",
-        started.err()
-    );
+    assert!(matches!(started, Err(StartError::InUse(_))), "{:?}", started.err());
 }
 
 #[tokio::test(flavor = "multi_thread")]

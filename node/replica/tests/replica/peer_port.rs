@@ -21,6 +21,7 @@ use bytes::Bytes;
 use http::Request;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use spine_fixtures::clock::ManualClock;
 use spine_replica::{
     limits::{PEER_CONNECTION_WINDOW, PEER_CONNECTIONS_MAX, PEER_STREAM_WINDOW, PREFACE_TIME_MAX},
     peer::port::Port,
@@ -33,8 +34,6 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tonic::service::Routes;
-
-use spine_fixtures::clock::ManualClock;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -54,12 +53,8 @@ async fn port() -> Port {
 /// Sends the beginning of an HTTP/2 connection. Returns the connection if the server answers, and `None` if it closes it.
 async fn greet(address: SocketAddr) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let _ = stream
-        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
-        .await;
-    let answer = timeout(PATIENCE, stream.read_u8())
-        .await
-        .expect("an answer or an end");
+    let _ = stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
+    let answer = timeout(PATIENCE, stream.read_u8()).await.expect("an answer or an end");
     answer.is_ok().then_some(stream)
 }
 
@@ -84,10 +79,7 @@ async fn who_does_not_begin_to_speak_is_given_up() {
     let mut silent = TcpStream::connect(port.address()).await.unwrap();
     let mut said = Vec::new();
     let (took, _) = ManualClock::start().took(silent.read_to_end(&mut said)).await;
-    assert!(
-        took + PATIENCE / 10 >= PREFACE_TIME_MAX && took <= PREFACE_TIME_MAX + PATIENCE / 10,
-        "{took:?}"
-    );
+    assert!(took + PATIENCE / 10 >= PREFACE_TIME_MAX && took <= PREFACE_TIME_MAX + PATIENCE / 10, "{took:?}");
 }
 
 /// Endless body. `taken` counts the bytes that were read from it.
@@ -106,10 +98,8 @@ async fn what_is_not_taken_is_not_sent_beyond_the_windows() {
     const SPARE: usize = 1 << 20;
     let port = port().await;
     let stream = TcpStream::connect(port.address()).await.unwrap();
-    let (client, connection) = http2::Builder::new(TokioExecutor::new())
-        .handshake(TokioIo::new(stream))
-        .await
-        .unwrap();
+    let (client, connection) =
+        http2::Builder::new(TokioExecutor::new()).handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
     let taken = Arc::new(AtomicUsize::new(0));
     let post = |path: &str, body: Body| {
@@ -123,11 +113,7 @@ async fn what_is_not_taken_is_not_sent_beyond_the_windows() {
     let reached = async |bytes: usize| {
         let until = Instant::now() + PATIENCE;
         while taken.load(Ordering::Relaxed) < bytes {
-            assert!(
-                Instant::now() < until,
-                "{} of {bytes}",
-                taken.load(Ordering::Relaxed)
-            );
+            assert!(Instant::now() < until, "{} of {bytes}", taken.load(Ordering::Relaxed));
             tokio::task::yield_now().await;
         }
         // Calls without a body are answered meanwhile, so there is time to send more.

@@ -10,6 +10,11 @@ use std::{fs, io, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
+use spine_fixtures::{
+    certificates::{Certificates, KeyFiles},
+    clock::ManualClock,
+    cluster::{Cluster, Writer},
+};
 use spine_proto::internal::v1::{
     self as proto, forward_client::ForwardClient, members_client::MembersClient, raft_client::RaftClient,
 };
@@ -34,12 +39,6 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use spine_fixtures::{
-    certificates::{Certificates, KeyFiles},
-    clock::ManualClock,
-    cluster::{Cluster, Writer},
-};
-
 /// Time limit for a cluster to go over to another mode. Servers introduce themselves every five seconds.
 const PATIENCE: Duration = Duration::from_mins(1);
 
@@ -53,17 +52,11 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 fn requires_tls(cluster: &Cluster, number: usize) -> bool {
-    cluster
-        .node(number)
-        .peer_tls()
-        .is_some_and(MemberTls::is_required)
+    cluster.node(number).peer_tls().is_some_and(MemberTls::is_required)
 }
 
 async fn until_required(cluster: &Cluster) {
-    until("all require TLS", || {
-        (0..3).all(|number| requires_tls(cluster, number))
-    })
-    .await;
+    until("all require TLS", || (0..3).all(|number| requires_tls(cluster, number))).await;
 }
 
 /// TLS configuration of a client that trusts a CA and shows this certificate, if any.
@@ -105,9 +98,7 @@ async fn channel(address: String, config: Option<ClientConfig>) -> Result<Channe
         let (address, config) = (address.clone(), config.clone());
         async move { connect(&address, config).await.map(TokioIo::new) }
     });
-    Endpoint::from_static("http://peer")
-        .connect_with_connector(connector)
-        .await
+    Endpoint::from_static("http://peer").connect_with_connector(connector).await
 }
 
 /// Acts like a member of the cluster towards a node: asks it to admit a server, to vote, to append and to forward. Returns
@@ -122,21 +113,11 @@ async fn act_as_member(
         Ok(channel) => channel,
         Err(error) => return vec![Err(Status::from_error(error.into()))],
     };
-    let (target, other) = (
-        cluster.node(number).identity(),
-        cluster.node((number + 1) % 3).identity(),
-    );
-    let header = proto::Header {
-        cluster_id: target.cluster.to_bytes(),
-        from: other.node,
-        to: target.node,
-        boot: 1,
-    };
+    let (target, other) = (cluster.node(number).identity(), cluster.node((number + 1) % 3).identity());
+    let header =
+        proto::Header { cluster_id: target.cluster.to_bytes(), from: other.node, to: target.node, boot: 1 };
     let join = proto::JoinRequest {
-        me: Some(proto::Server {
-            name: "stranger".to_owned(),
-            peer_address: "127.0.0.1:1".to_owned(),
-        }),
+        me: Some(proto::Server { name: "stranger".to_owned(), peer_address: "127.0.0.1:1".to_owned() }),
         node_id: 1,
         rules: spine_core::RULES_KNOWN,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -167,50 +148,28 @@ async fn strangers_and_clients_cannot_act_as_servers() {
     let (certificates, others) = (Certificates::new(), Certificates::new());
     let cluster =
         Cluster::start_with(|settings| settings.peer_tls = Some(certificates.peers(TlsMode::Require))).await;
-    assert!(
-        (0..3).all(|number| requires_tls(&cluster, number)),
-        "a new cluster never accepts plain text"
-    );
+    assert!((0..3).all(|number| requires_tls(&cluster, number)), "a new cluster never accepts plain text");
     let writer = Writer::start("tls", cluster.registry(0));
     writer.until_more(20).await;
     let members = cluster.node(0).roster().unwrap().members.len();
     for (who, config) in [
         ("nobody", None),
-        (
-            "a client without a certificate",
-            Some(client_config(&certificates, None)),
-        ),
-        (
-            "a client of the same CA",
-            Some(client_config(&certificates, Some(&certificates.client()))),
-        ),
-        (
-            "a server of another CA",
-            Some(client_config(&certificates, Some(&others.server()))),
-        ),
+        ("a client without a certificate", Some(client_config(&certificates, None))),
+        ("a client of the same CA", Some(client_config(&certificates, Some(&certificates.client())))),
+        ("a server of another CA", Some(client_config(&certificates, Some(&others.server())))),
         (
             "a server of another datacenter",
-            Some(client_config(
-                &certificates,
-                Some(&certificates.server_named("server.dc2.spine")),
-            )),
+            Some(client_config(&certificates, Some(&certificates.server_named("server.dc2.spine")))),
         ),
         (
             "a service of the same CA, whose certificate has several names",
-            Some(client_config(
-                &certificates,
-                Some(&certificates.server_named("web.dc1.spine")),
-            )),
+            Some(client_config(&certificates, Some(&certificates.server_named("web.dc1.spine")))),
         ),
     ] {
         for number in 0..3 {
             for answer in act_as_member(&cluster, number, config.clone()).await {
                 let refused = answer.expect_err(who);
-                assert_ne!(
-                    refused.code(),
-                    Code::InvalidArgument,
-                    "{who}: the request was read"
-                );
+                assert_ne!(refused.code(), Code::InvalidArgument, "{who}: the request was read");
                 assert!(
                     refused.code() == Code::FailedPrecondition && config.is_none()
                         || refused.code() != Code::FailedPrecondition,
@@ -242,10 +201,7 @@ async fn a_server_without_tls_learns_what_to_do() {
     let address = cluster.settings(0).peer_address.to_string();
     let plain = Links::new(Arc::new(OsNet), Timing::default());
     let refused = ask_introduction(&plain, &address).await.unwrap_err().to_string();
-    assert!(
-        refused.contains("accepts only TLS") && refused.contains("--peer-tls"),
-        "{refused}"
-    );
+    assert!(refused.contains("accepts only TLS") && refused.contains("--peer-tls"), "{refused}");
     // One that prefers TLS learns it from the refusal, and uses it from then on.
     let tls = PeerTls::new(&certificates.peers(TlsMode::Prefer)).unwrap();
     let preferring = Links::new(Arc::new(OsNet), Timing::default()).with_tls(Some(Arc::new(tls)));
@@ -277,10 +233,7 @@ async fn a_running_cluster_goes_over_to_tls_and_back_without_a_lost_write() {
     roll(&mut cluster, &writer, &certificates, Some(TlsMode::Prefer)).await;
     // Plain text stays possible as long as one member needs it.
     roll(&mut cluster, &writer, &certificates, Some(TlsMode::Require)).await;
-    assert!(
-        (0..3).all(|number| !requires_tls(&cluster, number)),
-        "one member speaks no TLS"
-    );
+    assert!((0..3).all(|number| !requires_tls(&cluster, number)), "one member speaks no TLS");
     let mut written = vec![writer.stop().await];
     cluster.stop_one(3).await;
     cluster.set_tls(3, Some(certificates.peers(TlsMode::Prefer)));
@@ -367,12 +320,7 @@ async fn new_certificates_are_used_without_a_restart() {
     fs::write(&both, cas.concat()).unwrap();
     let reload = |settings: &dyn Fn() -> PeerTlsSettings| {
         for number in 0..3 {
-            cluster
-                .node(number)
-                .peer_tls()
-                .unwrap()
-                .reload(&settings())
-                .unwrap();
+            cluster.node(number).peer_tls().unwrap().reload(&settings()).unwrap();
         }
     };
     let address = cluster.settings(0).peer_address.to_string();
@@ -385,14 +333,8 @@ async fn new_certificates_are_used_without_a_restart() {
     };
     assert!(accepted(&old).await && !accepted(&new).await);
     // Each step leaves certificates and CAs that fit those of the step before.
-    reload(&|| PeerTlsSettings {
-        ca: both.clone(),
-        ..old.peers(TlsMode::Require)
-    });
-    reload(&|| PeerTlsSettings {
-        ca: both.clone(),
-        ..new.peers(TlsMode::Require)
-    });
+    reload(&|| PeerTlsSettings { ca: both.clone(), ..old.peers(TlsMode::Require) });
+    reload(&|| PeerTlsSettings { ca: both.clone(), ..new.peers(TlsMode::Require) });
     reload(&|| new.peers(TlsMode::Require));
     assert!(accepted(&new).await && !accepted(&old).await);
     writer.until_more(20).await;
@@ -408,18 +350,12 @@ fn a_certificate_that_the_others_would_refuse_is_found_at_the_start() {
     let peers = |files| certificates.peers_with(TlsMode::Require, files);
     for (settings, problem) in [
         (peers(certificates.client()), "serverAuth"),
-        (
-            peers(certificates.server_named("server.dc2.spine")),
-            "lacks the name server.dc1.spine",
-        ),
+        (peers(certificates.server_named("server.dc2.spine")), "lacks the name server.dc1.spine"),
         (peers(others.server()), "no CA in --peer-tls-ca has signed it"),
         (peers(readable), "--peer-tls-key: the private key"),
     ] {
         let refused = PeerTls::new(&settings).unwrap_err().to_string();
-        assert!(
-            refused.starts_with("--peer-tls-") && refused.contains(problem),
-            "{refused}"
-        );
+        assert!(refused.starts_with("--peer-tls-") && refused.contains(problem), "{refused}");
         assert!(!refused.contains("BEGIN"), "{refused}");
     }
     // The certificate of another datacenter fits with its name.
@@ -435,22 +371,13 @@ async fn who_does_not_end_the_handshake_is_given_up() {
     const MOMENT: Duration = Duration::from_secs(2);
     let tls = PeerTls::new(&Certificates::new().peers(TlsMode::Prefer)).unwrap();
     let listener = OsNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-    let port = Port::serve(
-        listener,
-        Routes::default(),
-        Some(Arc::new(tls)),
-        &Handle::current(),
-    )
-    .unwrap();
+    let port = Port::serve(listener, Routes::default(), Some(Arc::new(tls)), &Handle::current()).unwrap();
     for begin in [&[][..], &[22, 3, 1, 2, 0]] {
         let mut silent = TcpStream::connect(port.address()).await.unwrap();
         silent.write_all(begin).await.unwrap();
         let mut said = Vec::new();
         let (took, _) = ManualClock::start().took(silent.read_to_end(&mut said)).await;
-        assert!(
-            took + MOMENT >= HANDSHAKE_TIME_MAX && took <= HANDSHAKE_TIME_MAX + MOMENT,
-            "{took:?}"
-        );
+        assert!(took + MOMENT >= HANDSHAKE_TIME_MAX && took <= HANDSHAKE_TIME_MAX + MOMENT, "{took:?}");
     }
 }
 
@@ -460,34 +387,16 @@ async fn a_server_with_a_revoked_certificate_is_refused() {
     let (valid, revoked) = (certificates.server(), certificates.server());
     let crl = certificates.revoke(&revoked);
     let tls = |files, crl| {
-        PeerTls::new(&PeerTlsSettings {
-            crl: Some(crl),
-            ..certificates.peers_with(TlsMode::Require, files)
-        })
+        PeerTls::new(&PeerTlsSettings { crl: Some(crl), ..certificates.peers_with(TlsMode::Require, files) })
     };
     let listener = OsNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let own = Arc::new(tls(certificates.server(), crl.clone()).unwrap());
     let port = Port::serve(listener, Routes::default(), Some(own), &Handle::current()).unwrap();
     for (files, is_accepted) in [(&valid, true), (&revoked, false)] {
         let config = client_config(&certificates, Some(files));
-        let greeted = async {
-            connect(&port.address().to_string(), Some(config))
-                .await?
-                .read_u8()
-                .await
-        };
+        let greeted = async { connect(&port.address().to_string(), Some(config)).await?.read_u8().await };
         assert_eq!(greeted.await.is_ok(), is_accepted);
     }
-    assert!(
-        tls(revoked, crl)
-            .unwrap_err()
-            .to_string()
-            .contains("it is revoked")
-    );
-    assert!(
-        tls(valid, certificates.ca())
-            .unwrap_err()
-            .to_string()
-            .starts_with("--peer-tls-crl")
-    );
+    assert!(tls(revoked, crl).unwrap_err().to_string().contains("it is revoked"));
+    assert!(tls(valid, certificates.ca()).unwrap_err().to_string().starts_with("--peer-tls-crl"));
 }

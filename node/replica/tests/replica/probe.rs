@@ -1,35 +1,40 @@
 //! Probes: the result of each kind, and the targets that they refuse.
 
 #![expect(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "targets of probes are part of the world outside"
-)]
+#![expect(clippy::disallowed_methods, reason = "targets of probes are part of the world outside")]
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use http::Request;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
+use rustls::{
+    server::{ClientHello, ResolvesServerCert},
+    sign::CertifiedKey,
+};
 use spine_core::{CheckKind, GrpcProbe, HttpProbe, Pace, Status, TcpProbe, Ttl};
-use spine_replica::limits::{PROBE_ANSWER_BYTES_MAX, PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX};
-use spine_replica::probe::{Guard, NetProber, ProbeOptions, ProbeResult, Prober};
-use spine_replica::world::net::OsNet;
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use spine_replica::{
+    limits::{PROBE_ANSWER_BYTES_MAX, PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX},
+    probe::{Guard, NetProber, ProbeOptions, ProbeResult, Prober},
+    world::net::OsNet,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tower::Service;
 
-const PACE: Pace = Pace {
-    interval: Ttl::seconds(10),
-    timeout: Ttl::seconds(5),
-};
+const PACE: Pace = Pace { interval: Ttl::seconds(10), timeout: Ttl::seconds(5) };
 
 fn prober() -> NetProber {
     NetProber::new(Arc::new(OsNet), Guard::new(None, []))
@@ -84,10 +89,7 @@ async fn run(kind: &CheckKind) -> ProbeResult {
 }
 
 fn following() -> ProbeOptions {
-    ProbeOptions {
-        follow_redirects: true,
-        ..ProbeOptions::default()
-    }
+    ProbeOptions { follow_redirects: true, ..ProbeOptions::default() }
 }
 
 /// Probes a URL, and follows redirects.
@@ -98,23 +100,11 @@ async fn follow(url: &str) -> ProbeResult {
 #[tokio::test]
 async fn http_passes_with_2xx_warns_with_429_and_is_critical_with_all_else() {
     for (line, status) in [
-        (
-            &b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nfine"[..],
-            Status::Passing,
-        ),
+        (&b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nfine"[..], Status::Passing),
         (b"HTTP/1.1 204 No Content\r\n\r\n", Status::Passing),
-        (
-            b"HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\n\r\n",
-            Status::Warning,
-        ),
-        (
-            b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n",
-            Status::Critical,
-        ),
-        (
-            b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n",
-            Status::Critical,
-        ),
+        (b"HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\n\r\n", Status::Warning),
+        (b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", Status::Critical),
+        (b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n", Status::Critical),
         (b"not HTTP at all\r\n\r\n", Status::Critical),
         (b"", Status::Critical),
     ] {
@@ -122,19 +112,14 @@ async fn http_passes_with_2xx_warns_with_429_and_is_critical_with_all_else() {
         let finding = ask(http(&format!("http://{address}/health"))).await;
         assert_eq!(finding.status, status, "{}", finding.output);
         assert!(
-            finding
-                .output
-                .starts_with(&format!("HTTP GET http://{address}/health: ")),
+            finding.output.starts_with(&format!("HTTP GET http://{address}/health: ")),
             "{}",
             finding.output
         );
     }
     let (address, _) = target(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nfine").await;
     let finding = ask(http(&format!("http://{address}/health"))).await;
-    assert_eq!(
-        &*finding.output,
-        format!("HTTP GET http://{address}/health: 200 OK Output: fine")
-    );
+    assert_eq!(&*finding.output, format!("HTTP GET http://{address}/health: 200 OK Output: fine"));
 }
 
 /// Starts a target that redirects to `location`.
@@ -212,11 +197,7 @@ async fn no_redirect_leads_where_a_definition_could_not() {
     for (location, reason, denied) in [
         ("http://169.254.169.254/latest/meta-data/", "link-local", true),
         ("//[::ffff:169.254.169.254]/", "link-local", true),
-        (
-            &*format!("http://localhost:{}/", own.port()),
-            "Spine's own port",
-            true,
-        ),
+        (&*format!("http://localhost:{}/", own.port()), "Spine's own port", true),
         ("file:///etc/passwd", "only http and https", false),
         ("http://:80/", "invalid URL", false),
     ] {
@@ -225,11 +206,7 @@ async fn no_redirect_leads_where_a_definition_could_not() {
         let first = redirecting_to(&format!("http://{last}/")).await;
         let probe = CheckKind::Http(http(&format!("http://{first}/")));
         let finding = prober.run(&probe, &following()).await;
-        assert_eq!(
-            (finding.status, finding.denied),
-            (Status::Critical, denied),
-            "{location}"
-        );
+        assert_eq!((finding.status, finding.denied), (Status::Critical, denied), "{location}");
         assert!(
             finding.output.contains("redirected to") && finding.output.contains(reason),
             "{location}: {}",
@@ -299,10 +276,7 @@ async fn of_an_endless_body_a_beginning_is_read() {
     assert_eq!(finding.status, Status::Passing);
     assert_eq!(finding.output.len(), spine_core::limits::OUTPUT_BYTES_MAX);
     // The probe takes what fits into the sockets' buffers, and not much more.
-    let sent = tokio::time::timeout(Duration::from_secs(10), sent)
-        .await
-        .unwrap()
-        .unwrap();
+    let sent = tokio::time::timeout(Duration::from_secs(10), sent).await.unwrap().unwrap();
     assert!(sent < 64 << 20, "{sent} bytes were taken");
 }
 
@@ -322,10 +296,9 @@ async fn an_endless_head_is_no_answer() {
 
 #[tokio::test]
 async fn a_head_may_have_so_many_bytes() {
-    for (bytes, status) in [
-        (PROBE_HEAD_BYTES_MAX, Status::Passing),
-        (2 * PROBE_HEAD_BYTES_MAX + 1, Status::Critical),
-    ] {
+    for (bytes, status) in
+        [(PROBE_HEAD_BYTES_MAX, Status::Passing), (2 * PROBE_HEAD_BYTES_MAX + 1, Status::Critical)]
+    {
         let (before, after) = ("HTTP/1.1 200 OK\r\nx: ", "\r\n\r\n");
         let filling = "x".repeat(bytes - before.len() - after.len());
         let (address, _) = target(format!("{before}{filling}{after}").leak().as_bytes()).await;
@@ -342,11 +315,7 @@ async fn a_target_that_does_not_answer_in_time_is_critical() {
     probe.pace.timeout = Ttl(50);
     let finding = ask(probe).await;
     assert_eq!(finding.status, Status::Critical);
-    assert!(
-        finding.output.contains("no answer within 50ms"),
-        "{}",
-        finding.output
-    );
+    assert!(finding.output.contains("no answer within 50ms"), "{}", finding.output);
 }
 
 #[tokio::test]
@@ -372,11 +341,7 @@ async fn spines_own_port_is_closed_under_every_name() {
         let probe = CheckKind::Http(http(&format!("http://{host}:{}/", address.port())));
         let finding = prober.run(&probe, &ProbeOptions::default()).await;
         assert_eq!(finding.status, Status::Critical, "{host}");
-        assert!(
-            finding.output.contains("Spine's own port"),
-            "{host}: {}",
-            finding.output
-        );
+        assert!(finding.output.contains("Spine's own port"), "{host}: {}", finding.output);
     }
     assert!(asked.lock().is_empty());
 }
@@ -411,9 +376,8 @@ impl TlsTarget {
         Self::start(async |mut stream| {
             let mut request = [0; 1024];
             let _ = stream.read(&mut request).await;
-            let _ = stream
-                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
-                .await;
+            let _ =
+                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").await;
             let _ = stream.shutdown().await;
         })
         .await
@@ -445,9 +409,7 @@ struct Certificate {
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.names
-            .lock()
-            .push(hello.server_name().unwrap_or_default().to_owned());
+        self.names.lock().push(hello.server_name().unwrap_or_default().to_owned());
         Some(self.key.clone())
     }
 }
@@ -472,14 +434,7 @@ async fn a_certificate_is_verified_for_the_name_that_the_options_say_or_not_at_a
     let at = |target: &TlsTarget| format!("localhost:{}", target.address.port());
     let kinds = [
         (CheckKind::Http(http(&format!("https://{}/", at(&web)))), &web),
-        (
-            CheckKind::Tcp(TcpProbe {
-                address: at(&web).into(),
-                tls: true,
-                pace: PACE,
-            }),
-            &web,
-        ),
+        (CheckKind::Tcp(TcpProbe { address: at(&web).into(), tls: true, pace: PACE }), &web),
         (
             CheckKind::Grpc(GrpcProbe {
                 address: at(&grpc).into(),
@@ -511,11 +466,7 @@ async fn a_certificate_is_verified_for_the_name_that_the_options_say_or_not_at_a
 async fn tcp_passes_when_a_connection_is_made() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: Arc<str> = listener.local_addr().unwrap().to_string().into();
-    let probe = CheckKind::Tcp(TcpProbe {
-        address: address.clone(),
-        tls: false,
-        pace: PACE,
-    });
+    let probe = CheckKind::Tcp(TcpProbe { address: address.clone(), tls: false, pace: PACE });
     let finding = run(&probe).await;
     assert_eq!(
         (finding.status, &*finding.output),
@@ -528,32 +479,19 @@ async fn tcp_passes_when_a_connection_is_made() {
 #[tokio::test]
 async fn grpc_asks_the_health_service() {
     let (reporter, service) = tonic_health::server::health_reporter();
-    reporter
-        .set_service_status("photo", tonic_health::ServingStatus::Serving)
-        .await;
-    reporter
-        .set_service_status("mail", tonic_health::ServingStatus::NotServing)
-        .await;
+    reporter.set_service_status("photo", tonic_health::ServingStatus::Serving).await;
+    reporter.set_service_status("mail", tonic_health::ServingStatus::NotServing).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: Arc<str> = listener.local_addr().unwrap().to_string().into();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    tokio::spawn(
-        tonic::transport::Server::builder()
-            .add_service(service)
-            .serve_with_incoming(incoming),
-    );
+    tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
     for (service, status, said) in [
         ("", Status::Passing, "success"),
         ("photo", Status::Passing, "success"),
         ("mail", Status::Critical, "NOT_SERVING"),
         ("unknown", Status::Critical, "not found"),
     ] {
-        let probe = GrpcProbe {
-            address: address.clone(),
-            service: service.into(),
-            tls: false,
-            pace: PACE,
-        };
+        let probe = GrpcProbe { address: address.clone(), service: service.into(), tls: false, pace: PACE };
         let finding = run(&CheckKind::Grpc(probe)).await;
         assert_eq!(finding.status, status, "{service}: {}", finding.output);
         assert!(
@@ -562,12 +500,7 @@ async fn grpc_asks_the_health_service() {
             finding.output
         );
     }
-    let nobody = GrpcProbe {
-        address: "127.0.0.1:1".into(),
-        service: "".into(),
-        tls: false,
-        pace: PACE,
-    };
+    let nobody = GrpcProbe { address: "127.0.0.1:1".into(), service: "".into(), tls: false, pace: PACE };
     assert_eq!(run(&CheckKind::Grpc(nobody)).await.status, Status::Critical);
 }
 
@@ -584,17 +517,8 @@ async fn an_answer_larger_than_any_of_the_health_service_is_critical() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: Arc<str> = listener.local_addr().unwrap().to_string().into();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    tokio::spawn(
-        tonic::transport::Server::builder()
-            .add_routes(routes)
-            .serve_with_incoming(incoming),
-    );
-    let probe = GrpcProbe {
-        address,
-        service: "".into(),
-        tls: false,
-        pace: PACE,
-    };
+    tokio::spawn(tonic::transport::Server::builder().add_routes(routes).serve_with_incoming(incoming));
+    let probe = GrpcProbe { address, service: "".into(), tls: false, pace: PACE };
     let finding = run(&CheckKind::Grpc(probe)).await;
     assert_eq!(finding.status, Status::Critical);
     assert!(finding.output.contains("too large"), "{}", finding.output);

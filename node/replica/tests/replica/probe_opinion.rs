@@ -2,10 +2,7 @@
 //! results for the other servers, the later ones have three nodes.
 
 #![expect(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "targets of probes are part of the world outside"
-)]
+#![expect(clippy::disallowed_methods, reason = "targets of probes are part of the world outside")]
 
 use std::{
     io,
@@ -17,9 +14,6 @@ use std::{
     time::Duration,
 };
 
-use crate::probe_support::{
-    ScriptedProber, ScriptedServers, check, key, local, lost, member_up, node, register, start_among, wait,
-};
 use async_trait::async_trait;
 use spine_core::{
     Change, Check, CheckDefinition, CheckKind, Command, ExistingChecks, Index, Member, MemberStatus,
@@ -39,6 +33,10 @@ use tokio::{
     net::TcpListener,
     task::JoinSet,
     time::{Instant, interval, timeout},
+};
+
+use crate::probe_support::{
+    ScriptedProber, ScriptedServers, check, key, local, lost, member_up, node, register, start_among, wait,
 };
 
 /// Registry of three servers, as `n1` has it.
@@ -63,12 +61,7 @@ impl ThreeServers {
         let id = ids.find(|id| ranked(id).next().as_deref() == Some("n1")).unwrap();
         let others: Vec<_> = ranked(&id).skip(1).collect();
         register(&local, [id.clone()], thresholds).await;
-        Self {
-            local,
-            id,
-            next: others[0].clone(),
-            last: others[1].clone(),
-        }
+        Self { local, id, next: others[0].clone(), last: others[1].clone() }
     }
 
     fn check(&self) -> Arc<Check> {
@@ -86,26 +79,18 @@ async fn what_another_server_reaches_stays_passing_and_what_it_does_not_is_criti
     let three = ThreeServers::new(Thresholds::default()).await;
     let (id, next) = (&three.id, &three.next);
     let prober = Arc::new(ScriptedProber::default());
-    let others = Arc::new(ScriptedServers {
-        takes: Duration::from_secs(2),
-        ..ScriptedServers::default()
-    });
+    let others = Arc::new(ScriptedServers { takes: Duration::from_secs(2), ..ScriptedServers::default() });
     others.find(next, Status::Passing);
     others.find(&three.last, Status::Critical);
     let _probes = start_among(&three.local, &prober, &others);
     three.until(Status::Passing).await;
-    assert!(
-        others.asked_about(id).is_empty(),
-        "nobody is asked while it passes"
-    );
+    assert!(others.asked_about(id).is_empty(), "nobody is asked while it passes");
 
     prober.say(id, Status::Critical, "refused");
     let (index, runs) = (three.local.hub().newest().index(), prober.runs_of(id));
     wait("it fails again and again", || prober.runs_of(id) > runs + 5).await;
     let said = three.local.hub().newest();
-    let (events, _) = said
-        .changes()
-        .since(Index(index.0 + 1), &[Topic::Checks], usize::MAX);
+    let (events, _) = said.changes().since(Index(index.0 + 1), &[Topic::Checks], usize::MAX);
     let statuses = events.iter().filter_map(|event| match &event.change {
         Change::Check(_, _, delta) => Some(delta.after.as_ref()?.status),
         _ => None,
@@ -222,10 +207,7 @@ async fn questions_wait_for_room() {
     let ids: Vec<_> = (0..3_000).map(|n| format!("c{n}")).collect();
     register(&local, ids.clone(), Thresholds::default()).await;
     let prober = Arc::new(ScriptedProber::default());
-    let others = Arc::new(ScriptedServers {
-        takes: Duration::from_secs(9),
-        ..ScriptedServers::default()
-    });
+    let others = Arc::new(ScriptedServers { takes: Duration::from_secs(9), ..ScriptedServers::default() });
     others.find("n2", Status::Passing);
     let state = local.hub().newest();
     let mine = |id: &&String| state.assignment(&check(&local, id)).unwrap().member == node("n1");
@@ -252,9 +234,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             look.tick().await;
         }
     };
-    timeout(PATIENCE, looked)
-        .await
-        .unwrap_or_else(|_| panic!("{what}: not in time"));
+    timeout(PATIENCE, looked).await.unwrap_or_else(|_| panic!("{what}: not in time"));
 }
 
 /// Network of a server that can lose its route to the services.
@@ -310,10 +290,7 @@ fn tcp(address: SocketAddr, timeout: Ttl) -> CheckKind {
     CheckKind::Tcp(TcpProbe {
         address: address.to_string().into(),
         tls: false,
-        pace: Pace {
-            interval: Ttl::seconds(1),
-            timeout,
-        },
+        pace: Pace { interval: Ttl::seconds(1), timeout },
     })
 }
 
@@ -321,19 +298,13 @@ fn tcp(address: SocketAddr, timeout: Ttl) -> CheckKind {
 async fn register_on(cluster: &Cluster, checks: Vec<CheckDefinition>) {
     let register = Register {
         node: node("n1"),
-        node_update: Some(NodeDefinition {
-            address: "127.0.0.1".into(),
-            ..NodeDefinition::default()
-        }),
+        node_update: Some(NodeDefinition { address: "127.0.0.1".into(), ..NodeDefinition::default() }),
         service: None,
         checks,
         existing: ExistingChecks::Keep,
         heartbeat: None,
     };
-    let registered = cluster
-        .registry(0)
-        .propose(&cx(), Command::Register(Box::new(register)))
-        .await;
+    let registered = cluster.registry(0).propose(&cx(), Command::Register(Box::new(register))).await;
     registered.unwrap().result.unwrap();
     cluster.until_equal(&[0, 1, 2]).await;
 }
@@ -342,9 +313,7 @@ async fn three_nodes() -> Cluster {
     let cluster = Cluster::start().await;
     for number in 0..3 {
         cluster.until_ready(number).await;
-        cluster
-            .until_members(number, &["n0", "n1", "n2"].map(ToOwned::to_owned))
-            .await;
+        cluster.until_members(number, &["n0", "n1", "n2"].map(ToOwned::to_owned)).await;
     }
     cluster
 }
@@ -376,21 +345,13 @@ async fn a_server_that_loses_its_route_to_the_services_takes_none_out_and_a_dead
         let peers = cluster.node(number).peer_probes();
         peers.answer(registry.clone(), prober.clone());
         let metrics = contradictions.clone();
-        probes.push(Probes::start(
-            registry,
-            prober,
-            Arc::new(peers),
-            Arc::new(OsRng),
-            metrics,
-        ));
+        probes.push(Probes::start(registry, prober, Arc::new(peers), Arc::new(OsRng), metrics));
     }
     register_on(&cluster, checks).await;
     let critical = || {
         let state = cluster.state(0);
         let checks = state.health().checks().cloned();
-        checks
-            .filter(|check| check.status == Status::Critical)
-            .collect::<Vec<_>>()
+        checks.filter(|check| check.status == Status::Critical).collect::<Vec<_>>()
     };
     until("all pass", || critical().is_empty()).await;
 
@@ -459,10 +420,7 @@ async fn a_server_probes_for_another_only_what_its_own_state_says() {
     assert!(starting.contains("still starting"), "{starting}");
     for (number, allow) in [(1, None), (2, Some(vec!["10.0.0.0/8".parse().unwrap()]))] {
         let prober = Arc::new(NetProber::new(Arc::new(OsNet), Guard::new(allow, [])));
-        cluster
-            .node(number)
-            .peer_probes()
-            .answer(cluster.registry(number), prober);
+        cluster.node(number).peer_probes().answer(cluster.registry(number), prober);
     }
     // The address in the caller's definition doesn't matter.
     let elsewhere = Check {
@@ -475,14 +433,8 @@ async fn a_server_probes_for_another_only_what_its_own_state_says() {
         (Status::Passing, &*format!("TCP connect {address}: Success"))
     );
 
-    let older = Check {
-        definition_index: Index(1),
-        ..check("tcp")
-    };
-    let unknown = Check {
-        definition: definition("nothing", tcp(address, Ttl::seconds(5))),
-        ..check("tcp")
-    };
+    let older = Check { definition_index: Index(1), ..check("tcp") };
+    let unknown = Check { definition: definition("nothing", tcp(address, Ttl::seconds(5))), ..check("tcp") };
     for (server, check, reason) in [
         (&asked, older, "its definition is another one here"),
         (&asked, unknown, "no server probes this check"),
@@ -502,11 +454,7 @@ async fn a_server_probes_for_another_only_what_its_own_state_says() {
     };
     let (_, service) = tonic_health::server::health_reporter();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    tokio::spawn(
-        tonic::transport::Server::builder()
-            .add_service(service)
-            .serve_with_incoming(incoming),
-    );
+    tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
     let refused = refusal(&old, check("tcp")).await;
     assert!(refused.contains("not implemented"), "{refused}");
     cluster.stop().await;
@@ -544,10 +492,7 @@ async fn a_server_runs_so_many_probes_for_others_and_none_for_who_has_gone() {
     register_on(&cluster, vec![definition("tcp", kind)]).await;
     let check = cluster.state(0).health().check(&key("tcp")).unwrap().clone();
     let prober = Arc::new(Hanging::default());
-    cluster
-        .node(1)
-        .peer_probes()
-        .answer(cluster.registry(1), prober.clone());
+    cluster.node(1).peer_probes().answer(cluster.registry(1), prober.clone());
     let running = || prober.running.load(Ordering::SeqCst);
     let mut questions = JoinSet::new();
     for number in [0, 2] {

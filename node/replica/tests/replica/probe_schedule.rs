@@ -9,10 +9,6 @@ use std::{
     time::Duration,
 };
 
-use crate::probe_support::{
-    ScriptedProber, ScriptedServers, check, local, lost, member_up, node, propose, register, register_as,
-    start, wait,
-};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use spine_core::{
@@ -30,6 +26,11 @@ use spine_replica::{
     world::rng::OsRng,
 };
 use tokio::sync::watch;
+
+use crate::probe_support::{
+    ScriptedProber, ScriptedServers, check, local, lost, member_up, node, propose, register, register_as,
+    start, wait,
+};
 
 #[tokio::test(start_paused = true)]
 async fn a_change_of_status_is_reported_and_a_repeated_result_is_not() {
@@ -53,29 +54,19 @@ async fn a_change_of_status_is_reported_and_a_repeated_result_is_not() {
 async fn thresholds_count_results_in_a_row() {
     let local = local().await;
     let prober = Arc::new(ScriptedProber::default());
-    let thresholds = Thresholds {
-        success_before_passing: 2,
-        failures_before_warning: 2,
-        failures_before_critical: 3,
-    };
+    let thresholds =
+        Thresholds { success_before_passing: 2, failures_before_warning: 2, failures_before_critical: 3 };
     register(&local, ["a".to_owned()], thresholds).await;
     let _probes = start(&local, &prober);
     let ran = async |times| wait("it runs", || prober.runs_of("a") == times).await;
     let settled = async |status| wait("it is reported", || check(&local, "a").status == status).await;
     ran(1).await;
-    assert_eq!(
-        check(&local, "a").status,
-        Status::Critical,
-        "one success is not enough"
-    );
+    assert_eq!(check(&local, "a").status, Status::Critical, "one success is not enough");
     settled(Status::Passing).await;
     assert_eq!(prober.runs_of("a"), 2);
     prober.say("a", Status::Critical, "down");
     ran(3).await;
-    assert_eq!(
-        (check(&local, "a").status, &*check(&local, "a").output),
-        (Status::Passing, "scripted")
-    );
+    assert_eq!((check(&local, "a").status, &*check(&local, "a").output), (Status::Passing, "scripted"));
     settled(Status::Warning).await;
     assert_eq!(prober.runs_of("a"), 4);
     settled(Status::Critical).await;
@@ -85,10 +76,7 @@ async fn thresholds_count_results_in_a_row() {
 #[tokio::test(start_paused = true)]
 async fn an_output_alone_is_reported_every_few_minutes() {
     let local = local().await;
-    let prober = Arc::new(ScriptedProber {
-        counting: true,
-        ..ScriptedProber::default()
-    });
+    let prober = Arc::new(ScriptedProber { counting: true, ..ScriptedProber::default() });
     register(&local, ["a".to_owned()], Thresholds::default()).await;
     let _probes = start(&local, &prober);
     wait("it passes", || check(&local, "a").status == Status::Passing).await;
@@ -112,10 +100,7 @@ async fn a_report_that_finds_no_leader_is_made_again() {
     local.set_leaderless(false);
     let runs = prober.runs_of("a");
     wait("it is reported", || check(&local, "a").status == Status::Passing).await;
-    assert!(
-        prober.runs_of("a") <= runs + 1,
-        "it does not wait for the next run"
-    );
+    assert!(prober.runs_of("a") <= runs + 1, "it does not wait for the next run");
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,10 +121,7 @@ async fn a_check_that_is_gone_or_another_nodes_is_not_run() {
     let before: Vec<_> = given.iter().map(|id| prober.runs_of(id)).collect();
     let runs = prober.runs_of(kept[0]);
     wait("its own run on", || prober.runs_of(kept[0]) >= runs + 5).await;
-    assert_eq!(
-        given.iter().map(|id| prober.runs_of(id)).collect::<Vec<_>>(),
-        before
-    );
+    assert_eq!(given.iter().map(|id| prober.runs_of(id)).collect::<Vec<_>>(), before);
 }
 
 #[tokio::test(start_paused = true)]
@@ -166,11 +148,7 @@ async fn a_lost_nodes_checks_run_here_at_once_and_keep_what_they_say() {
     let ids: Vec<_> = (0..200).map(|n| format!("c{n}")).collect();
     register(&local, ids.clone(), Thresholds::default()).await;
     let assigned = |id: &String| local.hub().newest().assignment(&check(&local, id)).unwrap();
-    let theirs: Vec<_> = ids
-        .iter()
-        .filter(|id| assigned(id).member == node("n2"))
-        .cloned()
-        .collect();
+    let theirs: Vec<_> = ids.iter().filter(|id| assigned(id).member == node("n2")).cloned().collect();
     // Results that n2 reported before it was lost.
     for id in &theirs {
         let found = CheckUpdate {
@@ -194,47 +172,26 @@ async fn a_lost_nodes_checks_run_here_at_once_and_keep_what_they_say() {
     lost(&local, "n2", 2, MemberStatus::Failed).await;
     let took_over = tokio::time::Instant::now();
     wait("all run here", || theirs.iter().all(|id| prober.runs_of(id) >= 1)).await;
-    assert!(
-        took_over.elapsed() < Duration::from_secs(1),
-        "{:?}",
-        took_over.elapsed()
-    );
+    assert!(took_over.elapsed() < Duration::from_secs(1), "{:?}", took_over.elapsed());
     for id in &theirs {
-        assert_eq!(
-            check(&local, id).status,
-            Status::Passing,
-            "one failure settles nothing"
-        );
+        assert_eq!(check(&local, id).status, Status::Passing, "one failure settles nothing");
     }
     prober.say(shaky, Status::Passing, "up");
-    wait("what is dead is critical", || {
-        check(&local, dead).status == Status::Critical
-    })
-    .await;
-    assert!(
-        took_over.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        took_over.elapsed()
-    );
+    wait("what is dead is critical", || check(&local, dead).status == Status::Critical).await;
+    assert!(took_over.elapsed() < Duration::from_secs(3), "{:?}", took_over.elapsed());
     assert_eq!(prober.runs_of(dead), 2);
     assert_eq!(check(&local, shaky).status, Status::Passing);
     // After one confirmed result, it follows the same rules as any other check.
     let runs = prober.runs_of(shaky);
     prober.say(shaky, Status::Critical, "down");
-    wait("it is critical", || {
-        check(&local, shaky).status == Status::Critical
-    })
-    .await;
+    wait("it is critical", || check(&local, shaky).status == Status::Critical).await;
     assert_eq!(prober.runs_of(shaky), runs + 1);
 
     lost(&local, "n2", 2, MemberStatus::Alive).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let runs: Vec<_> = theirs.iter().map(|id| prober.runs_of(id)).collect();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(
-        theirs.iter().map(|id| prober.runs_of(id)).collect::<Vec<_>>(),
-        runs
-    );
+    assert_eq!(theirs.iter().map(|id| prober.runs_of(id)).collect::<Vec<_>>(), runs);
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,10 +240,7 @@ impl ProbeMetrics for Tally {
 #[tokio::test(start_paused = true)]
 async fn ten_thousand_checks_share_a_bounded_number_of_workers() {
     let local = local().await;
-    let prober = Arc::new(ScriptedProber {
-        takes: Duration::from_millis(200),
-        ..ScriptedProber::default()
-    });
+    let prober = Arc::new(ScriptedProber { takes: Duration::from_millis(200), ..ScriptedProber::default() });
     let ids: Vec<_> = (0..10_000).map(|n| format!("c{n}")).collect();
     register(&local, ids.clone(), Thresholds::default()).await;
     let tally = Arc::new(Tally::default());
@@ -305,27 +259,18 @@ async fn ten_thousand_checks_share_a_bounded_number_of_workers() {
     let took = began.elapsed();
     assert!(took < Duration::from_secs(11), "{took:?}");
     let most = prober.running_most.load(Ordering::SeqCst);
-    assert!(
-        most > 100 && most < 400 && most <= PROBE_RUNS_MAX,
-        "{most} at once"
-    );
+    assert!(most > 100 && most < 400 && most <= PROBE_RUNS_MAX, "{most} at once");
     assert!(ids.iter().all(|id| prober.runs_of(id) <= 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_targets_wait_for_a_worker() {
     let local = local().await;
-    let prober = Arc::new(ScriptedProber {
-        takes: Duration::from_secs(9),
-        ..ScriptedProber::default()
-    });
+    let prober = Arc::new(ScriptedProber { takes: Duration::from_secs(9), ..ScriptedProber::default() });
     let ids: Vec<_> = (0..3_000).map(|n| format!("c{n}")).collect();
     register(&local, ids.clone(), Thresholds::default()).await;
     let _probes = start(&local, &prober);
-    wait("all run in the end", || {
-        ids.iter().all(|id| prober.runs_of(id) >= 1)
-    })
-    .await;
+    wait("all run in the end", || ids.iter().all(|id| prober.runs_of(id) >= 1)).await;
     assert_eq!(prober.running_most.load(Ordering::SeqCst), PROBE_RUNS_MAX);
 }
 
@@ -393,9 +338,7 @@ async fn reports_wait_while_the_registry_is_slow() {
         Arc::new(OsRng),
         Arc::new(Uncounted),
     );
-    wait("all are reported in the end", || {
-        ids.iter().all(|id| check(&local, id).status == Status::Passing)
-    })
-    .await;
+    wait("all are reported in the end", || ids.iter().all(|id| check(&local, id).status == Status::Passing))
+        .await;
     assert_eq!(slow.proposing_most.load(Ordering::SeqCst), PROBE_REPORTS_MAX);
 }

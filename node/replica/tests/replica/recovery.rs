@@ -13,6 +13,7 @@ use std::{
 use spine_core::{
     Command, Entry, Guard, Index, Put, RULES_KNOWN, Repeat, Request, Revision, Time, WallTime, codec,
 };
+use spine_fixtures::{cluster::Cluster, disk::Rng, node::write, remains::DurableState};
 use spine_replica::{
     Node, NodeSettings, World,
     metrics_sink::Uncounted,
@@ -32,8 +33,6 @@ use spine_storage::{
     segment::LogOptions,
 };
 
-use spine_fixtures::{cluster::Cluster, disk::Rng, node::write, remains::DurableState};
-
 const DIR: &str = "/data";
 /// Number of entries in the log. The last few are not known to be committed.
 const ENTRIES: u64 = 20;
@@ -44,13 +43,7 @@ const CUTS: u64 = 6;
 
 fn open(remains: &DurableState) -> Result<DirectoryContent, StartError> {
     let hooks = LogHooks::fatal(|_| {});
-    data_directory::open(
-        &remains.world(),
-        Path::new(DIR),
-        options(),
-        hooks,
-        FirstStart::Together,
-    )
+    data_directory::open(&remains.world(), Path::new(DIR), options(), hooks, FirstStart::Together)
 }
 
 fn open_node(remains: &DurableState) -> OpenedNode {
@@ -72,25 +65,14 @@ fn recover(remains: &DurableState) -> Result<Recovered, StartError> {
 }
 
 fn options() -> LogOptions {
-    LogOptions {
-        segment_bytes: 64 << 10,
-        spares: 0,
-        ..LogOptions::default()
-    }
+    LogOptions { segment_bytes: 64 << 10, spares: 0, ..LogOptions::default() }
 }
 
 fn bootstrap(node: u64) -> ClusterBootstrap {
-    let peer = |name: &str| Peer {
-        name: name.to_owned(),
-        address: format!("{name}:8300"),
-    };
+    let peer = |name: &str| Peer { name: name.to_owned(), address: format!("{name}:8300") };
     ClusterBootstrap {
         cluster: ClusterId(77),
-        members: BTreeMap::from([
-            (node, peer("a")),
-            (u64::MAX, peer("b")),
-            (u64::MAX - 1, peer("c")),
-        ]),
+        members: BTreeMap::from([(node, peer("a")), (u64::MAX, peer("b")), (u64::MAX - 1, peer("c"))]),
         rules: RULES_KNOWN,
     }
 }
@@ -121,11 +103,7 @@ fn entry(index: u64) -> LogEntry {
         requests: vec![Request::internal(Command::Put(put))],
     };
     LogEntry {
-        position: Position {
-            term: 3,
-            leader: 0,
-            index,
-        },
+        position: Position { term: 3, leader: 0, index },
         payload: codec::encode_entry(&entry, 1).into(),
     }
 }
@@ -156,17 +134,11 @@ fn a_survivor_is_described() {
     assert_eq!((survivor.node, survivor.cluster), (identity.node, ClusterId(77)));
     assert_eq!((survivor.server.as_str(), survivor.starts), ("a", 1));
     assert_eq!(survivor.term, Some(3));
-    assert_eq!(
-        survivor.last.map(|last| (last.term, last.index)),
-        Some((3, ENTRIES))
-    );
+    assert_eq!(survivor.last.map(|last| (last.term, last.index)), Some((3, ENTRIES)));
     assert_eq!(survivor.committed, Some(COMMITTED));
     assert_eq!((survivor.index, survivor.revision), (ENTRIES + 1, ENTRIES + 2));
     assert_eq!(survivor.last_write.as_deref(), Some("1970-01-01T00:00:20Z"));
-    let voters: Vec<_> = survivor
-        .other_voters()
-        .map(|voter| voter.server.as_str())
-        .collect();
+    let voters: Vec<_> = survivor.other_voters().map(|voter| voter.server.as_str()).collect();
     assert_eq!(voters, ["b", "c"]);
     // Reading the description doesn't count as a start.
     assert_eq!(inspect(&remains), survivor);
@@ -177,11 +149,7 @@ fn a_survivor_is_described() {
 fn nothing_is_no_survivor() {
     let remains = DurableState::default();
     let world = remains.world();
-    assert!(
-        recovery::inspect(&world, Path::new(DIR), options())
-            .unwrap()
-            .is_none()
-    );
+    assert!(recovery::inspect(&world, Path::new(DIR), options()).unwrap().is_none());
 }
 
 #[test]
@@ -195,19 +163,11 @@ fn all_of_its_log_goes_on_in_another_cluster() {
     assert!(opened.bootstrap.is_none() && opened.joined.is_none());
     assert!(opened.lineage.has(old.cluster) && !opened.lineage.has(opened.identity.cluster));
     let state = &opened.loaded.applied.state;
-    assert_eq!(
-        state.kv().len() as u64,
-        ENTRIES + 1,
-        "also what was not known to be committed"
-    );
+    assert_eq!(state.kv().len() as u64, ENTRIES + 1, "also what was not known to be committed");
     assert_eq!(state.index(), Index(ENTRIES + 1 + NUMBERS_SKIPPED));
     assert_eq!(state.revision(), Revision(ENTRIES + 2 + NUMBERS_SKIPPED));
     let last = opened.log.state().last.unwrap();
-    assert_eq!(
-        (last.term, last.index),
-        (0, ENTRIES),
-        "who joins is sent the state"
-    );
+    assert_eq!((last.term, last.index), (0, ENTRIES), "who joins is sent the state");
     opened.log.close().unwrap();
     // The old data is kept, and is complete.
     let kept = Path::new(DIR).join(recovered.aside).join("founding");
@@ -228,23 +188,15 @@ fn a_log_that_a_newer_release_wrote_is_left_to_that() {
         wall: WallTime(0),
         requests: vec![Request::internal(Command::RulesRaise(RULES_KNOWN + 1))],
     };
-    let raise = LogEntry {
-        payload: codec::encode_entry(&raise, 1).into(),
-        ..entry(ENTRIES + 1)
-    };
+    let raise = LogEntry { payload: codec::encode_entry(&raise, 1).into(), ..entry(ENTRIES + 1) };
     submit(&*opened.log, Write::Append(vec![raise, entry(ENTRIES + 2)]));
     opened.log.close().unwrap();
     drop(opened);
     let world = remains.world();
-    let refused = recovery::inspect(&world, Path::new(DIR), options())
-        .map(drop)
-        .unwrap_err();
+    let refused = recovery::inspect(&world, Path::new(DIR), options()).map(drop).unwrap_err();
     assert!(refused.is_refusal(), "{refused}");
     let said = refused.to_string();
-    assert!(
-        said.contains("raises the rules to") && said.contains("take the release"),
-        "{said}"
-    );
+    assert!(said.contains("raises the rules to") && said.contains("take the release"), "{said}");
     assert_eq!(open_node(&remains).identity, old, "nothing was changed");
 }
 
@@ -288,17 +240,12 @@ fn at_every_step_the_directory_is_as_before_or_recovered() {
             }
         }
     }
-    assert!(
-        as_before > 0 && recovered > 0,
-        "from the first step to the last: {as_before}, {recovered}"
-    );
+    assert!(as_before > 0 && recovered > 0, "from the first step to the last: {as_before}, {recovered}");
 }
 
 fn names(directory: &Path) -> BTreeSet<String> {
     let entries = std::fs::read_dir(directory).unwrap();
-    entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect()
+    entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 /// Recovers the server of a real directory, and checks that everything in it was moved aside. Returns the names of these
@@ -308,10 +255,7 @@ fn recover_and_compare(settings: &NodeSettings) -> BTreeSet<String> {
     let mut before = names(directory);
     before.retain(|name| name != "lock" && !name.starts_with("before-"));
     let inspected = recovery::inspect(&world, directory, settings.log.clone()).unwrap();
-    let recovered = inspected
-        .unwrap()
-        .recover(&world, directory, &settings.log)
-        .unwrap();
+    let recovered = inspected.unwrap().recover(&world, directory, &settings.log).unwrap();
     assert_eq!(names(&directory.join(recovered.aside)), before);
     before
 }

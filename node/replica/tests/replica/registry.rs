@@ -15,21 +15,15 @@ use spine_core::{
     InstanceKey, LeaseGrant, LeaseId, NodeName, Outcome, Query, RULES_KNOWN, Register, Renewal, Renewed,
     Scope, Service, ServiceName, Status, Thresholds, Ttl, UpdateSource, WallTime, Weights,
 };
+use spine_fixtures::node::{cx, put, read, settings, start, try_start, write};
 use spine_registry::{AdminCommand, Consistency, Context, Error, Registry};
 use spine_replica::{Node, World, limits, metrics_sink::Uncounted, world::clock::Clock};
 use spine_storage::files::{File, Files, Open, OsFiles};
 use tokio::time::Instant;
 
-use spine_fixtures::node::{cx, put, read, settings, start, try_start, write};
-
 async fn start_in(directory: &Path, world: World) -> Node {
-    let node = Node::start(settings(directory), world, Arc::new(Uncounted))
-        .await
-        .unwrap();
-    tokio::time::timeout(Duration::from_secs(10), node.ready())
-        .await
-        .expect("ready in time")
-        .unwrap();
+    let node = Node::start(settings(directory), world, Arc::new(Uncounted)).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(10), node.ready()).await.expect("ready in time").unwrap();
     node
 }
 
@@ -103,48 +97,21 @@ async fn a_repeat_is_a_renewal_and_a_change_is_not() {
     let node = start(directory.path()).await;
     let registry = node.registry();
     announced(&*registry).await;
-    assert_eq!(
-        propose(&*registry, registration(80)).await,
-        Outcome::Registered { changed: true }
-    );
+    assert_eq!(propose(&*registry, registration(80)).await, Outcome::Registered { changed: true });
     let instance = async || {
-        let key = InstanceKey {
-            node: NodeName::parse("n1").unwrap(),
-            id: InstanceId::parse("photo-1").unwrap(),
-        };
-        registry
-            .view(&cx())
-            .await
-            .unwrap()
-            .catalog()
-            .instance(&key)
-            .unwrap()
-            .clone()
+        let key =
+            InstanceKey { node: NodeName::parse("n1").unwrap(), id: InstanceId::parse("photo-1").unwrap() };
+        registry.view(&cx()).await.unwrap().catalog().instance(&key).unwrap().clone()
     };
     let before = instance().await;
-    assert!(matches!(
-        propose(&*registry, registration(80)).await,
-        Outcome::Renewed(_)
-    ));
+    assert!(matches!(propose(&*registry, registration(80)).await, Outcome::Renewed(_)));
     assert_eq!(instance().await, before, "a repeat changes no row");
-    assert_eq!(
-        propose(&*registry, registration(81)).await,
-        Outcome::Registered { changed: true }
-    );
+    assert_eq!(propose(&*registry, registration(81)).await, Outcome::Registered { changed: true });
     assert_eq!(instance().await.service.port, 81);
 
-    assert!(matches!(
-        propose(&*registry, report(Status::Passing)).await,
-        Outcome::CheckUpdated { .. }
-    ));
-    assert!(matches!(
-        propose(&*registry, report(Status::Passing)).await,
-        Outcome::Renewed(_)
-    ));
-    assert!(matches!(
-        propose(&*registry, report(Status::Critical)).await,
-        Outcome::CheckUpdated { .. }
-    ));
+    assert!(matches!(propose(&*registry, report(Status::Passing)).await, Outcome::CheckUpdated { .. }));
+    assert!(matches!(propose(&*registry, report(Status::Passing)).await, Outcome::Renewed(_)));
+    assert!(matches!(propose(&*registry, report(Status::Critical)).await, Outcome::CheckUpdated { .. }));
     node.stop().await.unwrap();
 }
 
@@ -166,9 +133,7 @@ async fn a_repeat_that_is_overtaken_by_a_change_is_proposed_in_full() {
             indexes.push(port.await.unwrap());
         }
         assert!(
-            indexes
-                .iter()
-                .all(|outcome| matches!(outcome, Outcome::Registered { .. } | Outcome::Renewed(_))),
+            indexes.iter().all(|outcome| matches!(outcome, Outcome::Registered { .. } | Outcome::Renewed(_))),
             "{indexes:?}"
         );
     }
@@ -182,10 +147,7 @@ async fn renewals_that_come_together_travel_together() {
     let node = start(directory.path()).await;
     let registry = node.registry();
     for id in 0..LEASES {
-        let grant = LeaseGrant {
-            id: LeaseId(id),
-            ttl: Ttl::seconds(60),
-        };
+        let grant = LeaseGrant { id: LeaseId(id), ttl: Ttl::seconds(60) };
         propose(&*registry, Command::LeaseGrant(grant)).await;
     }
     let before = registry.status();
@@ -219,10 +181,7 @@ impl GatedDisk {
 
 impl Files for GatedDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(GatedFile {
-            file: OsFiles.open(path, how)?,
-            gate: self.clone(),
-        }))
+        Ok(Arc::new(GatedFile { file: OsFiles.open(path, how)?, gate: self.clone() }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         OsFiles.rename(from, to)
@@ -281,22 +240,12 @@ impl File for GatedFile {
 async fn a_write_that_is_not_durable_in_time_is_unknown_and_nothing_else_waits_for_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let gate = GatedDisk::default();
-    let node = start_in(
-        directory.path(),
-        World {
-            files: Arc::new(gate.clone()),
-            ..World::real()
-        },
-    )
-    .await;
+    let node = start_in(directory.path(), World { files: Arc::new(gate.clone()), ..World::real() }).await;
     let registry = node.registry();
     announced(&*registry).await;
     write(&*registry, "a", "1").await;
     gate.set_shut(true);
-    let soon = || Context {
-        deadline: Instant::now() + Duration::from_millis(300),
-        ..cx()
-    };
+    let soon = || Context { deadline: Instant::now() + Duration::from_millis(300), ..cx() };
     let unknown = registry.propose(&soon(), put("b", "2")).await;
     assert!(matches!(unknown, Err(Error::Unknown(_))), "{unknown:?}");
     // Reads still work, and don't show a write that isn't durable.
@@ -316,20 +265,14 @@ async fn a_write_that_is_not_durable_in_time_is_unknown_and_nothing_else_waits_f
 async fn while_the_disk_stands_still_only_so_many_entries_are_proposed() {
     let directory = tempfile::tempdir().unwrap();
     let gate = GatedDisk::default();
-    let world = World {
-        files: Arc::new(gate.clone()),
-        ..World::real()
-    };
+    let world = World { files: Arc::new(gate.clone()), ..World::real() };
     let node = start_in(directory.path(), world).await;
     let registry = node.registry();
     announced(&*registry).await;
     gate.set_shut(true);
     let mut proposed = 0;
     loop {
-        let soon = Context {
-            deadline: Instant::now() + Duration::from_millis(200),
-            ..cx()
-        };
+        let soon = Context { deadline: Instant::now() + Duration::from_millis(200), ..cx() };
         match registry.propose(&soon, put(&format!("k{proposed}"), "1")).await {
             Err(Error::Unknown(_)) if proposed < limits::ENTRIES_IN_FLIGHT_MAX => proposed += 1,
             refused => {
@@ -350,25 +293,17 @@ async fn while_the_disk_stands_still_only_so_many_entries_are_proposed() {
 async fn a_request_that_names_no_deadline_has_the_usual_one() {
     let directory = tempfile::tempdir().unwrap();
     let gate = GatedDisk::default();
-    let world = World {
-        files: Arc::new(gate.clone()),
-        ..World::real()
-    };
+    let world = World { files: Arc::new(gate.clone()), ..World::real() };
     let node = start_in(directory.path(), world).await;
     let registry = node.registry();
     announced(&*registry).await;
     gate.set_shut(true);
     tokio::time::pause();
     let began = Instant::now();
-    let unknown = registry
-        .propose(&Context::new(Dialect::Consul), put("a", "1"))
-        .await;
+    let unknown = registry.propose(&Context::new(Dialect::Consul), put("a", "1")).await;
     assert!(matches!(unknown, Err(Error::Unknown(_))), "{unknown:?}");
     let (took, bound) = (began.elapsed(), spine_registry::limits::REQUEST_DEADLINE);
-    assert!(
-        took >= bound && took < bound + Duration::from_millis(10),
-        "{took:?}"
-    );
+    assert!(took >= bound && took < bound + Duration::from_millis(10), "{took:?}");
     tokio::time::resume();
     gate.set_shut(false);
     node.stop().await.unwrap();
@@ -379,14 +314,8 @@ async fn a_write_whose_deadline_is_over_is_not_proposed() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path()).await;
     let registry = node.registry();
-    let late = Context {
-        deadline: Instant::now(),
-        ..cx()
-    };
-    assert_eq!(
-        registry.propose(&late, put("a", "1")).await.unwrap_err(),
-        Error::NoLeader
-    );
+    let late = Context { deadline: Instant::now(), ..cx() };
+    assert_eq!(registry.propose(&late, put("a", "1")).await.unwrap_err(), Error::NoLeader);
     assert_eq!(read(&*registry, "a").await, None);
     let refused = registry.propose(&cx(), put("", "1")).await;
     assert!(matches!(refused, Err(Error::Refused(_))), "{refused:?}");
@@ -413,19 +342,9 @@ impl Clock for JumpingClock {
 async fn a_pause_of_the_node_ends_no_lease() {
     let directory = tempfile::tempdir().unwrap();
     let clock = Arc::new(JumpingClock::default());
-    let node = start_in(
-        directory.path(),
-        World {
-            clock: clock.clone(),
-            ..World::real()
-        },
-    )
-    .await;
+    let node = start_in(directory.path(), World { clock: clock.clone(), ..World::real() }).await;
     let registry = node.registry();
-    let grant = LeaseGrant {
-        id: LeaseId(1),
-        ttl: Ttl::seconds(30),
-    };
+    let grant = LeaseGrant { id: LeaseId(1), ttl: Ttl::seconds(30) };
     propose(&*registry, Command::LeaseGrant(grant)).await;
     *clock.ahead.lock().unwrap() = Duration::from_hours(1);
     // The next turns of the node's loop see the jump, and would propose a pulse at once.
@@ -433,10 +352,7 @@ async fn a_pause_of_the_node_ends_no_lease() {
     while Instant::now() < until {
         write(&*registry, "tick", format!("{:?}", Instant::now())).await;
     }
-    assert!(matches!(
-        registry.renew(&cx(), Renewal::Lease(LeaseId(1))).await,
-        Ok(Renewed::Until(Some(_)))
-    ));
+    assert!(matches!(registry.renew(&cx(), Renewal::Lease(LeaseId(1))).await, Ok(Renewed::Until(Some(_)))));
     node.stop().await.unwrap();
 }
 
@@ -448,10 +364,7 @@ async fn a_node_that_is_not_ready_shows_no_stale_state() {
     node.halt().await.unwrap();
     let node = try_start(directory.path()).await.unwrap();
     let registry = node.registry();
-    let stale = Context {
-        consistency: Consistency::Stale,
-        ..cx()
-    };
+    let stale = Context { consistency: Consistency::Stale, ..cx() };
     loop {
         let ready = node.is_ready();
         match registry.view(&stale).await {
@@ -474,9 +387,7 @@ async fn an_entry_holds_so_much_and_the_rest_comes_in_the_next() {
     let mut settings = settings(directory.path());
     // Enough for the largest entries.
     settings.log.segment_bytes = 32 << 20;
-    let node = Node::start(settings, World::real(), Arc::new(Uncounted))
-        .await
-        .unwrap();
+    let node = Node::start(settings, World::real(), Arc::new(Uncounted)).await.unwrap();
     node.ready().await.unwrap();
     let registry = node.registry();
     announced(&*registry).await;
@@ -497,10 +408,7 @@ async fn an_entry_holds_so_much_and_the_rest_comes_in_the_next() {
     // Eight of them are slightly more than one entry may hold.
     assert!(entries() - before >= 3, "by their bytes");
 
-    let grant = LeaseGrant {
-        id: LeaseId(1),
-        ttl: Ttl::seconds(60),
-    };
+    let grant = LeaseGrant { id: LeaseId(1), ttl: Ttl::seconds(60) };
     propose(&*registry, Command::LeaseGrant(grant)).await;
     let before = entries();
     let renewals = (0..=ENTRY_RENEWALS_MAX).map(|_| registry.renew(&context, Renewal::Lease(LeaseId(1))));
@@ -532,13 +440,8 @@ async fn what_is_too_much_at_once_is_refused_and_the_rest_is_done() {
         registry.propose(&context, command)
     });
     let answers = futures::future::join_all(puts).await;
-    let refused = answers
-        .iter()
-        .filter(|answer| matches!(answer, Err(Error::Overloaded { .. })));
-    let (refused, done) = (
-        refused.count(),
-        answers.iter().filter(|answer| answer.is_ok()).count(),
-    );
+    let refused = answers.iter().filter(|answer| matches!(answer, Err(Error::Overloaded { .. })));
+    let (refused, done) = (refused.count(), answers.iter().filter(|answer| answer.is_ok()).count());
     assert!(refused >= 8 && done > 0, "{refused} refused, {done} done");
     assert!(
         answers
@@ -549,9 +452,7 @@ async fn what_is_too_much_at_once_is_refused_and_the_rest_is_done() {
 
     let reads = (0..limits::READERS_WAITING_MAX + 8).map(|_| registry.view(&context));
     let answers = futures::future::join_all(reads).await;
-    let refused = answers
-        .iter()
-        .filter(|answer| matches!(answer, Err(Error::Overloaded { .. })));
+    let refused = answers.iter().filter(|answer| matches!(answer, Err(Error::Overloaded { .. })));
     assert_eq!(refused.count(), 8);
     node.stop().await.unwrap();
 }

@@ -5,17 +5,16 @@
 use std::time::Duration;
 
 use spine_core::{State, WallTime, access::Reason};
+use spine_fixtures::{cluster::Cluster, node::put};
 use spine_grant::SigningKey;
 use spine_registry::Registry;
 use spine_replica::{World, condition::root_key::RootKeyFile};
 use tokio::time::{interval, timeout};
 
-use crate::governance::client;
 use crate::{
-    governance::{ALL, now, refusal},
+    governance::{ALL, client, now, refusal},
     grants::{grant, photo, start},
 };
-use spine_fixtures::{cluster::Cluster, node::put};
 
 /// Time limit for a condition. Requests are reported once a second.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -26,9 +25,7 @@ fn request_file(cluster: &Cluster, node: usize) -> RootKeyFile {
 }
 
 fn request(cluster: &Cluster, node: usize, key: &SigningKey) {
-    request_file(cluster, node)
-        .write(key.public().to_bytes())
-        .unwrap();
+    request_file(cluster, node).write(key.public().to_bytes()).unwrap();
 }
 
 /// Waits until a condition holds.
@@ -52,10 +49,7 @@ async fn until_reported(cluster: &Cluster, node: usize, expected: &[(usize, &Sig
     let own = cluster.node(node).identity().node;
     until("the requests are reported", || {
         let requests = cluster.node(node).condition().root_key_requests(own);
-        requests
-            .iter()
-            .map(|(id, request)| (*id, request.key))
-            .eq(expected.iter().copied())
+        requests.iter().map(|(id, request)| (*id, request.key)).eq(expected.iter().copied())
     })
     .await;
 }
@@ -66,9 +60,7 @@ fn has_root(state: &State, key: &SigningKey) -> bool {
 }
 
 async fn write(registry: &dyn Registry, held: &str) -> Result<spine_core::Applied, spine_registry::Error> {
-    registry
-        .propose(&client(Some(held)), put("app/photo/a", "x"))
-        .await
+    registry.propose(&client(Some(held)), put("app/photo/a", "x")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,11 @@ use std::{
 };
 
 use async_trait::async_trait;
+use spine_fixtures::{
+    cluster::Cluster,
+    node::{cx, write},
+    stall::Stall,
+};
 use spine_registry::AdminCommand;
 use spine_replica::{
     World,
@@ -20,12 +25,6 @@ use spine_replica::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::timeout,
-};
-
-use spine_fixtures::{
-    cluster::Cluster,
-    node::{cx, write},
-    stall::Stall,
 };
 
 /// One node is down while the others write, and purge their logs after checkpoints. It returns with connections that break
@@ -92,21 +91,13 @@ async fn leave_behind(cluster: &mut Cluster) -> (usize, usize) {
 /// Bytes that don't compress.
 fn noise(length: usize) -> Vec<u8> {
     let rng = World::real().rng;
-    (0..length / 16)
-        .flat_map(|_| rng.wide_bits().to_le_bytes())
-        .collect()
+    (0..length / 16).flat_map(|_| rng.wide_bits().to_le_bytes()).collect()
 }
 
 /// World whose connections break after this number of incoming bytes.
 fn brittle_world(bytes: usize) -> World {
     let world = World::real();
-    World {
-        net: Arc::new(Brittle {
-            net: world.net.clone(),
-            bytes,
-        }),
-        ..world
-    }
+    World { net: Arc::new(Brittle { net: world.net.clone(), bytes }), ..world }
 }
 
 #[derive(Debug)]
@@ -118,10 +109,7 @@ struct Brittle {
 #[async_trait]
 impl Net for Brittle {
     async fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn Listener>> {
-        Ok(Arc::new(BrittleListener {
-            listener: self.net.listen(address).await?,
-            bytes: self.bytes,
-        }))
+        Ok(Arc::new(BrittleListener { listener: self.net.listen(address).await?, bytes: self.bytes }))
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
@@ -143,10 +131,7 @@ struct BrittleListener {
 impl Listener for BrittleListener {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
         let (stream, from) = self.listener.accept().await?;
-        let stream = BrittleStream {
-            stream,
-            left: self.bytes,
-        };
+        let stream = BrittleStream { stream, left: self.bytes };
         Ok((Box::new(stream), from))
     }
 
@@ -253,9 +238,8 @@ async fn one_whose_only_checkpoint_is_damaged_is_refused_and_gets_the_state_anew
 /// Directory of a node's newest checkpoint.
 fn newest_checkpoint(directory: &Path) -> PathBuf {
     let entries = fs::read_dir(directory.join("checkpoint")).expect("it has checkpoints");
-    let generations = entries
-        .map(|entry| entry.expect("a directory can be read").path())
-        .filter(|path| path.is_dir());
+    let generations =
+        entries.map(|entry| entry.expect("a directory can be read").path()).filter(|path| path.is_dir());
     generations.max().expect("there is one")
 }
 

@@ -1,10 +1,7 @@
 //! A file that appears under its name only once it is complete. Only its owner may read it, because it contains the
 //! whole registry.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "these are the user's files, not the node's"
-)]
+#![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 
 use std::{
     ffi::OsString,
@@ -30,12 +27,7 @@ impl Draft {
         let mut name = OsString::from(target.file_name().ok_or(io::ErrorKind::InvalidInput)?);
         name.push(UNFINISHED);
         let path = target.with_file_name(name);
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path)?;
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
         Ok(Self { file, path })
     }
 

@@ -22,20 +22,14 @@ pub(super) struct BackupName {
 impl BackupName {
     /// Name for a backup that begins at the wall time `wall`.
     pub(super) fn new(cluster: &str, index: u64, wall: Duration) -> Self {
-        Self {
-            cluster: cluster.to_owned(),
-            index,
-            at: UNIX_EPOCH + Duration::from_secs(wall.as_secs()),
-        }
+        Self { cluster: cluster.to_owned(), index, at: UNIX_EPOCH + Duration::from_secs(wall.as_secs()) }
     }
 }
 
 impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Some file systems don't allow colons.
-        let at = humantime::format_rfc3339_seconds(self.at)
-            .to_string()
-            .replace(':', "-");
+        let at = humantime::format_rfc3339_seconds(self.at).to_string().replace(':', "-");
         write!(f, "spine-{}.{:020}.{at}.snapshot", self.cluster, self.index)
     }
 }
@@ -65,9 +59,7 @@ impl FromStr for BackupName {
 /// Selects the backups of a cluster from `files`, sorted from the oldest state to the newest.
 pub(super) fn of_cluster<'a>(files: impl IntoIterator<Item = &'a str>, cluster: &str) -> Vec<BackupName> {
     let names = files.into_iter().filter_map(|file| file.parse().ok());
-    let mut names: Vec<BackupName> = names
-        .filter(|name: &BackupName| name.cluster == cluster)
-        .collect();
+    let mut names: Vec<BackupName> = names.filter(|name: &BackupName| name.cluster == cluster).collect();
     names.sort();
     names
 }
@@ -101,10 +93,7 @@ mod tests {
     #[test]
     fn a_name_contains_cluster_index_and_time() {
         let text = name(7).to_string();
-        assert_eq!(
-            text,
-            "spine-a1.00000000000000000007.2026-12-21T08-51-22Z.snapshot"
-        );
+        assert_eq!(text, "spine-a1.00000000000000000007.2026-12-21T08-51-22Z.snapshot");
         assert_eq!(text.parse(), Ok(name(7)));
     }
 
@@ -113,15 +102,8 @@ mod tests {
         let other = BackupName::new("b2", 1, Duration::from_secs(1)).to_string();
         let (first, second) = (name(9).to_string(), name(10).to_string());
         let (of_other, of_first) = (format!("{other}.part"), format!("{first}.part"));
-        let files = [
-            &*second,
-            "notes.txt",
-            "spine-a1.7.yesterday.snapshot",
-            &other,
-            &of_other,
-            &of_first,
-            &first,
-        ];
+        let files =
+            [&*second, "notes.txt", "spine-a1.7.yesterday.snapshot", &other, &of_other, &of_first, &first];
         assert_eq!(of_cluster(files, "a1"), [name(9), name(10)]);
         assert_eq!(unfinished(files, "a1"), [&of_first]);
     }

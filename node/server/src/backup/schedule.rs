@@ -11,6 +11,7 @@ use std::{
 
 use spine_core::snapshot;
 use spine_registry::{NodeStatus, Registry, Role};
+use spine_replica::world::clock::Clock;
 use tokio::{
     runtime::{Builder, Runtime},
     sync::watch,
@@ -23,7 +24,6 @@ use super::{
     store::{self, BackupStore},
 };
 use crate::{config::Backups, telemetry::metrics::Metrics};
-use spine_replica::world::clock::Clock;
 
 /// Interval between two checks whether this server leads and a backup is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -68,8 +68,7 @@ impl Schedule {
                 self.metrics.backup_failed();
                 rest = RETRY_DELAY;
             }
-            self.metrics
-                .newest_backup(newest.as_ref().map(|name: &BackupName| self.age(name)));
+            self.metrics.newest_backup(newest.as_ref().map(|name: &BackupName| self.age(name)));
             let stopped = runtime.block_on(async { timeout(rest, stop.wait_for(|stop| *stop)).await });
             if stopped.is_ok() {
                 return;
@@ -112,11 +111,8 @@ impl Schedule {
     /// Writes a backup, reads it back and compares the two.
     fn write(&self, node: &NodeStatus, store: &dyn BackupStore) -> io::Result<BackupName> {
         let state = self.registry.hub().newest();
-        let name = BackupName::new(
-            &node.cluster_id,
-            state.index().0,
-            Duration::from_millis(self.clock.wall().0),
-        );
+        let name =
+            BackupName::new(&node.cluster_id, state.index().0, Duration::from_millis(self.clock.wall().0));
         let file = name.to_string();
         let head = Head {
             state: snapshot::Header::of(&state).encode().into(),
@@ -138,9 +134,7 @@ impl Schedule {
             // Otherwise it would count as the newest backup.
             store.remove(&file)?;
             let why = read.map_or_else(|error| error.to_string(), |_| "its content differs".to_owned());
-            return Err(io::Error::other(format!(
-                "{file} was written and can't be read back: {why}"
-            )));
+            return Err(io::Error::other(format!("{file} was written and can't be read back: {why}")));
         }
         let bytes = written.map_or(0, |totals| totals.file_bytes);
         tracing::info!(file, bytes, "a backup was written and read back");

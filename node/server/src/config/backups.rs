@@ -59,10 +59,7 @@ impl FromStr for BackupTo {
                 if bucket.is_empty() || !bucket.chars().all(plain) {
                     return Err(malformed());
                 }
-                Ok(Self::Bucket {
-                    bucket: bucket.to_owned(),
-                    prefix: prefix.trim_matches('/').to_owned(),
-                })
+                Ok(Self::Bucket { bucket: bucket.to_owned(), prefix: prefix.trim_matches('/').to_owned() })
             }
             None if !text.is_empty() => Ok(Self::Directory(text.into())),
             _ => Err(malformed()),
@@ -84,18 +81,12 @@ impl Backups {
             let every = options.backup_every.map(|_| "--backup-every");
             let given = every.or(options.backup_keep.map(|_| "--backup-keep"));
             return given.map_or(Ok(None), |option| {
-                Err(invalid(
-                    option,
-                    "--backup-to must say where backups are written to",
-                ))
+                Err(invalid(option, "--backup-to must say where backups are written to"))
             });
         };
         let every = options.backup_every.map_or(INTERVAL_DEFAULT, |Span(every)| every);
         if every < INTERVAL_MIN {
-            return Err(invalid(
-                "--backup-every",
-                format!("{every:?} is too short; the least is 1m"),
-            ));
+            return Err(invalid("--backup-every", format!("{every:?} is too short; the least is 1m")));
         }
         let keep = options.backup_keep.unwrap_or(KEEP_DEFAULT);
         if keep == 0 {

@@ -10,12 +10,12 @@ use std::{
 
 use serde::Deserialize;
 use spine_dns::{Domain, ServiceTtls};
+use spine_replica::owner_only;
 
 use super::{
     ConfigError, Endpoint, Malformed, Mode, Options, OrOff, Secret, Span, defaults, endpoint, invalid,
     shown_path,
 };
-use spine_replica::owner_only;
 
 /// Port of DNS servers.
 const RECURSOR_PORT: u16 = 53;
@@ -101,10 +101,9 @@ fn refuse_without_address(options: &Options) -> Result<(), ConfigError> {
         ("--dns-token-file", options.dns_token_file.is_some()),
     ];
     match given.iter().find(|(_, is_given)| *is_given) {
-        Some((option, _)) => Err(invalid(
-            option,
-            "DNS is off; give its address with --dns-addr, such as 127.0.0.1:8600",
-        )),
+        Some((option, _)) => {
+            Err(invalid(option, "DNS is off; give its address with --dns-addr, such as 127.0.0.1:8600"))
+        }
         None => Ok(()),
     }
 }
@@ -139,14 +138,9 @@ impl FromStr for Recursor {
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
         let text = text.trim();
-        let alone = || {
-            text.parse::<IpAddr>()
-                .map(|address| (address, RECURSOR_PORT).into())
-        };
+        let alone = || text.parse::<IpAddr>().map(|address| (address, RECURSOR_PORT).into());
         let address = text.parse().or_else(|_| alone());
-        address
-            .map(Self)
-            .map_err(|_| Malformed::new(text, "an IP address such as 10.0.0.2 or 10.0.0.2:53"))
+        address.map(Self).map_err(|_| Malformed::new(text, "an IP address such as 10.0.0.2 or 10.0.0.2:53"))
     }
 }
 
@@ -167,10 +161,7 @@ impl FromStr for ServiceTtl {
         let (service, ttl) = text.trim().rsplit_once('=').unwrap_or(("*", text.trim()));
         let malformed = |_| Malformed::new(text, "a duration such as 5s, or NAME=5s");
         let Span(ttl) = ttl.parse().map_err(malformed)?;
-        Ok(Self {
-            service: service.to_owned(),
-            ttl,
-        })
+        Ok(Self { service: service.to_owned(), ttl })
     }
 }
 
@@ -180,36 +171,20 @@ mod tests {
     use crate::config::Config;
 
     fn dns(mode: Mode, options: Options) -> Result<DnsConfig, String> {
-        let options = Options {
-            governance: Some("open".to_owned()),
-            data_dir: Some("data".into()),
-            ..options
-        };
+        let options =
+            Options { governance: Some("open".to_owned()), data_dir: Some("data".into()), ..options };
         let config = Config::resolve(mode, options, None);
         config.map(|config| config.dns).map_err(|error| error.to_string())
     }
 
     #[test]
     fn only_a_development_server_has_dns_without_an_option() {
-        let shown = |mode, options| {
-            dns(mode, options)
-                .unwrap()
-                .endpoint
-                .map(|endpoint| endpoint.bind.to_string())
-        };
-        assert_eq!(
-            shown(Mode::Dev, Options::default()).as_deref(),
-            Some("127.0.0.1:8600")
-        );
+        let shown =
+            |mode, options| dns(mode, options).unwrap().endpoint.map(|endpoint| endpoint.bind.to_string());
+        assert_eq!(shown(Mode::Dev, Options::default()).as_deref(), Some("127.0.0.1:8600"));
         assert_eq!(shown(Mode::Serve, Options::default()), None);
-        let asked = Options {
-            dns_addr: Some("10.0.0.1:53".parse().unwrap()),
-            ..Options::default()
-        };
-        assert!(
-            !dns(Mode::Dev, asked.clone()).unwrap().is_optional,
-            "it must not be missing then"
-        );
+        let asked = Options { dns_addr: Some("10.0.0.1:53".parse().unwrap()), ..Options::default() };
+        assert!(!dns(Mode::Dev, asked.clone()).unwrap().is_optional, "it must not be missing then");
         assert_eq!(shown(Mode::Serve, asked).as_deref(), Some("10.0.0.1:53"));
     }
 
@@ -218,9 +193,7 @@ mod tests {
         let good = Options {
             dns_domain: Some(vec!["sd.example.com.".to_owned()]),
             dns_recursors: Some(
-                ["10.0.0.2", "10.0.0.3:5353", "fd00::2"]
-                    .map(|text| text.parse().unwrap())
-                    .into(),
+                ["10.0.0.2", "10.0.0.3:5353", "fd00::2"].map(|text| text.parse().unwrap()).into(),
             ),
             dns_service_ttl: Some(["1s", "web-*=5s"].map(|text| text.parse().unwrap()).into()),
             ..Options::default()
@@ -231,19 +204,9 @@ mod tests {
         assert_eq!(config.service_ttls.to_string(), "*=1s,web-*=5s");
         assert_eq!(config.domains[0].to_string(), "sd.example.com");
 
-        let off = Options {
-            dns_addr: Some(OrOff::Off),
-            ..good
-        };
-        assert!(
-            dns(Mode::Dev, off)
-                .unwrap_err()
-                .contains("--dns-domain: DNS is off")
-        );
-        let long = Options {
-            dns_node_ttl: Some("2d".parse().unwrap()),
-            ..Options::default()
-        };
+        let off = Options { dns_addr: Some(OrOff::Off), ..good };
+        assert!(dns(Mode::Dev, off).unwrap_err().contains("--dns-domain: DNS is off"));
+        let long = Options { dns_node_ttl: Some("2d".parse().unwrap()), ..Options::default() };
         assert!(dns(Mode::Dev, long).unwrap_err().contains("--dns-node-ttl"));
         for wrong in ["dns.example.com", "10.0.0.2:x"] {
             assert!(wrong.parse::<Recursor>().is_err(), "{wrong}");
@@ -256,17 +219,10 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "secret\n").unwrap();
-        let options = || Options {
-            dns_token_file: Some(file.path().into()),
-            ..Options::default()
-        };
+        let options = || Options { dns_token_file: Some(file.path().into()), ..Options::default() };
         let token = dns(Mode::Dev, options()).unwrap().token.unwrap();
         assert_eq!(token.expose(), "secret");
         fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(
-            dns(Mode::Dev, options())
-                .unwrap_err()
-                .contains("--dns-token-file")
-        );
+        assert!(dns(Mode::Dev, options()).unwrap_err().contains("--dns-token-file"));
     }
 }

@@ -3,12 +3,12 @@
 use std::{fs, io, path::Path, time::Duration};
 
 use spine_etcd::{Settings, TokenSettings};
+use spine_replica::owner_only;
 
 use super::{
     ConfigError, Endpoint, GrpcTls, Mode, Options, OrOff, Span, at_home, defaults, endpoint, invalid,
     shown_path,
 };
-use spine_replica::owner_only;
 
 /// etcd's API as configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,10 +25,7 @@ pub struct EtcdConfig {
 
 impl EtcdConfig {
     pub(super) fn resolve(mode: Mode, options: &Options, tls: Option<GrpcTls>) -> Result<Self, ConfigError> {
-        let listen = options
-            .etcd_addr
-            .clone()
-            .or((mode == Mode::Serve).then_some(OrOff::Off));
+        let listen = options.etcd_addr.clone().or((mode == Mode::Serve).then_some(OrOff::Off));
         let advertise = options.advertise_etcd_addr.clone();
         let endpoint = endpoint(listen, advertise, defaults::ETCD_PORT, "--advertise-etcd-addr")?;
         let settings = settings(options)?;
@@ -38,28 +35,18 @@ impl EtcdConfig {
                 "there are options for etcd's API, but it is off; give an address",
             ));
         }
-        Ok(Self {
-            endpoint,
-            is_optional: options.etcd_addr.is_none(),
-            tls,
-            settings,
-        })
+        Ok(Self { endpoint, is_optional: options.etcd_addr.is_none(), tls, settings })
     }
 }
 
 fn settings(options: &Options) -> Result<Settings, ConfigError> {
     let mut settings = Settings::default();
     if let Some(version) = &options.etcd_version {
-        settings.version = version
-            .parse()
-            .map_err(|problem: &str| invalid("--etcd-version", problem))?;
+        settings.version = version.parse().map_err(|problem: &str| invalid("--etcd-version", problem))?;
     }
     if let Some(Span(interval)) = options.etcd_progress_interval {
         if !(Duration::from_millis(100)..=Duration::from_hours(24)).contains(&interval) {
-            return Err(invalid(
-                "--etcd-progress-interval",
-                "it must be from 100ms to 24h",
-            ));
+            return Err(invalid("--etcd-progress-interval", "it must be from 100ms to 24h"));
         }
         settings.progress_interval = interval;
     }

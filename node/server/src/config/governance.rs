@@ -11,13 +11,13 @@ use serde::Deserialize;
 use spine_core::access::Mode;
 use spine_grant::{KeyFileError, PublicKey};
 use spine_registry::access::hash_secret;
-
-use super::{Config, ConfigError, Malformed, Options, invalid, shown_path};
 use spine_replica::{
     leader::{ConfiguredGovernance, ManagementToken},
     owner_only,
     world::rng::Rng,
 };
+
+use super::{Config, ConfigError, Malformed, Options, invalid, shown_path};
 
 /// Shortest secret of the first management token, in bytes. Consul's tokens have 36.
 const SECRET_BYTES_MIN: usize = 16;
@@ -98,10 +98,7 @@ impl GovernanceConfig {
 
 /// Secret of the first management token, from the environment or from its file.
 fn management_token(options: &Options) -> Result<Option<Secret>, ConfigError> {
-    let (option, secret) = match (
-        &options.initial_management_token,
-        &options.initial_management_token_file,
-    ) {
+    let (option, secret) = match (&options.initial_management_token, &options.initial_management_token_file) {
         (None, None) => return Ok(None),
         (Some(_), Some(_)) => {
             return Err(invalid(
@@ -145,11 +142,7 @@ impl Config {
     /// Ports that other machines reach without TLS, if the configuration doesn't say that this is intended. Credentials
     /// could be read there on the network.
     pub fn unprotected_ports(&self) -> Vec<&'static str> {
-        if self.governance.without_tls {
-            Vec::new()
-        } else {
-            self.plain_ports()
-        }
+        if self.governance.without_tls { Vec::new() } else { self.plain_ports() }
     }
 
     /// Refuses a new server whose mode needs credentials that could be read on the network. A member that restarts only

@@ -4,11 +4,10 @@
 use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
 
 use serde::{Deserialize, Deserializer, de};
+use spine_replica::{Malformed, tls::TlsMode};
+use spine_storage::log::LogEngine;
 
 use super::{BackupTo, ClientAuth, Recursor, Secret, ServiceTtl};
-use spine_replica::Malformed;
-use spine_replica::tls::TlsMode;
-use spine_storage::log::LogEngine;
 
 /// Options from one source. `None`: this source doesn't set the option.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Deserialize)]
@@ -118,31 +117,16 @@ pub struct Options {
     pub advertise_dns_addr: Option<HostPort>,
 
     /// Domains whose names DNS answers [default: consul,spine]
-    #[arg(
-        long,
-        env = "SPINE_DNS_DOMAIN",
-        value_name = "DOMAIN,…",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "SPINE_DNS_DOMAIN", value_name = "DOMAIN,…", value_delimiter = ',')]
     pub dns_domain: Option<Vec<String>>,
 
     /// DNS servers to which questions about all other names are passed, in this order [default: none, so these are refused]
-    #[arg(
-        long,
-        env = "SPINE_DNS_RECURSORS",
-        value_name = "IP[:PORT],…",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "SPINE_DNS_RECURSORS", value_name = "IP[:PORT],…", value_delimiter = ',')]
     pub dns_recursors: Option<Vec<Recursor>>,
 
     /// Time for which DNS clients may keep the addresses of services, or of those with this name. `NAME*` stands for all
     /// names that begin like it [default: 0s]
-    #[arg(
-        long,
-        env = "SPINE_DNS_SERVICE_TTL",
-        value_name = "[NAME=]DURATION,…",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "SPINE_DNS_SERVICE_TTL", value_name = "[NAME=]DURATION,…", value_delimiter = ',')]
     pub dns_service_ttl: Option<Vec<ServiceTtl>>,
 
     /// Time for which DNS clients may keep the addresses of nodes [default: 0s]
@@ -205,12 +189,7 @@ pub struct Options {
 
     /// Servers that form the cluster on their first start, this one included, each with its peer address. Give all of
     /// them the same list [default: this server alone]
-    #[arg(
-        long,
-        env = "SPINE_INITIAL_CLUSTER",
-        value_name = "NAME=HOST:PORT,…",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "SPINE_INITIAL_CLUSTER", value_name = "NAME=HOST:PORT,…", value_delimiter = ',')]
     pub initial_cluster: Option<Vec<Founder>>,
 
     /// Peer addresses of servers of an existing cluster. A server with an empty data directory joins it as a learner,
@@ -458,10 +437,7 @@ pub struct HostPort {
 impl HostPort {
     /// Creates an address from its parts.
     pub fn new(host: impl Into<String>, port: u16) -> Self {
-        Self {
-            host: host.into(),
-            port,
-        }
+        Self { host: host.into(), port }
     }
 
     /// Returns true for a loopback address. A name counts only if it is `localhost`; other names aren't looked up.
@@ -516,11 +492,7 @@ impl<T: FromStr> FromStr for OrOff<T> {
     type Err = T::Err;
 
     fn from_str(text: &str) -> Result<Self, T::Err> {
-        if text == "off" {
-            Ok(Self::Off)
-        } else {
-            text.parse().map(Self::On)
-        }
+        if text == "off" { Ok(Self::Off) } else { text.parse().map(Self::On) }
     }
 }
 
@@ -548,11 +520,7 @@ impl<T: FromStr> FromStr for OrAlways<T> {
     type Err = T::Err;
 
     fn from_str(text: &str) -> Result<Self, T::Err> {
-        if text == "always" {
-            Ok(Self::Always)
-        } else {
-            text.parse().map(Self::As)
-        }
+        if text == "always" { Ok(Self::Always) } else { text.parse().map(Self::As) }
     }
 }
 
@@ -566,8 +534,7 @@ impl FromStr for Span {
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
         let span = humantime::parse_duration(text);
-        span.map(Self)
-            .map_err(|_| Malformed::new(text, "a duration such as 30s or 1m30s"))
+        span.map(Self).map_err(|_| Malformed::new(text, "a duration such as 30s or 1m30s"))
     }
 }
 
@@ -589,10 +556,7 @@ impl FromStr for Founder {
         let text = text.trim();
         let (name, peer) = text.split_once('=').ok_or_else(malformed)?;
         let peer = peer.parse().map_err(|_| malformed())?;
-        Ok(Self {
-            name: name.to_owned(),
-            peer,
-        })
+        Ok(Self { name: name.to_owned(), peer })
     }
 }
 

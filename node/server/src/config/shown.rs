@@ -6,12 +6,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use spine_core::Ttl;
-
-use super::{Backups, ClientLimits, Config, DnsConfig, Endpoint, Founders, GovernanceConfig, Https, Mode};
 use spine_replica::{
     leader::{HistoryKept, Quota, RulesHold},
     tls::TlsMode,
 };
+
+use super::{Backups, ClientLimits, Config, DnsConfig, Endpoint, Founders, GovernanceConfig, Https, Mode};
 
 impl Config {
     /// Returns each option with the value that may be shown.
@@ -36,12 +36,7 @@ impl Config {
             join,
             replace,
             default_service_ttl,
-            history:
-                HistoryKept {
-                    revisions,
-                    age,
-                    bytes,
-                },
+            history: HistoryKept { revisions, age, bytes },
             rules_hold,
             quota: Quota(quota),
             backups,
@@ -73,10 +68,7 @@ impl Config {
             ("http-socket", is_set(http_socket.is_some())),
             ("grpc-addr", endpoint(grpc.as_ref())),
             ("grpc-tls", tls_mode(grpc_tls.as_ref().map(|grpc| grpc.mode))),
-            (
-                "tls-client-ca",
-                is_set(port_tls.is_some_and(|tls| tls.clients.is_some())),
-            ),
+            ("tls-client-ca", is_set(port_tls.is_some_and(|tls| tls.clients.is_some()))),
             ("etcd-addr", endpoint(etcd.endpoint.as_ref())),
             ("etcd-tls", tls_mode(etcd.tls.as_ref().map(|tls| tls.mode))),
             ("peer-addr", endpoint(peer.as_ref())),
@@ -87,10 +79,7 @@ impl Config {
             ("replace", listed(replace.iter().map(ToString::to_string))),
             ("default-service-ttl", or_off(*default_service_ttl)),
             ("history-revisions", revisions.to_string()),
-            (
-                "history-age",
-                age.map_or_else(|| "off".to_owned(), |age: Duration| format!("{age:?}")),
-            ),
+            ("history-age", age.map_or_else(|| "off".to_owned(), |age: Duration| format!("{age:?}"))),
             ("history-bytes", bytes.to_string()),
             ("rules-hold", held(*rules_hold)),
             ("state-quota-bytes", quota.to_string()),
@@ -116,11 +105,7 @@ impl Config {
 
 /// Limits for connections and clients.
 fn connections(connections_max: usize, clients: ClientLimits) -> [(&'static str, String); 4] {
-    let ClientLimits {
-        rate,
-        requests,
-        connections,
-    } = clients;
+    let ClientLimits { rate, requests, connections } = clients;
     [
         ("connections-max", connections_max.to_string()),
         ("client-rate", limit(rate)),
@@ -213,22 +198,12 @@ fn is_set(set: bool) -> String {
 fn endpoint(endpoint: Option<&Endpoint>) -> String {
     match endpoint {
         None => "off".to_owned(),
-        Some(Endpoint {
-            bind,
-            advertise: None,
-        }) => bind.to_string(),
-        Some(Endpoint {
-            bind,
-            advertise: Some(advertise),
-        }) => format!("{bind}, advertised as {advertise}"),
+        Some(Endpoint { bind, advertise: None }) => bind.to_string(),
+        Some(Endpoint { bind, advertise: Some(advertise) }) => format!("{bind}, advertised as {advertise}"),
     }
 }
 
 fn listed(items: impl Iterator<Item = String>) -> String {
     let items: Vec<_> = items.collect();
-    if items.is_empty() {
-        "none".to_owned()
-    } else {
-        items.join(",")
-    }
+    if items.is_empty() { "none".to_owned() } else { items.join(",") }
 }

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use serde::Deserialize;
-
-use super::{Config, ConfigError, Endpoint, Options, OrOff, invalid};
 use spine_replica::{
     peer::PeerTlsSettings,
     tls::{TlsMode, server_name},
 };
+
+use super::{Config, ConfigError, Endpoint, Options, OrOff, invalid};
 
 /// An address to listen on with TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,21 +68,9 @@ impl Config {
         let is_required = |mode: Option<TlsMode>| mode == Some(TlsMode::Require);
         let ports = [
             ("--http-addr", &self.http, false),
-            (
-                "--grpc-addr",
-                &self.grpc,
-                is_required(self.grpc_tls.as_ref().map(|grpc| grpc.mode)),
-            ),
-            (
-                "--etcd-addr",
-                &self.etcd.endpoint,
-                is_required(self.etcd.tls.as_ref().map(|etcd| etcd.mode)),
-            ),
-            (
-                "--peer-addr",
-                &self.peer,
-                is_required(self.peer_tls.as_ref().map(|peer| peer.mode)),
-            ),
+            ("--grpc-addr", &self.grpc, is_required(self.grpc_tls.as_ref().map(|grpc| grpc.mode))),
+            ("--etcd-addr", &self.etcd.endpoint, is_required(self.etcd.tls.as_ref().map(|etcd| etcd.mode))),
+            ("--peer-addr", &self.peer, is_required(self.peer_tls.as_ref().map(|peer| peer.mode))),
         ];
         let plain = ports.into_iter().filter(|(_, endpoint, is_protected)| {
             let is_reachable = endpoint.as_ref().is_some_and(|endpoint| !endpoint.is_loopback());
@@ -101,52 +89,28 @@ pub(super) struct ClientPorts {
 
 pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError> {
     let (https, grpc) = (&options.https_addr, options.grpc_tls);
-    let (is_https, is_grpc) = (
-        matches!(https, Some(OrOff::On(_))),
-        matches!(grpc, Some(OrOff::On(_))),
-    );
+    let (is_https, is_grpc) = (matches!(https, Some(OrOff::On(_))), matches!(grpc, Some(OrOff::On(_))));
     if is_grpc && options.grpc_addr == Some(OrOff::Off) {
-        return Err(invalid(
-            "--grpc-tls",
-            "the gRPC port is off, so there is nothing to encrypt",
-        ));
+        return Err(invalid("--grpc-tls", "the gRPC port is off, so there is nothing to encrypt"));
     }
     if options.tls_crl.is_some() && options.tls_client_ca.is_none() {
-        return Err(invalid(
-            "--tls-crl",
-            "it needs the CAs that sign the lists (--tls-client-ca)",
-        ));
+        return Err(invalid("--tls-crl", "it needs the CAs that sign the lists (--tls-client-ca)"));
     }
     let tls = match (&options.tls_cert, &options.tls_key) {
         (Some(_), None) => {
-            return Err(invalid(
-                "--tls-key",
-                "the certificate of --tls-cert needs its key",
-            ));
+            return Err(invalid("--tls-key", "the certificate of --tls-cert needs its key"));
         }
         (None, _) if is_https => {
-            return Err(invalid(
-                "--tls-cert",
-                "--https-addr needs a certificate and its key (--tls-key)",
-            ));
+            return Err(invalid("--tls-cert", "--https-addr needs a certificate and its key (--tls-key)"));
         }
         (None, Some(_)) => {
-            return Err(invalid(
-                "--tls-cert",
-                "the key of --tls-key needs its certificate",
-            ));
+            return Err(invalid("--tls-cert", "the key of --tls-key needs its certificate"));
         }
         (None, None) if is_grpc => {
-            return Err(invalid(
-                "--tls-cert",
-                "--grpc-tls needs a certificate and its key (--tls-key)",
-            ));
+            return Err(invalid("--tls-cert", "--grpc-tls needs a certificate and its key (--tls-key)"));
         }
         (None, None) if matches!(options.etcd_tls, Some(OrOff::On(_))) => {
-            return Err(invalid(
-                "--tls-cert",
-                "--etcd-tls needs a certificate and its key (--tls-key)",
-            ));
+            return Err(invalid("--tls-cert", "--etcd-tls needs a certificate and its key (--tls-key)"));
         }
         // A certificate that no port uses is probably a mistake. With `off` it is intended.
         (Some(_), Some(_)) if https.is_none() && grpc.or(options.etcd_tls).is_none() => {
@@ -163,21 +127,13 @@ pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError
         }),
     };
     let https = match (https, &tls) {
-        (Some(OrOff::On(bind)), Some(tls)) => Some(Https {
-            endpoint: Endpoint {
-                bind: bind.clone(),
-                advertise: None,
-            },
-            tls: tls.clone(),
-        }),
+        (Some(OrOff::On(bind)), Some(tls)) => {
+            Some(Https { endpoint: Endpoint { bind: bind.clone(), advertise: None }, tls: tls.clone() })
+        }
         (_, _) => None,
     };
-    let [grpc, etcd] = [grpc, options.etcd_tls].map(|mode| {
-        Some(GrpcTls {
-            mode: mode?.on()?,
-            tls: tls.clone()?,
-        })
-    });
+    let [grpc, etcd] =
+        [grpc, options.etcd_tls].map(|mode| Some(GrpcTls { mode: mode?.on()?, tls: tls.clone()? }));
     Ok(ClientPorts { https, grpc, etcd })
 }
 
@@ -198,11 +154,7 @@ fn client_certificates(options: &Options) -> Result<Option<ClientCertificates>, 
 
 /// TLS between servers; `None` if it is off.
 pub(super) fn peers(options: &Options, datacenter: &str) -> Result<Option<PeerTlsSettings>, ConfigError> {
-    let files = (
-        &options.peer_tls_cert,
-        &options.peer_tls_key,
-        &options.peer_tls_ca,
-    );
+    let files = (&options.peer_tls_cert, &options.peer_tls_key, &options.peer_tls_ca);
     match (options.peer_tls, files) {
         (Some(OrOff::On(mode)), (Some(certificate), Some(key), Some(ca))) => Ok(Some(PeerTlsSettings {
             mode,
@@ -210,10 +162,7 @@ pub(super) fn peers(options: &Options, datacenter: &str) -> Result<Option<PeerTl
             key: key.clone(),
             ca: ca.clone(),
             crl: options.peer_tls_crl.clone(),
-            name: options
-                .peer_tls_name
-                .clone()
-                .unwrap_or_else(|| server_name(datacenter)),
+            name: options.peer_tls_name.clone().unwrap_or_else(|| server_name(datacenter)),
         })),
         (Some(OrOff::On(_)), _) => Err(invalid(
             "--peer-tls",

@@ -22,38 +22,24 @@ pub(super) fn describe(data_dir: &Path, now: WallTime) -> Machine {
 
 #[expect(clippy::cast_precision_loss, reason = "a percentage for people")]
 fn percent(part: u64, whole: u64) -> f64 {
-    if whole == 0 {
-        0.0
-    } else {
-        part as f64 * 100.0 / whole as f64
-    }
+    if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 }
 }
 
 /// Reads `/proc/meminfo`.
 fn memory(text: &str) -> Memory {
     let bytes = |name: &str| {
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
         kib.unwrap_or(0) << 10
     };
     let (total, available) = (bytes("MemTotal"), bytes("MemAvailable"));
     let used = total.saturating_sub(available);
-    Memory {
-        total,
-        available,
-        used,
-        used_percent: percent(used, total),
-        free: bytes("MemFree"),
-    }
+    Memory { total, available, used, used_percent: percent(used, total), free: bytes("MemFree") }
 }
 
 /// Reads `/proc/cpuinfo`: one paragraph for each processor.
 fn processors(text: &str) -> Vec<Processor> {
-    let paragraphs = text
-        .split("\n\n")
-        .filter(|paragraph| !paragraph.trim().is_empty());
+    let paragraphs = text.split("\n\n").filter(|paragraph| !paragraph.trim().is_empty());
     let described = paragraphs.filter_map(|paragraph| {
         let value = |name: &str| {
             let fields = paragraph.lines().filter_map(|line| line.split_once(':'));
@@ -74,10 +60,7 @@ fn processors(text: &str) -> Vec<Processor> {
 fn system(uptime: &str, release: &str, now: WallTime) -> OperatingSystem {
     let uname = rustix::system::uname();
     let text = |part: &std::ffi::CStr| part.to_string_lossy().into_owned();
-    let seconds = uptime
-        .split(['.', ' '])
-        .next()
-        .and_then(|seconds| seconds.parse().ok());
+    let seconds = uptime.split(['.', ' ']).next().and_then(|seconds| seconds.parse().ok());
     let uptime: u64 = seconds.unwrap_or(0);
     let field = |name: &str| {
         let mut fields = release.lines().filter_map(|line| line.split_once('='));
@@ -108,10 +91,7 @@ fn processes() -> u64 {
 fn disk(data_dir: &Path) -> DiskSpace {
     let path = data_dir.display().to_string();
     let Ok(disk) = Disk::of(data_dir) else {
-        return DiskSpace {
-            path,
-            ..DiskSpace::default()
-        };
+        return DiskSpace { path, ..DiskSpace::default() };
     };
     let used = disk.total_bytes.saturating_sub(disk.available_bytes);
     DiskSpace {
@@ -131,10 +111,7 @@ mod tests {
     #[test]
     fn memory_and_processors_are_read_from_linuxs_files() {
         let memory = memory("MemTotal:  1000 kB\nMemFree:   100 kB\nMemAvailable:  750 kB\n");
-        assert_eq!(
-            (memory.total, memory.used, memory.free),
-            (1_024_000, 256_000, 102_400)
-        );
+        assert_eq!((memory.total, memory.used, memory.free), (1_024_000, 256_000, 102_400));
         assert!((memory.used_percent - 25.0).abs() < 0.01);
         let text = "processor\t: 0\nmodel name\t: A: B\ncpu MHz\t\t: 2500.5\n\nprocessor\t: 1\n\n";
         let processors = processors(text);

@@ -25,11 +25,7 @@ pub(super) struct HclError {
 
 /// Parses a file.
 pub(super) fn parse(text: &str) -> Result<Value, HclError> {
-    let mut parser = Parser {
-        chars: text.chars().peekable(),
-        line: 1,
-        depth: 0,
-    };
+    let mut parser = Parser { chars: text.chars().peekable(), line: 1, depth: 0 };
     let members = parser.members(None)?;
     Ok(Value::Object(members))
 }
@@ -148,9 +144,7 @@ impl Parser<'_> {
     fn heredoc(&mut self) -> Result<String, HclError> {
         let begin = self.line;
         let first = self.rest_of_line();
-        let Some(marker) = first
-            .strip_prefix("<<")
-            .map(|marker| marker.trim_start_matches('-').trim())
+        let Some(marker) = first.strip_prefix("<<").map(|marker| marker.trim_start_matches('-').trim())
         else {
             return self.error("expected a value");
         };
@@ -178,10 +172,7 @@ impl Parser<'_> {
 
     /// Next character that is neither white space nor part of a comment.
     fn peek(&mut self) -> Result<Option<char>, HclError> {
-        while let Some(c) = self
-            .chars
-            .next_if(|c| c.is_whitespace() || matches!(c, '#' | '/'))
-        {
+        while let Some(c) = self.chars.next_if(|c| c.is_whitespace() || matches!(c, '#' | '/')) {
             match c {
                 '\n' => self.line += 1,
                 '#' => drop(self.rest_of_line()),
@@ -270,10 +261,7 @@ mod tests {
         let cases = [
             ("a = 1\nservice {", "line 2: a '{' isn't closed"),
             ("a = web", "line 1: expected a value; texts need quotes"),
-            (
-                "\n\nservice \"web\" {}",
-                "line 3: expected '=' or '{' behind a name",
-            ),
+            ("\n\nservice \"web\" {}", "line 3: expected '=' or '{' behind a name"),
             ("a = \"x", "line 1: a quote isn't closed"),
             ("a = [1 2]", "line 1: expected ',' or ']' in a list"),
             ("a = <<END\nx", "line 1: the text that begins here has no end"),
@@ -284,11 +272,6 @@ mod tests {
             assert_eq!(parse(text).unwrap_err().to_string(), expected, "{text}");
         }
         let deep = format!("a = {}", "[".repeat(100_000));
-        assert!(
-            parse(&deep)
-                .unwrap_err()
-                .to_string()
-                .contains("nested too deeply")
-        );
+        assert!(parse(&deep).unwrap_err().to_string().contains("nested too deeply"));
     }
 }

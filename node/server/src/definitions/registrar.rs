@@ -30,10 +30,7 @@ pub struct DefinitionFiles {
 impl DefinitionFiles {
     /// Reads the files for the first time.
     pub fn open(directory: Option<PathBuf>) -> Result<Self, DefinitionError> {
-        let files = Self {
-            directory,
-            wanted: watch::Sender::default(),
-        };
+        let files = Self { directory, wanted: watch::Sender::default() };
         files.reload()?;
         Ok(files)
     }
@@ -85,11 +82,7 @@ async fn send(
             Some((status, _)) if status.is_success() => return true,
             Some((status, reason)) if !matches!(status.as_u16(), 429 | 500 | 502..) => {
                 // A missing right is named with its service. Other reasons may quote any value of the file.
-                let reason = if status == StatusCode::FORBIDDEN {
-                    reason
-                } else {
-                    without_values(&reason)
-                };
+                let reason = if status == StatusCode::FORBIDDEN { reason } else { without_values(&reason) };
                 tracing::error!(file = %definition.file.display(), path, reason, "a definition was refused");
                 return false;
             }

@@ -25,8 +25,7 @@ impl AuthorityFilter {
     pub(super) fn apply(&mut self, received: &mut [u8]) {
         let before = self.beginning.len();
         if before < SEARCHED_BYTES {
-            self.beginning
-                .extend(received.iter().take(SEARCHED_BYTES - before));
+            self.beginning.extend(received.iter().take(SEARCHED_BYTES - before));
             if let Some(position) = find(&self.beginning).and_then(|position| position.checked_sub(before)) {
                 received[position] = USER_AGENT;
             }
@@ -47,9 +46,7 @@ fn find(beginning: &[u8]) -> Option<usize> {
             return None;
         };
         // The highest bit says how the path is encoded. The greatest length would continue in the next byte.
-        let behind = path
-            .get(usize::from(length & 0x7f)..)
-            .filter(|_| length & 0x7f != 0x7f)?;
+        let behind = path.get(usize::from(length & 0x7f)..).filter(|_| length & 0x7f != 0x7f)?;
         return (behind.first() == Some(&AUTHORITY)).then_some(beginning.len() - behind.len());
     }
 }
@@ -62,35 +59,12 @@ mod tests {
     fn only_the_name_changes_however_the_bytes_arrive() {
         let settings = [0, 0, 1, 4, 0, 0, 0, 0, 0, AUTHORITY];
         let call = |name| {
-            [
-                0,
-                0,
-                9,
-                HEADERS,
-                END_HEADERS,
-                0,
-                0,
-                0,
-                1,
-                0x83,
-                0x86,
-                0x45,
-                2,
-                b'/',
-                b'A',
-                name,
-                1,
-                b'A',
-            ]
+            [0, 0, 9, HEADERS, END_HEADERS, 0, 0, 0, 1, 0x83, 0x86, 0x45, 2, b'/', b'A', name, 1, b'A']
         };
         for piece in 1..60 {
-            let (mut bytes, mut filter) = (
-                [PREFACE, &settings, &call(AUTHORITY)].concat(),
-                AuthorityFilter::default(),
-            );
-            bytes
-                .chunks_mut(piece)
-                .for_each(|received| filter.apply(received));
+            let (mut bytes, mut filter) =
+                ([PREFACE, &settings, &call(AUTHORITY)].concat(), AuthorityFilter::default());
+            bytes.chunks_mut(piece).for_each(|received| filter.apply(received));
             assert_eq!(bytes, [PREFACE, &settings, &call(USER_AGENT)].concat());
         }
         assert_eq!(find(&[PREFACE, &call(0x5f)].concat()), None);

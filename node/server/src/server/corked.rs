@@ -12,10 +12,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use spine_replica::world::net::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::AuthorityFilter;
-use spine_replica::world::net::Stream;
 
 /// Size from which on the collected bytes are sent before more are taken.
 const COLLECTED_BYTES: usize = 64 << 10;

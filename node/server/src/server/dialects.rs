@@ -6,6 +6,7 @@ use axum::Router;
 use spine_consul::ConsulService;
 use spine_core::Dialect;
 use spine_etcd::EtcdService;
+use spine_replica::Node;
 use tower::{Layer, util::Either};
 
 use super::{
@@ -16,18 +17,11 @@ use super::{
     router::{PortService, ReadyRouters},
 };
 use crate::{config::Config, telemetry::count::Count};
-use spine_replica::Node;
 
 /// Routers of all ports, and Consul's API without traces for the server's own requests.
 pub(super) fn routers(node: &Node, config: &Config, ops: &Ops) -> (ReadyRouters, Router) {
     let requests = ClientRequests::new(config.client_limits, ops);
-    let host = Host::new(
-        node,
-        config,
-        ops.data_dir.clone(),
-        ops.metrics.clone(),
-        ops.clock.clone(),
-    );
+    let host = Host::new(node, config, ops.data_dir.clone(), ops.metrics.clone(), ops.clock.clone());
     let consul = consul_service(config, ops);
     let http = http_router(consul.clone(), ops, &requests);
     let ready = ReadyRouters {
@@ -103,9 +97,5 @@ fn grpc_router(config: &Config, ops: &Ops, host: Host, requests: &ClientRequests
 }
 
 fn grpc_dialect(path: &str) -> &'static str {
-    if path.starts_with("/envoy.") {
-        "xds"
-    } else {
-        "native"
-    }
+    if path.starts_with("/envoy.") { "xds" } else { "native" }
 }

@@ -15,12 +15,12 @@ use std::{
 
 use spine_dns::{Allowance, Dns, Reply, Transport};
 use spine_registry::{Registry, registry::Credential};
+use spine_replica::{World, world::net::Listener};
 use tokio::{net::UdpSocket, sync::watch, time::Instant};
 
 use self::recursor::Recursors;
 use super::{clients::ClientConnections, port::RunningPort};
 use crate::{config::DnsConfig, telemetry::metrics::Metrics};
-use spine_replica::{World, world::net::Listener};
 
 /// Attempts to find a port that is free for both protocols, if any will do.
 const PORT_ATTEMPTS: usize = 16;
@@ -67,10 +67,7 @@ pub(super) fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn 
         node_ttl: config.node_ttl,
         has_recursors: !config.recursors.is_empty(),
         truncate: config.truncate,
-        credential: config
-            .token
-            .as_ref()
-            .map(|token| Credential(token.expose().into())),
+        credential: config.token.as_ref().map(|token| Credential(token.expose().into())),
         ..spine_dns::Settings::new(datacenter)
     };
     Arc::new(Dns::new(registry, settings))
@@ -98,10 +95,8 @@ pub(super) fn serve(
     stop: &watch::Receiver<bool>,
 ) -> RunningPort {
     let (port, DnsListener { udp, tcp }) = (Arc::new(parts), listener);
-    let (udp, tcp) = (
-        udp::serve(port.clone(), udp, stop.clone()),
-        tcp::serve(port, tcp, limits, stop.clone()),
-    );
+    let (udp, tcp) =
+        (udp::serve(port.clone(), udp, stop.clone()), tcp::serve(port, tcp, limits, stop.clone()));
     RunningPort(tokio::spawn(async {
         tokio::join!(udp, tcp);
     }))
@@ -153,7 +148,6 @@ impl Parts {
     /// Counts an answer.
     fn answered(&self, answer: &[u8], began: Duration) {
         let took = self.metrics.now().saturating_sub(began);
-        self.metrics
-            .request("dns", spine_dns::outcome(answer), Some(took));
+        self.metrics.request("dns", spine_dns::outcome(answer), Some(took));
     }
 }

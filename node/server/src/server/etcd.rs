@@ -5,14 +5,14 @@ use std::sync::Arc;
 use prometheus_client::{metrics::gauge::ConstGauge, registry::Registry};
 use spine_core::{MemberStatus, Time};
 use spine_etcd::RaftPosition;
-use tokio::sync::watch;
-
-use super::ops::Ops;
-use crate::config::Config;
 use spine_replica::{
     Node,
     raft::{Consensus, Leader},
 };
+use tokio::sync::watch;
+
+use super::ops::Ops;
+use crate::config::Config;
 
 pub(super) struct EtcdHost {
     consensus: Arc<Consensus>,
@@ -27,22 +27,14 @@ impl EtcdHost {
             consensus: node.consensus(),
             leader: node.leader(),
             ops: ops.clone(),
-            unprotected_ports: config
-                .unprotected_ports()
-                .into_iter()
-                .map(str::to_owned)
-                .collect(),
+            unprotected_ports: config.unprotected_ports().into_iter().map(str::to_owned).collect(),
         }
     }
 }
 
 impl spine_etcd::Host for EtcdHost {
     fn raft(&self) -> RaftPosition {
-        let leader = self
-            .leader
-            .borrow()
-            .as_ref()
-            .map(|leader| (leader.id, leader.term));
+        let leader = self.leader.borrow().as_ref().map(|leader| (leader.id, leader.term));
         RaftPosition {
             term: leader.map_or_else(|| self.consensus.status().term, |(_, term)| term),
             leader: leader.map(|(id, _)| id),
@@ -71,11 +63,7 @@ impl spine_etcd::Host for EtcdHost {
         let peers = state.members().filter(|member| member.name != own);
         let alive = peers.map(|peer| i64::from(state.liveness_of(&peer.name).status == MemberStatus::Alive));
         let help = "Other servers that the leader last reported as alive";
-        registry.register(
-            "etcd_network_active_peers",
-            help,
-            ConstGauge::new(alive.sum::<i64>()),
-        );
+        registry.register("etcd_network_active_peers", help, ConstGauge::new(alive.sum::<i64>()));
         self.ops.metrics.register_for_etcd(registry);
     }
 }

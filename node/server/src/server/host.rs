@@ -6,19 +6,19 @@ use spine_consul::NOTATION;
 use spine_core::{Index, OldHostAgents, Query, RULES_KNOWN};
 use spine_proto::v1;
 use spine_registry::{Registry, Role, login};
-use tokio::{sync::Semaphore, time::timeout};
-
-use crate::{
-    config::Config,
-    machine::{self, Disk},
-    telemetry::{self, metrics::Metrics},
-};
 use spine_replica::{
     Node,
     condition::{Condition, KnownCondition, Pace},
     digests::Marks,
     startup::MemberTls,
     world::clock::Clock,
+};
+use tokio::{sync::Semaphore, time::timeout};
+
+use crate::{
+    config::Config,
+    machine::{self, Disk},
+    telemetry::{self, metrics::Metrics},
 };
 
 /// Timeout for each measurement of the disk. One that takes longer is left out.
@@ -67,11 +67,7 @@ impl Host {
             clock,
             data_dir,
             config: config.shown(),
-            unprotected_ports: config
-                .unprotected_ports()
-                .into_iter()
-                .map(str::to_owned)
-                .collect(),
+            unprotected_ports: config.unprotected_ports().into_iter().map(str::to_owned).collect(),
             probing: Arc::new(Semaphore::new(1)),
         }
     }
@@ -109,11 +105,7 @@ impl spine_native::Host for Host {
         let (disk, probe) = tokio::join!(self.disk(), async {
             // No test write while the log has recent writes, or one that the disk hasn't finished: their times are
             // enough.
-            if pace.writes == 0 && pace.waiting.is_zero() {
-                self.probe().await
-            } else {
-                None
-            }
+            if pace.writes == 0 && pace.waiting.is_zero() { self.probe().await } else { None }
         });
         let marks = self.marks.after(Index(0)).into_iter();
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
@@ -127,11 +119,7 @@ impl spine_native::Host for Host {
             rules_known: RULES_KNOWN,
             uptime_ms: millis(self.metrics.uptime()),
             role: role(status.role).into(),
-            leader: status
-                .leader
-                .as_ref()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            leader: status.leader.as_ref().map(ToString::to_string).unwrap_or_default(),
             term: status.term,
             last_log: status.last_log,
             committed: status.committed,
@@ -159,11 +147,7 @@ impl spine_native::Host for Host {
             digest_mismatches: self.metrics.digest_mismatches(),
             peer_tls: peer_tls.into(),
             plain_peers,
-            old_agents: old_agents
-                .iter()
-                .take(OLD_AGENTS_NAMED)
-                .map(ToString::to_string)
-                .collect(),
+            old_agents: old_agents.iter().take(OLD_AGENTS_NAMED).map(ToString::to_string).collect(),
             old_agents_count: old_agents.len() as u64,
             methods_for_any_audience: login::methods_for_any_audience(state.governance(), NOTATION),
             suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
@@ -192,11 +176,7 @@ impl spine_native::Host for Host {
 
 /// Release, profile and target of this build.
 fn build() -> BTreeMap<String, String> {
-    let profile = if cfg!(debug_assertions) {
-        "debug"
-    } else {
-        "release"
-    };
+    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     [
         ("version", env!("CARGO_PKG_VERSION")),
         ("profile", profile),
@@ -223,11 +203,7 @@ fn peer_tls(members: Option<&MemberTls>) -> (v1::PeerTls, Vec<String>) {
     };
     let mut plain = members.plain_peers();
     plain.truncate(PLAIN_PEERS_MAX);
-    if members.is_required() {
-        (v1::PeerTls::Required, plain)
-    } else {
-        (v1::PeerTls::Optional, plain)
-    }
+    if members.is_required() { (v1::PeerTls::Required, plain) } else { (v1::PeerTls::Optional, plain) }
 }
 
 fn log_pace(pace: Pace) -> v1::LogPace {

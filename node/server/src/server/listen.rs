@@ -7,19 +7,19 @@ use std::{
     sync::Arc,
 };
 
-use tokio_rustls::TlsAcceptor;
-
-use super::{ServeError, ServerLocations, TlsError, dns::DnsListener, socket::SocketFile, tls::Acceptor};
-use crate::{
-    config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort},
-    x509,
-};
 use spine_replica::{
     World,
     limits::HANDSHAKE_TIME_MAX,
     preface::Prefaced,
     tls::TlsMode,
     world::net::{Listener, Stream},
+};
+use tokio_rustls::TlsAcceptor;
+
+use super::{ServeError, ServerLocations, TlsError, dns::DnsListener, socket::SocketFile, tls::Acceptor};
+use crate::{
+    config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort},
+    x509,
 };
 
 /// All listeners of a server: bound, but not answering yet.
@@ -44,10 +44,7 @@ impl Listeners {
     /// Binds every address of the configuration. If one fails, the others are released.
     pub(super) async fn open(world: &World, config: &Config) -> Result<Self, ServeError> {
         // First, because a wrong certificate can be found without any port.
-        let https_tls = config
-            .https
-            .as_ref()
-            .map(|https| Acceptor::new(&https.tls, &["http/1.1"]));
+        let https_tls = config.https.as_ref().map(|https| Acceptor::new(&https.tls, &["http/1.1"]));
         let https_tls = https_tls.transpose()?;
         let grpc_tls = PortSecurity::of(config.grpc_tls.as_ref(), &["h2"])?;
         let etcd_tls = PortSecurity::of(config.etcd.tls.as_ref(), &["h2", "http/1.1"])?;
@@ -73,10 +70,7 @@ impl Listeners {
         Ok(Self {
             http: http.map(ClientListener::Tcp),
             https: https.zip(https_tls).map(|(listener, acceptor)| {
-                let security = PortSecurity {
-                    acceptor,
-                    plain: None,
-                };
+                let security = PortSecurity { acceptor, plain: None };
                 ClientListener::Tls(listener, security)
             }),
             socket: socket.map(ClientListener::Unix),
@@ -93,11 +87,7 @@ impl Listeners {
         ServerLocations {
             http: address(&self.http),
             https: address(&self.https),
-            http_socket: self
-                .socket
-                .as_ref()
-                .and_then(ClientListener::path)
-                .map(Into::into),
+            http_socket: self.socket.as_ref().and_then(ClientListener::path).map(Into::into),
             grpc: address(&self.grpc),
             etcd: address(&self.etcd),
             dns: self.dns.as_ref().and_then(DnsListener::address),
@@ -176,11 +166,7 @@ impl ClientListener {
             }
             Self::Tls(listener, PortSecurity { acceptor, plain }) => {
                 let (stream, peer) = listener.accept().await?;
-                (
-                    stream,
-                    ClientAddress::Address(peer),
-                    Some((acceptor.current(), *plain)),
-                )
+                (stream, ClientAddress::Address(peer), Some((acceptor.current(), *plain)))
             }
             Self::Unix(socket) => (socket.accept().await?, ClientAddress::Unix, None),
         };
@@ -282,10 +268,7 @@ async fn bind(
         return Ok(None);
     };
     let bound = async { world.net.listen(resolve(bind).await?).await };
-    bound
-        .await
-        .map(Some)
-        .map_err(|source| bind_error(option, bind, source))
+    bound.await.map(Some).map_err(|source| bind_error(option, bind, source))
 }
 
 async fn bind_dns(world: &World, config: &DnsConfig) -> Result<Option<DnsListener>, ServeError> {
@@ -318,11 +301,7 @@ fn bind_error(option: &'static str, address: &HostPort, source: io::Error) -> Se
     let address = address.clone();
     match source.kind() {
         io::ErrorKind::AddrInUse => ServeError::InUse { option, address },
-        _ => ServeError::Listen {
-            option,
-            address,
-            source,
-        },
+        _ => ServeError::Listen { option, address, source },
     }
 }
 
@@ -336,22 +315,11 @@ mod tests {
         let world = World::real();
         let taken = world.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let port = taken.address().unwrap().port();
-        let options = Options {
-            dns_addr: Some(OrOff::On(HostPort::new("127.0.0.1", port))),
-            ..Options::default()
-        };
+        let options =
+            Options { dns_addr: Some(OrOff::On(HostPort::new("127.0.0.1", port))), ..Options::default() };
         let mut config = Config::resolve(Mode::Dev, options, None).unwrap().dns;
         let error = bind_dns(&world, &config).await.err().unwrap();
-        assert!(
-            matches!(
-                error,
-                ServeError::InUse {
-                    option: "--dns-addr",
-                    ..
-                }
-            ),
-            "{error}"
-        );
+        assert!(matches!(error, ServeError::InUse { option: "--dns-addr", .. }), "{error}");
         config.is_optional = true;
         assert!(bind_dns(&world, &config).await.unwrap().is_none());
         drop(taken);

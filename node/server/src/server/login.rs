@@ -33,6 +33,13 @@ use spine_registry::{
     Registry,
     login::{Identities, LoginHost, LoginRequest},
 };
+use spine_replica::{
+    limits, tls,
+    world::{
+        World,
+        net::{Net, Stream},
+    },
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::timeout,
@@ -42,13 +49,6 @@ use tower::{ServiceExt, service_fn};
 use url::{Host, Position};
 
 use crate::config::shown_path;
-use spine_replica::{
-    limits, tls,
-    world::{
-        World,
-        net::{Net, Stream},
-    },
-};
 
 /// Types of the responses. Kubernetes sends its keys only as the second one.
 const ACCEPTED: &str = "application/json, application/jwk-set+json";
@@ -66,12 +66,7 @@ pub(super) struct LoginClient {
 
 impl LoginClient {
     pub(super) fn new(world: World, kubernetes_token: Option<PathBuf>) -> Self {
-        Self {
-            world,
-            kubernetes_token,
-            system: OnceLock::new(),
-            proxies: Matcher::from_env(),
-        }
+        Self { world, kubernetes_token, system: OnceLock::new(), proxies: Matcher::from_env() }
     }
 
     async fn exchange(&self, request: &LoginRequest) -> Result<Bytes, String> {
@@ -122,9 +117,7 @@ impl LoginClient {
         let stream = connect(&*self.world.net, name, address.port_u16().unwrap_or(80)).await;
         let stream = stream.map_err(|error| failed(&error))?;
         let target = Uri::try_from(format!("https://{host}:{port}")).map_err(|error| failed(&error))?;
-        open_tunnel(stream, proxy, target)
-            .await
-            .map_err(|error| failed(&error))
+        open_tunnel(stream, proxy, target).await.map_err(|error| failed(&error))
     }
 
     /// TLS with these root certificates, or with those of this machine.
@@ -137,9 +130,7 @@ impl LoginClient {
             return Ok(system.clone());
         }
         let certificates = CertificateDer::pem_slice_iter(ca.as_bytes()).collect::<Result<Vec<_>, _>>();
-        Ok(config(
-            certificates.map_err(|error| format!("the CA certificate: {error}"))?,
-        ))
+        Ok(config(certificates.map_err(|error| format!("the CA certificate: {error}"))?))
     }
 }
 
@@ -190,11 +181,7 @@ fn message(request: &LoginRequest) -> Result<Request<Full<Bytes>>, String> {
     let url = &request.url;
     let body = request.body.clone().unwrap_or_default();
     let mut builder = Request::builder()
-        .method(if request.body.is_some() {
-            Method::POST
-        } else {
-            Method::GET
-        })
+        .method(if request.body.is_some() { Method::POST } else { Method::GET })
         .uri(&url[Position::BeforePath..Position::AfterQuery])
         .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort])
         .header(header::USER_AGENT, "Spine")
@@ -218,25 +205,16 @@ async fn send(
 ) -> Result<Bytes, String> {
     let mut builder = hyper::client::conn::http1::Builder::new();
     builder.max_buf_size(limits::PROBE_HEAD_BYTES_MAX);
-    let (mut sender, connection) = builder
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
+    let (mut sender, connection) =
+        builder.handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     let answer = async {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| error.to_string())?;
+        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
         let status = response.status();
         if !status.is_success() {
             return Err(format!("the response has the status {status}"));
         }
-        let body = Limited::new(response.into_body(), crate::limits::LOGIN_ANSWER_BYTES_MAX)
-            .collect()
-            .await;
-        Ok(body
-            .map_err(|error| format!("the response can't be read: {error}"))?
-            .to_bytes())
+        let body = Limited::new(response.into_body(), crate::limits::LOGIN_ANSWER_BYTES_MAX).collect().await;
+        Ok(body.map_err(|error| format!("the response can't be read: {error}"))?.to_bytes())
     };
     tokio::pin!(answer, connection);
     // The connection transfers the response, so both are polled here, without a separate task.
@@ -288,7 +266,6 @@ mod tests {
     use rustls::{ServerConfig, pki_types::PrivateKeyDer};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::TlsAcceptor;
-
     use url::Url;
 
     use super::*;
@@ -309,11 +286,7 @@ mod tests {
 
     /// Server on this machine that gives every request the same response, or none.
     async fn serve(response: Option<String>, tls: Option<TlsAcceptor>) -> SocketAddr {
-        let listener = World::real()
-            .net
-            .listen(([127, 0, 0, 1], 0).into())
-            .await
-            .unwrap();
+        let listener = World::real().net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.address().unwrap();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -363,19 +336,13 @@ mod tests {
 
     fn behind(proxy: &str) -> LoginClient {
         LoginClient {
-            proxies: Matcher::builder()
-                .all(proxy.to_owned())
-                .no(".internal.test")
-                .build(),
+            proxies: Matcher::builder().all(proxy.to_owned()).no(".internal.test").build(),
             ..client()
         }
     }
 
     fn request_for_keys(url: &str) -> LoginRequest {
-        LoginRequest {
-            bearer: None,
-            ..request(url)
-        }
+        LoginRequest { bearer: None, ..request(url) }
     }
 
     fn ok(body: &str) -> String {
@@ -440,11 +407,7 @@ mod tests {
     fn the_type_of_the_keys_of_kubernetes_is_accepted() {
         let message = message(&request("https://k8s/openid/v1/jwks")).unwrap();
         let accepted = message.headers()[header::ACCEPT].to_str().unwrap();
-        assert!(
-            accepted
-                .split(", ")
-                .any(|kind| kind == "application/jwk-set+json")
-        );
+        assert!(accepted.split(", ").any(|kind| kind == "application/jwk-set+json"));
     }
 
     #[test]
@@ -458,11 +421,7 @@ mod tests {
             ("https://127.0.0.1/keys", false),
             ("https://[::1]/keys", false),
         ] {
-            assert_eq!(
-                client.proxy_for(&request_for_keys(url)).is_some(),
-                is_proxied,
-                "{url}"
-            );
+            assert_eq!(client.proxy_for(&request_for_keys(url)).is_some(), is_proxied, "{url}");
             assert!(client.proxy_for(&request(url)).is_none(), "{url} with a token");
         }
     }
@@ -494,20 +453,10 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_names_the_proxy_without_its_password() {
-        let address = serve(
-            Some("HTTP/1.1 407 Proxy Authentication Required\r\n\r\n".into()),
-            None,
-        )
-        .await;
+        let address = serve(Some("HTTP/1.1 407 Proxy Authentication Required\r\n\r\n".into()), None).await;
         let client = behind(&format!("http://user:hunter2@{address}"));
-        let error = client
-            .send(request_for_keys("https://idp.test/"))
-            .await
-            .unwrap_err();
-        assert!(
-            error.contains(&address.to_string()) && error.contains("authorization required"),
-            "{error}"
-        );
+        let error = client.send(request_for_keys("https://idp.test/")).await.unwrap_err();
+        assert!(error.contains(&address.to_string()) && error.contains("authorization required"), "{error}");
         assert!(!error.contains("hunter2"), "{error}");
     }
 

@@ -11,12 +11,12 @@ use axum::{
 };
 use spine_core::WallTime;
 use spine_registry::{NodeStatus, Registry};
-
-use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
 use spine_replica::{
     condition::Condition,
     world::{clock::Clock, rng::Rng},
 };
+
+use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
 
 /// Sources of the responses.
 #[derive(Clone)]

@@ -10,6 +10,11 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::{conn::auto, graceful::GracefulShutdown},
 };
+use spine_replica::{
+    limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
+    preface::Prefaced,
+    world::net::Stream,
+};
 use tokio::{
     sync::watch,
     task::{JoinHandle, JoinSet},
@@ -25,12 +30,9 @@ use super::{
     router::{PortRouter, PortService, tls_required},
     unsent::{Backlog, CountedBody, UnsentResponses, WatchedSocket},
 };
-use crate::limits::{BODY_PAUSE_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX, PING_ANSWER_TIME_MAX};
-use crate::telemetry::metrics::Metrics;
-use spine_replica::{
-    limits::{HEAD_BYTES_MAX, PING_EVERY, PREFACE_TIME_MAX, STREAMS_MAX},
-    preface::Prefaced,
-    world::net::Stream,
+use crate::{
+    limits::{BODY_PAUSE_MAX, ETCD_STREAMS_MAX, HEAD_TIME_MAX, HEADERS_MAX, PING_ANSWER_TIME_MAX},
+    telemetry::metrics::Metrics,
 };
 
 /// Pause after a failed accept. The usual cause is a lack of file descriptors.
@@ -204,9 +206,7 @@ async fn connection(
         common_name: common_name.map(Into::into),
     });
     let service = service_fn(move |request: Request<Incoming>| {
-        let router = refusal
-            .clone()
-            .map_or_else(|| router.current(request.uri().path()), PortService::Left);
+        let router = refusal.clone().map_or_else(|| router.current(request.uri().path()), PortService::Left);
         let backlog = backlog.clone();
         answer(router, request, peer, etcd.clone()).map_ok(|response| CountedBody::around(response, backlog))
     });
@@ -258,10 +258,9 @@ fn answer(
             extensions.insert(ConnectInfo(address));
             match etcd {
                 Some(connection) => drop(extensions.insert(connection)),
-                None => drop(extensions.insert(TcpConnectInfo {
-                    local_addr: None,
-                    remote_addr: Some(address),
-                })),
+                None => {
+                    drop(extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: Some(address) }))
+                }
             }
         }
         ClientAddress::Unix => {

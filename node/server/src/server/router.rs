@@ -11,12 +11,12 @@ use axum::{
 };
 use spine_consul::ConsulService;
 use spine_etcd::EtcdService;
+use spine_replica::startup::WaitStatus;
 use tokio::sync::SetOnce;
 use tower::util::Either;
 
 use super::port::Protocol;
 use crate::telemetry::count::Counted;
-use spine_replica::startup::WaitStatus;
 
 /// Service behind a port.
 pub(super) type PortService = Either<Router, DirectService>;
@@ -43,19 +43,13 @@ impl PortRouters {
     /// Router of the HTTP ports.
     pub(super) fn http(&self, wait_status: &WaitStatus) -> PortRouter {
         self.port(NotReady(wait_status.clone()).http(), |ready, path| {
-            if path.starts_with("/v1/") {
-                ready.consul.clone()
-            } else {
-                Either::Left(ready.http.clone())
-            }
+            if path.starts_with("/v1/") { ready.consul.clone() } else { Either::Left(ready.http.clone()) }
         })
     }
 
     /// Router of the gRPC port.
     pub(super) fn grpc(&self, wait_status: &WaitStatus) -> PortRouter {
-        self.port(NotReady(wait_status.clone()).grpc(), |ready, _| {
-            Either::Left(ready.grpc.clone())
-        })
+        self.port(NotReady(wait_status.clone()).grpc(), |ready, _| Either::Left(ready.grpc.clone()))
     }
 
     /// Router of the port for etcd's API.
@@ -65,11 +59,7 @@ impl PortRouters {
     }
 
     fn port(&self, starting: Router, choose: fn(&ReadyRouters, path: &str) -> PortService) -> PortRouter {
-        PortRouter {
-            starting,
-            ready: self.0.clone(),
-            choose,
-        }
+        PortRouter { starting, ready: self.0.clone(), choose }
     }
 
     /// Switches all ports to these routers for requests from now on. To be called once.

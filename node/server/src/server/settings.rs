@@ -5,8 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use super::ServerLocations;
-use crate::config::{Config, Endpoint, HostPort, defaults};
 use spine_replica::{
     NodeSettings,
     leader::ConfiguredGovernance,
@@ -14,6 +12,9 @@ use spine_replica::{
     world::net::Listener,
 };
 use spine_storage::log::LogOptions;
+
+use super::ServerLocations;
+use crate::config::{Config, Endpoint, HostPort, defaults};
 
 /// Settings of the node, once the server's ports are bound.
 pub(super) fn of_node(
@@ -24,10 +25,7 @@ pub(super) fn of_node(
 ) -> NodeSettings {
     let advertised = |endpoint: Option<&Endpoint>, bound: Option<SocketAddr>| match (endpoint, bound) {
         (Some(endpoint), Some(bound)) => Some(
-            endpoint
-                .advertise
-                .clone()
-                .unwrap_or_else(|| HostPort::new(advertised_host(bound), bound.port())),
+            endpoint.advertise.clone().unwrap_or_else(|| HostPort::new(advertised_host(bound), bound.port())),
         ),
         (_, _) => None,
     };
@@ -37,24 +35,12 @@ pub(super) fn of_node(
     let https = config.https.as_ref().map(|https| &https.endpoint);
     let https = advertised(https, locations.https);
     let dns = advertised(config.dns.endpoint.as_ref(), locations.dns);
-    let scheme = if config.etcd.tls.is_some() {
-        "https"
-    } else {
-        "http"
-    };
+    let scheme = if config.etcd.tls.is_some() { "https" } else { "http" };
     let etcd = advertised(config.etcd.endpoint.as_ref(), locations.etcd);
-    let etcd = etcd.map(|address| {
-        (
-            spine_etcd::ADDRESS_NAME.into(),
-            format!("{scheme}://{address}").into(),
-        )
-    });
+    let etcd = etcd.map(|address| (spine_etcd::ADDRESS_NAME.into(), format!("{scheme}://{address}").into()));
     let peer = advertised(config.peer.as_ref(), locations.peer);
-    let host = [&http, &https, &grpc]
-        .into_iter()
-        .flatten()
-        .next()
-        .map_or("127.0.0.1", |address| &address.host);
+    let host =
+        [&http, &https, &grpc].into_iter().flatten().next().map_or("127.0.0.1", |address| &address.host);
     NodeSettings {
         datacenter: config.datacenter.as_str().into(),
         host: host.into(),
@@ -83,10 +69,7 @@ pub(super) fn of_node(
         quota: config.quota,
         governance,
         timing: config.timing,
-        log: LogOptions {
-            engine: config.log_engine,
-            ..LogOptions::default()
-        },
+        log: LogOptions { engine: config.log_engine, ..LogOptions::default() },
         ..NodeSettings::new(config.name.clone(), locations.data_dir.clone())
     }
 }
@@ -98,9 +81,7 @@ fn advertised_host(bound: SocketAddr) -> String {
     if !ip.is_unspecified() {
         return ip.to_string();
     }
-    source_address(ip)
-        .unwrap_or(Ipv4Addr::LOCALHOST.into())
-        .to_string()
+    source_address(ip).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
 }
 
 /// Source address of packets that this machine sends. No packet is sent: connecting a UDP socket is enough to select

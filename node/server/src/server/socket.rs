@@ -8,9 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tokio::net::{UnixListener, UnixSocket, UnixStream};
-
 use spine_replica::world::net::Stream;
+use tokio::net::{UnixListener, UnixSocket, UnixStream};
 
 /// Access for the owner and the group, as for a database's socket.
 const MODE: u32 = 0o660;
@@ -55,10 +54,7 @@ pub(super) struct SocketFile {
 impl SocketFile {
     /// Listens on `path`. A socket file that a killed process left is replaced.
     pub(super) async fn bind(path: &Path) -> Result<Self, SocketError> {
-        let failed = |source| SocketError::Listen {
-            path: path.to_owned(),
-            source,
-        };
+        let failed = |source| SocketError::Listen { path: path.to_owned(), source };
         remove_stale(path).await?;
         let socket = UnixSocket::new_stream().map_err(failed)?;
         socket.bind(path).map_err(failed)?;
@@ -101,23 +97,16 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 
 /// Removes a socket file on which no process listens any more.
 async fn remove_stale(path: &Path) -> Result<(), SocketError> {
-    let failed = |source| SocketError::Listen {
-        path: path.to_owned(),
-        source,
-    };
+    let failed = |source| SocketError::Listen { path: path.to_owned(), source };
     let found = match fs::symlink_metadata(path) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed(error)),
     };
     if !found.file_type().is_socket() {
-        return Err(SocketError::NotASocket {
-            path: path.to_owned(),
-        });
+        return Err(SocketError::NotASocket { path: path.to_owned() });
     }
-    let in_use = || SocketError::InUse {
-        path: path.to_owned(),
-    };
+    let in_use = || SocketError::InUse { path: path.to_owned() };
     match UnixStream::connect(path).await {
         Ok(_) => Err(in_use()),
         Err(error) => match error.kind() {

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use sd_notify::NotifyState;
 use spine_registry::Registry;
-
 use spine_replica::startup::WaitStatus;
 
 /// Time after which a server that waits for other servers is reported as started. It is longer than an election and
@@ -30,10 +29,7 @@ pub async fn waiting(wait_status: WaitStatus) {
         let status = NotifyState::Status(reason.as_deref().unwrap_or("starts"));
         if is_started {
             notify(&[status, NotifyState::Watchdog]);
-        } else if wait_status
-            .missing_for()
-            .is_some_and(|time| time >= STARTED_WITHOUT_PEERS_AFTER)
-        {
+        } else if wait_status.missing_for().is_some_and(|time| time >= STARTED_WITHOUT_PEERS_AFTER) {
             is_started = true;
             notify(&[NotifyState::Ready, status]);
         } else {

@@ -7,16 +7,16 @@ use rustls::{
     ServerConfig,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
+use spine_replica::{
+    owner_only::ReadableByOthers,
+    tls::{PemFile, TlsError, Trust, provider},
+};
 use time::OffsetDateTime;
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
     config::{ClientAuth, ClientCertificates, PortTls},
     x509,
-};
-use spine_replica::{
-    owner_only::ReadableByOthers,
-    tls::{PemFile, TlsError, Trust, provider},
 };
 
 /// TLS acceptor with the newest certificates that were read. Clones share it.
@@ -36,10 +36,7 @@ struct LoadedCertificates {
 impl Acceptor {
     /// Reads the certificates for a port that speaks `protocols`.
     pub(super) fn new(tls: &PortTls, protocols: &'static [&'static str]) -> Result<Self, TlsError> {
-        Ok(Self {
-            current: Arc::new(RwLock::new(load(tls, protocols)?)),
-            protocols,
-        })
+        Ok(Self { current: Arc::new(RwLock::new(load(tls, protocols)?)), protocols })
     }
 
     /// Reads them again. If they are unusable, the old ones stay. Open connections aren't affected.
@@ -74,13 +71,11 @@ fn load(tls: &PortTls, protocols: &[&str]) -> Result<LoadedCertificates, TlsErro
         .with_safe_default_protocol_versions()
         .expect("ring has the ciphers of TLS 1.2 and 1.3")
         .with_client_cert_verifier(clients);
-    let mut config = builder
-        .with_single_cert(chain, secret)
-        .map_err(|source| TlsError::Unusable {
-            certificate,
-            key,
-            source: Box::new(source),
-        })?;
+    let mut config = builder.with_single_cert(chain, secret).map_err(|source| TlsError::Unusable {
+        certificate,
+        key,
+        source: Box::new(source),
+    })?;
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().into()).collect();
     let acceptor = TlsAcceptor::from(Arc::new(config));
     Ok(LoadedCertificates { acceptor, expiry })

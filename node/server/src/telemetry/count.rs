@@ -33,10 +33,7 @@ impl<S> Layer<S> for Count {
     type Service = Counted<S>;
 
     fn layer(&self, inner: S) -> Counted<S> {
-        Counted {
-            inner,
-            count: self.clone(),
-        }
+        Counted { inner, count: self.clone() }
     }
 }
 
@@ -100,8 +97,7 @@ impl RequestInProgress {
 impl Drop for RequestInProgress {
     fn drop(&mut self) {
         let took = self.metrics.now().saturating_sub(self.began);
-        self.metrics
-            .request(self.dialect, self.outcome, (!self.is_blocking).then_some(took));
+        self.metrics.request(self.dialect, self.outcome, (!self.is_blocking).then_some(took));
     }
 }
 
@@ -114,10 +110,7 @@ fn is_blocking<B>(request: &Request<B>) -> bool {
 /// Outcome label of a response. A gRPC response without a message has its status in the header `grpc-status`, beside
 /// HTTP's 200.
 pub(super) fn outcome(status: StatusCode, headers: &HeaderMap) -> &'static str {
-    if headers
-        .get("x-spine-outcome")
-        .is_some_and(|outcome| outcome == "unknown")
-    {
+    if headers.get("x-spine-outcome").is_some_and(|outcome| outcome == "unknown") {
         return "unknown";
     }
     match headers.get("grpc-status").map(http::HeaderValue::as_bytes) {
@@ -139,10 +132,10 @@ pub(super) fn outcome(status: StatusCode, headers: &HeaderMap) -> &'static str {
 mod tests {
     use std::convert::Infallible;
 
+    use spine_replica::world::clock::OsClock;
     use tower::{ServiceExt, service_fn};
 
     use super::*;
-    use spine_replica::world::clock::OsClock;
 
     async fn counted(uri: &str, answer: Response<()>) -> Arc<Metrics> {
         let metrics = Arc::new(Metrics::new(Arc::new(OsClock)));
@@ -152,10 +145,7 @@ mod tests {
             async { Ok::<_, Infallible>(answer) }
         });
         let service = Count::new(metrics.clone(), |_| "consul").layer(service);
-        service
-            .oneshot(Request::get(uri).body(()).unwrap())
-            .await
-            .unwrap();
+        service.oneshot(Request::get(uri).body(()).unwrap()).await.unwrap();
         metrics
     }
 
@@ -167,39 +157,23 @@ mod tests {
     #[tokio::test]
     async fn a_response_is_counted_by_its_outcome() {
         let metrics = counted("/v1/kv/a", Response::builder().status(404).body(()).unwrap()).await;
-        assert!(shows(
-            &metrics,
-            "spine_requests_total{dialect=\"consul\",outcome=\"not_found\"} 1"
-        ));
+        assert!(shows(&metrics, "spine_requests_total{dialect=\"consul\",outcome=\"not_found\"} 1"));
         assert!(shows(
             &metrics,
             "spine_request_duration_seconds_count{dialect=\"consul\",outcome=\"not_found\"} 1"
         ));
-        let unknown = Response::builder()
-            .status(500)
-            .header("x-spine-outcome", "unknown")
-            .body(())
-            .unwrap();
+        let unknown = Response::builder().status(500).header("x-spine-outcome", "unknown").body(()).unwrap();
         let metrics = counted("/v1/kv/a", unknown).await;
-        assert!(shows(
-            &metrics,
-            "spine_requests_total{dialect=\"consul\",outcome=\"unknown\"} 1"
-        ));
+        assert!(shows(&metrics, "spine_requests_total{dialect=\"consul\",outcome=\"unknown\"} 1"));
         let refused = Response::builder().header("grpc-status", "9").body(()).unwrap();
         let metrics = counted("/spine.v1.Kv/Put", refused).await;
-        assert!(shows(
-            &metrics,
-            "spine_requests_total{dialect=\"consul\",outcome=\"refused\"} 1"
-        ));
+        assert!(shows(&metrics, "spine_requests_total{dialect=\"consul\",outcome=\"refused\"} 1"));
     }
 
     #[tokio::test]
     async fn a_blocking_query_is_counted_but_not_timed() {
         let metrics = counted("/v1/kv/a?wait=5m&index=7", Response::new(())).await;
-        assert!(shows(
-            &metrics,
-            "spine_requests_total{dialect=\"consul\",outcome=\"ok\"} 1"
-        ));
+        assert!(shows(&metrics, "spine_requests_total{dialect=\"consul\",outcome=\"ok\"} 1"));
         assert!(!shows(
             &metrics,
             "spine_request_duration_seconds_count{dialect=\"consul\",outcome=\"ok\"} 1"

@@ -18,10 +18,7 @@ pub(super) struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, writer: Writer<'w>, fields: R) -> fmt::Result {
-        let mut escaping = Escaping {
-            writer,
-            line_end: "\\n",
-        };
+        let mut escaping = Escaping { writer, line_end: "\\n" };
         DefaultFields::new().format_fields(Writer::new(&mut escaping), fields)
     }
 }
@@ -42,10 +39,7 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         // The only line end that is left is that of the event.
-        let mut escaping = Escaping {
-            writer,
-            line_end: "\n",
-        };
+        let mut escaping = Escaping { writer, line_end: "\n" };
         self.0.format_event(context, Writer::new(&mut escaping), event)
     }
 }

@@ -26,10 +26,6 @@ use prometheus_client::{
 use spine_consul::Metric;
 use spine_core::{Hold, RULES_KNOWN, Status, access::Reason};
 use spine_registry::{NodeStatus, Role};
-
-pub use self::series::{Row, SERIES};
-use self::{etcd::EtcdMetrics, labelled::Labelled, registration::RegisteredMetrics, xds::XdsMetrics};
-use crate::telemetry::traces::Tracer;
 use spine_replica::{
     leader::Quota,
     metrics_sink::{NodeMetrics, RaftEvent, Request},
@@ -37,6 +33,10 @@ use spine_replica::{
     trace::{AppliedBatch, TracedWrite},
     world::clock::Clock,
 };
+
+pub use self::series::{Row, SERIES};
+use self::{etcd::EtcdMetrics, labelled::Labelled, registration::RegisteredMetrics, xds::XdsMetrics};
+use crate::telemetry::traces::Tracer;
 
 /// From 0.1 ms to 6.5 s in steps of factor 2. A good disk flushes within a millisecond.
 const FLUSH_BUCKETS: (f64, f64, u16) = (0.000_1, 2.0, 17);
@@ -46,9 +46,7 @@ const REQUEST_BUCKETS: (f64, f64, u16) = (0.000_1, 2.5, 13);
 const CHECKPOINT_BUCKETS: (f64, f64, u16) = (0.001, 3.0, 12);
 
 fn histogram((start, factor, count): (f64, f64, u16)) -> Histogram {
-    Histogram::new(prometheus_client::metrics::histogram::exponential_buckets(
-        start, factor, count,
-    ))
+    Histogram::new(prometheus_client::metrics::histogram::exponential_buckets(start, factor, count))
 }
 
 /// The metrics of one server.
@@ -212,10 +210,7 @@ impl Metrics {
         all.add("spine_connections", &self.connections);
         all.add("spine_connections_refused_total", &self.connections_refused);
         all.add("spine_client_refusals_total", &self.client_refusals);
-        all.add(
-            "spine_certificate_expiry_timestamp_seconds",
-            &self.certificate_expiry,
-        );
+        all.add("spine_certificate_expiry_timestamp_seconds", &self.certificate_expiry);
         all.add("spine_probes", &self.probes);
         all.add("spine_probe_runs_total", &self.probe_runs);
         all.add("spine_probe_delay_seconds", &self.probe_delay);
@@ -287,16 +282,13 @@ impl Metrics {
         self.quota_alarm.set(alarm.into());
         self.waiters.set(i64::try_from(waiters).unwrap_or(i64::MAX));
         let checkpointed = Duration::from_millis(self.checkpointed_ms.load(Ordering::Relaxed));
-        self.checkpoint_age
-            .set(self.clock.monotonic().saturating_sub(checkpointed).as_secs_f64());
+        self.checkpoint_age.set(self.clock.monotonic().saturating_sub(checkpointed).as_secs_f64());
     }
 
     fn observe_process(&self) {
         let Some(usage) = process::usage() else { return };
         self.memory.set(usage.resident_bytes);
-        self.cpu
-            .inner()
-            .store(usage.cpu.as_secs_f64().to_bits(), Ordering::Relaxed);
+        self.cpu.inner().store(usage.cpu.as_secs_f64().to_bits(), Ordering::Relaxed);
         self.open_fds.set(usage.open_fds);
     }
 
@@ -393,15 +385,12 @@ impl NodeMetrics for Metrics {
     fn forbidden(&self, reason: Reason, is_dry_run: bool) {
         let reason = reason.row().map_or("none", |row| row.code);
         let dry_run = if is_dry_run { "true" } else { "false" };
-        self.forbidden
-            .get([("reason", reason), ("dry_run", dry_run)])
-            .inc();
+        self.forbidden.get([("reason", reason), ("dry_run", dry_run)]).inc();
     }
 
     fn checkpointed(&self, took: Duration) {
         self.checkpoint.observe(took.as_secs_f64());
-        self.checkpointed_ms
-            .store(millis(self.clock.monotonic()), Ordering::Relaxed);
+        self.checkpointed_ms.store(millis(self.clock.monotonic()), Ordering::Relaxed);
     }
 
     fn checkpoint_failed(&self) {
@@ -424,9 +413,7 @@ impl ProbeMetrics for Metrics {
     }
 
     fn probe_run(&self, kind: &'static str, result: Status, delay: Duration) {
-        self.probe_runs
-            .get([("kind", kind), ("result", result.as_str())])
-            .inc();
+        self.probe_runs.get([("kind", kind), ("result", result.as_str())]).inc();
         self.probe_delay.observe(delay.as_secs_f64());
     }
 
@@ -445,9 +432,9 @@ pub(crate) mod tests {
 
     use spine_consul::MetricValue;
     use spine_core::{Dialect, Index, NodeName, Time};
+    use spine_replica::{metrics_sink::Ended, world::clock::OsClock};
 
     use super::*;
-    use spine_replica::{metrics_sink::Ended, world::clock::OsClock};
 
     pub(crate) fn status() -> NodeStatus {
         NodeStatus {
@@ -498,10 +485,7 @@ pub(crate) mod tests {
             .filter(|line| !line.starts_with('#'))
             .map(|line| line.split(['{', ' ']).next().unwrap())
             .map(|name| {
-                ["_bucket", "_sum", "_count"]
-                    .iter()
-                    .find_map(|end| name.strip_suffix(end))
-                    .unwrap_or(name)
+                ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name)
             })
             .collect();
         let table: BTreeSet<_> = SERIES.iter().map(|row| row.name).collect();
@@ -517,10 +501,7 @@ pub(crate) mod tests {
             "spine_commands_total{dialect=\"consul\",command=\"put\",outcome=\"applied\"} 1",
             "spine_probes{status=\"passing\"} 7",
         ] {
-            assert!(
-                text.lines().any(|shown| shown == line),
-                "{line} is not in\n{text}"
-            );
+            assert!(text.lines().any(|shown| shown == line), "{line} is not in\n{text}");
         }
     }
 
@@ -538,10 +519,7 @@ pub(crate) mod tests {
         assert_eq!(find("spine_waiters").value, MetricValue::Gauge(5.0));
         let requests = find("spine_requests_total");
         assert_eq!(requests.value, MetricValue::Counter(2.0));
-        assert_eq!(
-            requests.labels,
-            BTreeMap::from([("dialect", "consul"), ("outcome", "ok")])
-        );
+        assert_eq!(requests.labels, BTreeMap::from([("dialect", "consul"), ("outcome", "ok")]));
         assert_eq!(
             find("spine_request_duration_seconds").value,
             MetricValue::Distribution { count: 2, sum: 1.0 }
@@ -552,10 +530,6 @@ pub(crate) mod tests {
     fn a_connection_counts_until_it_is_closed() {
         let metrics = Metrics::new(Arc::new(OsClock));
         drop(metrics.connection("grpc"));
-        assert!(
-            metrics
-                .text(&status(), 0)
-                .contains("spine_connections{port=\"grpc\"} 0")
-        );
+        assert!(metrics.text(&status(), 0).contains("spine_connections{port=\"grpc\"} 0"));
     }
 }

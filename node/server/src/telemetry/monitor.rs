@@ -50,12 +50,7 @@ impl Followers {
         changed: fn(Option<Level>),
     ) -> Option<LogLines> {
         let (lines, received) = mpsc::channel(crate::limits::LOG_LINES_AHEAD_MAX);
-        let follower = Arc::new(Follower {
-            level,
-            format,
-            lines,
-            lost: AtomicU64::new(0),
-        });
+        let follower = Arc::new(Follower { level, format, lines, lost: AtomicU64::new(0) });
         let level = {
             let mut all = self.0.lock();
             if all.len() >= crate::limits::LOG_FOLLOWERS_MAX {
@@ -65,21 +60,12 @@ impl Followers {
             verbosest(&all)
         };
         changed(level);
-        Some(LogLines {
-            received,
-            follower,
-            all: self.clone(),
-            changed,
-        })
+        Some(LogLines { received, follower, all: self.clone(), changed })
     }
 
     /// Makes writers for lines in this format.
     pub(super) fn writer(&self, format: LineFormat) -> FollowersWriter {
-        FollowersWriter {
-            all: self.clone(),
-            format,
-            level: Level::ERROR,
-        }
+        FollowersWriter { all: self.clone(), format, level: Level::ERROR }
     }
 }
 
@@ -148,10 +134,7 @@ impl MakeWriter<'_> for FollowersWriter {
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        Self {
-            level: *event.level(),
-            ..self.clone()
-        }
+        Self { level: *event.level(), ..self.clone() }
     }
 }
 
@@ -168,8 +151,7 @@ impl Follower {
             self.lines.try_send([told.as_bytes(), line].concat().into())
         };
         // A client that has just left is no longer interested.
-        self.lost
-            .store(if sent.is_ok() { 0 } else { lost + 1 }, Ordering::Relaxed);
+        self.lost.store(if sent.is_ok() { 0 } else { lost + 1 }, Ordering::Relaxed);
     }
 }
 
@@ -198,10 +180,7 @@ mod tests {
         let mut json = followers.follow(Level::TRACE, LineFormat::Json, |_| {}).unwrap();
         write(&followers, Level::INFO, "a\n");
         write(&followers, Level::ERROR, "b\n");
-        assert_eq!(
-            (next(&mut warnings), next(&mut warnings)),
-            (Some("b\n".into()), None)
-        );
+        assert_eq!((next(&mut warnings), next(&mut warnings)), (Some("b\n".into()), None));
         assert_eq!(next(&mut all).as_deref(), Some("a\n"));
         assert_eq!(next(&mut json), None);
         drop((warnings, all, json));
@@ -229,9 +208,7 @@ mod tests {
     fn the_number_of_clients_is_limited() {
         let followers = Followers::default();
         let follow = || followers.follow(Level::INFO, LineFormat::Text, |_| {});
-        let all: Vec<_> = (0..crate::limits::LOG_FOLLOWERS_MAX)
-            .map(|_| follow().unwrap())
-            .collect();
+        let all: Vec<_> = (0..crate::limits::LOG_FOLLOWERS_MAX).map(|_| follow().unwrap()).collect();
         assert!(follow().is_none());
         drop(all);
         assert!(follow().is_some());

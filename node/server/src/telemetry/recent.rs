@@ -92,14 +92,7 @@ mod tests {
             recent.push(&long);
         }
         let lines = recent.lines();
-        assert!(
-            lines
-                .iter()
-                .all(|line| line.len() == crate::limits::LOG_LINE_BYTES_MAX)
-        );
-        assert_eq!(
-            lines.len(),
-            crate::limits::LOG_BYTES_KEPT_MAX / crate::limits::LOG_LINE_BYTES_MAX
-        );
+        assert!(lines.iter().all(|line| line.len() == crate::limits::LOG_LINE_BYTES_MAX));
+        assert_eq!(lines.len(), crate::limits::LOG_BYTES_KEPT_MAX / crate::limits::LOG_LINE_BYTES_MAX);
     }
 }

@@ -41,20 +41,13 @@ impl LogSink {
     fn run(&self, mut output: impl Write) {
         loop {
             let mut backlog = self.backlog.lock();
-            self.changed
-                .wait_while(&mut backlog, |backlog| !backlog.is_pending);
-            let (text, lines) = (
-                mem::take(&mut backlog.text),
-                mem::take(&mut backlog.dropped_lines),
-            );
+            self.changed.wait_while(&mut backlog, |backlog| !backlog.is_pending);
+            let (text, lines) = (mem::take(&mut backlog.text), mem::take(&mut backlog.dropped_lines));
             drop(backlog);
             // An error can't be reported anywhere.
             let _ = output.write_all(&text);
             if lines > 0 {
-                tracing::warn!(
-                    lines,
-                    "log lines were dropped, because standard error wasn't read"
-                );
+                tracing::warn!(lines, "log lines were dropped, because standard error wasn't read");
             }
             let mut backlog = self.backlog.lock();
             if backlog.text.is_empty() {
@@ -109,8 +102,6 @@ mod tests {
         }
         assert!(began.elapsed() < crate::limits::LOG_WAIT_MAX * u32::try_from(lines / 4).unwrap());
         assert!(sink.backlog.lock().text.len() <= crate::limits::LOG_BACKLOG_BYTES_MAX);
-        reader
-            .read_exact(&mut vec![0; crate::limits::LOG_BACKLOG_BYTES_MAX])
-            .unwrap();
+        reader.read_exact(&mut vec![0; crate::limits::LOG_BACKLOG_BYTES_MAX]).unwrap();
     }
 }

@@ -22,14 +22,14 @@ use axum::{
 };
 use parking_lot::Mutex;
 use spine_core::Index;
-use tokio::time::{Instant, sleep};
-
-pub(crate) use self::otlp::Collector;
-use super::count::outcome;
 use spine_replica::{
     trace::{AppliedBatch, SpanContext, TracedWrite},
     world::rng::Rng,
 };
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::otlp::Collector;
+use super::count::outcome;
 
 const EXPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Newest batches whose times are kept: those of some seconds under full load.
@@ -71,11 +71,7 @@ struct FinishedSpan {
 
 impl Tracer {
     pub(crate) fn new(rng: Arc<dyn Rng>) -> Self {
-        Self {
-            rng,
-            waiting: Mutex::default(),
-            batches: Mutex::default(),
-        }
+        Self { rng, waiting: Mutex::default(), batches: Mutex::default() }
     }
 
     /// Traces the requests of a router.
@@ -100,11 +96,7 @@ impl Tracer {
         let mut has_failed = false;
         loop {
             sleep(EXPORT_INTERVAL).await;
-            let WaitingSpans {
-                requests: mut spans,
-                writes,
-                ..
-            } = mem::take(&mut *self.waiting.lock());
+            let WaitingSpans { requests: mut spans, writes, .. } = mem::take(&mut *self.waiting.lock());
             let newest = self.batches.lock().back().map(|batch| batch.indexes.end);
             for write in writes {
                 // A write is answered before its watchers are woken, and before a follower has applied it.
@@ -134,13 +126,7 @@ impl Tracer {
         *traced += 1;
         (*traced <= crate::limits::TRACES_PER_SECOND_MAX).then(|| {
             let trace = parent.map_or_else(|| self.rng.wide_bits(), |parent| parent.trace);
-            (
-                SpanContext {
-                    trace,
-                    span: self.rng.bits(),
-                },
-                parent.map(|parent| parent.span),
-            )
+            (SpanContext { trace, span: self.rng.bits() }, parent.map(|parent| parent.span))
         })
     }
 
@@ -148,10 +134,7 @@ impl Tracer {
     fn spans_of(&self, write: TracedWrite) -> Vec<FinishedSpan> {
         let span = |name: &str, parent: SpanContext, during| FinishedSpan {
             name: name.to_owned(),
-            context: SpanContext {
-                span: self.rng.bits(),
-                ..parent
-            },
+            context: SpanContext { span: self.rng.bits(), ..parent },
             parent: Some(parent.span),
             during,
             is_request: false,
@@ -159,29 +142,17 @@ impl Tracer {
             attributes: Vec::new(),
         };
         let began = write.during.start;
-        let mut whole = span(
-            if write.is_leader { "propose" } else { "forward" },
-            write.parent,
-            write.during,
-        );
+        let mut whole = span(if write.is_leader { "propose" } else { "forward" }, write.parent, write.during);
         whole.context.span = write.span.unwrap_or(whole.context.span);
         whole.has_failed = write.index.is_none();
         whole.attributes.push(("spine.command", write.command.to_owned()));
-        whole
-            .attributes
-            .extend(write.index.map(|index| ("spine.index", index.to_string())));
+        whole.attributes.extend(write.index.map(|index| ("spine.index", index.to_string())));
         let (parent, mut spans) = (whole.context, vec![whole]);
         // A repeated request has the index of its first application, which is earlier.
-        if let Some(batch) = write
-            .index
-            .and_then(|index| self.batch_with(index))
-            .filter(|batch| batch.applying.start >= began)
+        if let Some(batch) =
+            write.index.and_then(|index| self.batch_with(index)).filter(|batch| batch.applying.start >= began)
         {
-            spans.extend(
-                write
-                    .is_leader
-                    .then(|| span("log", parent, began..batch.applying.start)),
-            );
+            spans.extend(write.is_leader.then(|| span("log", parent, began..batch.applying.start)));
             spans.push(span("watch", parent, batch.applying.end..batch.woken));
             spans.push(span("apply", parent, batch.applying));
         }
@@ -196,10 +167,7 @@ impl Tracer {
 }
 
 async fn trace_request(State(tracer): State<Arc<Tracer>>, request: Request, next: Next) -> Response {
-    let header = request
-        .headers()
-        .get("traceparent")
-        .and_then(|header| header.to_str().ok());
+    let header = request.headers().get("traceparent").and_then(|header| header.to_str().ok());
     let path = request.uri().path();
     let is_api = path.starts_with("/v1/") || path.starts_with("/spine.v1.");
     let Some((context, parent)) = is_api.then(|| tracer.begin(header)).flatten() else {
@@ -207,10 +175,7 @@ async fn trace_request(State(tracer): State<Arc<Tracer>>, request: Request, next
     };
     // Further parts of the path are names, keys and ids.
     let route = path.split('/').take(3).collect::<Vec<_>>().join("/");
-    let (name, began) = (
-        format!("{:.8} {route:.80}", request.method().as_str()),
-        Instant::now(),
-    );
+    let (name, began) = (format!("{:.8} {route:.80}", request.method().as_str()), Instant::now());
     let response = context.scope(next.run(request)).await;
     let outcome = outcome(response.status(), response.headers());
     let span = FinishedSpan {

@@ -5,6 +5,11 @@
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use spine_core::{Command, Index, LeaseGrant, LeaseId, NodeName, Outcome, SessionId, State, Ttl, snapshot};
+use spine_fixtures::{
+    disk::Rng,
+    node::{cx, put, read, settings, start, try_start, write},
+    remains::DurableState,
+};
 use spine_registry::{Registry, hub::Hub};
 use spine_replica::{
     Node, World,
@@ -23,12 +28,6 @@ use spine_server::backup::{
 };
 use spine_storage::{log::LogHooks, segment::LogOptions};
 use tokio::time::timeout;
-
-use spine_fixtures::{
-    disk::Rng,
-    node::{cx, put, read, settings, start, try_start, write},
-    remains::DurableState,
-};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -70,10 +69,7 @@ async fn a_restored_cluster_has_the_data_and_another_id_and_its_counters_go_on()
     }
     write(&*registry, "a", "first").await;
     write(&*registry, "a", "second").await;
-    let grant = LeaseGrant {
-        id: LeaseId(7),
-        ttl: Ttl::seconds(600),
-    };
+    let grant = LeaseGrant { id: LeaseId(7), ttl: Ttl::seconds(600) };
     let granted = registry.propose(&cx(), Command::LeaseGrant(grant)).await.unwrap();
     assert!(granted.result.is_ok());
     let state = newest(&node).await;
@@ -82,11 +78,7 @@ async fn a_restored_cluster_has_the_data_and_another_id_and_its_counters_go_on()
 
     let loaded = load(&file_of(&state)).unwrap();
     assert_eq!(loaded.state.digest(), state.digest());
-    let Restored {
-        identity,
-        index,
-        revision,
-    } = restore(&loaded.state, &new).unwrap();
+    let Restored { identity, index, revision } = restore(&loaded.state, &new).unwrap();
     assert_ne!(identity.cluster, first.cluster);
     assert_ne!(identity.node, first.node);
     assert_eq!(index.0, state.index().0 + NUMBERS_SKIPPED);
@@ -107,11 +99,7 @@ async fn a_restored_cluster_has_the_data_and_another_id_and_its_counters_go_on()
     node.halt().await.unwrap();
 
     let node = start(&new).await;
-    assert_eq!(
-        node.identity(),
-        identity,
-        "it is an ordinary directory from then on"
-    );
+    assert_eq!(node.identity(), identity, "it is an ordinary directory from then on");
     assert_eq!(read(&*node.registry(), "a").await.as_deref(), Some("third"));
     node.stop().await.unwrap();
 }
@@ -125,10 +113,7 @@ async fn no_number_from_after_the_save_is_given_again() {
     let (old, new) = (place.path().join("old"), place.path().join("new"));
     let node = start(&old).await;
     let registry = node.registry();
-    let grant = LeaseGrant {
-        id: LEASE,
-        ttl: Ttl::seconds(600),
-    };
+    let grant = LeaseGrant { id: LEASE, ttl: Ttl::seconds(600) };
     propose(&*registry, Command::LeaseGrant(grant)).await;
     write(&*registry, "a", "saved").await;
     let saved = newest(&node).await;
@@ -204,12 +189,8 @@ async fn start_with_port(name: &str, dir: &Path, join: Vec<String>) -> Node {
     let mut settings = settings(dir);
     settings.name = NodeName::parse(name).unwrap();
     settings.peer_address = address.to_string().into();
-    settings.peers = Some(PeerSettings {
-        port: PeerPort::Bound(listener),
-        founders: Vec::new(),
-        join,
-        replace: None,
-    });
+    settings.peers =
+        Some(PeerSettings { port: PeerPort::Bound(listener), founders: Vec::new(), join, replace: None });
     let node = Node::start(settings, World::real(), Arc::new(Uncounted));
     timeout(PATIENCE, node).await.unwrap().unwrap()
 }
@@ -223,20 +204,15 @@ async fn a_restored_directory_does_not_found_a_cluster_with_others() {
     restore(&state, &dir).unwrap();
     let mut settings = settings(&dir);
     settings.peer_address = "127.0.0.1:1".into();
-    let peer = |name: &str, port: u16| Peer {
-        name: name.into(),
-        address: format!("127.0.0.1:{port}"),
-    };
+    let peer = |name: &str, port: u16| Peer { name: name.into(), address: format!("127.0.0.1:{port}") };
     settings.peers = Some(PeerSettings {
         port: PeerPort::At("127.0.0.1:0".parse().unwrap()),
         founders: vec![peer("n1", 1), peer("n2", 2)],
         join: Vec::new(),
         replace: None,
     });
-    let refused = Node::start(settings, World::real(), Arc::new(Uncounted))
-        .await
-        .err()
-        .expect("it is refused");
+    let refused =
+        Node::start(settings, World::real(), Arc::new(Uncounted)).await.err().expect("it is refused");
     assert!(matches!(refused, StartError::RestoredAmongOthers(_)), "{refused}");
     assert!(refused.is_refusal());
     // The directory is unchanged, so a single server can still start on it.
@@ -300,10 +276,7 @@ fn at_every_step_all_is_restored_or_nothing_and_it_can_be_run_again() {
             }
             Err(error) => {
                 half += 1;
-                assert!(
-                    matches!(error, StartError::HalfRestored(_)),
-                    "step {step}: {error}"
-                );
+                assert!(matches!(error, StartError::HalfRestored(_)), "step {step}: {error}");
                 assert!(done.is_err(), "step {step}: it was said to be done");
                 restore(&remains).unwrap();
             }
@@ -319,11 +292,7 @@ fn at_every_step_all_is_restored_or_nothing_and_it_can_be_run_again() {
 
 /// Index that a server has when it starts on this data.
 fn found(remains: &DurableState, directory: &Path) -> Result<Index, StartError> {
-    let options = LogOptions {
-        segment_bytes: 64 << 10,
-        spares: 0,
-        ..LogOptions::default()
-    };
+    let options = LogOptions { segment_bytes: 64 << 10, spares: 0, ..LogOptions::default() };
     let hooks = LogHooks::fatal(|_| {});
     match data_directory::open(&remains.world(), directory, options, hooks, FirstStart::Alone)? {
         DirectoryContent::Node(opened) => {
@@ -345,10 +314,7 @@ async fn no_server_starts_on_what_is_half_restored() {
     let refused = try_start(dir).await.err().expect("it is refused");
     assert!(matches!(refused, StartError::HalfRestored(_)), "{refused}");
     assert!(refused.is_refusal());
-    assert!(
-        refused.to_string().contains("run `spine snapshot restore` again"),
-        "{refused}"
-    );
+    assert!(refused.to_string().contains("run `spine snapshot restore` again"), "{refused}");
     restore(&written_state(), dir).unwrap();
     assert_eq!(names(dir), ["checkpoint", "lock", "lost+found"]);
     assert!(!dir.join("checkpoint/half").exists());
@@ -393,9 +359,7 @@ fn only_an_empty_directory_is_taken_and_nothing_is_left_in_another() {
 
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
-    let mut names: Vec<_> = entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
@@ -406,10 +370,7 @@ fn what_newer_releases_wrote_and_what_is_no_state_is_refused() {
     let state = written_state();
     let header = snapshot::Header::of(&state);
     let file = |header: snapshot::Header, chunks: &[Vec<u8>]| {
-        let head = Head {
-            state: header.encode().into(),
-            ..Head::default()
-        };
+        let head = Head { state: header.encode().into(), ..Head::default() };
         let mut writer = Writer::new(Vec::new(), &head).unwrap();
         for chunk in chunks {
             writer.chunk(chunk).unwrap();
@@ -418,23 +379,13 @@ fn what_newer_releases_wrote_and_what_is_no_state_is_refused() {
     };
     let chunks: Vec<_> = snapshot::chunks(&state).collect();
     assert!(load(&file(header, &chunks)).is_ok());
-    for newer in [
-        snapshot::Header {
-            rules: u32::MAX,
-            ..header
-        },
-        snapshot::Header {
-            format: u16::MAX,
-            ..header
-        },
-    ] {
+    for newer in
+        [snapshot::Header { rules: u32::MAX, ..header }, snapshot::Header { format: u16::MAX, ..header }]
+    {
         let refused = load(&file(newer, &chunks)).err().unwrap();
         assert!(refused.to_string().contains("is newer than"), "{refused}");
     }
-    let other = snapshot::Header {
-        digest: header.digest ^ 1,
-        ..header
-    };
+    let other = snapshot::Header { digest: header.digest ^ 1, ..header };
     let refused = load(&file(other, &chunks)).err().unwrap();
     assert!(matches!(refused, SnapshotReadError::State(_)), "{refused}");
     let refused = load(&file(header, &[])).err().unwrap();
@@ -442,8 +393,5 @@ fn what_newer_releases_wrote_and_what_is_no_state_is_refused() {
     let mut newer = file(header, &chunks);
     newer[8] = 9;
     let refused = load(&newer).err().unwrap();
-    assert!(
-        matches!(refused, SnapshotReadError::File(FileError::Newer { found: 9 })),
-        "{refused}"
-    );
+    assert!(matches!(refused, SnapshotReadError::File(FileError::Newer { found: 9 })), "{refused}");
 }

@@ -32,9 +32,7 @@ async fn start(data: &Path, backups: &Path) -> Server {
 
 fn files(directory: &Path) -> BTreeSet<String> {
     let files = fs::read_dir(directory).into_iter().flatten();
-    files
-        .map(|file| file.unwrap().file_name().into_string().unwrap())
-        .collect()
+    files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 /// Calls `look` until it returns a value.
@@ -48,9 +46,7 @@ async fn until<T>(look: impl AsyncFn() -> Option<T>) -> T {
             }
         }
     };
-    timeout(Duration::from_secs(30), looked)
-        .await
-        .expect("it comes about in time")
+    timeout(Duration::from_secs(30), looked).await.expect("it comes about in time")
 }
 
 #[tokio::test]
@@ -70,13 +66,7 @@ async fn a_leader_goes_on_from_the_newest_backup_and_removes_its_oldest() {
     let server = start(&data, &backups).await;
     let http = server.locations().http.unwrap();
     let age = "\nspine_backup_age_seconds ";
-    until(async || {
-        crate::server::ask(http, "GET /metrics")
-            .await
-            .contains(age)
-            .then_some(())
-    })
-    .await;
+    until(async || crate::server::ask(http, "GET /metrics").await.contains(age).then_some(())).await;
     assert_eq!(files(&backups), BTreeSet::from([first.clone()]));
     server.stop().await.unwrap();
 

@@ -5,13 +5,12 @@
 use std::fs;
 
 use spine_client::{Client, Error, TlsFiles};
+use spine_fixtures::certificates::{Certificates, KeyFiles};
 use spine_replica::{World, tls::TlsMode};
 use spine_server::{
     config::{ClientAuth, Config, HostPort, Mode, Options, OrOff},
     server::Server,
 };
-
-use spine_fixtures::certificates::{Certificates, KeyFiles};
 
 /// A server on this machine whose gRPC port uses TLS.
 struct TlsServer {
@@ -50,18 +49,11 @@ impl TlsServer {
 }
 
 fn trusting(certificates: &Certificates) -> TlsFiles {
-    TlsFiles {
-        ca: Some(certificates.ca()),
-        ..TlsFiles::default()
-    }
+    TlsFiles { ca: Some(certificates.ca()), ..TlsFiles::default() }
 }
 
 fn showing(certificates: &Certificates, shown: KeyFiles) -> TlsFiles {
-    TlsFiles {
-        certificate: Some(shown.certificate),
-        key: Some(shown.key),
-        ..trusting(certificates)
-    }
+    TlsFiles { certificate: Some(shown.certificate), key: Some(shown.key), ..trusting(certificates) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,10 +65,7 @@ async fn a_port_that_requires_tls_says_so_and_one_that_prefers_it_takes_both() {
         (TlsFiles::default(), "accepts only TLS"),
         (trusting(&others), "unknown CA"),
         (
-            TlsFiles {
-                server_name: Some("server.dc2.spine".to_owned()),
-                ..trusting(&certificates)
-            },
+            TlsFiles { server_name: Some("server.dc2.spine".to_owned()), ..trusting(&certificates) },
             "no certificate for server.dc2.spine",
         ),
     ] {
@@ -100,10 +89,7 @@ async fn certificates_of_clients_are_checked_where_they_are_shown_and_may_be_req
             options.tls_client_auth = Some(auth);
         })
         .await;
-        server
-            .write(&showing(&certificates, certificates.client()))
-            .await
-            .unwrap();
+        server.write(&showing(&certificates, certificates.client())).await.unwrap();
         let forged = server.write(&showing(&certificates, others.client())).await;
         assert!(forged.is_err(), "{auth:?}");
         // In TLS 1.3, a client hears of a missing certificate after it has sent the request. The text of the error
@@ -129,19 +115,11 @@ async fn a_replaced_certificate_is_used_without_a_restart() {
     server.server.reload_certificate(&server.config).unwrap();
     server.write(&trusting(&new)).await.unwrap();
     assert!(server.write(&trusting(&old)).await.is_err());
-    before
-        .kv
-        .put("color", "red")
-        .await
-        .expect("an open connection stays");
+    before.kv.put("color", "red").await.expect("an open connection stays");
 
     // A file that is damaged changes nothing.
     fs::write(&files.certificate, "").unwrap();
-    let error = server
-        .server
-        .reload_certificate(&server.config)
-        .unwrap_err()
-        .to_string();
+    let error = server.server.reload_certificate(&server.config).unwrap_err().to_string();
     assert!(error.starts_with("--tls-cert: "), "{error}");
     server.write(&trusting(&new)).await.unwrap();
     server.server.stop().await.unwrap();

@@ -82,10 +82,7 @@ fn options_of_etcds_api_are_checked() {
     assert!(etcd.is_optional);
     assert_eq!(etcd.endpoint.unwrap().bind.port, 2379);
     assert_eq!(etcd.settings.version.to_string(), "3.7.0");
-    assert_eq!(
-        dev("--etcd-addr 0.0.0.0:2379").unwrap().plain_ports(),
-        ["--etcd-addr"]
-    );
+    assert_eq!(dev("--etcd-addr 0.0.0.0:2379").unwrap().plain_ports(), ["--etcd-addr"]);
     for (line, option) in [
         ("--etcd-version 2.3", "--etcd-version"),
         ("--etcd-progress-interval 1ms", "--etcd-progress-interval"),
@@ -105,37 +102,21 @@ fn credentials_need_tls_where_other_machines_reach_a_port() {
     assert!(refusal(dev("--governance strict")).contains("open, writes or all"));
     let outside = "--governance writes --http-addr 10.0.0.1:8500";
     let refused = refusal(dev(outside));
-    assert!(
-        refused.contains("--http-addr") && refused.contains("--governance-without-tls"),
-        "{refused}"
-    );
+    assert!(refused.contains("--http-addr") && refused.contains("--governance-without-tls"), "{refused}");
     let intended = dev(&format!("{outside} --governance-without-tls")).unwrap();
     assert!(intended.unprotected_ports().is_empty());
-    assert_eq!(
-        dev("--governance all --governance-dry-run")
-            .unwrap()
-            .governance
-            .mode,
-        access::Mode::All
-    );
+    assert_eq!(dev("--governance all --governance-dry-run").unwrap().governance.mode, access::Mode::All);
     // A member that restarts only warns.
     let member = tempfile::tempdir().unwrap();
     std::fs::write(member.path().join("identity"), "").unwrap();
     let restarted = dev(&format!("{outside} --data-dir {}", member.path().display())).unwrap();
-    assert!(
-        restarted
-            .protection_warning()
-            .is_some_and(|warning| warning.contains("--http-addr"))
-    );
+    assert!(restarted.protection_warning().is_some_and(|warning| warning.contains("--http-addr")));
 }
 
 #[test]
 fn the_first_management_token_comes_from_a_file_and_is_not_shown() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let line = format!(
-        "--governance writes --initial-management-token-file {}",
-        file.path().display()
-    );
+    let line = format!("--governance writes --initial-management-token-file {}", file.path().display());
     std::fs::write(file.path(), "short\n").unwrap();
     assert!(refusal(dev(&line)).contains("shorter than 16"));
     std::fs::write(file.path(), "a-long-enough-secret\n").unwrap();
@@ -182,27 +163,19 @@ fn the_log_and_the_history_are_kept_as_told() {
     "#;
     let config = with_file("--history-revisions 7000", file).unwrap();
     assert_eq!(config.log_engine, LogEngine::Sled);
-    let kept = HistoryKept {
-        revisions: 7000,
-        age: Some(Duration::from_hours(24)),
-        bytes: 20_000_000,
-    };
+    let kept = HistoryKept { revisions: 7000, age: Some(Duration::from_hours(24)), bytes: 20_000_000 };
     assert_eq!(config.history, kept);
     for wrong in ["0", "16777215", "4294967297"] {
         let refused = refusal(dev(&format!("--history-bytes {wrong}")));
         assert!(
-            refused.contains(&format!(
-                "--history-bytes: {wrong} is out of range: give at least 16777216,"
-            )) && refused.contains(" at most 4294967296,"),
+            refused.contains(&format!("--history-bytes: {wrong} is out of range: give at least 16777216,"))
+                && refused.contains(" at most 4294967296,"),
             "{refused}"
         );
     }
     assert_eq!(with_file("--history-age off", file).unwrap().history.age, None);
     let refused = refusal(with_file("", "log-engine = \"rocks\""));
-    assert!(
-        refused.contains("\"...\" is no log engine: segment or sled is wanted"),
-        "{refused}"
-    );
+    assert!(refused.contains("\"...\" is no log engine: segment or sled is wanted"), "{refused}");
 }
 
 #[test]
@@ -229,10 +202,7 @@ fn the_distance_between_servers_sets_their_times() {
     assert_eq!(timing.heartbeat(), Duration::from_millis(100));
     let timing = with_file("", "peer-round-trip = \"300ms\"").unwrap().timing;
     assert_eq!(timing.heartbeat(), Duration::from_millis(450));
-    assert_eq!(
-        refusal(dev("--peer-round-trip 2s")),
-        "--peer-round-trip: 2s is too long; the most is 1s"
-    );
+    assert_eq!(refusal(dev("--peer-round-trip 2s")), "--peer-round-trip: 2s is too long; the most is 1s");
 }
 
 #[test]
@@ -242,51 +212,27 @@ fn backups_have_a_place_and_a_measure() {
     assert_eq!(backups.to, BackupTo::Directory("/mnt/backups".into()));
     assert_eq!((backups.every, backups.keep), (Duration::from_hours(1), 48));
     let backups = dev("--backup-to s3://ours/spine/dc1/ --backup-every 1d --backup-keep 7");
-    let bucket = BackupTo::Bucket {
-        bucket: "ours".into(),
-        prefix: "spine/dc1".into(),
-    };
+    let bucket = BackupTo::Bucket { bucket: "ours".into(), prefix: "spine/dc1".into() };
     assert_eq!(backups.unwrap().backups.unwrap().to, bucket);
     for (wrong, why) in [
-        (
-            "--backup-every 2h",
-            "--backup-every: --backup-to must say where backups are written to",
-        ),
-        (
-            "--backup-to a --backup-every 1s",
-            "--backup-every: 1s is too short; the least is 1m",
-        ),
-        (
-            "--backup-to a --backup-keep 0",
-            "--backup-keep: at least one is kept",
-        ),
+        ("--backup-every 2h", "--backup-every: --backup-to must say where backups are written to"),
+        ("--backup-to a --backup-every 1s", "--backup-every: 1s is too short; the least is 1m"),
+        ("--backup-to a --backup-keep 0", "--backup-keep: at least one is kept"),
     ] {
         assert_eq!(refusal(dev(wrong)), why);
     }
     for wrong in ["", "gs://ours", "s3:///prefix", "https://ours.s3.amazonaws.com"] {
         let refused = wrong.parse::<BackupTo>().unwrap_err().to_string();
-        assert_eq!(
-            refused,
-            format!("{wrong:?} is not a directory, or s3://BUCKET/PREFIX")
-        );
+        assert_eq!(refused, format!("{wrong:?} is not a directory, or s3://BUCKET/PREFIX"));
     }
 }
 
 #[test]
 fn newer_rules_are_held_for_as_long_as_told() {
-    assert_eq!(
-        dev("").unwrap().rules_hold,
-        RulesHold::For(Duration::from_hours(7 * 24))
-    );
+    assert_eq!(dev("").unwrap().rules_hold, RulesHold::For(Duration::from_hours(7 * 24)));
     let file = "rules-hold = \"1h\"";
-    assert_eq!(
-        with_file("", file).unwrap().rules_hold,
-        RulesHold::For(Duration::from_hours(1))
-    );
-    assert_eq!(
-        with_file("--rules-hold always", file).unwrap().rules_hold,
-        RulesHold::Always
-    );
+    assert_eq!(with_file("", file).unwrap().rules_hold, RulesHold::For(Duration::from_hours(1)));
+    assert_eq!(with_file("--rules-hold always", file).unwrap().rules_hold, RulesHold::Always);
     let refused = refusal(with_file("", "rules-hold = \"never\""));
     assert!(refused.contains("\"...\" is not a duration"), "{refused}");
 }
@@ -307,10 +253,7 @@ fn https_is_an_address_with_a_certificate_and_its_key() {
     assert!(!https.endpoint.is_loopback());
     assert_eq!(https.tls.certificate, Path::new("/etc/spine/server.pem"));
     assert_eq!(https.tls.key, Path::new("/run/secret"));
-    assert_eq!(
-        config.http_socket.as_deref(),
-        Some(Path::new("/run/spine/http.sock"))
-    );
+    assert_eq!(config.http_socket.as_deref(), Some(Path::new("/run/spine/http.sock")));
     assert_eq!(with_file("--https-addr off", file).unwrap().https, None);
     assert!(refusal(with_file("", "http-socket = \"\"")).starts_with("--http-socket: "));
 }
@@ -320,42 +263,22 @@ fn tls_of_the_ports_follows_from_its_options() {
     const FILES: &str = "--peer-tls-cert c --peer-tls-key k --peer-tls-ca a";
     let peer_tls = |line: &str| dev(&format!("{line} {FILES}")).unwrap().peer_tls;
     let preferred = peer_tls("--peer-tls prefer").unwrap();
-    assert_eq!(
-        (preferred.mode, &*preferred.name),
-        (TlsMode::Prefer, "server.dc1.spine")
-    );
-    assert_eq!(
-        peer_tls("--peer-tls require --datacenter b").unwrap().name,
-        "server.b.spine"
-    );
-    assert_eq!(
-        peer_tls("--peer-tls require --peer-tls-name x.example")
-            .unwrap()
-            .name,
-        "x.example"
-    );
+    assert_eq!((preferred.mode, &*preferred.name), (TlsMode::Prefer, "server.dc1.spine"));
+    assert_eq!(peer_tls("--peer-tls require --datacenter b").unwrap().name, "server.b.spine");
+    assert_eq!(peer_tls("--peer-tls require --peer-tls-name x.example").unwrap().name, "x.example");
     assert_eq!(peer_tls("--peer-tls off"), None);
 
     let client =
         dev("--grpc-tls require --tls-cert c --tls-key k --tls-client-ca a --tls-client-auth require")
             .unwrap();
     let grpc = client.grpc_tls.unwrap();
-    assert_eq!(
-        (grpc.mode, grpc.tls.clients.unwrap().auth),
-        (TlsMode::Require, ClientAuth::Require)
-    );
+    assert_eq!((grpc.mode, grpc.tls.clients.unwrap().auth), (TlsMode::Require, ClientAuth::Require));
     for (line, option) in [
         ("--peer-tls prefer", "--peer-tls"),
         (FILES, "--peer-tls"),
         ("--grpc-tls require", "--tls-cert"),
-        (
-            "--grpc-tls require --grpc-addr off --tls-cert c --tls-key k",
-            "--grpc-tls",
-        ),
-        (
-            "--grpc-tls prefer --tls-cert c --tls-key k --tls-client-auth require",
-            "--tls-client-auth",
-        ),
+        ("--grpc-tls require --grpc-addr off --tls-cert c --tls-key k", "--grpc-tls"),
+        ("--grpc-tls prefer --tls-cert c --tls-key k --tls-client-auth require", "--tls-client-auth"),
     ] {
         let refused = refusal(dev(line));
         assert!(refused.starts_with(&format!("{option}: ")), "{line}: {refused}");
@@ -382,20 +305,10 @@ fn ports_that_others_reach_in_plain_text_are_known() {
 #[test]
 fn a_misspelt_line_of_the_file_is_an_error_with_its_place() {
     let refused = refusal(with_file("", "nmae = \"a\"\n"));
-    assert!(
-        refused.contains("nmae") && refused.contains("line 1"),
-        "{refused}"
-    );
+    assert!(refused.contains("nmae") && refused.contains("line 1"), "{refused}");
     let refused = refusal(with_file("", "\nhttp-addr = \"8500\"\n"));
-    assert!(
-        refused.contains("line 2, column 13: \"...\" is not HOST:PORT"),
-        "{refused}"
-    );
-    let refused = refusal(Config::resolve(
-        Mode::Dev,
-        flags(""),
-        Some(Path::new("/nowhere/spine.toml")),
-    ));
+    assert!(refused.contains("line 2, column 13: \"...\" is not HOST:PORT"), "{refused}");
+    let refused = refusal(Config::resolve(Mode::Dev, flags(""), Some(Path::new("/nowhere/spine.toml"))));
     assert!(refused.contains("/nowhere/spine.toml"), "{refused}");
 }
 
@@ -427,10 +340,7 @@ fn no_error_quotes_a_value_of_the_file() {
                 let text = error.to_string();
                 // A number that an option accepts is no token.
                 let has_number = matches!(error, ConfigError::File { .. }) && text.contains("419419");
-                assert!(
-                    !text.contains("4f1c9") && !has_number,
-                    "{option} = {value}: {text}"
-                );
+                assert!(!text.contains("4f1c9") && !has_number, "{option} = {value}: {text}");
             }
         }
     }
@@ -442,10 +352,7 @@ fn an_error_without_the_value_names_the_option_and_its_form() {
         refusal(with_file("", "governance = 'strict'")),
         "--governance: \"...\" is not open, writes or all"
     );
-    assert_eq!(
-        refusal(dev("--governance strict")),
-        "--governance: \"strict\" is not open, writes or all"
-    );
+    assert_eq!(refusal(dev("--governance strict")), "--governance: \"strict\" is not open, writes or all");
     for (path, shown) in [
         ("4f1c9", "..."),
         ("eyJh.eyJz.4f1c9A", "..."),
@@ -471,15 +378,8 @@ async fn a_server_does_not_show_a_key_that_stands_in_the_place_of_a_path() {
         "peer-tls = 'require'\npeer-tls-cert = 'KEY'\npeer-tls-key = 'KEY'\npeer-tls-ca = 'KEY'",
     ] {
         let config = with_file(ports, &file.replace("KEY", "4f1c9/4f1c9=")).unwrap();
-        let text = Server::start(config, World::real())
-            .await
-            .err()
-            .unwrap()
-            .to_string();
-        assert!(
-            text.contains(" ...: No such file") && !text.contains("4f1c9"),
-            "{text}"
-        );
+        let text = Server::start(config, World::real()).await.err().unwrap().to_string();
+        assert!(text.contains(" ...: No such file") && !text.contains("4f1c9"), "{text}");
     }
 }
 
@@ -492,21 +392,12 @@ fn values_that_can_not_be_are_refused() {
         ("--connections-max 0", "--connections-max"),
         ("--history-revisions 999", "--history-revisions"),
         ("--history-age 59s", "--history-age"),
-        (
-            "--http-addr off --advertise-http-addr h:1",
-            "--advertise-http-addr",
-        ),
+        ("--http-addr off --advertise-http-addr h:1", "--advertise-http-addr"),
         ("--name a --initial-cluster b=h:1", "--initial-cluster"),
         ("--name a --initial-cluster a=h:1,a=h:2", "--initial-cluster"),
         ("--name a --initial-cluster a=h:1,b=h:1", "--initial-cluster"),
-        (
-            "--name a --initial-cluster a=h:1,b=h:2 --peer-addr off",
-            "--peer-addr",
-        ),
-        (
-            "--name a --initial-cluster a=h:1,b=h:2 --advertise-peer-addr h:3",
-            "--advertise-peer-addr",
-        ),
+        ("--name a --initial-cluster a=h:1,b=h:2 --peer-addr off", "--peer-addr"),
+        ("--name a --initial-cluster a=h:1,b=h:2 --advertise-peer-addr h:3", "--advertise-peer-addr"),
         ("--advertise-peer-addr h:1", "--advertise-peer-addr"),
         ("--https-addr h:1", "--tls-cert"),
         ("--https-addr h:1 --tls-key k", "--tls-cert"),
@@ -517,19 +408,13 @@ fn values_that_can_not_be_are_refused() {
         let refused = refusal(dev(line));
         assert!(refused.starts_with(&format!("{option}: ")), "{line}: {refused}");
     }
-    assert_eq!(
-        dev("--default-service-ttl off").unwrap().default_service_ttl,
-        None
-    );
+    assert_eq!(dev("--default-service-ttl off").unwrap().default_service_ttl, None);
 }
 
 #[test]
 fn who_joins_listens_for_the_others() {
     let config = dev("--name a --join 127.0.0.1:8300,localhost:8301").unwrap();
-    assert_eq!(
-        config.join,
-        [HostPort::new("127.0.0.1", 8300), HostPort::new("localhost", 8301)]
-    );
+    assert_eq!(config.join, [HostPort::new("127.0.0.1", 8300), HostPort::new("localhost", 8301)]);
     assert_eq!(config.peer.unwrap().bind, HostPort::new("127.0.0.1", 8300));
     // The other servers couldn't reach these addresses.
     for lost in [
@@ -540,10 +425,7 @@ fn who_joins_listens_for_the_others() {
     ] {
         let refused = dev(&format!("--name a {lost}")).unwrap_err().to_string();
         assert!(refused.starts_with("--peer-addr: "), "{lost}: {refused}");
-        assert!(
-            refused.contains("an address that the other servers can reach"),
-            "{refused}"
-        );
+        assert!(refused.contains("an address that the other servers can reach"), "{refused}");
     }
     let config = dev("--name a --join b:8301 --peer-addr 0.0.0.0:8400").unwrap();
     assert_eq!(config.peer.unwrap().bind, HostPort::new("0.0.0.0", 8400));
@@ -570,45 +452,25 @@ fn one_of_several_listens_where_the_list_says_or_where_it_is_told() {
     assert_eq!(config.founders.to_string(), "a=h1:8300,b=h2:8300,c=h3:8300");
     let listed = HostPort::new("h2", 8300);
     let peer = config.peer.unwrap();
-    assert_eq!(
-        (peer.bind, peer.advertise.as_ref()),
-        (listed.clone(), Some(&listed))
-    );
-    let peer = dev(&format!(
-        "{list} --peer-addr 0.0.0.0:8301 --advertise-peer-addr h2:8300"
-    ));
+    assert_eq!((peer.bind, peer.advertise.as_ref()), (listed.clone(), Some(&listed)));
+    let peer = dev(&format!("{list} --peer-addr 0.0.0.0:8301 --advertise-peer-addr h2:8300"));
     let peer = peer.unwrap().peer.unwrap();
     assert_eq!(peer.bind, HostPort::new("0.0.0.0", 8301));
     assert_eq!(peer.advertise, Some(listed));
     let refused = refusal(dev("--name x --initial-cluster a=h1:1,b=h2:2"));
-    assert!(
-        refused.contains("\"a\", \"b\"") && refused.contains("\"x\""),
-        "{refused}"
-    );
+    assert!(refused.contains("\"a\", \"b\"") && refused.contains("\"x\""), "{refused}");
 }
 
 #[test]
 fn addresses_are_read_as_people_write_them() {
-    for (text, host, port) in [
-        ("localhost:80", "localhost", 80),
-        ("[::1]:80", "::1", 80),
-        ("0.0.0.0:0", "0.0.0.0", 0),
-    ] {
+    for (text, host, port) in
+        [("localhost:80", "localhost", 80), ("[::1]:80", "::1", 80), ("0.0.0.0:0", "0.0.0.0", 0)]
+    {
         let address: HostPort = text.parse().unwrap();
         assert_eq!((address.host.as_str(), address.port), (host, port));
         assert_eq!(address.to_string(), text);
     }
-    for text in [
-        "",
-        "80",
-        ":80",
-        "::1:80",
-        "host:",
-        "host:99999",
-        "http://host:80",
-        "ho st:80",
-        "[::1:80",
-    ] {
+    for text in ["", "80", ":80", "::1:80", "host:", "host:99999", "http://host:80", "ho st:80", "[::1:80"] {
         assert!(text.parse::<HostPort>().is_err(), "{text:?}");
     }
     assert_eq!("off".parse::<OrOff<HostPort>>().unwrap(), OrOff::Off);
@@ -618,15 +480,8 @@ fn addresses_are_read_as_people_write_them() {
 fn lists_and_paths_are_read_as_people_write_them() {
     use clap::Parser;
     let list = "10.0.0.1:8300, 10.0.0.2:8300";
-    let words = [
-        "spine",
-        "--join",
-        list,
-        "--peer-addr",
-        "10.0.0.3:8300",
-        "--probe-allow",
-        "10.0.0.0/8, ::1/128",
-    ];
+    let words =
+        ["spine", "--join", list, "--peer-addr", "10.0.0.3:8300", "--probe-allow", "10.0.0.0/8, ::1/128"];
     let line = CommandLine::try_parse_from(words).unwrap();
     let config = Config::resolve(Mode::Dev, line.options, None).unwrap();
     let hosts: Vec<_> = config.join.iter().map(|seed| seed.host.as_str()).collect();
@@ -635,10 +490,7 @@ fn lists_and_paths_are_read_as_people_write_them() {
 
     let config = dev("--data-dir ~/none/of/ours").unwrap();
     assert_eq!(config.warning(), None);
-    assert_eq!(
-        config.data_dir,
-        Some(std::env::home_dir().unwrap().join("none/of/ours"))
-    );
+    assert_eq!(config.data_dir, Some(std::env::home_dir().unwrap().join("none/of/ours")));
 }
 
 #[test]

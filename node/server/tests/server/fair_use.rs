@@ -30,12 +30,7 @@ const MODEST: &str = "127.0.0.2:0";
 
 async fn start(options: Options) -> Server {
     let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
-    let options = Options {
-        name: Some("n1".into()),
-        http_addr: free(),
-        grpc_addr: free(),
-        ..options
-    };
+    let options = Options { name: Some("n1".into()), http_addr: free(), grpc_addr: free(), ..options };
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
     Server::start(config, World::real()).await.unwrap()
 }
@@ -74,21 +69,14 @@ async fn until_status(from: &str, server: &Server, request: &str, status: &str) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_greedy_client_of_the_http_api_gets_429_and_another_one_is_served() {
-    let server = start(Options {
-        client_rate: Some(2),
-        ..Options::default()
-    })
-    .await;
+    let server = start(Options { client_rate: Some(2), ..Options::default() }).await;
     let list = "GET /v1/catalog/services";
     let mut refused = String::new();
     while !refused.starts_with("HTTP/1.1 429") {
         refused = ask(GREEDY, &server, list).await;
     }
     assert!(refused.contains("retry-after: 1\r\n"), "{refused}");
-    assert!(
-        refused.ends_with("limit of 2 requests a second: try again in 1 s"),
-        "{refused}"
-    );
+    assert!(refused.ends_with("limit of 2 requests a second: try again in 1 s"), "{refused}");
     assert!(ask(MODEST, &server, list).await.starts_with("HTTP/1.1 200"));
 
     // Without heartbeats a healthy service would be removed.
@@ -99,30 +87,17 @@ async fn a_greedy_client_of_the_http_api_gets_429_and_another_one_is_served() {
         }
     }
     let metrics = ask(GREEDY, &server, "GET /metrics").await;
-    assert!(
-        metrics.contains("spine_client_refusals_total{limit=\"rate\"}"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("spine_client_refusals_total{limit=\"rate\"}"), "{metrics}");
     until_status(GREEDY, &server, list, "200").await;
     server.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocking_query_counts_until_it_ends() {
-    let server = start(Options {
-        client_requests_max: Some(1),
-        ..Options::default()
-    })
-    .await;
+    let server = start(Options { client_requests_max: Some(1), ..Options::default() }).await;
     let read = "GET /v1/kv/missing";
     let answer = ask(GREEDY, &server, read).await;
-    let index = answer
-        .split("x-consul-index: ")
-        .nth(1)
-        .unwrap()
-        .lines()
-        .next()
-        .unwrap();
+    let index = answer.split("x-consul-index: ").nth(1).unwrap().lines().next().unwrap();
     let blocking = format!("{read}?index={index}&wait=5m HTTP/1.1\r\nhost: spine\r\n\r\n");
     let mut waiting = [connect(GREEDY, &server).await, connect(GREEDY, &server).await];
     for connection in &mut waiting {
@@ -143,32 +118,17 @@ async fn a_blocking_query_counts_until_it_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_has_a_limited_number_of_connections() {
-    let server = start(Options {
-        client_connections_max: Some(1),
-        ..Options::default()
-    })
-    .await;
+    let server = start(Options { client_connections_max: Some(1), ..Options::default() }).await;
     let held = connect(GREEDY, &server).await;
-    assert_eq!(
-        ask(GREEDY, &server, "GET /livez").await,
-        "",
-        "closed without an answer"
-    );
-    assert!(
-        ask(MODEST, &server, "GET /livez")
-            .await
-            .starts_with("HTTP/1.1 200")
-    );
+    assert_eq!(ask(GREEDY, &server, "GET /livez").await, "", "closed without an answer");
+    assert!(ask(MODEST, &server, "GET /livez").await.starts_with("HTTP/1.1 200"));
     drop(held);
     until_status(GREEDY, &server, "GET /livez", "200").await;
     server.stop().await.unwrap();
 }
 
 async fn get(client: &mut KvClient<Channel>, token: Option<&str>) -> Result<(), Status> {
-    let mut request = Request::new(v1::GetRequest {
-        key: "a".into(),
-        ..v1::GetRequest::default()
-    });
+    let mut request = Request::new(v1::GetRequest { key: "a".into(), ..v1::GetRequest::default() });
     if let Some(token) = token {
         let bearer = format!("Bearer {token}").parse().unwrap();
         request.metadata_mut().insert("authorization", bearer);
@@ -203,13 +163,7 @@ async fn a_greedy_client_of_the_native_api_is_refused_and_the_holder_of_a_token_
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let metadata = refused.metadata();
     assert_eq!(metadata.get("spine-code").unwrap(), "client_limit");
-    let retry_after: u64 = metadata
-        .get("spine-retry-after-ms")
-        .unwrap()
-        .to_str()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let retry_after: u64 = metadata.get("spine-retry-after-ms").unwrap().to_str().unwrap().parse().unwrap();
     assert!((1..=1_000).contains(&retry_after), "{retry_after}");
     get(&mut client, Some(TOKEN)).await.unwrap();
     server.stop().await.unwrap();
@@ -217,9 +171,7 @@ async fn a_greedy_client_of_the_native_api_is_refused_and_the_holder_of_a_token_
 
 /// Requests of the native API that keep something alive, one after the other. Returns their errors.
 async fn keep_alive(channel: &Channel) -> Vec<Status> {
-    let renewal = v1::LeaseRenewRequest {
-        id: vec![7; 16].into(),
-    };
+    let renewal = v1::LeaseRenewRequest { id: vec![7; 16].into() };
     let renewed = LeaseClient::new(channel.clone()).renew(renewal).await;
     let report = v1::UpdateCheckRequest {
         node: "n1".into(),
@@ -228,14 +180,8 @@ async fn keep_alive(channel: &Channel) -> Vec<Status> {
         ..v1::UpdateCheckRequest::default()
     };
     let reported = HealthClient::new(channel.clone()).update_check(report).await;
-    let service = v1::Service {
-        name: "web".into(),
-        ..v1::Service::default()
-    };
-    let registration = v1::RegisterRequest {
-        service: Some(service),
-        ..v1::RegisterRequest::default()
-    };
+    let service = v1::Service { name: "web".into(), ..v1::Service::default() };
+    let registration = v1::RegisterRequest { service: Some(service), ..v1::RegisterRequest::default() };
     let registered = CatalogClient::new(channel.clone()).register(registration).await;
     let results = [renewed.map(drop), reported.map(drop), registered.map(drop)];
     results.into_iter().filter_map(Result::err).collect()
@@ -243,11 +189,7 @@ async fn keep_alive(channel: &Channel) -> Vec<Status> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_greedy_client_of_the_native_api_keeps_its_leases_and_services() {
-    let server = start(Options {
-        client_rate: Some(1),
-        ..Options::default()
-    })
-    .await;
+    let server = start(Options { client_rate: Some(1), ..Options::default() }).await;
     let address = format!("http://{}", server.locations().grpc.unwrap());
     let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
     let mut client = KvClient::new(channel.clone());
@@ -262,20 +204,11 @@ async fn a_greedy_client_of_the_native_api_keeps_its_leases_and_services() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_counts_until_it_ends() {
-    let server = start(Options {
-        client_requests_max: Some(1),
-        ..Options::default()
-    })
-    .await;
+    let server = start(Options { client_requests_max: Some(1), ..Options::default() }).await;
     let address = format!("http://{}", server.locations().grpc.unwrap());
     let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
-    let all = v1::Topic {
-        topic: Some(v1::topic::Topic::Services(v1::Services {})),
-    };
-    let request = v1::WatchRequest {
-        topics: vec![all],
-        ..v1::WatchRequest::default()
-    };
+    let all = v1::Topic { topic: Some(v1::topic::Topic::Services(v1::Services {})) };
+    let request = v1::WatchRequest { topics: vec![all], ..v1::WatchRequest::default() };
     let stream = WatchClient::new(channel.clone()).watch(request).await.unwrap();
     let mut client = KvClient::new(channel);
     for _ in 0..3 {

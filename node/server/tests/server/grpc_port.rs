@@ -14,6 +14,7 @@ use futures::stream;
 use http::Request;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use spine_fixtures::clock::ManualClock;
 use spine_replica::{World, limits};
 use spine_server::{
     config::{Config, HostPort, Mode, Options, OrOff},
@@ -23,8 +24,6 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
-
-use spine_fixtures::clock::ManualClock;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -41,9 +40,7 @@ async fn server() -> Server {
 }
 
 async fn connect(server: &Server) -> TcpStream {
-    let stream = TcpStream::connect(server.locations().grpc.unwrap())
-        .await
-        .unwrap();
+    let stream = TcpStream::connect(server.locations().grpc.unwrap()).await.unwrap();
     // The kernel delays small packets by its own clock, which isn't stopped.
     stream.set_nodelay(true).unwrap();
     stream
@@ -53,10 +50,7 @@ async fn connect(server: &Server) -> TcpStream {
 /// may be noticed a moment later.
 fn as_long(took: Duration, bound: Duration) {
     const MOMENT: Duration = Duration::from_secs(1);
-    assert!(
-        took + MOMENT >= bound && took <= bound + MOMENT,
-        "{took:?} of {bound:?}"
-    );
+    assert!(took + MOMENT >= bound && took <= bound + MOMENT, "{took:?} of {bound:?}");
 }
 
 /// Reads until the connection ends in any way.
@@ -96,11 +90,7 @@ async fn next(stream: &mut TcpStream, kind: u8, acknowledges: bool) -> Option<Fr
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         let mut payload = vec![0; length as usize];
         stream.read_exact(&mut payload).await.ok()?;
-        let frame = Frame {
-            kind: head[3],
-            flags: head[4],
-            payload,
-        };
+        let frame = Frame { kind: head[3], flags: head[4], payload };
         if frame.kind == kind && (frame.flags & ACK != 0) == acknowledges {
             return Some(frame);
         }
@@ -113,10 +103,7 @@ async fn who_gives_no_sign_of_life_is_given_up() {
     let mut stream = connect(&server).await;
     stream.write_all(PREFACE).await.unwrap();
     // An empty settings frame, which the server acknowledges.
-    stream
-        .write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0])
-        .await
-        .unwrap();
+    stream.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]).await.unwrap();
     next(&mut stream, SETTINGS, true).await.unwrap();
     let clock = ManualClock::start();
     // As long as each ping is answered, the server sends another one.
@@ -125,10 +112,7 @@ async fn who_gives_no_sign_of_life_is_given_up() {
         as_long(took, limits::PING_EVERY);
         let ping = ping.unwrap();
         let head = [0, 0, 8, PING, ACK, 0, 0, 0, 0];
-        stream
-            .write_all(&[&head[..], &ping.payload].concat())
-            .await
-            .unwrap();
+        stream.write_all(&[&head[..], &ping.payload].concat()).await.unwrap();
     }
     let (_, asked) = clock.took(next(&mut stream, PING, false)).await;
     assert!(asked.is_some());
@@ -173,13 +157,8 @@ async fn etcds_port_limits_its_streams_and_gives_a_silent_client_up() {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(PREFACE).await.unwrap();
     let settings = next(&mut stream, SETTINGS, false).await.unwrap().payload;
-    let limit = settings
-        .chunks(6)
-        .find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS));
-    assert_eq!(
-        limit.unwrap(),
-        spine_server::limits::ETCD_STREAMS_MAX.to_be_bytes()
-    );
+    let limit = settings.chunks(6).find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS));
+    assert_eq!(limit.unwrap(), spine_server::limits::ETCD_STREAMS_MAX.to_be_bytes());
     stream = TcpStream::connect(address).await.unwrap();
     let (took, ()) = ManualClock::start().took(ended(&mut stream)).await;
     as_long(took, limits::PREFACE_TIME_MAX);

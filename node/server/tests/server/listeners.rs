@@ -56,10 +56,7 @@ impl TestCertificates {
 
         let mut roots = RootCertStore::empty();
         roots.add(root_certificate.der().clone()).unwrap();
-        let certified = Self {
-            directory: tempfile::tempdir().unwrap(),
-            roots,
-        };
+        let certified = Self { directory: tempfile::tempdir().unwrap(), roots };
         let chain = certificate.pem() + &between_certificate.pem();
         fs::write(certified.certificate(), chain).unwrap();
         fs::write(certified.key(), key.serialize_pem()).unwrap();
@@ -89,9 +86,7 @@ impl TestCertificates {
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap();
-        let mut config = builder
-            .with_root_certificates(self.roots.clone())
-            .with_no_client_auth();
+        let mut config = builder.with_root_certificates(self.roots.clone()).with_no_client_auth();
         config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
         let stream = TcpStream::connect(server.locations().https.unwrap()).await?;
         let name = ServerName::try_from("localhost").unwrap();
@@ -119,10 +114,7 @@ fn options() -> Options {
 }
 
 fn on_socket(path: &Path) -> Options {
-    Options {
-        http_socket: Some(path.to_owned()),
-        ..options()
-    }
+    Options { http_socket: Some(path.to_owned()), ..options() }
 }
 
 async fn try_start(options: Options) -> Result<Server, ServeError> {
@@ -135,9 +127,7 @@ async fn start(options: Options) -> Server {
 }
 
 async fn refusal(options: Options) -> ServeError {
-    let Err(refused) = try_start(options).await else {
-        panic!("it starts")
-    };
+    let Err(refused) = try_start(options).await else { panic!("it starts") };
     refused
 }
 
@@ -151,9 +141,7 @@ async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> 
 /// Data until the other side ends the connection, which it must do.
 async fn rest(stream: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
     let mut answer = Vec::new();
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer))
-        .await
-        .expect("an end");
+    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("an end");
     answer
 }
 
@@ -174,10 +162,7 @@ async fn https_answers_what_http_answers() {
     }
     let address = server.locations().https.unwrap();
     server.stop().await.unwrap();
-    assert!(
-        TcpStream::connect(address).await.is_err(),
-        "nobody listens any more"
-    );
+    assert!(TcpStream::connect(address).await.is_err(), "nobody listens any more");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,10 +179,7 @@ async fn a_new_certificate_serves_without_a_restart() {
     fs::copy(second.certificate(), first.certificate()).unwrap();
     fs::copy(second.key(), first.key()).unwrap();
     server.reload_certificate(&config).unwrap();
-    second
-        .ask(&server, "GET /livez")
-        .await
-        .expect("the new one serves");
+    second.ask(&server, "GET /livez").await.expect("the new one serves");
     assert!(first.ask(&server, "GET /livez").await.is_err());
     assert!(ask(kept, "GET /livez").await.starts_with("HTTP/1.1 200"));
     server.stop().await.unwrap();
@@ -223,40 +205,23 @@ async fn plain_text_on_the_https_port_ends_that_connection_alone() {
     let certified = TestCertificates::new();
     let server = start(certified.options()).await;
     let kept = certified.connect(&server, &[]).await.unwrap();
-    let plain = TcpStream::connect(server.locations().https.unwrap())
-        .await
-        .unwrap();
+    let plain = TcpStream::connect(server.locations().https.unwrap()).await.unwrap();
     let answer = ask(plain, "GET /v1/agent/self").await;
     assert!(!answer.contains("HTTP/1.1"), "{answer}");
     assert!(ask(kept, "GET /livez").await.starts_with("HTTP/1.1 200"));
-    assert!(
-        certified
-            .ask(&server, "GET /livez")
-            .await
-            .unwrap()
-            .starts_with("HTTP/1.1 200")
-    );
+    assert!(certified.ask(&server, "GET /livez").await.unwrap().starts_with("HTTP/1.1 200"));
     server.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_never_ends_the_handshake_counts_as_a_connection_and_is_dropped() {
     let certified = TestCertificates::new();
-    let server = start(Options {
-        connections_max: Some(1),
-        ..certified.options()
-    })
-    .await;
+    let server = start(Options { connections_max: Some(1), ..certified.options() }).await;
     let began = Instant::now();
-    let mut silent = TcpStream::connect(server.locations().https.unwrap())
-        .await
-        .unwrap();
+    let mut silent = TcpStream::connect(server.locations().https.unwrap()).await.unwrap();
     // Beginning of a TLS record with a handshake message of 512 bytes, which never follow.
     silent.write_all(&[22, 3, 1, 2, 0]).await.unwrap();
-    assert!(
-        certified.ask(&server, "GET /livez").await.is_err(),
-        "no room beside it"
-    );
+    assert!(certified.ask(&server, "GET /livez").await.is_err(), "no room beside it");
     rest(&mut silent).await;
     assert!(began.elapsed() >= HANDSHAKE_TIME_MAX, "{:?}", began.elapsed());
     let deadline = Instant::now() + PATIENCE;
@@ -271,9 +236,7 @@ async fn who_never_ends_the_handshake_counts_as_a_connection_and_is_dropped() {
 async fn the_end_does_not_wait_for_a_handshake() {
     let certified = TestCertificates::new();
     let server = start(certified.options()).await;
-    let mut silent = TcpStream::connect(server.locations().https.unwrap())
-        .await
-        .unwrap();
+    let mut silent = TcpStream::connect(server.locations().https.unwrap()).await.unwrap();
     silent.write_all(&[22, 3, 1, 2, 0]).await.unwrap();
     // Connections are accepted in order, so the silent one was accepted before.
     certified.ask(&server, "GET /livez").await.unwrap();
@@ -292,82 +255,30 @@ async fn a_certificate_that_does_not_serve_is_said_with_its_file() {
         ..certified.options()
     };
     let damaged = certified.directory.path().join("damaged.pem");
-    fs::write(
-        &damaged,
-        "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n",
-    )
-    .unwrap();
+    fs::write(&damaged, "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n").unwrap();
     let not_one = certified.directory.path().join("not-one.pem");
-    fs::write(
-        &not_one,
-        "-----BEGIN CERTIFICATE-----\naGVsbG8=\n-----END CERTIFICATE-----\n",
-    )
-    .unwrap();
+    fs::write(&not_one, "-----BEGIN CERTIFICATE-----\naGVsbG8=\n-----END CERTIFICATE-----\n").unwrap();
     let one_line = certified.directory.path().join("one-line.pem");
-    fs::write(
-        &one_line,
-        "-----BEGIN PRIVATE KEY-----SECRET!-----END PRIVATE KEY-----",
-    )
-    .unwrap();
+    fs::write(&one_line, "-----BEGIN PRIVATE KEY-----SECRET!-----END PRIVATE KEY-----").unwrap();
     let encrypted = certified.directory.path().join("encrypted.pem");
     let text = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nSECRET\n-----END ENCRYPTED PRIVATE KEY-----\n";
     fs::write(&encrypted, text).unwrap();
     let nowhere = certified.directory.path().join("nowhere.pem");
     for (options, option, file, problem) in [
-        (
-            with(nowhere.clone(), certified.key()),
-            "--tls-cert: ",
-            &nowhere,
-            "No such file",
-        ),
-        (
-            with(certified.certificate(), nowhere.clone()),
-            "--tls-key: ",
-            &nowhere,
-            "No such file",
-        ),
-        (
-            with(certified.key(), certified.key()),
-            "--tls-cert: ",
-            &certified.key(),
-            "holds no certificate",
-        ),
+        (with(nowhere.clone(), certified.key()), "--tls-cert: ", &nowhere, "No such file"),
+        (with(certified.certificate(), nowhere.clone()), "--tls-key: ", &nowhere, "No such file"),
+        (with(certified.key(), certified.key()), "--tls-cert: ", &certified.key(), "holds no certificate"),
         (
             with(certified.certificate(), certified.certificate()),
             "--tls-key: ",
             &certified.certificate(),
             "holds no private key",
         ),
-        (
-            with(damaged.clone(), certified.key()),
-            "--tls-cert: ",
-            &damaged,
-            "is damaged",
-        ),
-        (
-            with(certified.certificate(), one_line.clone()),
-            "--tls-key: ",
-            &one_line,
-            "is damaged",
-        ),
-        (
-            with(certified.certificate(), encrypted.clone()),
-            "--tls-key: ",
-            &encrypted,
-            "is encrypted",
-        ),
-        (
-            with(not_one.clone(), certified.key()),
-            "--tls-cert, --tls-key: ",
-            &not_one,
-            "invalid",
-        ),
-        (
-            with(certified.certificate(), other.key()),
-            "--tls-cert, --tls-key: ",
-            &other.key(),
-            "KeyMismatch",
-        ),
+        (with(damaged.clone(), certified.key()), "--tls-cert: ", &damaged, "is damaged"),
+        (with(certified.certificate(), one_line.clone()), "--tls-key: ", &one_line, "is damaged"),
+        (with(certified.certificate(), encrypted.clone()), "--tls-key: ", &encrypted, "is encrypted"),
+        (with(not_one.clone(), certified.key()), "--tls-cert, --tls-key: ", &not_one, "invalid"),
+        (with(certified.certificate(), other.key()), "--tls-cert, --tls-key: ", &other.key(), "KeyMismatch"),
     ] {
         let refused = refusal(options).await.to_string();
         assert!(refused.starts_with(option), "{option} {problem}: {refused}");
@@ -400,9 +311,7 @@ async fn a_unix_socket_answers_what_http_answers_and_goes_with_its_server() {
         assert!(found.contains(answer), "{request}: {found}");
     }
     let mut kept = connect().await;
-    kept.write_all(b"GET /livez HTTP/1.1\r\nhost: spine\r\n\r\n")
-        .await
-        .unwrap();
+    kept.write_all(b"GET /livez HTTP/1.1\r\nhost: spine\r\n\r\n").await.unwrap();
     let mut first = [0; 12];
     kept.read_exact(&mut first).await.unwrap();
     assert_eq!(&first, b"HTTP/1.1 200");
@@ -421,19 +330,10 @@ async fn a_socket_left_behind_is_replaced_and_one_in_use_is_not() {
     let server = start(on_socket(&path)).await;
 
     let refused = refusal(on_socket(&path)).await;
-    assert!(
-        matches!(refused, ServeError::Socket(SocketError::InUse { .. })),
-        "{refused}"
-    );
-    assert!(
-        refused.to_string().contains(&path.display().to_string()),
-        "{refused}"
-    );
+    assert!(matches!(refused, ServeError::Socket(SocketError::InUse { .. })), "{refused}");
+    assert!(refused.to_string().contains(&path.display().to_string()), "{refused}");
     let stream = UnixStream::connect(&path).await.unwrap();
-    assert!(
-        ask(stream, "GET /livez").await.starts_with("HTTP/1.1 200"),
-        "the first goes on"
-    );
+    assert!(ask(stream, "GET /livez").await.starts_with("HTTP/1.1 200"), "the first goes on");
     server.stop().await.unwrap();
 }
 
@@ -443,16 +343,10 @@ async fn a_file_that_is_not_a_socket_is_left_alone() {
     let path = directory.path().join("precious");
     fs::write(&path, "data").unwrap();
     let refused = refusal(on_socket(&path)).await;
-    assert!(
-        matches!(refused, ServeError::Socket(SocketError::NotASocket { .. })),
-        "{refused}"
-    );
+    assert!(matches!(refused, ServeError::Socket(SocketError::NotASocket { .. })), "{refused}");
     assert_eq!(fs::read_to_string(&path).unwrap(), "data");
     let refused = refusal(on_socket(&directory.path().join("no/such/spine.sock"))).await;
-    assert!(
-        matches!(refused, ServeError::Socket(SocketError::Listen { .. })),
-        "{refused}"
-    );
+    assert!(matches!(refused, ServeError::Socket(SocketError::Listen { .. })), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -488,9 +382,7 @@ const SERVER_FAILURE: u8 = 2;
 const NO_SUCH_NAME: u8 = 3;
 
 async fn with_dns(recursors: &[&UdpSocket]) -> (Server, UdpSocket) {
-    let addresses = recursors
-        .iter()
-        .map(|recursor| recursor.local_addr().unwrap().to_string());
+    let addresses = recursors.iter().map(|recursor| recursor.local_addr().unwrap().to_string());
     let recursors: Vec<_> = addresses.map(|address| address.parse().unwrap()).collect();
     let server = start(Options {
         dns_addr: Some(free()),
@@ -520,21 +412,14 @@ async fn dns_answers_datagrams_and_connections() {
     let mut stream = TcpStream::connect(server.locations().dns.unwrap()).await.unwrap();
     for id in [8, 9] {
         let question = question(id, "none.service.consul");
-        stream
-            .write_u16(question.len().try_into().unwrap())
-            .await
-            .unwrap();
+        stream.write_u16(question.len().try_into().unwrap()).await.unwrap();
         stream.write_all(&question).await.unwrap();
         let mut answer = vec![0; stream.read_u16().await.unwrap().into()];
         stream.read_exact(&mut answer).await.unwrap();
         assert_eq!(id_and_code(&answer), (id, NO_SUCH_NAME));
     }
     let idle = Instant::now();
-    assert_eq!(
-        stream.read(&mut [0]).await.unwrap(),
-        0,
-        "an idle connection is closed"
-    );
+    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0, "an idle connection is closed");
     assert!(idle.elapsed() >= spine_dns::limits::DNS_IDLE_MAX.mul_f32(0.9));
     server.stop().await.unwrap();
 }
@@ -553,11 +438,7 @@ async fn recursors_answer_questions_about_other_names() {
         "the first one is waited for"
     );
     let mut answer = buffer[..length].to_vec();
-    assert_eq!(
-        answer[2..],
-        question(7, "example.com")[2..],
-        "only the id differs"
-    );
+    assert_eq!(answer[2..], question(7, "example.com")[2..], "only the id differs");
     answer[2] |= 0x80;
     answer[3] |= NO_SUCH_NAME;
     let mut forged = answer.clone();
@@ -582,11 +463,7 @@ async fn questions_that_no_recursor_answers_fail() {
         receive(&silent).await;
     }
     client.send(&question(one_too_many, "example.com")).await.unwrap();
-    assert_eq!(
-        id_and_code(&receive(&client).await),
-        (one_too_many, SERVER_FAILURE),
-        "too many wait already"
-    );
+    assert_eq!(id_and_code(&receive(&client).await), (one_too_many, SERVER_FAILURE), "too many wait already");
     assert_eq!(id_and_code(&receive(&client).await).1, SERVER_FAILURE);
     assert!(
         began.elapsed() >= 2 * spine_dns::limits::DNS_RECURSION_TIME_MAX,

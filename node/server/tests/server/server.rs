@@ -22,12 +22,7 @@ use tokio::{
 /// Options of a server on free ports.
 fn options() -> Options {
     let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
-    Options {
-        name: Some("n1".into()),
-        http_addr: free(),
-        grpc_addr: free(),
-        ..Options::default()
-    }
+    Options { name: Some("n1".into()), http_addr: free(), grpc_addr: free(), ..Options::default() }
 }
 
 fn dev(options: Options) -> Config {
@@ -53,9 +48,8 @@ pub(crate) async fn ask(address: SocketAddr, request: &str) -> String {
 
 async fn read(stream: &mut TcpStream) -> String {
     let mut answer = Vec::new();
-    let _ = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut answer))
-        .await
-        .expect("an end");
+    let _ =
+        tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut answer)).await.expect("an end");
     String::from_utf8_lossy(&answer).into_owned()
 }
 
@@ -66,35 +60,22 @@ async fn a_server_answers_when_it_has_started_and_leaves_nothing_behind() {
     assert!(ask(address, "GET /readyz").await.starts_with("HTTP/1.1 200"));
     assert!(ask(address, "GET /livez").await.starts_with("HTTP/1.1 200"));
     let metrics = ask(address, "GET /metrics").await;
-    assert!(
-        metrics.contains("openmetrics-text") && metrics.contains("spine_raft_is_leader 1"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("openmetrics-text") && metrics.contains("spine_raft_is_leader 1"), "{metrics}");
     assert!(ask(address, "GET /v1/status/leader").await.contains(':'));
-    assert!(
-        ask(address, "GET /v1/agent/connect/ca/roots")
-            .await
-            .contains("BEGIN CERTIFICATE")
-    );
+    assert!(ask(address, "GET /v1/agent/connect/ca/roots").await.contains("BEGIN CERTIFICATE"));
     assert!(ask(address, "GET /ui/").await.contains("<h1>Services</h1>"));
     assert!(ask(address, "GET /").await.contains("location: /ui/"));
     let data = server.locations().data_dir.clone();
     assert!(data.exists());
     server.stop().await.unwrap();
     assert!(!data.exists(), "a temporary directory goes");
-    assert!(
-        TcpStream::connect(address).await.is_err(),
-        "nobody listens any more"
-    );
+    assert!(TcpStream::connect(address).await.is_err(), "nobody listens any more");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_that_is_kept_is_there_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let kept = || Options {
-        data_dir: Some(directory.path().join("data")),
-        ..options()
-    };
+    let kept = || Options { data_dir: Some(directory.path().join("data")), ..options() };
     let server = start(dev(kept())).await;
     let put =
         "PUT /v1/kv/greeting HTTP/1.1\r\nhost: spine\r\ncontent-length: 5\r\nconnection: close\r\n\r\nhello";
@@ -105,11 +86,7 @@ async fn data_that_is_kept_is_there_after_a_restart() {
     server.stop().await.unwrap();
 
     let server = start(dev(kept())).await;
-    assert!(
-        ask(http(&server), "GET /v1/kv/greeting?raw")
-            .await
-            .ends_with("hello")
-    );
+    assert!(ask(http(&server), "GET /v1/kv/greeting?raw").await.ends_with("hello"));
     let again = ask(http(&server), "GET /v1/connect/ca/roots?pem=1").await;
     let certificate = |answer: &str| answer.split_once("\r\n\r\n").unwrap().1.to_owned();
     assert_eq!(certificate(&again), certificate(&roots), "the root is made once");
@@ -127,30 +104,15 @@ async fn a_port_in_use_is_said_before_anything_is_touched() {
         data_dir: Some(data.clone()),
         ..options()
     });
-    let Err(refused) = Server::start(config, World::real()).await else {
-        panic!("the port is taken")
-    };
-    assert!(
-        matches!(
-            refused,
-            ServeError::InUse {
-                option: "--grpc-addr",
-                ..
-            }
-        ),
-        "{refused}"
-    );
+    let Err(refused) = Server::start(config, World::real()).await else { panic!("the port is taken") };
+    assert!(matches!(refused, ServeError::InUse { option: "--grpc-addr", .. }), "{refused}");
     assert!(refused.to_string().contains(&port.to_string()), "{refused}");
     assert!(!data.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_past_the_bound_are_closed_and_room_comes_back() {
-    let server = start(dev(Options {
-        connections_max: Some(2),
-        ..options()
-    }))
-    .await;
+    let server = start(dev(Options { connections_max: Some(2), ..options() })).await;
     let address = http(&server);
     let held = TcpStream::connect(address).await.unwrap();
     let also_held = TcpStream::connect(address).await.unwrap();
@@ -166,10 +128,7 @@ async fn connections_past_the_bound_are_closed_and_room_comes_back() {
         assert!(Instant::now() < deadline, "room comes back");
         tokio::task::yield_now().await;
     };
-    assert!(
-        metrics.contains("spine_connections_refused_total{port=\"http\"}"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("spine_connections_refused_total{port=\"http\"}"), "{metrics}");
     drop(also_held);
     server.stop().await.unwrap();
 }
@@ -201,15 +160,9 @@ async fn a_head_too_large_is_refused() {
     };
     // The request has two header lines already.
     let lines = |count: usize| "x: y\r\n".repeat(count - 2);
-    assert_eq!(
-        ask_with(lines(spine_server::limits::HEADERS_MAX)).await,
-        "HTTP/1.1 200 OK"
-    );
+    assert_eq!(ask_with(lines(spine_server::limits::HEADERS_MAX)).await, "HTTP/1.1 200 OK");
     let refused = "HTTP/1.1 431 Request Header Fields Too Large";
-    assert_eq!(
-        ask_with(lines(spine_server::limits::HEADERS_MAX + 1)).await,
-        refused
-    );
+    assert_eq!(ask_with(lines(spine_server::limits::HEADERS_MAX + 1)).await, refused);
 
     let bytes_max = limits::HEAD_BYTES_MAX as usize;
     let long = |bytes: usize| format!("x: {}\r\n", "y".repeat(bytes));
@@ -251,10 +204,7 @@ async fn who_waits_for_a_change_is_answered_when_the_server_ends() {
 /// adds a little.
 fn took(began: Instant, bound: Duration) {
     let took = began.elapsed();
-    assert!(
-        took + Duration::from_secs(1) >= bound && took < 2 * bound,
-        "{took:?} of {bound:?}"
-    );
+    assert!(took + Duration::from_secs(1) >= bound && took < 2 * bound, "{took:?} of {bound:?}");
 }
 
 /// The clock is paused once the server runs. Whenever all tasks wait, it advances to the next timer.
@@ -267,10 +217,7 @@ async fn a_request_that_stops_coming_is_given_up() {
             "PUT /v1/kv/a HTTP/1.1\r\nhost: spine\r\ncontent-length: 9\r\n\r\nabc",
             spine_server::limits::BODY_PAUSE_MAX,
         ),
-        (
-            "GET /livez HTTP/1.1\r\nhost: sp",
-            spine_server::limits::HEAD_TIME_MAX,
-        ),
+        ("GET /livez HTTP/1.1\r\nhost: sp", spine_server::limits::HEAD_TIME_MAX),
     ] {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(sent.as_bytes()).await.unwrap();
@@ -292,24 +239,15 @@ async fn a_request_that_stops_coming_is_given_up() {
 async fn calls_past_the_bound_of_a_connection_wait_for_their_turn() {
     let server = start(dev(options())).await;
     let address = format!("http://{}", server.locations().grpc.unwrap());
-    let channel = tonic::transport::Endpoint::try_from(address)
-        .unwrap()
-        .connect()
-        .await
-        .unwrap();
+    let channel = tonic::transport::Endpoint::try_from(address).unwrap().connect().await.unwrap();
     let client = spine_proto::v1::watch_client::WatchClient::new(channel);
     let watch = || {
         let mut client = client.clone();
         async move {
             let topic = spine_proto::v1::Topic {
-                topic: Some(spine_proto::v1::topic::Topic::Everything(
-                    spine_proto::v1::Everything {},
-                )),
+                topic: Some(spine_proto::v1::topic::Topic::Everything(spine_proto::v1::Everything {})),
             };
-            let request = spine_proto::v1::WatchRequest {
-                topics: vec![topic],
-                ..Default::default()
-            };
+            let request = spine_proto::v1::WatchRequest { topics: vec![topic], ..Default::default() };
             client.watch(request).await.unwrap().into_inner()
         }
     };

@@ -8,6 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use spine_fixtures::{clock::ManualClock, node};
 use spine_replica::{Node, World, limits, metrics_sink::NodeMetrics};
 use spine_server::{
     config::{Config, HostPort, Mode, Options, OrOff},
@@ -20,7 +21,6 @@ use tokio::{
 };
 
 use crate::server::ask;
-use spine_fixtures::{clock::ManualClock, node};
 
 /// Keeps the apply loop's thread in the next entry, until the sender of the channel is dropped.
 #[derive(Default)]
@@ -43,10 +43,7 @@ async fn a_node_is_not_ready_while_its_apply_loop_is_stuck() {
     let registry = node.registry();
     let becomes = async |wanted| {
         let mut ready = registry.ready();
-        let changed = timeout(
-            6 * limits::APPLY_PAUSE_MAX,
-            ready.wait_for(|ready| *ready == wanted),
-        );
+        let changed = timeout(6 * limits::APPLY_PAUSE_MAX, ready.wait_for(|ready| *ready == wanted));
         changed.await.unwrap().unwrap();
         assert_eq!(registry.status().ready, wanted);
     };
@@ -73,12 +70,7 @@ async fn a_client_that_stops_reading_is_cut_off_and_a_slow_one_is_not() {
     let config = Config::resolve(Mode::Dev, options, None).unwrap();
     let server = Server::start(config, World::real()).await.unwrap();
     for number in 0..VALUES {
-        node::write(
-            &*server.registry(),
-            &format!("big/{number}"),
-            vec![0; VALUE_BYTES],
-        )
-        .await;
+        node::write(&*server.registry(), &format!("big/{number}"), vec![0; VALUE_BYTES]).await;
     }
     let address = server.locations().http.unwrap();
     let begin = async || {
@@ -103,9 +95,6 @@ async fn a_client_that_stops_reading_is_cut_off_and_a_slow_one_is_not() {
         assert_eq!(rest.ends_with(b"}]"), is_complete);
     }
     let metrics = ask(address, "GET /metrics").await;
-    assert!(
-        metrics.contains("spine_client_refusals_total{limit=\"unread_time\"} 1\n"),
-        "{metrics}"
-    );
+    assert!(metrics.contains("spine_client_refusals_total{limit=\"unread_time\"} 1\n"), "{metrics}");
     server.stop().await.unwrap();
 }

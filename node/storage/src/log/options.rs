@@ -1,8 +1,6 @@
 //! Engine and sizes of a log.
 
-use std::fmt;
-use std::str::FromStr;
-use std::time::Duration;
+use std::{fmt, str::FromStr, time::Duration};
 
 /// Storage engine of a log. A data directory keeps the engine that it was created with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

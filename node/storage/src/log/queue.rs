@@ -6,19 +6,17 @@
 //! and never during a callback. [`submitted`](LogView::submitted) and [`tail`](LogView::tail) include the queued writes,
 //! [`flushed`](LogView::flushed) doesn't. So an entry that isn't in the tail is always flushed.
 
-use std::collections::VecDeque;
-use std::fmt;
-use std::ops::Range;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{collections::VecDeque, fmt, ops::Range, sync::Arc, time::Duration};
 
 use parking_lot::{Condvar, Mutex};
 
-use super::options::LogOptions;
-use super::reading::{LogRead, ReadStep};
-use super::record::{Record, Summary};
-use super::tail::Tail;
-use super::{Done, LogEntry, LogError, LogHooks, LogState, Position, Wake, Write};
+use super::{
+    Done, LogEntry, LogError, LogHooks, LogState, Position, Wake, Write,
+    options::LogOptions,
+    reading::{LogRead, ReadStep},
+    record::{Record, Summary},
+    tail::Tail,
+};
 
 /// Flushed part of the log, as an engine records it.
 pub(crate) trait FlushedLog: fmt::Debug + Send {
@@ -99,22 +97,9 @@ impl<F: FlushedLog> LogView<F> {
     }
 
     fn log_state(&self, summary: Summary) -> LogState {
-        let Summary {
-            vote,
-            committed,
-            purged,
-            first: _,
-            last,
-        } = summary;
+        let Summary { vote, committed, purged, first: _, last } = summary;
         let kept = self.flushed.stream();
-        LogState {
-            vote,
-            committed,
-            purged,
-            last,
-            stream_bytes: kept.end,
-            kept_bytes: kept.end - kept.start,
-        }
+        LogState { vote, committed, purged, last, stream_bytes: kept.end, kept_bytes: kept.end - kept.start }
     }
 
     fn refusal(&self) -> Option<LogError> {
@@ -128,10 +113,7 @@ impl<F: FlushedLog> LogView<F> {
     /// Stores a commit position with the last queued write. Returns false if the position is not new, or if the log
     /// doesn't reach it.
     fn commit(&mut self, position: Position) -> bool {
-        let news = self
-            .submitted
-            .committed
-            .is_none_or(|known| known.index < position.index);
+        let news = self.submitted.committed.is_none_or(|known| known.index < position.index);
         if !news || !self.submitted.reaches(position.index) {
             return false;
         }
@@ -193,21 +175,13 @@ pub(crate) struct LogQueue<F> {
 
 impl<F> fmt::Debug for LogQueue<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LogQueue")
-            .field("options", &self.options)
-            .finish_non_exhaustive()
+        f.debug_struct("LogQueue").field("options", &self.options).finish_non_exhaustive()
     }
 }
 
 impl<F: FlushedLog> LogQueue<F> {
     pub(crate) fn new(view: LogView<F>, options: LogOptions, hooks: LogHooks, wake: Option<Wake>) -> Self {
-        Self {
-            view: Mutex::new(view),
-            work: Condvar::new(),
-            wake,
-            options,
-            hooks,
-        }
+        Self { view: Mutex::new(view), work: Condvar::new(), wake, options, hooks }
     }
 
     /// Calls `f` with the view while the lock is held.
@@ -258,17 +232,11 @@ impl<F: FlushedLog> LogQueue<F> {
         let payload_max = self.options.payload_bytes_max();
         let too_long = |record: &Record| matches!(record, Record::Entry(e) if e.payload.len() > payload_max);
         if records.iter().any(too_long) {
-            return Err(LogError::Refused(format!(
-                "an entry has more than {payload_max} bytes"
-            )));
+            return Err(LogError::Refused(format!("an entry has more than {payload_max} bytes")));
         }
         let bytes: usize = records.iter().map(Record::bytes).sum();
         let full = view.queued_bytes + bytes > 2 * self.options.queue_bytes;
-        if full && view.queued_bytes > 0 {
-            Err(LogError::Overloaded)
-        } else {
-            Ok(())
-        }
+        if full && view.queued_bytes > 0 { Err(LogError::Overloaded) } else { Ok(()) }
     }
 
     pub(crate) fn when_room(&self, ready: Box<dyn FnOnce() + Send>) {
@@ -402,10 +370,7 @@ impl<F: FlushedLog> LogQueue<F> {
             std::mem::take(&mut view.queue)
         });
         (self.hooks.fatal)(error);
-        for done in in_flight
-            .into_iter()
-            .chain(queued.into_iter().filter_map(|submission| submission.done))
-        {
+        for done in in_flight.into_iter().chain(queued.into_iter().filter_map(|submission| submission.done)) {
             done(Err(error.clone()));
         }
         self.wake_room_waiters();
@@ -452,12 +417,7 @@ impl<F: FlushedLog> Drop for PanicGuard<F> {
 
 /// Splits a write that is longer than a group. Its callback belongs to the last part.
 fn in_parts(records: Vec<Record>, group_bytes: usize, done: Done) -> Vec<Submission> {
-    let empty = || Submission {
-        records: Vec::new(),
-        bytes: 0,
-        committed: None,
-        done: None,
-    };
+    let empty = || Submission { records: Vec::new(), bytes: 0, committed: None, done: None };
     let mut parts = Vec::new();
     let mut part = empty();
     for record in records {

@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
-use super::LogEntry;
-use super::queue::{FlushedLog, LogView};
+use super::{
+    LogEntry,
+    queue::{FlushedLog, LogView},
+};
 
 /// State of a read in progress.
 #[derive(Debug)]
@@ -29,13 +31,7 @@ pub(crate) enum ReadStep {
 impl LogRead {
     /// Begins a read of `range`: at most `bytes_max` bytes of payload, but at least one entry if there is one.
     pub(crate) fn new(range: Range<u64>, bytes_max: usize) -> Self {
-        Self {
-            next: range.start,
-            end: range.end,
-            bytes_max,
-            bytes: 0,
-            entries: Vec::new(),
-        }
+        Self { next: range.start, end: range.end, bytes_max, bytes: 0, entries: Vec::new() }
     }
 
     /// Takes entries from memory, or returns the index from which they must be read from disk.

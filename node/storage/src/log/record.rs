@@ -167,24 +167,13 @@ pub(crate) fn put_position(out: &mut impl BufMut, position: Position) {
 
 pub(crate) fn get_position(input: &mut &[u8]) -> Option<Position> {
     let mut next = || input.try_get_u64_le().ok();
-    let position = Position {
-        term: next()?,
-        leader: next()?,
-        index: next()?,
-    };
+    let position = Position { term: next()?, leader: next()?, index: next()? };
     (position.index < INDEX_MAX).then_some(position)
 }
 
 fn put_optional_position(out: &mut impl BufMut, position: Option<Position>) {
     out.put_u8(u8::from(position.is_some()));
-    put_position(
-        out,
-        position.unwrap_or(Position {
-            term: 0,
-            leader: 0,
-            index: 0,
-        }),
-    );
+    put_position(out, position.unwrap_or(Position { term: 0, leader: 0, index: 0 }));
 }
 
 #[expect(clippy::option_option, reason = "the outer one is for bytes that are missing")]

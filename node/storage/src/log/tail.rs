@@ -29,9 +29,7 @@ impl Tail {
     /// Returns the entries from `index` on. `index` must not be before [`first`](Self::first).
     pub(crate) fn from(&self, index: u64) -> impl Iterator<Item = &LogEntry> {
         let skipped = self.first().map_or(0, |first| index.saturating_sub(first));
-        self.entries
-            .iter()
-            .skip(usize::try_from(skipped).unwrap_or(usize::MAX))
+        self.entries.iter().skip(usize::try_from(skipped).unwrap_or(usize::MAX))
     }
 
     /// Drops the entries from `end` on.

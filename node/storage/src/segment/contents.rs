@@ -1,13 +1,19 @@
 //! State of the flushed log, and the location of its entries in the segments.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    sync::Arc,
+};
 
 use super::format::Seal;
-use crate::files::File;
-use crate::log::queue;
-use crate::log::record::{Record, Summary};
+use crate::{
+    files::File,
+    log::{
+        queue,
+        record::{Record, Summary},
+    },
+};
 
 /// Length in bytes from which on a run of entries isn't extended, so that reading one entry reads little more.
 const RUN_BYTES: u32 = 64 * 1024;
@@ -63,10 +69,7 @@ pub(super) struct Contents {
 impl Contents {
     /// Creates the state from a segment header. The locations of the entries are still unknown.
     pub(super) fn new(summary: Summary) -> Self {
-        Self {
-            summary,
-            runs: VecDeque::new(),
-        }
+        Self { summary, runs: VecDeque::new() }
     }
 
     /// Applies one record that is stored at `location`.
@@ -117,19 +120,8 @@ impl Contents {
             run.bytes += bytes;
             return;
         }
-        let RecordLocation {
-            generation,
-            epoch,
-            offset,
-        } = location;
-        self.runs.push_back(EntryRun {
-            first: index,
-            count: 1,
-            bytes,
-            generation,
-            epoch,
-            offset,
-        });
+        let RecordLocation { generation, epoch, offset } = location;
+        self.runs.push_back(EntryRun { first: index, count: 1, bytes, generation, epoch, offset });
     }
 
     fn forget_from(&mut self, end: u64) {

@@ -3,16 +3,21 @@
 //! No timer waits for more writes. The queue grows while a flush runs, and the next group takes all of it. So groups
 //! grow by themselves under load, and a single write is flushed at once.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
-use super::contents::{FlushedSegments, LiveSegment, RecordLocation};
-use super::format::{BLOCK, GROUP_HEADER_BYTES, GroupHeader, SegmentHeader, encode_group, round_up};
-use super::spares::{Spares, segment_name};
-use crate::files::{File, Files, Open};
-use crate::log::queue::{LogQueue, LogTask, PanicGuard};
-use crate::log::record::{Record, Summary};
-use crate::log::{Done, Flush, LogError, Position};
+use super::{
+    contents::{FlushedSegments, LiveSegment, RecordLocation},
+    format::{BLOCK, GROUP_HEADER_BYTES, GroupHeader, SegmentHeader, encode_group, round_up},
+    spares::{Spares, segment_name},
+};
+use crate::{
+    files::{File, Files, Open},
+    log::{
+        Done, Flush, LogError, Position,
+        queue::{LogQueue, LogTask, PanicGuard},
+        record::{Record, Summary},
+    },
+};
 
 /// Creates the segments of a log.
 #[derive(Clone, Debug)]
@@ -35,35 +40,19 @@ impl SegmentAllocator {
             None => (self.spares.unprepared(), Open::New),
         };
         let path = self.dir.join(name);
-        let file = self
-            .files
-            .open(&path, how)
-            .map_err(LogError::io("open a new segment"))?;
+        let file = self.files.open(&path, how).map_err(LogError::io("open a new segment"))?;
         header.capacity = self.segment_bytes;
         let prepared = how == Open::Existing;
         if !prepared {
-            file.set_len(header.capacity)
-                .map_err(LogError::io("extend a new segment"))?;
+            file.set_len(header.capacity).map_err(LogError::io("extend a new segment"))?;
         }
-        file.write_at(&header.encode(), 0)
-            .map_err(LogError::io("write a segment header"))?;
+        file.write_at(&header.encode(), 0).map_err(LogError::io("write a segment header"))?;
         file.sync_data().map_err(LogError::io("flush a segment header"))?;
         let named = self.dir.join(segment_name(header.generation));
-        self.files
-            .rename(&path, &named)
-            .map_err(LogError::io("name a new segment"))?;
-        self.files
-            .sync_dir(&self.dir)
-            .map_err(LogError::io("flush the log's directory"))?;
+        self.files.rename(&path, &named).map_err(LogError::io("name a new segment"))?;
+        self.files.sync_dir(&self.dir).map_err(LogError::io("flush the log's directory"))?;
         let prepared = how == Open::Existing;
-        Ok((
-            OpenSegment {
-                file,
-                header,
-                end: BLOCK,
-            },
-            prepared,
-        ))
+        Ok((OpenSegment { file, header, end: BLOCK }, prepared))
     }
 }
 
@@ -121,9 +110,7 @@ pub struct Driver {
 
 impl std::fmt::Debug for Driver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Driver")
-            .field("sequence", &self.sequence)
-            .finish_non_exhaustive()
+        f.debug_struct("Driver").field("sequence", &self.sequence).finish_non_exhaustive()
     }
 }
 
@@ -228,10 +215,7 @@ impl Driver {
     pub(super) fn serve(mut self) {
         let _guard = PanicGuard::new(&self.shared);
         loop {
-            let outcome = match self
-                .shared
-                .wait(self.unconfirmed, self.shared.options.confirm_after)
-            {
+            let outcome = match self.shared.wait(self.unconfirmed, self.shared.options.confirm_after) {
                 LogTask::Writes => self.write().and_then(|_| self.flush()),
                 LogTask::Idle => self.confirm(),
                 LogTask::Close => {
@@ -275,22 +259,15 @@ impl Driver {
         self.shared.hooks.observer.write_begins();
         self.unconfirmed = !records.is_empty();
         records.extend(committed.map(Record::Committed));
-        let written = self.written.insert(WrittenGroup {
-            records,
-            offsets: Vec::new(),
-            dones,
-            queued_bytes,
-            bytes: 0,
-        });
+        let written =
+            self.written.insert(WrittenGroup { records, offsets: Vec::new(), dones, queued_bytes, bytes: 0 });
         let bytes: usize = written.records.iter().map(Record::bytes).sum();
         if self.active.end + round_up((GROUP_HEADER_BYTES + bytes) as u64) > self.active.header.capacity {
             self.roll()?;
         }
         let written = self.written.as_mut().expect("it was set above");
         for record in &written.records {
-            self.summary
-                .step(record)
-                .expect("the same rules judged it when it was submitted");
+            self.summary.step(record).expect("the same rules judged it when it was submitted");
         }
         let header = GroupHeader {
             body_bytes: 0,
@@ -308,10 +285,7 @@ impl Driver {
         );
         written.offsets = offsets;
         written.bytes = self.buffer.len() as u64;
-        self.active
-            .file
-            .write_at(&self.buffer, self.active.end)
-            .map_err(LogError::io("write to the log"))
+        self.active.file.write_at(&self.buffer, self.active.end).map_err(LogError::io("write to the log"))
     }
 
     fn flush_group(&mut self) -> Result<(), LogError> {
@@ -320,20 +294,10 @@ impl Driver {
         };
         let observer = &self.shared.hooks.observer;
         observer.flush_begins();
-        self.active
-            .file
-            .sync_data()
-            .map_err(LogError::io("flush the log"))?;
-        let entries = written
-            .records
-            .iter()
-            .filter(|record| matches!(record, Record::Entry(_)))
-            .count() as u64;
-        observer.flush_ends(Flush {
-            entries,
-            writes: written.dones.len() as u64,
-            bytes: written.bytes,
-        });
+        self.active.file.sync_data().map_err(LogError::io("flush the log"))?;
+        let entries =
+            written.records.iter().filter(|record| matches!(record, Record::Entry(_))).count() as u64;
+        observer.flush_ends(Flush { entries, writes: written.dones.len() as u64, bytes: written.bytes });
 
         let written = self.written.take().expect("it was there above");
         self.sequence += 1;
@@ -353,11 +317,7 @@ impl Driver {
             let flushed = &mut view.flushed;
             flushed.stream_end = self.active.stream_end();
             for (record, offset) in records.iter().zip(offsets) {
-                let location = RecordLocation {
-                    generation,
-                    epoch: self.epoch,
-                    offset: *offset,
-                };
+                let location = RecordLocation { generation, epoch: self.epoch, offset: *offset };
                 flushed
                     .contents
                     .step(record, location)
@@ -390,9 +350,7 @@ impl Driver {
         self.active = active;
         self.shared.with(|view| {
             let flushed = &mut view.flushed;
-            flushed
-                .segments
-                .insert(self.active.header.generation, self.active.live());
+            flushed.segments.insert(self.active.header.generation, self.active.live());
             flushed.stream_end = self.active.stream_end();
         });
         Ok(())

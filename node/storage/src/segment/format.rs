@@ -16,10 +16,10 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::log::record::{
-    RECORD_HEADER_BYTES, Record, Summary, get_bytes, get_position, put_bytes, put_position,
+use crate::log::{
+    IDENTITY_BYTES_MAX, LogEntry, Position,
+    record::{RECORD_HEADER_BYTES, Record, Summary, get_bytes, get_position, put_bytes, put_position},
 };
-use crate::log::{IDENTITY_BYTES_MAX, LogEntry, Position};
 
 /// Length of a block in bytes. Groups start at multiples of it, and the segment header fills one block.
 pub(super) const BLOCK: u64 = 4096;
@@ -85,14 +85,9 @@ impl SegmentHeader {
         out.put_slice(SEGMENT_MAGIC);
         out.put_u32_le(0);
         out.put_u32_le(FORMAT);
-        for number in [
-            self.generation,
-            self.stream_start,
-            self.capacity,
-            self.sequence,
-            self.epoch,
-            self.salt,
-        ] {
+        for number in
+            [self.generation, self.stream_start, self.capacity, self.sequence, self.epoch, self.salt]
+        {
             out.put_u64_le(number);
         }
         self.summary.put(&mut out);
@@ -132,9 +127,7 @@ impl SegmentHeader {
         let summary = Summary::get(&mut input)?;
         let identity = get_bytes(&mut input, IDENTITY_BYTES_MAX)?;
         // These numbers are added to others. Numbers near the end of `u64` can only be invalid.
-        let sane = [generation, stream_start, capacity, sequence, epoch]
-            .iter()
-            .all(|n| *n < NUMBER_MAX);
+        let sane = [generation, stream_start, capacity, sequence, epoch].iter().all(|n| *n < NUMBER_MAX);
         (sane && (BLOCK..=CAPACITY_MAX).contains(&capacity)).then(|| Self {
             generation,
             stream_start,
@@ -149,10 +142,7 @@ impl SegmentHeader {
 
     /// Returns the values that bind a checksum to this segment.
     pub(super) fn seal(&self) -> Seal {
-        Seal {
-            salt: self.salt,
-            generation: self.generation,
-        }
+        Seal { salt: self.salt, generation: self.generation }
     }
 }
 
@@ -232,13 +222,7 @@ impl GroupHeader {
             && place == offset
             && [sequence, epoch, durable_before].iter().all(|n| *n < NUMBER_MAX)
             && checksum == seal.checksum(epoch, offset, &bytes[12..]);
-        ours.then_some(Self {
-            body_bytes,
-            records,
-            sequence,
-            epoch,
-            durable_before,
-        })
+        ours.then_some(Self { body_bytes, records, sequence, epoch, durable_before })
     }
 }
 
@@ -258,11 +242,7 @@ impl Record {
         match self {
             Self::Entry(entry) => entry.position,
             Self::Committed(position) | Self::Truncate(Some(position)) | Self::Purge(position) => *position,
-            Self::Vote(_) | Self::Truncate(None) => Position {
-                term: 0,
-                leader: 0,
-                index: 0,
-            },
+            Self::Vote(_) | Self::Truncate(None) => Position { term: 0, leader: 0, index: 0 },
         }
     }
 
@@ -297,10 +277,7 @@ impl Record {
         let position = get_position(&mut input)?;
         let payload = || bytes.slice(RECORD_HEADER_BYTES..length);
         let record = match kind {
-            1 => Self::Entry(LogEntry {
-                position,
-                payload: payload(),
-            }),
+            1 => Self::Entry(LogEntry { position, payload: payload() }),
             2 => Self::Vote(payload()),
             3 => Self::Committed(position),
             4 => Self::Truncate(Some(position)),
@@ -335,10 +312,7 @@ pub(super) fn encode_group<'a>(
     header.records =
         u32::try_from(places.len()).expect("each record has bytes, and those were counted above");
     header.encode_into(seal, offset, out);
-    out.resize(
-        usize::try_from(round_up(out.len() as u64)).expect("it was a usize"),
-        0,
-    );
+    out.resize(usize::try_from(round_up(out.len() as u64)).expect("it was a usize"), 0);
     (header, places)
 }
 

@@ -24,29 +24,37 @@ mod format;
 mod recovery;
 mod spares;
 
-use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::io;
-use std::ops::{Range, RangeInclusive};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::{
+    collections::BTreeMap,
+    fmt::Debug,
+    io,
+    ops::{Range, RangeInclusive},
+    path::PathBuf,
+    sync::Arc,
+    thread::{self, JoinHandle},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use self::contents::{Contents, EntryRun, FlushedSegments};
 pub use self::driver::Driver;
-use self::driver::{OpenSegment, SegmentAllocator};
-use self::format::{BLOCK, CAPACITY_MAX, Seal, SegmentHeader};
-use self::spares::{FileKind, Spares};
-use crate::files::{File, Files};
+use self::{
+    contents::{Contents, EntryRun, FlushedSegments},
+    driver::{OpenSegment, SegmentAllocator},
+    format::{BLOCK, CAPACITY_MAX, Seal, SegmentHeader},
+    spares::{FileKind, Spares},
+};
 pub use crate::log::LogOptions;
-use crate::log::queue::{LogQueue, LogView};
-use crate::log::reading::{LogRead, ReadStep};
-use crate::log::record::{Record, Summary};
-use crate::log::tail::Tail;
-use crate::log::{Done, IDENTITY_BYTES_MAX, LogEntry, LogError, LogHooks, LogState, LogStore, Wake, Write};
+use crate::{
+    files::{File, Files},
+    log::{
+        Done, IDENTITY_BYTES_MAX, LogEntry, LogError, LogHooks, LogState, LogStore, Wake, Write,
+        queue::{LogQueue, LogView},
+        reading::{LogRead, ReadStep},
+        record::{Record, Summary},
+        tail::Tail,
+    },
+};
 
 /// Log that can be created or opened.
 #[derive(Clone, Debug)]
@@ -68,10 +76,7 @@ pub type LogPlace = SegmentLogDirectory;
 impl SegmentLogDirectory {
     /// Returns true if there is a log. It exists once [`create`](Self::create) has made its identity durable.
     pub fn exists(&self) -> Result<bool, LogError> {
-        Ok(self
-            .names()?
-            .iter()
-            .any(|name| matches!(FileKind::of(name), FileKind::Segment(_))))
+        Ok(self.names()?.iter().any(|name| matches!(FileKind::of(name), FileKind::Segment(_))))
     }
 
     /// Creates a log for `identity`, which is durable on return.
@@ -82,16 +87,12 @@ impl SegmentLogDirectory {
     /// [`LogError::Exists`] if there is one, [`LogError::Refused`] for an identity or options out of bounds.
     pub fn create(self, identity: Bytes, salt: u64) -> Result<Opened, LogError> {
         if identity.len() > IDENTITY_BYTES_MAX {
-            return Err(LogError::Refused(format!(
-                "an identity has at most {IDENTITY_BYTES_MAX} bytes"
-            )));
+            return Err(LogError::Refused(format!("an identity has at most {IDENTITY_BYTES_MAX} bytes")));
         }
         if self.exists()? {
             return Err(LogError::Exists(self.dir.display().to_string()));
         }
-        self.files
-            .create_dir(&self.dir)
-            .map_err(LogError::io("make the log's directory"))?;
+        self.files.create_dir(&self.dir).map_err(LogError::io("make the log's directory"))?;
         let options = checked(self.options.clone())?;
         let names = self.names()?;
         let allocator = self.allocator(&options, &names)?;
@@ -192,10 +193,7 @@ pub struct Opened {
 /// Checks the length of segments, and limits the length of groups.
 fn checked(mut options: LogOptions) -> Result<LogOptions, LogError> {
     if !SEGMENT_BYTES.contains(&options.segment_bytes) || !options.segment_bytes.is_multiple_of(BLOCK) {
-        return Err(LogError::Refused(format!(
-            "segments can't have {} bytes",
-            options.segment_bytes
-        )));
+        return Err(LogError::Refused(format!("segments can't have {} bytes", options.segment_bytes)));
     }
     options.group_bytes = options.group_bytes.min(options.segment_quarter());
     Ok(options)
@@ -237,11 +235,7 @@ impl Opened {
         };
         let helper = spawn("spine-log-spare", Box::new(serve_spares))?;
         let writer = spawn("spine-log", Box::new(serve))?;
-        *log.threads.lock() = Some(Threads {
-            writer,
-            helper,
-            spares,
-        });
+        *log.threads.lock() = Some(Threads { writer, helper, spares });
         Ok(log)
     }
 
@@ -251,37 +245,19 @@ impl Opened {
     }
 
     fn assemble(self, wake: Option<Wake>) -> Result<(SegmentLog, Driver), LogError> {
-        let mut segments: BTreeMap<_, _> = self
-            .older
-            .iter()
-            .map(|segment| (segment.header.generation, segment.live()))
-            .collect();
+        let mut segments: BTreeMap<_, _> =
+            self.older.iter().map(|segment| (segment.header.generation, segment.live())).collect();
         segments.insert(self.active.header.generation, self.active.live());
-        let flushed = FlushedSegments {
-            contents: self.contents,
-            segments,
-            stream_end: self.active.stream_end(),
-        };
+        let flushed =
+            FlushedSegments { contents: self.contents, segments, stream_end: self.active.stream_end() };
         let view = LogView::new(flushed, self.tail);
         let identity = self.active.header.identity.clone();
         let shared = Arc::new(LogQueue::new(view, self.options, self.hooks, wake));
         self.allocator.spares.replenish();
-        let mut driver = Driver::new(
-            self.allocator,
-            Arc::clone(&shared),
-            self.active,
-            self.sequence,
-            self.epoch,
-        );
+        let mut driver =
+            Driver::new(self.allocator, Arc::clone(&shared), self.active, self.sequence, self.epoch);
         driver.begin_epoch()?;
-        Ok((
-            SegmentLog {
-                shared,
-                identity,
-                threads: Mutex::new(None),
-            },
-            driver,
-        ))
+        Ok((SegmentLog { shared, identity, threads: Mutex::new(None) }, driver))
     }
 }
 
@@ -342,9 +318,7 @@ impl LogStore for SegmentLog {
                     }
                 }
                 // The segment may have been recycled between the lookup and the read.
-                None if self
-                    .shared
-                    .with(|view| view.flushed.contents.run_of(reading.next()))
+                None if self.shared.with(|view| view.flushed.contents.run_of(reading.next()))
                     != Some(run) => {}
                 None => return Err(run_damaged(&run)),
             }
@@ -380,10 +354,7 @@ impl LogStore for SegmentLog {
             if threads.writer.thread().id() != thread::current().id() {
                 // A panic of the thread is already recorded as the log's failure.
                 let _ = threads.writer.join();
-                assert!(
-                    threads.helper.join().is_ok(),
-                    "the thread that makes spares panicked"
-                );
+                assert!(threads.helper.join().is_ok(), "the thread that makes spares panicked");
             }
         }
         self.shared.failure().map_or(Ok(()), Err)
@@ -402,9 +373,7 @@ impl Drop for SegmentLog {
 /// Reads the entries of a run. `None` if they aren't there, or not any more.
 fn read_run(run: &EntryRun, file: &dyn File, seal: Seal) -> Result<Option<Vec<LogEntry>>, LogError> {
     let mut buffer = vec![0; usize::try_from(run.bytes).expect("a run fits into a segment")];
-    let there = file
-        .read_at(&mut buffer, run.offset)
-        .map_err(LogError::io("read the log"))?;
+    let there = file.read_at(&mut buffer, run.offset).map_err(LogError::io("read the log"))?;
     buffer.truncate(there);
     let mut bytes = Bytes::from(buffer);
     let mut place = run.offset;

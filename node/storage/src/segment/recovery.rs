@@ -9,24 +9,28 @@
 //! durable when the group was written. Each segment header does so for everything before the segment. An unreadable
 //! group at or after the highest such offset is a torn tail. Before it, the log is damaged.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    path::Path,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
-use super::contents::{Contents, RecordLocation};
-use super::driver::OpenSegment;
-use super::format::{
-    BLOCK, FORMAT, GROUP_HEADER_BYTES, GroupHeader, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader,
-    decode_body, round_up,
+use super::{
+    contents::{Contents, RecordLocation},
+    driver::OpenSegment,
+    format::{
+        BLOCK, FORMAT, GROUP_HEADER_BYTES, GroupHeader, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader,
+        decode_body, round_up,
+    },
+    spares::{FileKind, segment_name},
 };
-use super::spares::{FileKind, segment_name};
-use crate::files::{File, Files, Open};
-use crate::log::LogError;
-use crate::log::record::Record;
-use crate::log::tail::Tail;
+use crate::{
+    files::{File, Files, Open},
+    log::{LogError, record::Record, tail::Tail},
+};
 
 /// Bytes that are read at a time when searching for groups after an unreadable one.
 const SEARCH_BYTES: u64 = 1024 * 1024;
@@ -64,9 +68,7 @@ pub(super) fn recover(
     tail_bytes: usize,
 ) -> Result<RecoveredLog, LogError> {
     let (mut segments, leftovers) = open_chain(files, dir, names)?;
-    let oldest = segments
-        .front()
-        .ok_or_else(|| LogError::Absent(dir.display().to_string()))?;
+    let oldest = segments.front().ok_or_else(|| LogError::Absent(dir.display().to_string()))?;
     let mut replay = Replay {
         contents: Contents::new(oldest.header.summary.clone()),
         tail: Tail::default(),
@@ -88,25 +90,9 @@ pub(super) fn recover(
         }
         older.push(segment);
     };
-    let Replay {
-        contents,
-        tail,
-        sequence,
-        epoch,
-        last_group,
-        ..
-    } = replay;
+    let Replay { contents, tail, sequence, epoch, last_group, .. } = replay;
     check_whole(&contents, &active)?;
-    Ok(RecoveredLog {
-        contents,
-        tail,
-        older,
-        active,
-        sequence,
-        epoch,
-        last_group,
-        leftovers,
-    })
+    Ok(RecoveredLog { contents, tail, older, active, sequence, epoch, last_group, leftovers })
 }
 
 /// Opens the newest segment, and those before it up to the first gap. Segments before a gap aren't needed any more.
@@ -124,16 +110,11 @@ fn open_chain(
     }
     let mut chain: VecDeque<OpenSegment> = VecDeque::new();
     while let Some((generation, name)) = found.pop_last() {
-        if chain
-            .front()
-            .is_some_and(|next| next.header.generation != generation + 1)
-        {
+        if chain.front().is_some_and(|next| next.header.generation != generation + 1) {
             found.insert(generation, name);
             break;
         }
-        let file = files
-            .open(&dir.join(name), Open::Existing)
-            .map_err(LogError::io("open a segment"))?;
+        let file = files.open(&dir.join(name), Open::Existing).map_err(LogError::io("open a segment"))?;
         let header = read_header(&*file, generation)?;
         if chain
             .front()
@@ -141,11 +122,7 @@ fn open_chain(
         {
             return Err(damaged(generation, 0, "a segment of another log"));
         }
-        chain.push_front(OpenSegment {
-            file,
-            header,
-            end: BLOCK,
-        });
+        chain.push_front(OpenSegment { file, header, end: BLOCK });
     }
     Ok((chain, found.into_keys().collect()))
 }
@@ -154,11 +131,9 @@ fn read_header(file: &dyn File, generation: u64) -> Result<SegmentHeader, LogErr
     let block = read(file, 0, SEGMENT_HEADER_BYTES)?;
     let header = SegmentHeader::decode(&block).map_err(|error| match error {
         HeaderError::Damaged(what) => damaged(generation, 0, what),
-        HeaderError::Format(found) => LogError::Format {
-            file: segment_name(generation),
-            found,
-            known: FORMAT,
-        },
+        HeaderError::Format(found) => {
+            LogError::Format { file: segment_name(generation), found, known: FORMAT }
+        }
     })?;
     if header.generation != generation {
         return Err(damaged(generation, 0, "the header of another segment"));
@@ -206,11 +181,7 @@ impl Replay {
             offset = match self.read_group(segment, offset)? {
                 GroupRead::Group { end } => end,
                 GroupRead::Stale | GroupRead::Torn { .. } => {
-                    return Err(damaged(
-                        generation,
-                        offset,
-                        "a group that was durable can't be read",
-                    ));
+                    return Err(damaged(generation, offset, "a group that was durable can't be read"));
                 }
             };
         }
@@ -221,11 +192,7 @@ impl Replay {
         if agrees {
             Ok(offset)
         } else {
-            Err(damaged(
-                generation,
-                offset,
-                "the segment doesn't lead up to the next one",
-            ))
+            Err(damaged(generation, offset, "the segment doesn't lead up to the next one"))
         }
     }
 
@@ -261,11 +228,7 @@ impl Replay {
             return Ok(GroupRead::Stale);
         }
         if group.sequence != self.sequence {
-            return Err(damaged(
-                header.generation,
-                offset,
-                "a group is missing before this one",
-            ));
+            return Err(damaged(header.generation, offset, "a group is missing before this one"));
         }
         let end = offset + round_up(group.bytes());
         let bytes = Bytes::from(if end - offset > BLOCK {
@@ -273,35 +236,23 @@ impl Replay {
         } else {
             first_block
         });
-        let records = bytes
-            .get(GROUP_HEADER_BYTES..as_usize(group.bytes()))
-            .and_then(|body| {
-                let body = bytes.slice_ref(body);
-                decode_body(header.seal(), &group, offset + GROUP_HEADER_BYTES as u64, body)
-            });
+        let records = bytes.get(GROUP_HEADER_BYTES..as_usize(group.bytes())).and_then(|body| {
+            let body = bytes.slice_ref(body);
+            decode_body(header.seal(), &group, offset + GROUP_HEADER_BYTES as u64, body)
+        });
         let Some(records) = records else {
             return Ok(GroupRead::Torn { end });
         };
         for (location, record) in records {
-            let location = RecordLocation {
-                generation: header.generation,
-                epoch: group.epoch,
-                offset: location,
-            };
+            let location =
+                RecordLocation { generation: header.generation, epoch: group.epoch, offset: location };
             self.take(record, location).map_err(|reason| {
-                damaged(
-                    header.generation,
-                    location.offset,
-                    &format!("impossible: {reason}"),
-                )
+                damaged(header.generation, location.offset, &format!("impossible: {reason}"))
             })?;
         }
         self.sequence = group.sequence + 1;
         self.epoch = group.epoch;
-        self.last_group = Some(LastGroup {
-            offset,
-            bytes: bytes.to_vec(),
-        });
+        self.last_group = Some(LastGroup { offset, bytes: bytes.to_vec() });
         Ok(GroupRead::Group { end })
     }
 
@@ -325,18 +276,11 @@ impl Replay {
         let header = &segment.header;
         let mut start = from;
         while start < header.capacity {
-            let piece = read(
-                &*segment.file,
-                start,
-                as_usize(SEARCH_BYTES.min(header.capacity - start)),
-            )?;
+            let piece = read(&*segment.file, start, as_usize(SEARCH_BYTES.min(header.capacity - start)))?;
             if piece.is_empty() {
                 break;
             }
-            for (block, offset) in piece
-                .chunks(as_usize(BLOCK))
-                .zip((start..).step_by(as_usize(BLOCK)))
-            {
+            for (block, offset) in piece.chunks(as_usize(BLOCK)).zip((start..).step_by(as_usize(BLOCK))) {
                 let witness = GroupHeader::decode(header.seal(), offset, block).filter(|group| {
                     group.epoch >= self.epoch && group.durable_before > header.stream_start + bad
                 });
@@ -365,19 +309,13 @@ enum GroupRead {
 
 fn read(file: &dyn File, offset: u64, bytes: usize) -> Result<Vec<u8>, LogError> {
     let mut buffer = vec![0; bytes];
-    let there = file
-        .read_at(&mut buffer, offset)
-        .map_err(LogError::io("read the log"))?;
+    let there = file.read_at(&mut buffer, offset).map_err(LogError::io("read the log"))?;
     buffer.truncate(there);
     Ok(buffer)
 }
 
 fn damaged(generation: u64, offset: u64, what: &str) -> LogError {
-    LogError::Damaged {
-        file: segment_name(generation),
-        offset,
-        what: what.to_owned(),
-    }
+    LogError::Damaged { file: segment_name(generation), offset, what: what.to_owned() }
 }
 
 /// Converts an offset within a segment, which is shorter than 4 GiB.

@@ -11,11 +11,13 @@
 //! Names: `N.log` is segment `N`, `N.spare` is a spare, and `N.tmp` is a spare in preparation, which is useless after a
 //! crash.
 
-use std::collections::VecDeque;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    collections::VecDeque,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -40,11 +42,7 @@ pub(super) enum FileKind {
 
 impl FileKind {
     pub(super) fn of(name: &str) -> Self {
-        let number = |stem: &str| {
-            (stem.len() == 16)
-                .then(|| u64::from_str_radix(stem, 16).ok())
-                .flatten()
-        };
+        let number = |stem: &str| (stem.len() == 16).then(|| u64::from_str_radix(stem, 16).ok()).flatten();
         if let Some(n) = name.strip_suffix(".log").and_then(number) {
             Self::Segment(n)
         } else if let Some(n) = name.strip_suffix(".spare").and_then(number) {
@@ -127,14 +125,8 @@ impl Spares {
                 FileKind::Segment(_) | FileKind::Unknown => {}
             }
         }
-        let spares = Self {
-            files,
-            dir,
-            segment_bytes,
-            wanted,
-            state: Mutex::new(state),
-            work: Condvar::new(),
-        };
+        let spares =
+            Self { files, dir, segment_bytes, wanted, state: Mutex::new(state), work: Condvar::new() };
         Ok(spares)
     }
 
@@ -222,11 +214,7 @@ impl Spares {
 
     fn next_job(&self) -> Option<SpareJob> {
         let mut state = self.state.lock();
-        if state.closed {
-            None
-        } else {
-            state.jobs.pop_front()
-        }
+        if state.closed { None } else { state.jobs.pop_front() }
     }
 
     fn run(&self, job: SpareJob, pause: Duration) {

@@ -5,11 +5,12 @@
 
 #![expect(clippy::disallowed_methods, reason = "sled works on the real disk alone")]
 
-use std::fs;
-use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
-use std::time::Duration;
+use std::{
+    fs, io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
+    time::Duration,
+};
 
 /// Length of sled's segments in bytes. sled puts records above a quarter of it into separate files, which it never
 /// flushes. Our records are far shorter.

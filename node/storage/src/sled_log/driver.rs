@@ -3,22 +3,25 @@
 //!
 //! As in the segment engine, no timer waits for more writes. Groups grow while a flush runs.
 
-use std::fs;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::thread;
+use std::{fs, path::PathBuf, sync::Arc, thread};
 
 use parking_lot::RwLock;
 
-use super::flushed::FlushedRows;
-use super::mark::{MarkContent, MarkFile};
-use super::recovery::sled_failed;
-use super::rows::{self, StateRow};
-use super::{GROUP_BYTES_MAX, Trees};
-use crate::log::queue::{LogQueue, LogTask, PanicGuard};
-use crate::log::record::Record;
-use crate::log::{Done, Flush, LogError, Position};
-use crate::sled::db;
+use super::{
+    GROUP_BYTES_MAX, Trees,
+    flushed::FlushedRows,
+    mark::{MarkContent, MarkFile},
+    recovery::sled_failed,
+    rows::{self, StateRow},
+};
+use crate::{
+    log::{
+        Done, Flush, LogError, Position,
+        queue::{LogQueue, LogTask, PanicGuard},
+        record::Record,
+    },
+    sled::db,
+};
 
 /// Number of rows that are removed at a time, which takes a few milliseconds. After a large group more rows are
 /// removed, so that the removal keeps up.
@@ -84,11 +87,7 @@ impl Driver {
     /// Writes and flushes the queued writes. `false` if the log has failed.
     fn round(&mut self) -> bool {
         let (submissions, committed) = self.shared.take();
-        let mut group = Group {
-            records: Vec::new(),
-            dones: Vec::new(),
-            queued_bytes: 0,
-        };
+        let mut group = Group { records: Vec::new(), dones: Vec::new(), queued_bytes: 0 };
         for submission in submissions {
             group.records.extend(submission.records);
             group.dones.extend(submission.done);
@@ -102,11 +101,7 @@ impl Driver {
     fn do_idle_work(&mut self) -> bool {
         let committed = self.shared.take_committed();
         if committed.is_some() {
-            let alone = Group {
-                records: Vec::new(),
-                dones: Vec::new(),
-                queued_bytes: 0,
-            };
+            let alone = Group { records: Vec::new(), dones: Vec::new(), queued_bytes: 0 };
             return self.write(alone, committed);
         }
         let rested = self.tidy();
@@ -137,22 +132,10 @@ impl Driver {
             self.readers.write().take();
             return;
         }
-        let Self {
-            dir,
-            shared,
-            trees,
-            readers,
-            file,
-            mark,
-            state,
-            ..
-        } = self;
+        let Self { dir, shared, trees, readers, file, mark, state, .. } = self;
         readers.write().take();
         drop(trees);
-        let noted = MarkContent {
-            sequence: state.sequence,
-            closed: true,
-        };
+        let noted = MarkContent { sequence: state.sequence, closed: true };
         #[expect(clippy::disallowed_methods, reason = "the log's own thread, at its end")]
         let closed = db::wait_until_closed(&file, &thread::sleep)
             .and_then(|()| db::sync_tree(&dir))
@@ -166,24 +149,16 @@ impl Driver {
 
     /// Writes a group and flushes it. `false` if the log has failed.
     fn write(&mut self, group: Group, committed: Option<Position>) -> bool {
-        let Group {
-            mut records,
-            dones,
-            queued_bytes,
-        } = group;
+        let Group { mut records, dones, queued_bytes } = group;
         records.extend(committed.map(Record::Committed));
         self.shared.hooks.observer.write_begins();
-        let written = self
-            .put_all(&records)
-            .and_then(|()| self.flush(&records, dones.len()));
+        let written = self.put_all(&records).and_then(|()| self.flush(&records, dones.len()));
         if let Err(error) = written {
             return self.fail_on_error(Err(error), dones);
         }
         self.shared.with(|view| {
             for record in &records {
-                view.flushed
-                    .step(record)
-                    .expect("the same rules judged it when it was submitted");
+                view.flushed.step(record).expect("the same rules judged it when it was submitted");
             }
         });
         self.shared.release(queued_bytes);
@@ -209,10 +184,7 @@ impl Driver {
     /// Writes the group to sled. The row with the state is the last one.
     fn put_all(&mut self, records: &[Record]) -> Result<(), LogError> {
         for record in records {
-            self.state
-                .summary
-                .step(record)
-                .expect("the same rules judged it when it was submitted");
+            self.state.summary.step(record).expect("the same rules judged it when it was submitted");
             self.state.stream_end += record.bytes() as u64;
             match record {
                 Record::Entry(entry) => {
@@ -280,14 +252,9 @@ impl Driver {
             writes: writes as u64,
             bytes: records.iter().map(|record| record.bytes() as u64).sum(),
         });
-        let noted = MarkContent {
-            sequence: self.state.sequence,
-            closed: false,
-        };
+        let noted = MarkContent { sequence: self.state.sequence, closed: false };
         self.mark_behind = true;
-        self.mark
-            .note(noted)
-            .map_err(LogError::io("write the log's mark"))
+        self.mark.note(noted).map_err(LogError::io("write the log's mark"))
     }
 
     /// Removes up to `rows_max` rows before the first entry. The state that makes them invalid was written before.
@@ -308,10 +275,7 @@ impl Driver {
                 break;
             }
             self.unflushed += row.len();
-            self.trees
-                .entries
-                .remove(key)
-                .map_err(sled_failed("sweep the log"))?;
+            self.trees.entries.remove(key).map_err(sled_failed("sweep the log"))?;
         }
         Ok(())
     }

@@ -1,11 +1,12 @@
 //! In-memory record of the flushed log in sled: its state, and the approximate number of bytes that are kept.
 
-use std::collections::VecDeque;
-use std::ops::Range;
+use std::{collections::VecDeque, ops::Range};
 
 use super::rows::StateRow;
-use crate::log::queue;
-use crate::log::record::{Record, Summary};
+use crate::log::{
+    queue,
+    record::{Record, Summary},
+};
 
 /// Approximate distance between two stored offsets of the stream, in bytes. The number of kept bytes needn't be more
 /// accurate than this.
@@ -24,11 +25,8 @@ pub(super) struct FlushedRows {
 impl FlushedRows {
     /// Creates the record for a log that was found at open. `lengths` has the index and length of each entry, in order.
     pub(super) fn new(state: &StateRow, lengths: Vec<(u64, u64)>) -> Self {
-        let mut flushed = Self {
-            summary: state.summary.clone(),
-            stream_end: state.stream_end,
-            offsets: VecDeque::new(),
-        };
+        let mut flushed =
+            Self { summary: state.summary.clone(), stream_end: state.stream_end, offsets: VecDeque::new() };
         let kept: u64 = lengths.iter().map(|(_, bytes)| bytes).sum();
         let mut place = state.stream_end.saturating_sub(kept);
         for (index, bytes) in lengths {
@@ -65,11 +63,7 @@ impl FlushedRows {
     }
 
     fn remember(&mut self, index: u64, place: u64) {
-        if self
-            .offsets
-            .back()
-            .is_none_or(|(_, last)| place >= last + STEP_BYTES)
-        {
+        if self.offsets.back().is_none_or(|(_, last)| place >= last + STEP_BYTES) {
             self.offsets.push_back((index, place));
         }
     }
@@ -91,22 +85,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::log::queue::FlushedLog as _;
-    use crate::log::{LogEntry, Position};
+    use crate::log::{LogEntry, Position, queue::FlushedLog as _};
 
     fn at(index: u64) -> Position {
-        Position {
-            term: 1,
-            leader: 1,
-            index,
-        }
+        Position { term: 1, leader: 1, index }
     }
 
     fn entry(index: u64) -> Record {
-        Record::Entry(LogEntry {
-            position: at(index),
-            payload: Bytes::from(vec![0; 1000]),
-        })
+        Record::Entry(LogEntry { position: at(index), payload: Bytes::from(vec![0; 1000]) })
     }
 
     #[test]
@@ -118,10 +104,7 @@ mod tests {
         assert_eq!(flushed.stream(), 0..1_036_000);
         flushed.step(&Record::Purge(at(499))).unwrap();
         let kept = flushed.stream();
-        assert!(
-            (518_000..518_000 + STEP_BYTES + 2_000).contains(&(kept.end - kept.start)),
-            "{kept:?}"
-        );
+        assert!((518_000..518_000 + STEP_BYTES + 2_000).contains(&(kept.end - kept.start)), "{kept:?}");
         flushed.step(&Record::Truncate(Some(at(599)))).unwrap();
         flushed.step(&entry(600)).unwrap();
         flushed.step(&Record::Purge(at(5000))).unwrap();
@@ -135,11 +118,7 @@ mod tests {
         for index in 0..300 {
             before.step(&entry(index)).unwrap();
         }
-        let state = StateRow {
-            sequence: 1,
-            stream_end: before.stream_end,
-            summary: before.summary.clone(),
-        };
+        let state = StateRow { sequence: 1, stream_end: before.stream_end, summary: before.summary.clone() };
         let found = FlushedRows::new(&state, (0..300).map(|index| (index, 1036)).collect());
         assert_eq!(found.stream(), before.stream());
         assert_eq!(found.offsets, before.offsets);

@@ -7,10 +7,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "it lies beside sled, on the real disk")]
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::{fs, io, os::unix::fs::FileExt, path::Path};
 
 use crate::sled::db;
 
@@ -46,10 +43,7 @@ impl MarkContent {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let sequence = u64::from_le_bytes(bytes.get(8..16)?.try_into().ok()?);
-        let noted = Self {
-            sequence,
-            closed: *bytes.get(16)? == 1,
-        };
+        let noted = Self { sequence, closed: *bytes.get(16)? == 1 };
         (noted.encode() == bytes).then_some(noted)
     }
 }

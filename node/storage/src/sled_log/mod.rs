@@ -28,28 +28,33 @@ mod mark;
 mod recovery;
 mod rows;
 
-use std::fmt;
-use std::fs;
-use std::ops::Range;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::{
+    fmt, fs,
+    ops::Range,
+    path::PathBuf,
+    sync::Arc,
+    thread::{self, JoinHandle},
+};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use self::driver::Driver;
-use self::flushed::FlushedRows;
 pub use self::mark::NAME as MARK;
-use self::mark::{MarkContent, MarkFile};
-use self::rows::StateRow;
-use super::log::queue::{LogQueue, LogView};
-use super::log::reading::{LogRead, ReadStep};
-use super::log::tail::Tail;
-use super::log::{
-    Done, IDENTITY_BYTES_MAX, LogEntry, LogError, LogHooks, LogOptions, LogState, LogStore, Write,
+use self::{
+    driver::Driver,
+    flushed::FlushedRows,
+    mark::{MarkContent, MarkFile},
+    rows::StateRow,
 };
-use super::sled::db;
+use super::{
+    log::{
+        Done, IDENTITY_BYTES_MAX, LogEntry, LogError, LogHooks, LogOptions, LogState, LogStore, Write,
+        queue::{LogQueue, LogView},
+        reading::{LogRead, ReadStep},
+        tail::Tail,
+    },
+    sled::db,
+};
 use crate::files::{Files, OsFiles};
 
 /// Maximum bytes that are written to sled between two flushes. sled writes about three times as much, because it
@@ -90,15 +95,12 @@ impl SledLogDirectory {
     /// [`LogError::Exists`] if there is one, [`LogError::Refused`] for an identity out of bounds.
     pub fn create(self, identity: &Bytes) -> Result<SledLog, LogError> {
         if identity.len() > IDENTITY_BYTES_MAX {
-            return Err(LogError::Refused(format!(
-                "an identity has at most {IDENTITY_BYTES_MAX} bytes"
-            )));
+            return Err(LogError::Refused(format!("an identity has at most {IDENTITY_BYTES_MAX} bytes")));
         }
         if self.exists()? {
             return Err(LogError::Exists(self.dir.display().to_string()));
         }
-        self.make_room()
-            .map_err(LogError::io("make the log's directory"))?;
+        self.make_room().map_err(LogError::io("make the log's directory"))?;
         let db = db::open(&self.sled_dir()).map_err(recovery::sled_failed("make the log"))?;
         let trees = Trees::open(db).map_err(recovery::sled_failed("make the log"))?;
         trees
@@ -111,19 +113,9 @@ impl SledLogDirectory {
             .map_err(recovery::sled_failed("write the log's state"))?;
         trees.db.flush().map_err(recovery::sled_failed("flush the log"))?;
         db::sync_tree(&self.dir).map_err(LogError::io("flush the log's directory"))?;
-        let noted = MarkContent {
-            sequence: 0,
-            closed: false,
-        };
+        let noted = MarkContent { sequence: 0, closed: false };
         let mark = MarkFile::create(&self.dir, noted).map_err(LogError::io("name the log"))?;
-        self.run(
-            trees,
-            mark,
-            identity.clone(),
-            StateRow::default(),
-            Tail::default(),
-            Vec::new(),
-        )
+        self.run(trees, mark, identity.clone(), StateRow::default(), Tail::default(), Vec::new())
     }
 
     /// Opens the log and starts it. Its content is read, checked and made durable before.
@@ -135,14 +127,7 @@ impl SledLogDirectory {
             return Err(LogError::Absent(self.dir.display().to_string()));
         }
         let found = recovery::recover(&self.dir, &self.sled_dir(), self.options.tail_bytes)?;
-        self.run(
-            found.trees,
-            found.mark,
-            found.identity,
-            found.state,
-            found.tail,
-            found.lengths,
-        )
+        self.run(found.trees, found.mark, found.identity, found.state, found.tail, found.lengths)
     }
 
     fn sled_dir(&self) -> PathBuf {
@@ -170,12 +155,7 @@ impl SledLogDirectory {
         options.group_bytes = options.group_bytes.min(GROUP_BYTES_MAX);
         let flushed = FlushedRows::new(&state, lengths);
         let held = self.hooks.held.take();
-        let shared = Arc::new(LogQueue::new(
-            LogView::new(flushed, tail),
-            options,
-            self.hooks.clone(),
-            None,
-        ));
+        let shared = Arc::new(LogQueue::new(LogView::new(flushed, tail), options, self.hooks.clone(), None));
         let file = db::data_file(&self.sled_dir()).map_err(LogError::io("open sled's file"))?;
         let readers = Arc::new(RwLock::new(Some(trees.entries.clone())));
         let driver = Driver {
@@ -198,12 +178,7 @@ impl SledLogDirectory {
                 driver.serve();
             })
             .map_err(LogError::io("start the log's thread"))?;
-        Ok(SledLog {
-            shared,
-            identity,
-            readers,
-            writer: Mutex::new(Some(writer)),
-        })
+        Ok(SledLog { shared, identity, readers, writer: Mutex::new(Some(writer)) })
     }
 }
 
@@ -217,11 +192,7 @@ struct Trees {
 impl Trees {
     fn open(db: sled::Db) -> Result<Self, String> {
         let open = |name: &str| db::guarded(|| db.open_tree(name));
-        Ok(Self {
-            state: open("state")?,
-            entries: open("entries")?,
-            db,
-        })
+        Ok(Self { state: open("state")?, entries: open("entries")?, db })
     }
 }
 

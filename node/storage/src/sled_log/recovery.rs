@@ -6,21 +6,23 @@
 
 #![expect(clippy::disallowed_methods, reason = "sled works on the real disk alone")]
 
-use std::fmt;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::thread;
+use std::{fmt, io, os::unix::fs::FileExt, path::Path, thread};
 
 use bytes::Bytes;
 
-use super::Trees;
-use super::mark::{MarkContent, MarkFile};
-use super::rows::{self, FORMAT, StateRow};
-use crate::log::record::{RECORD_HEADER_BYTES, Record, Summary};
-use crate::log::tail::Tail;
-use crate::log::{LogEntry, LogError};
-use crate::sled::db;
+use super::{
+    Trees,
+    mark::{MarkContent, MarkFile},
+    rows::{self, FORMAT, StateRow},
+};
+use crate::{
+    log::{
+        LogEntry, LogError,
+        record::{RECORD_HEADER_BYTES, Record, Summary},
+        tail::Tail,
+    },
+    sled::db,
+};
 
 /// Bytes of sled's file that are rewritten at a time.
 const SETTLE_BYTES: usize = 1024 * 1024;
@@ -43,13 +45,8 @@ pub(super) fn recover(dir: &Path, sled_dir: &Path, tail_bytes: usize) -> Result<
     if !noted.closed {
         settle(sled_dir).map_err(LogError::io("flush the log as found"))?;
     }
-    let open = MarkContent {
-        closed: false,
-        ..noted
-    };
-    mark.note(open)
-        .and_then(|()| mark.flush())
-        .map_err(LogError::io("write the log's mark"))?;
+    let open = MarkContent { closed: false, ..noted };
+    mark.note(open).and_then(|()| mark.flush()).map_err(LogError::io("write the log's mark"))?;
     let db = db::open(sled_dir).map_err(|error| damaged(&error))?;
     let trees = Trees::open(db).map_err(|error| damaged(&error))?;
     let identity = read_identity(&trees)?;
@@ -73,17 +70,8 @@ pub(super) fn recover(dir: &Path, sled_dir: &Path, tail_bytes: usize) -> Result<
         return Err(damaged(&format!("sled put {blobs} rows into files of their own")));
     }
     trees.db.flush().map_err(sled_failed("flush the log as found"))?;
-    db::sync_tree(sled_dir)
-        .and_then(|()| db::sync(dir))
-        .map_err(LogError::io("flush the log as found"))?;
-    Ok(RecoveredSledLog {
-        trees,
-        mark,
-        identity,
-        state,
-        tail,
-        lengths,
-    })
+    db::sync_tree(sled_dir).and_then(|()| db::sync(dir)).map_err(LogError::io("flush the log as found"))?;
+    Ok(RecoveredSledLog { trees, mark, identity, state, tail, lengths })
 }
 
 /// Waits until no process uses sled's file, rewrites it with the same bytes, and flushes it. After a failed flush, the
@@ -109,19 +97,14 @@ fn read_identity(trees: &Trees) -> Result<Bytes, LogError> {
     let row = db::guarded(|| trees.state.get(rows::IDENTITY_KEY)).map_err(|error| damaged(&error))?;
     match row.and_then(|row| rows::decode_identity(&row)) {
         Some((_, Some(identity))) => Ok(identity),
-        Some((found, None)) => Err(LogError::Format {
-            file: FILE.to_owned(),
-            found,
-            known: FORMAT,
-        }),
+        Some((found, None)) => Err(LogError::Format { file: FILE.to_owned(), found, known: FORMAT }),
         None => Err(damaged("its identity can't be read")),
     }
 }
 
 fn read_state(trees: &Trees) -> Result<StateRow, LogError> {
     let row = db::guarded(|| trees.state.get(rows::STATE_KEY)).map_err(|error| damaged(&error))?;
-    row.and_then(|row| StateRow::decode(&row))
-        .ok_or_else(|| damaged("its state can't be read"))
+    row.and_then(|row| StateRow::decode(&row)).ok_or_else(|| damaged("its state can't be read"))
 }
 
 /// Reads every valid entry. Returns the entries that are kept in memory, and the lengths of all.
@@ -137,9 +120,7 @@ fn read_entries(
     };
     // The rules of the stream apply: in order, without gaps, and no term below the one before.
     let mut replayed = Summary::default();
-    let mut rows = trees
-        .entries
-        .range(rows::first_key(first)..rows::first_key(last.index + 1));
+    let mut rows = trees.entries.range(rows::first_key(first)..rows::first_key(last.index + 1));
     for index in first..=last.index {
         let entry = read_entry(&mut rows, index)?;
         let record = Record::Entry(entry.clone());
@@ -176,10 +157,7 @@ fn remove_behind(trees: &Trees, summary: &Summary) -> Result<(), LogError> {
     let end = summary.next().unwrap_or(0);
     for key in trees.entries.range(rows::first_key(end)..).keys() {
         let key = key.map_err(sled_failed("read the log"))?;
-        trees
-            .entries
-            .remove(key)
-            .map_err(sled_failed("remove what was cut off"))?;
+        trees.entries.remove(key).map_err(sled_failed("remove what was cut off"))?;
     }
     Ok(())
 }
@@ -188,11 +166,7 @@ const FILE: &str = "sled";
 
 /// Creates the error for durable data that is missing or invalid.
 pub(super) fn damaged(what: &str) -> LogError {
-    LogError::Damaged {
-        file: FILE.to_owned(),
-        offset: 0,
-        what: what.to_owned(),
-    }
+    LogError::Damaged { file: FILE.to_owned(), offset: 0, what: what.to_owned() }
 }
 
 /// Creates the error for a failed call of sled. It is final, like a failure of the disk.

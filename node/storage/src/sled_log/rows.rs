@@ -12,8 +12,10 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::log::record::{INDEX_MAX, Summary, get_bytes, put_bytes};
-use crate::log::{IDENTITY_BYTES_MAX, LogEntry, Position};
+use crate::log::{
+    IDENTITY_BYTES_MAX, LogEntry, Position,
+    record::{INDEX_MAX, Summary, get_bytes, put_bytes},
+};
 
 /// Format that this code writes, and the newest one that it reads.
 pub(super) const FORMAT: u32 = 1;
@@ -103,10 +105,7 @@ pub(super) fn encode_entry(entry: &LogEntry) -> impl Iterator<Item = SledRow> + 
             );
         }
         out.put_slice(piece);
-        let key = key(
-            index,
-            u16::try_from(number).expect("bounded at submission, far below 2 GiB"),
-        );
+        let key = key(index, u16::try_from(number).expect("bounded at submission, far below 2 GiB"));
         let row = with_checksum(&key, &owner(number, entry.position), out);
         (key.to_vec(), row)
     })
@@ -123,20 +122,13 @@ pub(super) fn decode_entry<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         return None;
     }
     let mut rest = verified(found.as_ref(), &[], row.as_ref())?;
-    let position = Position {
-        term: rest.try_get_u64_le().ok()?,
-        leader: rest.try_get_u64_le().ok()?,
-        index,
-    };
+    let position = Position { term: rest.try_get_u64_le().ok()?, leader: rest.try_get_u64_le().ok()?, index };
     let length = usize::try_from(rest.try_get_u32_le().ok()?).ok()?;
     if rest.len() != length.min(PIECE_BYTES) {
         return None;
     }
     if rest.len() == length {
-        return Some(LogEntry {
-            position,
-            payload: Bytes::copy_from_slice(rest),
-        });
+        return Some(LogEntry { position, payload: Bytes::copy_from_slice(rest) });
     }
     // The buffer grows with the pieces that are found, so that an invalid length takes no memory.
     let mut payload = rest.to_vec();
@@ -153,10 +145,7 @@ pub(super) fn decode_entry<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         payload.extend_from_slice(piece);
         number += 1;
     }
-    Some(LogEntry {
-        position,
-        payload: payload.into(),
-    })
+    Some(LogEntry { position, payload: payload.into() })
 }
 
 /// Returns the data that the checksum of a piece covers besides its key and content. The first piece contains term and
@@ -192,15 +181,8 @@ mod tests {
     use super::*;
 
     fn entry(term: u64, length: usize) -> LogEntry {
-        let position = Position {
-            term,
-            leader: 3,
-            index: 9,
-        };
-        LogEntry {
-            position,
-            payload: (0..length).map(|n| u8::try_from(n % 251).unwrap()).collect(),
-        }
+        let position = Position { term, leader: 3, index: 9 };
+        LogEntry { position, payload: (0..length).map(|n| u8::try_from(n % 251).unwrap()).collect() }
     }
 
     fn decoded(rows: &[SledRow]) -> Option<LogEntry> {
@@ -210,14 +192,7 @@ mod tests {
 
     #[test]
     fn entries_of_every_length_survive_their_rows() {
-        for length in [
-            0,
-            1,
-            PIECE_BYTES - 1,
-            PIECE_BYTES,
-            PIECE_BYTES + 1,
-            5 * PIECE_BYTES,
-        ] {
+        for length in [0, 1, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, 5 * PIECE_BYTES] {
             let entry = entry(1, length);
             let rows: Vec<SledRow> = encode_entry(&entry).collect();
             assert!(rows.iter().all(|(_, row)| row.len() <= 64 * 1024));

@@ -2,18 +2,24 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
-use spine_storage::checkpoint::{
-    CheckpointError, Chunk, Chunks, Engine, Generation, Header, LoadedGeneration, VALUE_BYTES_MAX,
+use spine_storage::{
+    checkpoint::{
+        CheckpointError, Chunk, Chunks, Engine, Generation, Header, LoadedGeneration, VALUE_BYTES_MAX,
+    },
+    memory::MemoryEngine,
+    sled::{SledEngine, SledOptions},
 };
-use spine_storage::memory::MemoryEngine;
-use spine_storage::sled::{SledEngine, SledOptions};
 
 /// Engine that can be restarted, and whose checkpoints can be damaged.
 trait EngineFixture {
@@ -75,16 +81,11 @@ impl EngineFixture for Sled {
 
 fn on_each_engine(test: impl Fn(&dyn EngineFixture)) {
     test(&Memory(MemoryEngine::new()));
-    test(&Sled {
-        dir: tempfile::tempdir().unwrap(),
-    });
+    test(&Sled { dir: tempfile::tempdir().unwrap() });
 }
 
 fn header(log_index: u64) -> Header {
-    Header {
-        log_index,
-        meta: Bytes::from(format!("meta {log_index}")),
-    }
+    Header { log_index, meta: Bytes::from(format!("meta {log_index}")) }
 }
 
 fn chunks(seed: u64, count: u64) -> Vec<Chunk> {
@@ -104,20 +105,14 @@ fn accept(_: &Header, chunks: &mut Chunks<'_>) -> Result<(), String> {
 }
 
 fn write(engine: &dyn Engine, log_index: u64) -> Result<Generation, CheckpointError> {
-    engine.write(
-        &header(log_index),
-        &mut chunks(log_index, 900).into_iter(),
-        &mut accept,
-    )
+    engine.write(&header(log_index), &mut chunks(log_index, 900).into_iter(), &mut accept)
 }
 
 /// Loads the newest checkpoint, and compares its content with what [`write`] wrote.
 fn load(engine: &dyn Engine) -> Result<Option<LoadedGeneration>, CheckpointError> {
     let mut found = Vec::new();
     let loaded = engine.newest_verified(&mut |_, chunks| {
-        found = chunks
-            .collect::<Result<_, _>>()
-            .map_err(|error: CheckpointError| error.to_string())?;
+        found = chunks.collect::<Result<_, _>>().map_err(|error: CheckpointError| error.to_string())?;
         Ok(())
     })?;
     if let Some(loaded) = &loaded {
@@ -168,15 +163,9 @@ fn a_rotten_generation_is_made_up_for_by_the_one_before() {
         assert_eq!(write(&*engine, 40).unwrap(), Generation(3));
         assert_eq!(engine.log_index_kept().unwrap(), Some(20));
         bench.rot(Generation(3));
-        assert_eq!(
-            load(&*bench.restarted()).unwrap().unwrap().generation,
-            Generation(1)
-        );
+        assert_eq!(load(&*bench.restarted()).unwrap().unwrap().generation, Generation(1));
         bench.rot(Generation(1));
-        assert!(matches!(
-            load(&*bench.restarted()),
-            Err(CheckpointError::NoneVerified(_))
-        ));
+        assert!(matches!(load(&*bench.restarted()), Err(CheckpointError::NoneVerified(_))));
     });
 }
 
@@ -188,19 +177,12 @@ fn what_the_verifier_refuses_never_counts() {
         let refused = engine.write(&header(20), &mut chunks(20, 900).into_iter(), &mut |_, _| {
             Err("digest differs".to_owned())
         });
-        assert!(
-            matches!(refused, Err(CheckpointError::Damaged { .. })),
-            "{refused:?}"
-        );
+        assert!(matches!(refused, Err(CheckpointError::Damaged { .. })), "{refused:?}");
         assert_eq!(load(&*bench.restarted()).unwrap().unwrap().header.log_index, 10);
         // The verifier may also refuse a checkpoint at a start. Then the engine tries the one before.
         write(&*engine, 30).unwrap();
         let loaded = engine.newest_verified(&mut |header, _| {
-            if header.log_index == 30 {
-                Err("digest differs".to_owned())
-            } else {
-                Ok(())
-            }
+            if header.log_index == 30 { Err("digest differs".to_owned()) } else { Ok(()) }
         });
         assert_eq!(loaded.unwrap().unwrap().header.log_index, 10);
     });
@@ -225,14 +207,9 @@ fn bounds_and_order_of_chunks_are_kept() {
         }
         assert_eq!(load(&*engine).unwrap(), None);
         let largest: Vec<Chunk> = (0..100_u8)
-            .map(|n| Chunk {
-                key: Bytes::from(vec![n; 256]),
-                value: Bytes::from(vec![n; VALUE_BYTES_MAX]),
-            })
+            .map(|n| Chunk { key: Bytes::from(vec![n; 256]), value: Bytes::from(vec![n; VALUE_BYTES_MAX]) })
             .collect();
-        engine
-            .write(&header(1), &mut largest.clone().into_iter(), &mut accept)
-            .unwrap();
+        engine.write(&header(1), &mut largest.clone().into_iter(), &mut accept).unwrap();
         let mut found = Vec::new();
         engine
             .newest_verified(&mut |_, chunks| {
@@ -247,15 +224,9 @@ fn bounds_and_order_of_chunks_are_kept() {
 #[test]
 fn an_empty_state_is_a_checkpoint_too() {
     on_each_engine(|bench| {
-        bench
-            .engine()
-            .write(&header(0), &mut std::iter::empty(), &mut accept)
-            .unwrap();
+        bench.engine().write(&header(0), &mut std::iter::empty(), &mut accept).unwrap();
         let engine = bench.restarted();
-        assert_eq!(
-            engine.newest_verified(&mut accept).unwrap().unwrap().header,
-            header(0)
-        );
+        assert_eq!(engine.newest_verified(&mut accept).unwrap().unwrap().header, header(0));
         assert_eq!(engine.log_index_kept().unwrap(), Some(0));
     });
 }
@@ -271,11 +242,7 @@ fn an_interrupted_checkpoint_leaves_the_one_before() {
         engine.crash();
         let expected = if steps < whole - 1 { 10 } else { 20 };
         assert_eq!(interrupted.is_ok(), steps >= whole, "{steps}");
-        assert_eq!(
-            load(&engine).unwrap().unwrap().header.log_index,
-            expected,
-            "{steps}"
-        );
+        assert_eq!(load(&engine).unwrap().unwrap().header.log_index, expected, "{steps}");
         write(&engine, 30).unwrap();
     }
 }
@@ -283,9 +250,7 @@ fn an_interrupted_checkpoint_leaves_the_one_before() {
 /// Incomplete files that sled has left are removed. A lost `current` file doesn't lose the checkpoints.
 #[test]
 fn leftovers_of_a_crash_are_removed() {
-    let bench = Sled {
-        dir: tempfile::tempdir().unwrap(),
-    };
+    let bench = Sled { dir: tempfile::tempdir().unwrap() };
     let engine = bench.engine();
     write(&*engine, 10).unwrap();
     write(&*engine, 20).unwrap();
@@ -297,18 +262,10 @@ fn leftovers_of_a_crash_are_removed() {
     assert_eq!(load(&*engine).unwrap().unwrap().header.log_index, 20);
     assert_eq!(directories(&bench.path()), 2);
 
-    fs::write(
-        bench.path().join("current"),
-        b"spine checkpoint 1\n1 20\ncrc 00000000\n",
-    )
-    .unwrap();
+    fs::write(bench.path().join("current"), b"spine checkpoint 1\n1 20\ncrc 00000000\n").unwrap();
     let engine = bench.restarted();
     assert_eq!(load(&*engine).unwrap().unwrap().header.log_index, 20);
-    assert_eq!(
-        engine.log_index_kept().unwrap(),
-        Some(0),
-        "keep the log until it is known again"
-    );
+    assert_eq!(engine.log_index_kept().unwrap(), Some(0), "keep the log until it is known again");
     write(&*engine, 30).unwrap();
     assert_eq!(load(&*bench.restarted()).unwrap().unwrap().header.log_index, 30);
 }
@@ -316,9 +273,7 @@ fn leftovers_of_a_crash_are_removed() {
 /// A checkpoint never changes once it is written: loading it leaves its files as they were.
 #[test]
 fn reading_leaves_the_files_alone() {
-    let bench = Sled {
-        dir: tempfile::tempdir().unwrap(),
-    };
+    let bench = Sled { dir: tempfile::tempdir().unwrap() };
     write(&*bench.engine(), 10).unwrap();
     let before = fs::read(bench.database(Generation(0))).unwrap();
     load(&*bench.restarted()).unwrap();
@@ -352,15 +307,9 @@ fn writing_keeps_the_rate() {
     // 20 MiB at 1 MiB/s. There is no pause for the last part, which is below 4 MiB. The time spent on writing shortens the
     // pauses.
     let paused = paused.load(Ordering::Relaxed);
-    assert!(
-        paused + written >= 16_000 && paused < 22_000,
-        "{paused} ms asked for, {written} ms spent"
-    );
+    assert!(paused + written >= 16_000 && paused < 22_000, "{paused} ms asked for, {written} ms spent");
 }
 
 fn directories(path: &Path) -> usize {
-    fs::read_dir(path)
-        .unwrap()
-        .filter(|entry| entry.as_ref().unwrap().file_type().unwrap().is_dir())
-        .count()
+    fs::read_dir(path).unwrap().filter(|entry| entry.as_ref().unwrap().file_type().unwrap().is_dir()).count()
 }

@@ -5,16 +5,21 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use bytes::Bytes;
-use spine_storage::log::{LogEntry, LogError, LogHooks, LogStore, Position, Write};
-use spine_storage::segment::{Driver, LogOptions, SegmentLog, SegmentLogDirectory};
-
 use spine_fixtures::disk::{Faults, Rng, SimDisk};
+use spine_storage::{
+    log::{LogEntry, LogError, LogHooks, LogStore, Position, Write},
+    segment::{Driver, LogOptions, SegmentLog, SegmentLogDirectory},
+};
 
 const DIR: &str = "/node/log";
 
@@ -46,11 +51,7 @@ struct LogModel {
 impl std::fmt::Debug for LogModel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let indexes = (self.entries.keys().next(), self.entries.keys().last());
-        write!(
-            f,
-            "vote {:?}, purged {:?}, last {:?}, entries {indexes:?}",
-            self.vote, self.purged, self.last
-        )
+        write!(f, "vote {:?}, purged {:?}, last {:?}, entries {indexes:?}", self.vote, self.purged, self.last)
     }
 }
 
@@ -92,10 +93,7 @@ impl LogModel {
             vote: state.vote,
             purged: state.purged,
             last: state.last,
-            entries: entries
-                .into_iter()
-                .map(|entry| (entry.position.index, entry))
-                .collect(),
+            entries: entries.into_iter().map(|entry| (entry.position.index, entry)).collect(),
         }
     }
 }
@@ -162,10 +160,7 @@ impl Node {
         self.log.submit(
             write,
             Box::new(move |outcome| match outcome {
-                Ok(()) => assert!(
-                    acked.swap(upto, Ordering::Relaxed) <= upto,
-                    "callbacks out of order"
-                ),
+                Ok(()) => assert!(acked.swap(upto, Ordering::Relaxed) <= upto, "callbacks out of order"),
                 Err(LogError::Io { .. } | LogError::Full { .. }) => {}
                 Err(error) => panic!("refused: {error}"),
             }),
@@ -191,19 +186,11 @@ impl Node {
         if self.rng.one_in(10) {
             self.term += 1;
         }
-        let count = if self.rng.one_in(8) {
-            60
-        } else {
-            1 + self.rng.below(4)
-        };
+        let count = if self.rng.one_in(8) { 60 } else { 1 + self.rng.below(4) };
         let first = self.now.last.map_or(0, |last| last.index + 1);
         let entries = (first..first + count)
             .map(|index| {
-                let length = if self.rng.one_in(40) {
-                    12_000
-                } else {
-                    self.rng.below(700)
-                };
+                let length = if self.rng.one_in(40) { 12_000 } else { self.rng.below(700) };
                 self.entry(index, length)
             })
             .collect();
@@ -214,15 +201,8 @@ impl Node {
     fn entry(&mut self, index: u64, length: u64) -> LogEntry {
         let mut payload = self.rng.next_u64().to_le_bytes().to_vec();
         payload.resize(8 + usize::try_from(length).unwrap(), b'x');
-        let position = Position {
-            term: self.term,
-            leader: self.term % 3,
-            index,
-        };
-        LogEntry {
-            position,
-            payload: Bytes::from(payload),
-        }
+        let position = Position { term: self.term, leader: self.term % 3, index };
+        LogEntry { position, payload: Bytes::from(payload) }
     }
 
     fn submit_entries(&mut self, entries: Vec<LogEntry>) {
@@ -237,23 +217,14 @@ impl Node {
 
     /// Random entry that can be truncated after, purged or committed.
     fn some_position(&mut self, from: u64) -> Option<Position> {
-        let candidates: Vec<Position> = self
-            .now
-            .entries
-            .range(from..)
-            .map(|(_, entry)| entry.position)
-            .collect();
+        let candidates: Vec<Position> =
+            self.now.entries.range(from..).map(|(_, entry)| entry.position).collect();
         let count = candidates.len() as u64;
         (count > 0).then(|| candidates[usize::try_from(self.rng.below(count)).unwrap()])
     }
 
     fn floor(&self) -> u64 {
-        self.committed
-            .into_iter()
-            .chain(self.now.purged)
-            .map(|position| position.index)
-            .max()
-            .unwrap_or(0)
+        self.committed.into_iter().chain(self.now.purged).map(|position| position.index).max().unwrap_or(0)
     }
 
     fn commit(&mut self) {
@@ -268,10 +239,7 @@ impl Node {
         let floor = self.floor();
         if let Some(after) = self.some_position(floor) {
             self.term += 1;
-            self.submit(
-                Write::Truncate { after: Some(after) },
-                vec![Change::Truncate(after)],
-            );
+            self.submit(Write::Truncate { after: Some(after) }, vec![Change::Truncate(after)]);
         }
     }
 
@@ -280,11 +248,7 @@ impl Node {
             return;
         };
         if self.rng.one_in(10) {
-            up_to = Position {
-                term: self.term,
-                leader: 0,
-                index: self.now.last.unwrap().index + 5,
-            };
+            up_to = Position { term: self.term, leader: 0, index: self.now.last.unwrap().index + 5 };
         }
         self.submit(Write::Purge { up_to }, vec![Change::Purge(up_to)]);
     }
@@ -393,24 +357,14 @@ fn a_power_cut_at_each_step_loses_nothing_acknowledged() {
         node.act();
     }
     let state = node.log.state();
-    assert!(
-        state.stream_bytes - state.kept_bytes > 256 * 1024,
-        "segments are recycled meanwhile: {state:?}"
-    );
+    assert!(state.stream_bytes - state.kept_bytes > 256 * 1024, "segments are recycled meanwhile: {state:?}");
 
     for operation in 0..OPERATIONS {
         assert_runs(1, &[Stop::Power(operation)]);
     }
     for seed in 0..10 {
         for operation in 0..12 {
-            assert_runs(
-                seed,
-                &[
-                    Stop::Power(400),
-                    Stop::Power(operation),
-                    Stop::Power(operation / 2),
-                ],
-            );
+            assert_runs(seed, &[Stop::Power(400), Stop::Power(operation), Stop::Power(operation / 2)]);
             assert_runs(seed, &[Stop::Kill(1000), Stop::Power(operation)]);
         }
     }
@@ -421,13 +375,7 @@ fn many_power_cuts_and_kills_in_a_row_lose_nothing_acknowledged() {
     for seed in 0..150 {
         let mut rng = Rng::new(seed * 7919);
         let stops: Vec<Stop> = (0..12)
-            .map(|_| {
-                if rng.one_in(4) {
-                    Stop::Kill(rng.below(400))
-                } else {
-                    Stop::Power(rng.below(250))
-                }
-            })
+            .map(|_| if rng.one_in(4) { Stop::Kill(rng.below(400)) } else { Stop::Power(rng.below(250)) })
             .collect();
         assert_runs(seed, &stops);
     }
@@ -452,9 +400,7 @@ fn remains_of_a_torn_group_never_complete_another() {
             disk = disk.after_crash(&mut rng);
             rng.next_u64();
             let node = Node::start(&disk, &rng).unwrap().unwrap();
-            before
-                .check(&node)
-                .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            before.check(&node).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             before = node;
             if before.now.last.is_some() {
                 break;
@@ -466,17 +412,9 @@ fn remains_of_a_torn_group_never_complete_another() {
 /// Checks that the same test finds losses on a disk that doesn't flush. A test that can't fail proves nothing.
 #[test]
 fn without_flushes_the_test_reports_loss() {
-    let faults = Faults {
-        skip_sync: true,
-        ..Faults::default()
-    };
-    let losses = (0..50)
-        .filter(|seed| run(*seed, faults, &[Stop::Power(300)]).is_err())
-        .count();
-    assert!(
-        losses > 25,
-        "only {losses} of 50 runs without flushes lost anything"
-    );
+    let faults = Faults { skip_sync: true, ..Faults::default() };
+    let losses = (0..50).filter(|seed| run(*seed, faults, &[Stop::Power(300)]).is_err()).count();
+    assert!(losses > 25, "only {losses} of 50 runs without flushes lost anything");
 }
 
 /// A failed flush ends the log for good. A later start reports nothing that a power cut could take back.
@@ -490,18 +428,12 @@ fn a_failed_flush_is_final() {
             node.act();
         }
         node.rest();
-        disk.set_faults(Faults {
-            fail_sync: true,
-            ..Faults::default()
-        });
+        disk.set_faults(Faults { fail_sync: true, ..Faults::default() });
         node.append();
         assert!(node.driver.write().and_then(|_| node.driver.flush()).is_err());
         disk.set_faults(Faults::default());
         node.append();
-        assert!(
-            node.driver.write().is_err(),
-            "the disk is well again, the log isn't"
-        );
+        assert!(node.driver.write().is_err(), "the disk is well again, the log isn't");
         assert!(matches!(node.log.close(), Err(LogError::Io { .. })));
 
         let again = Node::start(&disk, &rng).unwrap().unwrap();
@@ -520,10 +452,7 @@ fn a_full_disk_ends_the_log_without_losing_what_it_has() {
         node.act();
     }
     node.rest();
-    disk.set_faults(Faults {
-        full: true,
-        ..Faults::default()
-    });
+    disk.set_faults(Faults { full: true, ..Faults::default() });
     node.append();
     let full = node.driver.write().and_then(|_| node.driver.flush());
     assert!(matches!(full, Err(LogError::Full { .. })), "{full:?}");
@@ -564,10 +493,7 @@ fn damage_to_what_was_durable_is_refused() {
             }
             let copy = disk.after_crash(&mut rng);
             copy.put(&path, &rotten);
-            match place(&copy)
-                .open()
-                .and_then(|opened| opened.driven(Arc::new(|| {})))
-            {
+            match place(&copy).open().and_then(|opened| opened.driven(Arc::new(|| {}))) {
                 Ok((log, _driver)) => assert_eq!(LogModel::of(&log), node.now, "seed {seed}, {segment}"),
                 Err(LogError::Damaged { .. }) => refused += 1,
                 Err(error) => panic!("{error}"),
@@ -576,9 +502,7 @@ fn damage_to_what_was_durable_is_refused() {
         for segment in &segments[..segments.len() - 1] {
             let copy = disk.after_crash(&mut rng);
             spine_storage::files::Files::remove(&copy, &Path::new(DIR).join(segment)).unwrap();
-            if let Ok((log, _driver)) = place(&copy)
-                .open()
-                .and_then(|opened| opened.driven(Arc::new(|| {})))
+            if let Ok((log, _driver)) = place(&copy).open().and_then(|opened| opened.driven(Arc::new(|| {})))
             {
                 assert_eq!(LogModel::of(&log), node.now, "seed {seed}: {segment} was missing");
             }

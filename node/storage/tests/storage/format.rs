@@ -2,15 +2,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{
+    fmt::Write as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::Bytes;
-use spine_storage::log::{LogEntry, LogError, LogHooks, LogStore, Position, Write};
-use spine_storage::segment::{LogOptions, SegmentLogDirectory};
-
 use spine_fixtures::disk::{Rng, SimDisk};
+use spine_storage::{
+    log::{LogEntry, LogError, LogHooks, LogStore, Position, Write},
+    segment::{LogOptions, SegmentLogDirectory},
+};
 
 const SEGMENT: &str = "/log/0000000000000001.log";
 const SALT: u64 = 0x0123_4567_89ab_cdef;
@@ -19,49 +22,31 @@ fn place(disk: &SimDisk) -> SegmentLogDirectory {
     SegmentLogDirectory {
         files: Arc::new(disk.clone()),
         dir: PathBuf::from("/log"),
-        options: LogOptions {
-            segment_bytes: 64 * 1024,
-            spares: 0,
-            ..LogOptions::default()
-        },
+        options: LogOptions { segment_bytes: 64 * 1024, spares: 0, ..LogOptions::default() },
         hooks: LogHooks::fatal(|_| {}),
     }
 }
 
 fn at(term: u64, index: u64) -> Position {
-    Position {
-        term,
-        leader: 7,
-        index,
-    }
+    Position { term, leader: 7, index }
 }
 
 /// A small log with every kind of record, in several groups.
 fn example() -> SimDisk {
     let disk = SimDisk::new();
-    let opened = place(&disk)
-        .create(Bytes::from_static(b"cluster 1, node 2"), SALT)
-        .unwrap();
+    let opened = place(&disk).create(Bytes::from_static(b"cluster 1, node 2"), SALT).unwrap();
     let (log, mut driver) = opened.driven(Arc::new(|| {})).unwrap();
     let entry = |term, index, payload: &'static [u8]| LogEntry {
         position: at(term, index),
         payload: Bytes::from_static(payload),
     };
     let groups = [
-        vec![
-            Write::Vote(Bytes::from_static(b"vote for 7")),
-            Write::Truncate { after: None },
-        ],
+        vec![Write::Vote(Bytes::from_static(b"vote for 7")), Write::Truncate { after: None }],
         vec![
             Write::Append(vec![entry(1, 0, b"a"), entry(1, 1, b""), entry(2, 2, b"ccc")]),
             Write::Committed(at(1, 1)),
         ],
-        vec![
-            Write::Truncate {
-                after: Some(at(1, 1)),
-            },
-            Write::Append(vec![entry(3, 2, b"dd")]),
-        ],
+        vec![Write::Truncate { after: Some(at(1, 1)) }, Write::Append(vec![entry(3, 2, b"dd")])],
         vec![Write::Purge { up_to: at(1, 0) }],
     ];
     for group in groups {
@@ -97,14 +82,7 @@ fn a_newer_format_is_refused_by_name() {
     let mut bytes = example().contents(Path::new(SEGMENT)).unwrap();
     bytes[12] = 9;
     seal_header(&mut bytes);
-    assert!(matches!(
-        open_anything(&bytes),
-        Err(LogError::Format {
-            found: 9,
-            known: 1,
-            ..
-        })
-    ));
+    assert!(matches!(open_anything(&bytes), Err(LogError::Format { found: 9, known: 1, .. })));
 }
 
 /// Body of the fuzz target: opens a log whose only segment has these bytes, and reads everything.
@@ -129,9 +107,7 @@ fn seal_group(bytes: &mut [u8], offset: usize) {
     let (salt, generation) = (number(bytes, 64), number(bytes, 16));
     let epoch = number(bytes, offset + 32);
     let checksum = |place: usize, bytes: &[u8]| {
-        let seed: Vec<u8> = [salt, generation, epoch, place as u64]
-            .map(u64::to_le_bytes)
-            .concat();
+        let seed: Vec<u8> = [salt, generation, epoch, place as u64].map(u64::to_le_bytes).concat();
         crc32c::crc32c_append(crc32c::crc32c(&seed), bytes)
     };
     let body = u32::from_le_bytes(bytes[offset + 12..offset + 16].try_into().unwrap()) as usize;

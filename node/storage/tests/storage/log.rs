@@ -2,16 +2,19 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, mpsc},
+};
 
 use bytes::Bytes;
-use spine_storage::files::{Files, OsFiles};
-use spine_storage::log::{LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write};
-use spine_storage::segment::SegmentLogDirectory;
-use spine_storage::sled_log::SledLogDirectory;
-
 use spine_fixtures::disk;
+use spine_storage::{
+    files::{Files, OsFiles},
+    log::{LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write},
+    segment::SegmentLogDirectory,
+    sled_log::SledLogDirectory,
+};
 
 const SALT: u64 = 7;
 
@@ -33,17 +36,11 @@ impl LogLocation {
         let identity = Bytes::from_static(b"me");
         Ok(match self {
             Self::Segments { files, dir } => {
-                let place = SegmentLogDirectory {
-                    hooks,
-                    ..place(files, dir)
-                };
+                let place = SegmentLogDirectory { hooks, ..place(files, dir) };
                 Arc::new(place.create(identity, SALT)?.start()?)
             }
             Self::Sled { dir } => {
-                let place = SledLogDirectory {
-                    hooks,
-                    ..sled_place(dir)
-                };
+                let place = SledLogDirectory { hooks, ..sled_place(dir) };
                 Arc::new(place.create(&identity)?)
             }
         })
@@ -68,15 +65,10 @@ impl LogLocation {
 /// Runs `test` on a log of each engine, on each disk that it works on.
 fn on_each_log(test: impl Fn(&LogLocation)) {
     on_each_disk(|files, dir| {
-        test(&LogLocation::Segments {
-            files,
-            dir: dir.to_owned(),
-        });
+        test(&LogLocation::Segments { files, dir: dir.to_owned() });
     });
     let dir = tempfile::tempdir().unwrap();
-    test(&LogLocation::Sled {
-        dir: dir.path().join("log-sled"),
-    });
+    test(&LogLocation::Sled { dir: dir.path().join("log-sled") });
 }
 
 /// Runs `test` on the machine's disk and on the simulated one.
@@ -87,11 +79,7 @@ fn on_each_disk(test: impl Fn(Arc<dyn Files>, &Path)) {
 }
 
 fn options() -> LogOptions {
-    LogOptions {
-        segment_bytes: 64 * 1024,
-        tail_bytes: 4096,
-        ..LogOptions::default()
-    }
+    LogOptions { segment_bytes: 64 * 1024, tail_bytes: 4096, ..LogOptions::default() }
 }
 
 fn hooks() -> LogHooks {
@@ -99,20 +87,11 @@ fn hooks() -> LogHooks {
 }
 
 fn place(files: &Arc<dyn Files>, dir: &Path) -> SegmentLogDirectory {
-    SegmentLogDirectory {
-        files: Arc::clone(files),
-        dir: dir.to_owned(),
-        options: options(),
-        hooks: hooks(),
-    }
+    SegmentLogDirectory { files: Arc::clone(files), dir: dir.to_owned(), options: options(), hooks: hooks() }
 }
 
 fn sled_place(dir: &Path) -> SledLogDirectory {
-    SledLogDirectory {
-        dir: dir.to_owned(),
-        options: options(),
-        hooks: hooks(),
-    }
+    SledLogDirectory { dir: dir.to_owned(), options: options(), hooks: hooks() }
 }
 
 /// Submits a write, and waits for its result.
@@ -123,19 +102,12 @@ fn write(log: &dyn LogStore, write: Write) -> Result<(), LogError> {
 }
 
 fn at(term: u64, index: u64) -> Position {
-    Position {
-        term,
-        leader: 1,
-        index,
-    }
+    Position { term, leader: 1, index }
 }
 
 fn entry(term: u64, index: u64) -> LogEntry {
     let payload = Bytes::from(format!("{term}/{index} ").repeat(20));
-    LogEntry {
-        position: at(term, index),
-        payload,
-    }
+    LogEntry { position: at(term, index), payload }
 }
 
 fn entries(term: u64, indexes: std::ops::Range<u64>) -> Vec<LogEntry> {
@@ -202,18 +174,9 @@ fn a_shorter_truth_replaces_a_longer_suffix_for_good() {
     on_each_log(|location| {
         let log = location.create();
         write(&*log, Write::Append(entries(1, 0..500))).unwrap();
-        write(
-            &*log,
-            Write::Truncate {
-                after: Some(at(1, 99)),
-            },
-        )
-        .unwrap();
+        write(&*log, Write::Truncate { after: Some(at(1, 99)) }).unwrap();
         write(&*log, Write::Append(entries(2, 100..110))).unwrap();
-        let expected: Vec<_> = entries(1, 0..100)
-            .into_iter()
-            .chain(entries(2, 100..110))
-            .collect();
+        let expected: Vec<_> = entries(1, 0..100).into_iter().chain(entries(2, 100..110)).collect();
         assert_eq!(all(&*log), expected);
         log.close().unwrap();
         let log = location.reopen();
@@ -230,13 +193,7 @@ fn purging_gives_segments_back_and_keeps_the_vote() {
         for start in (0..20_000).step_by(100) {
             write(&*log, Write::Append(entries(1, start..start + 100))).unwrap();
             if start > 0 {
-                write(
-                    &*log,
-                    Write::Purge {
-                        up_to: at(1, start - 1),
-                    },
-                )
-                .unwrap();
+                write(&*log, Write::Purge { up_to: at(1, start - 1) }).unwrap();
             }
         }
         log.close().unwrap();
@@ -260,10 +217,7 @@ fn purging_beyond_the_end_lets_the_log_go_on_behind_a_snapshot() {
         write(&*log, Write::Purge { up_to: at(4, 1000) }).unwrap();
         assert_eq!(all(&*log), []);
         assert_eq!(log.state().last, Some(at(4, 1000)));
-        assert!(matches!(
-            write(&*log, Write::Append(entries(4, 10..11))),
-            Err(LogError::Refused(_))
-        ));
+        assert!(matches!(write(&*log, Write::Append(entries(4, 10..11))), Err(LogError::Refused(_))));
         write(&*log, Write::Append(entries(4, 1001..1003))).unwrap();
         log.close().unwrap();
         assert_eq!(all(&*location.reopen()), entries(4, 1001..1003));
@@ -282,30 +236,16 @@ fn what_breaks_the_rules_is_refused_and_changes_nothing() {
             Write::Append(entries(3, 11..12)),
             Write::Append(entries(2, 10..11)),
             Write::Append(vec![entry(3, 10), entry(3, 12)]),
-            Write::Append(vec![LogEntry {
-                position: at(3, 10),
-                payload: huge,
-            }]),
+            Write::Append(vec![LogEntry { position: at(3, 10), payload: huge }]),
             Write::Append(vec![entry(3, u64::MAX)]),
-            Write::Truncate {
-                after: Some(at(3, 3)),
-            },
-            Write::Truncate {
-                after: Some(at(3, 10)),
-            },
-            Write::Truncate {
-                after: Some(at(3, u64::MAX)),
-            },
+            Write::Truncate { after: Some(at(3, 3)) },
+            Write::Truncate { after: Some(at(3, 10)) },
+            Write::Truncate { after: Some(at(3, u64::MAX)) },
             Write::Truncate { after: None },
-            Write::Purge {
-                up_to: at(3, u64::MAX),
-            },
+            Write::Purge { up_to: at(3, u64::MAX) },
             Write::Vote(Bytes::from(vec![0; 2000])),
         ] {
-            assert!(
-                matches!(write(&*log, bad.clone()), Err(LogError::Refused(_))),
-                "{bad:?}"
-            );
+            assert!(matches!(write(&*log, bad.clone()), Err(LogError::Refused(_))), "{bad:?}");
         }
         write(&*log, Write::Committed(at(3, 10))).unwrap();
         assert_eq!(log.state(), before);
@@ -321,23 +261,13 @@ fn a_write_is_read_as_soon_as_it_is_submitted() {
         let (sender, answers) = mpsc::channel();
         for index in 0..200 {
             let sender = sender.clone();
-            log.submit(
-                Write::Append(vec![entry(1, index)]),
-                Box::new(move |_| sender.send(index).unwrap()),
-            );
+            log.submit(Write::Append(vec![entry(1, index)]), Box::new(move |_| sender.send(index).unwrap()));
         }
         assert_eq!(all(&log), entries(1, 0..200));
         assert!(driver.write().unwrap());
-        assert_eq!(
-            answers.try_iter().count(),
-            0,
-            "nothing is acknowledged before the flush"
-        );
+        assert_eq!(answers.try_iter().count(), 0, "nothing is acknowledged before the flush");
         driver.finish().unwrap();
-        assert_eq!(
-            answers.try_iter().collect::<Vec<_>>(),
-            (0..200).collect::<Vec<_>>()
-        );
+        assert_eq!(answers.try_iter().collect::<Vec<_>>(), (0..200).collect::<Vec<_>>());
         assert_eq!(all(&log), entries(1, 0..200));
     });
 }
@@ -347,11 +277,7 @@ fn the_queue_is_bounded() {
     on_each_disk(|files, dir| {
         let mut place = place(&files, dir);
         place.options.queue_bytes = 10_000;
-        let (log, mut driver) = place
-            .create(Bytes::new(), SALT)
-            .unwrap()
-            .driven(Arc::new(|| {}))
-            .unwrap();
+        let (log, mut driver) = place.create(Bytes::new(), SALT).unwrap().driven(Arc::new(|| {})).unwrap();
         let (sender, answers) = mpsc::channel();
         for index in 0..1000 {
             let sender = sender.clone();
@@ -379,10 +305,7 @@ fn a_write_that_comes_while_the_log_confirms_is_not_lost() {
         let opened = place(&files, dir).create(Bytes::new(), SALT).unwrap();
         let (log, mut driver) = opened.driven(Arc::new(|| {})).unwrap();
         let (sender, answer) = mpsc::channel();
-        log.submit(
-            Write::Append(entries(1, 0..1)),
-            Box::new(move |outcome| sender.send(outcome).unwrap()),
-        );
+        log.submit(Write::Append(entries(1, 0..1)), Box::new(move |outcome| sender.send(outcome).unwrap()));
         driver.confirm().unwrap();
         assert!(answer.try_recv().is_err(), "it has not been written");
         driver.write().unwrap();
@@ -403,10 +326,7 @@ fn a_panic_of_its_thread_is_the_end_of_the_log() {
             Box::new(|_| panic!("a callback that panics takes the thread with it")),
         );
         assert!(matches!(told.recv().unwrap(), LogError::Panicked));
-        assert!(matches!(
-            write(&*log, Write::Append(entries(1, 1..2))),
-            Err(LogError::Panicked)
-        ));
+        assert!(matches!(write(&*log, Write::Append(entries(1, 1..2))), Err(LogError::Panicked)));
         assert!(matches!(log.close(), Err(LogError::Panicked)));
     });
 }
@@ -429,10 +349,7 @@ fn a_closed_log_refuses_writes_and_still_reads() {
         write(&*log, Write::Append(entries(1, 0..10))).unwrap();
         log.close().unwrap();
         log.close().unwrap();
-        assert!(matches!(
-            write(&*log, Write::Append(entries(1, 10..11))),
-            Err(LogError::Closed)
-        ));
+        assert!(matches!(write(&*log, Write::Append(entries(1, 10..11))), Err(LogError::Closed)));
         assert_eq!(all(&*log), entries(1, 0..10));
     });
 }

@@ -3,25 +3,28 @@
 #![allow(clippy::unwrap_used)]
 #![expect(clippy::disallowed_methods, reason = "sled works on the real disk alone")]
 
-use std::fs;
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::{
+    fs,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
+    thread,
+};
 
 use bytes::Bytes;
-use spine_replica::log_directory::LogDirectory;
-use spine_replica::world::World;
-use spine_storage::log::{LogEngine, LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write};
-use spine_storage::sled_log::{SledLog, SledLogDirectory};
+use spine_replica::{log_directory::LogDirectory, world::World};
+use spine_storage::{
+    log::{LogEngine, LogEntry, LogError, LogHooks, LogOptions, LogStore, Position, Write},
+    sled_log::{SledLog, SledLogDirectory},
+};
 
 fn place(dir: &Path) -> SledLogDirectory {
     SledLogDirectory {
         dir: dir.to_owned(),
-        options: LogOptions {
-            tail_bytes: 4096,
-            ..LogOptions::default()
-        },
+        options: LogOptions { tail_bytes: 4096, ..LogOptions::default() },
         hooks: LogHooks::fatal(|error| panic!("the log failed: {error}")),
     }
 }
@@ -37,19 +40,12 @@ fn write(log: &dyn LogStore, write: Write) {
 }
 
 fn at(index: u64) -> Position {
-    Position {
-        term: 1,
-        leader: 1,
-        index,
-    }
+    Position { term: 1, leader: 1, index }
 }
 
 fn entry(index: u64, length: usize) -> LogEntry {
     let payload = index.to_le_bytes().into_iter().cycle().take(length).collect();
-    LogEntry {
-        position: at(index),
-        payload,
-    }
+    LogEntry { position: at(index), payload }
 }
 
 fn entries(indexes: std::ops::Range<u64>, length: usize) -> Vec<LogEntry> {
@@ -95,10 +91,7 @@ fn what_is_purged_gives_its_space_back() {
     let dir = place_of.path().join("log");
     let log = create(&dir);
     let written: u64 = 96 << 20;
-    let group = entries(0..64, 16 << 10)
-        .iter()
-        .map(|entry| entry.payload.len() as u64)
-        .sum::<u64>();
+    let group = entries(0..64, 16 << 10).iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
     for number in 0..written / group {
         let first = number * 64;
         write(&log, Write::Append(entries(first..first + 64, 16 << 10)));
@@ -189,20 +182,14 @@ fn damage_is_refused() {
         let mut rotten = whole.clone();
         match number % 3 {
             0 => rotten[place_of_damage] ^= 0x10,
-            1 => rotten[place_of_damage..]
-                .iter_mut()
-                .take(512)
-                .for_each(|byte| *byte = 0),
+            1 => rotten[place_of_damage..].iter_mut().take(512).for_each(|byte| *byte = 0),
             _ => rotten.truncate(place_of_damage),
         }
         fs::write(image.join(file), rotten).unwrap();
         match place(&image).open() {
             Ok(log) => {
                 assert_eq!(all(&log), entries(0..400, 5000), "{number}");
-                assert_eq!(
-                    (log.state().vote, log.state().last),
-                    (state.vote.clone(), state.last)
-                );
+                assert_eq!((log.state().vote, log.state().last), (state.vote.clone(), state.last));
             }
             Err(LogError::Damaged { .. }) => refused += 1,
             Err(error) => panic!("{error}"),
@@ -244,12 +231,7 @@ fn readers_go_on_while_old_entries_go() {
     for first in (0..6000).step_by(50) {
         write(&*log, Write::Append(entries(first..first + 50, 700)));
         if first > 500 {
-            write(
-                &*log,
-                Write::Purge {
-                    up_to: at(first - 500),
-                },
-            );
+            write(&*log, Write::Purge { up_to: at(first - 500) });
         }
     }
     over.store(true, Ordering::Release);
@@ -259,11 +241,7 @@ fn readers_go_on_while_old_entries_go() {
 #[test]
 fn a_directory_stays_with_its_engine() {
     let home = |dir: &Path, engine| {
-        let options = LogOptions {
-            engine,
-            segment_bytes: 64 << 10,
-            ..LogOptions::default()
-        };
+        let options = LogOptions { engine, segment_bytes: 64 << 10, ..LogOptions::default() };
         LogDirectory::new(&World::real(), dir, options, LogHooks::fatal(|_| {}))
     };
     let engines = [LogEngine::Segment, LogEngine::Sled];
@@ -271,9 +249,7 @@ fn a_directory_stays_with_its_engine() {
         let place_of = tempfile::tempdir().unwrap();
         let dir = place_of.path();
         assert!(!home(dir, made_with).exists().unwrap());
-        let log = home(dir, made_with)
-            .create(&Bytes::from_static(b"me"), &World::real())
-            .unwrap();
+        let log = home(dir, made_with).create(&Bytes::from_static(b"me"), &World::real()).unwrap();
         write(&*log, Write::Append(entries(0..3, 100)));
         log.close().unwrap();
         let refused = home(dir, other).exists().unwrap_err();

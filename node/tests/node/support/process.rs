@@ -14,7 +14,6 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-
 use spine_fixtures::cluster::own_host;
 
 /// Time limit for an answer while a leader is elected.
@@ -70,12 +69,7 @@ impl ServerProcess {
         let log = directory.join(format!("data/{name}.log"));
         let child = Command::new(env!("CARGO_BIN_EXE_spine"))
             .args(["serve", "--name", name, "--data-dir", &format!("data/{name}")])
-            .args([
-                "--http-addr",
-                &format!("{host}:8500"),
-                "--grpc-addr",
-                &format!("{host}:8502"),
-            ])
+            .args(["--http-addr", &format!("{host}:8500"), "--grpc-addr", &format!("{host}:8502")])
             .args(["--peer-addr", &format!("{host}:8300")])
             .args(["--initial-cluster", &founders.collect::<Vec<_>>().join(",")])
             .args(options)
@@ -151,10 +145,7 @@ impl ServerProcess {
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
-        (
-            output.status.success(),
-            String::from_utf8_lossy(&printed).into_owned(),
-        )
+        (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
     }
 }
 

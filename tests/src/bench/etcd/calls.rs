@@ -29,10 +29,7 @@ static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let states = std::iter::successors(Some(1_u64), |state| {
         Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1))
     });
-    states
-        .map(|state| state.to_be_bytes()[0])
-        .take(VALUES + LARGE_VALUE_BYTES)
-        .collect()
+    states.map(|state| state.to_be_bytes()[0]).take(VALUES + LARGE_VALUE_BYTES).collect()
 });
 
 /// Value for the key with this number.
@@ -60,11 +57,7 @@ impl KeySet {
 
     /// Request that gives a key its value.
     pub(super) fn put(self, number: usize) -> PutRequest {
-        PutRequest {
-            key: self.key(number),
-            value: value(number, VALUE_BYTES),
-            ..PutRequest::default()
-        }
+        PutRequest { key: self.key(number), value: value(number, VALUE_BYTES), ..PutRequest::default() }
     }
 
     /// Checks that `found` are exactly the keys with these numbers, with their values.
@@ -81,9 +74,7 @@ impl KeySet {
 
 /// Revision in the header of a response.
 pub(super) fn revision(header: Option<ResponseHeader>) -> BenchResult<i64> {
-    let revision = header
-        .map(|header| header.revision)
-        .filter(|revision| *revision > 0);
+    let revision = header.map(|header| header.revision).filter(|revision| *revision > 0);
     Ok(revision.ok_or("a response has no revision")?)
 }
 
@@ -99,19 +90,12 @@ impl Channel {
 
     /// Reads one key, which must have its value.
     pub(super) async fn get(&self, keys: KeySet, number: usize, serializable: bool) -> BenchResult {
-        let request = RangeRequest {
-            key: keys.key(number),
-            serializable,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { key: keys.key(number), serializable, ..RangeRequest::default() };
         keys.check(&self.range(&request).await?.kvs, number..number + 1)
     }
 
     pub(super) async fn count(&self, keys: KeySet) -> BenchResult<usize> {
-        let request = RangeRequest {
-            count_only: true,
-            ..keys.range()
-        };
+        let request = RangeRequest { count_only: true, ..keys.range() };
         Ok(self.range(&request).await?.count.try_into()?)
     }
 
@@ -119,9 +103,7 @@ impl Channel {
     pub(super) async fn grant(&self, ttl: i64) -> BenchResult<i64> {
         let request = LeaseGrantRequest { ttl, id: 0 };
         let lease: LeaseGrantResponse = self.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;
-        ensure(lease.id != 0 && lease.ttl == ttl, || {
-            format!("a lease of {ttl} s was granted as {lease:?}")
-        })?;
+        ensure(lease.id != 0 && lease.ttl == ttl, || format!("a lease of {ttl} s was granted as {lease:?}"))?;
         Ok(lease.id)
     }
 
@@ -139,9 +121,7 @@ impl Channel {
         for id in 0..i64::try_from(keys.len())? {
             let response: WatchResponse = stream.must_receive().await?;
             let is_created = response.created && !response.canceled && response.watch_id == id;
-            ensure(is_created, || {
-                format!("watcher {id} was answered with {response:?}")
-            })?;
+            ensure(is_created, || format!("watcher {id} was answered with {response:?}"))?;
         }
         Ok(stream)
     }
@@ -154,11 +134,8 @@ mod tests {
     #[test]
     fn wrong_keys_and_values_are_found() {
         let keys = KeySet("a");
-        let row = |key, value| KeyValue {
-            key: keys.key(key),
-            value: keys.put(value).value,
-            ..KeyValue::default()
-        };
+        let row =
+            |key, value| KeyValue { key: keys.key(key), value: keys.put(value).value, ..KeyValue::default() };
         assert!(keys.check(&[row(1, 1), row(2, 2)], 1..3).is_ok());
         assert!(keys.check(&[row(1, 1)], 1..3).is_err());
         assert!(keys.check(&[row(1, 1), row(2, 1)], 1..3).is_err());

@@ -78,12 +78,7 @@ impl Cluster {
         let peers = [(); SERVERS].map(|()| free_address());
         for at in 0..SERVERS {
             let (address, data) = (free_address(), cluster.processes.data(at));
-            let member = Member {
-                at,
-                peers: &peers,
-                data: &data,
-                credentials: cluster.credentials.as_ref(),
-            };
+            let member = Member { at, peers: &peers, data: &data, credentials: cluster.credentials.as_ref() };
             let mut command = program.command();
             if cluster.is_etcd {
                 member.configure_etcd(&mut command, address);
@@ -97,11 +92,7 @@ impl Cluster {
         cluster.await_writes().await?;
         cluster.require_tokens().await?;
         let ids: Vec<_> = cluster.processes.ids().map(|id| id.to_string()).collect();
-        println!(
-            "  {}: processes {}",
-            if cluster.is_etcd { "etcd" } else { "Spine" },
-            ids.join(",")
-        );
+        println!("  {}: processes {}", if cluster.is_etcd { "etcd" } else { "Spine" }, ids.join(","));
         Ok(cluster)
     }
 
@@ -136,13 +127,7 @@ impl Cluster {
 
     /// Opens a connection to the server `at`, modulo the number of servers.
     pub(super) async fn channel(&self, at: usize, user: User) -> BenchResult<Channel> {
-        self.open(
-            at,
-            self.credentials
-                .as_ref()
-                .and_then(|credentials| credentials.token(user)),
-        )
-        .await
+        self.open(at, self.credentials.as_ref().and_then(|credentials| credentials.token(user))).await
     }
 
     /// Opens a client's connection to each of these servers, and uses it once. A range spreads them over all servers.
@@ -166,10 +151,7 @@ impl Cluster {
         let put = async |channel: &Channel, number| channel.put(&keys.put(number)).await.map(drop);
         let calls = turn::each_once(&channels, numbers.clone(), put).await?;
         for at in 0..SERVERS {
-            self.channel(at, User::Client)
-                .await?
-                .get(keys, numbers.end - 1, false)
-                .await?;
+            self.channel(at, User::Client).await?.get(keys, numbers.end - 1, false).await?;
         }
         Ok(calls)
     }
@@ -178,19 +160,14 @@ impl Cluster {
     pub(super) async fn member_ids(&self, at: usize) -> BenchResult<MemberIds> {
         let channel = self.channel(at, User::Root).await?;
         let status: StatusResponse = channel.call("/etcdserverpb.Maintenance/Status", &()).await?;
-        Ok(MemberIds {
-            own: status.header.ok_or("a status has no header")?.member_id,
-            leader: status.leader,
-        })
+        Ok(MemberIds { own: status.header.ok_or("a status has no header")?.member_id, leader: status.leader })
     }
 
     /// Waits until all servers name the same leader, and returns its index.
     pub(super) async fn leader(&self) -> BenchResult<usize> {
         let find = async || {
             let all = futures::future::try_join_all((0..SERVERS).map(|at| self.member_ids(at))).await?;
-            let leader = all
-                .iter()
-                .position(|one| all.iter().all(|other| other.leader == one.own));
+            let leader = all.iter().position(|one| all.iter().all(|other| other.leader == one.own));
             Ok(leader.ok_or("the servers don't agree on a leader")?)
         };
         self.processes.retry(0, find).await
@@ -218,9 +195,7 @@ impl Cluster {
         self.processes.retry(at, read).await?;
         let took = began.elapsed();
         if let Some(credentials) = etcd_credentials {
-            self.processes
-                .retry(at, async || credentials.log_in(&self.open(at, None).await?).await)
-                .await?;
+            self.processes.retry(at, async || credentials.log_in(&self.open(at, None).await?).await).await?;
         }
         Ok(took)
     }
@@ -228,11 +203,7 @@ impl Cluster {
 
 impl From<Processes> for Cluster {
     fn from(processes: Processes) -> Self {
-        Self {
-            processes,
-            is_etcd: false,
-            credentials: None,
-        }
+        Self { processes, is_etcd: false, credentials: None }
     }
 }
 
@@ -253,11 +224,7 @@ pub(super) struct Member<'a> {
 
 impl Member<'_> {
     pub(super) fn configure_spine(&self, command: &mut Command, http: SocketAddr) {
-        let mode = if self.credentials.is_some() {
-            "writes"
-        } else {
-            "open"
-        };
+        let mode = if self.credentials.is_some() { "writes" } else { "open" };
         let name = format!("n{}", self.at);
         command
             .arg("serve")
@@ -270,27 +237,13 @@ impl Member<'_> {
     }
 
     fn configure_etcd(&self, command: &mut Command, client: SocketAddr) {
-        let scheme = if self.credentials.is_some() {
-            "https://"
-        } else {
-            "http://"
-        };
+        let scheme = if self.credentials.is_some() { "https://" } else { "http://" };
         let [client, peer] = [client, self.peers[self.at]].map(|address| format!("{scheme}{address}"));
         command
             .args(["--name", &format!("n{}", self.at), "--data-dir"])
             .arg(self.data)
-            .args([
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-            ])
-            .args([
-                "--listen-peer-urls",
-                &peer,
-                "--initial-advertise-peer-urls",
-                &peer,
-            ])
+            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &self.founders(scheme)])
             // Spine's default. Large values would fill etcd's own default on a fast disk.
             .args(["--quota-backend-bytes", "4294967296"]);
@@ -300,11 +253,7 @@ impl Member<'_> {
     }
 
     fn founders(&self, scheme: &str) -> String {
-        let founders = self
-            .peers
-            .iter()
-            .enumerate()
-            .map(|(at, peer)| format!("n{at}={scheme}{peer}"));
+        let founders = self.peers.iter().enumerate().map(|(at, peer)| format!("n{at}={scheme}{peer}"));
         founders.collect::<Vec<_>>().join(",")
     }
 }

@@ -68,11 +68,7 @@ impl Credentials {
                 .with_root_certificates(roots)
                 .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".into()];
-        Ok(Self {
-            directory: directory.into(),
-            tls: Arc::new(config).into(),
-            tokens: RefCell::default(),
-        })
+        Ok(Self { directory: directory.into(), tls: Arc::new(config).into(), tokens: RefCell::default() })
     }
 
     pub(super) fn token(&self, user: User) -> Option<HeaderValue> {
@@ -81,12 +77,7 @@ impl Credentials {
 
     /// Makes Spine's root authority, its management token, and the clients' grant.
     pub(super) fn issue_grant(&self, spine: &Program) -> BenchResult {
-        output_of(
-            spine
-                .command()
-                .args(["governance", "init", "--out"])
-                .arg(&self.directory),
-        )?;
+        output_of(spine.command().args(["governance", "init", "--out"]).arg(&self.directory))?;
         let token_file = self.directory.join("root.token");
         fs::write(&token_file, SECRET)?;
         fs::set_permissions(token_file, Permissions::from_mode(0o600))?;
@@ -94,8 +85,7 @@ impl Credentials {
         issue.args("grant issue --subject client --write key:bench/ --ttl 1d".split(' '));
         self.add_files(&mut issue, &[("--authority", "root.key")]);
         let grant = output_of(&mut issue)?;
-        self.tokens
-            .replace([Some(grant.trim().parse()?), Some(SECRET.parse()?)]);
+        self.tokens.replace([Some(grant.trim().parse()?), Some(SECRET.parse()?)]);
         Ok(())
     }
 
@@ -134,10 +124,7 @@ impl Credentials {
     /// Gets new tokens from etcd. A server forgets them when it restarts.
     pub(super) async fn log_in(&self, channel: &Channel) -> BenchResult {
         for user in User::ALL {
-            let request = AuthenticateRequest {
-                name: user.name(),
-                password: SECRET.into(),
-            };
+            let request = AuthenticateRequest { name: user.name(), password: SECRET.into() };
             let response: AuthenticateResponse =
                 channel.call("/etcdserverpb.Auth/Authenticate", &request).await?;
             self.tokens.borrow_mut()[user as usize] = Some(response.token.parse()?);
@@ -157,13 +144,8 @@ pub(super) async fn enable_auth(channel: &Channel) -> BenchResult {
         channel.call::<()>("/etcdserverpb.Auth/UserAdd", &user).await?;
         let role = AuthRoleAddRequest { name: name.clone() };
         channel.call::<()>("/etcdserverpb.Auth/RoleAdd", &role).await?;
-        let both = AuthUserGrantRoleRequest {
-            user: name.clone(),
-            role: name,
-        };
-        channel
-            .call::<()>("/etcdserverpb.Auth/UserGrantRole", &both)
-            .await?;
+        let both = AuthUserGrantRoleRequest { user: name.clone(), role: name };
+        channel.call::<()>("/etcdserverpb.Auth/UserGrantRole", &both).await?;
     }
     let right = AuthRoleGrantPermissionRequest {
         name: User::Client.name(),
@@ -173,8 +155,6 @@ pub(super) async fn enable_auth(channel: &Channel) -> BenchResult {
             range_end: "bench0".into(),
         }),
     };
-    channel
-        .call::<()>("/etcdserverpb.Auth/RoleGrantPermission", &right)
-        .await?;
+    channel.call::<()>("/etcdserverpb.Auth/RoleGrantPermission", &right).await?;
     channel.call("/etcdserverpb.Auth/AuthEnable", &()).await
 }

@@ -52,9 +52,7 @@ pub(super) async fn start(plan: &Plan) -> BenchResult<Processes> {
         let (mut command, address) = (Command::new(std::env::current_exe()?), free_address());
         command.args([ARGUMENT, &address.to_string()]);
         processes.add(command, address)?;
-        processes
-            .retry(at, async || Ok(TcpStream::connect(address).await?))
-            .await?;
+        processes.retry(at, async || Ok(TcpStream::connect(address).await?)).await?;
     }
     Ok(processes)
 }
@@ -90,19 +88,11 @@ async fn answer_put(_: Bytes) -> impl IntoResponse {
         revision: REVISION.fetch_add(1, Ordering::Relaxed),
         raft_term: 1,
     };
-    let message = encode(&[PutResponse {
-        header: Some(header),
-        prev_kv: None,
-    }]);
-    let status = HeaderMap::from_iter([(
-        HeaderName::from_static("grpc-status"),
-        HeaderValue::from_static("0"),
-    )]);
+    let message = encode(&[PutResponse { header: Some(header), prev_kv: None }]);
+    let status =
+        HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))]);
     let body = Full::new(message).with_trailers(std::future::ready(Some(Ok(status))));
-    (
-        [(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))],
-        Body::new(body),
-    )
+    ([(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))], Body::new(body))
 }
 
 async fn prepare(State(prepared): State<Prepared>, response: String) {

@@ -50,12 +50,7 @@ impl Figure {
     /// Figure that is better if it is lower. NaN means that it couldn't be measured.
     pub(super) fn cost(name: impl Into<String>, unit: &str, value: f64) -> Self {
         Self {
-            label: Label {
-                name: name.into(),
-                unit: unit.into(),
-                better: Better::Lower,
-                target: None,
-            },
+            label: Label { name: name.into(), unit: unit.into(), better: Better::Lower, target: None },
             value: value.is_finite().then_some(value),
         }
     }
@@ -115,11 +110,7 @@ impl Row {
         let judged = samples.quartile(if is_lower { quarters } else { 4 - quarters });
         Some(Verdict {
             judged,
-            is_met: if is_lower {
-                judged <= bound + allowance
-            } else {
-                judged >= bound - allowance
-            },
+            is_met: if is_lower { judged <= bound + allowance } else { judged >= bound - allowance },
             is_decisive: self.has_full_size && samples.0.len() >= PAIRS_MIN,
         })
     }
@@ -140,11 +131,7 @@ pub(super) struct Samples(Vec<f64>);
 
 impl Samples {
     pub(super) fn new(values: impl IntoIterator<Item = Option<f64>>) -> Option<Self> {
-        let mut values: Vec<_> = values
-            .into_iter()
-            .flatten()
-            .filter(|value| value.is_finite())
-            .collect();
+        let mut values: Vec<_> = values.into_iter().flatten().filter(|value| value.is_finite()).collect();
         values.sort_unstable_by(f64::total_cmp);
         (!values.is_empty()).then_some(Self(values))
     }
@@ -172,12 +159,7 @@ pub(super) mod tests {
     /// Row in which the peer has 10 in each pair.
     pub(in super::super) fn row(better: Better, target: Target, spine: &[f64]) -> Row {
         Row {
-            label: Label {
-                name: "put".into(),
-                unit: "ms".into(),
-                better,
-                target: Some(target),
-            },
+            label: Label { name: "put".into(), unit: "ms".into(), better, target: Some(target) },
             column: Column::Open,
             peer: "etcd".into(),
             has_full_size: true,
@@ -187,12 +169,8 @@ pub(super) mod tests {
 
     #[test]
     fn the_worst_quartile_decides() {
-        let is_met = |better, target| {
-            row(better, target, &[50.0, 10.0, 30.0, 20.0, 40.0])
-                .verdict()
-                .unwrap()
-                .is_met
-        };
+        let is_met =
+            |better, target| row(better, target, &[50.0, 10.0, 30.0, 20.0, 40.0]).verdict().unwrap().is_met;
         assert!(is_met(Better::Higher, Target::Ratio(2.0)));
         assert!(!is_met(Better::Higher, Target::Ratio(2.1)));
         assert!(is_met(Better::Lower, Target::Ratio(4.0)));

@@ -50,19 +50,10 @@ impl Channel {
         let socket = TcpStream::connect(server).await?;
         socket.set_nodelay(true)?;
         let ((sender, driver), scheme) = match tls {
-            Some(tls) => (
-                handshake(tls.connect(server.ip().into(), socket).await?).await?,
-                Scheme::HTTPS,
-            ),
+            Some(tls) => (handshake(tls.connect(server.ip().into(), socket).await?).await?, Scheme::HTTPS),
             None => (handshake(socket).await?, Scheme::HTTP),
         };
-        Ok(Self {
-            sender,
-            driver,
-            scheme,
-            authority: server.to_string().parse()?,
-            token,
-        })
+        Ok(Self { sender, driver, scheme, authority: server.to_string().parse()?, token })
     }
 
     /// Makes a unary call that must succeed.
@@ -81,9 +72,7 @@ impl Channel {
     /// Starts a call with a single request.
     pub(super) async fn request(&self, path: &'static str, request: &impl Message) -> BenchResult<Stream> {
         let mut stream = self.stream(path).await?;
-        stream
-            .requests
-            .send_data(encode(std::slice::from_ref(request)), true)?;
+        stream.requests.send_data(encode(std::slice::from_ref(request)), true)?;
         Ok(stream)
     }
 
@@ -101,13 +90,7 @@ impl Channel {
         }
         let mut sender = self.sender.clone().ready().await?;
         let (head, requests) = sender.send_request(head.body(())?, false)?;
-        Ok(Stream {
-            path,
-            requests,
-            head,
-            body: None,
-            received: BytesMut::new(),
-        })
+        Ok(Stream { path, requests, head, body: None, received: BytesMut::new() })
     }
 }
 
@@ -181,19 +164,9 @@ impl Stream {
 }
 
 fn check_status(path: &str, headers: &HeaderMap) -> BenchResult {
-    let text = |name| {
-        headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or("none")
-    };
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("none");
     let status = text("grpc-status");
-    ensure(status == "0", || {
-        format!(
-            "{path}: status {status}: {}",
-            text("grpc-message").replace("%20", " ")
-        )
-    })
+    ensure(status == "0", || format!("{path}: status {status}: {}", text("grpc-message").replace("%20", " ")))
 }
 
 /// Encodes messages, each with its prefix.

@@ -41,9 +41,7 @@ pub(crate) fn measure<'a>(arguments: impl Iterator<Item = &'a str>) -> BenchResu
     } else {
         Report::new(conditions)
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate())?;
         // Dropping a step ends its servers and removes their data.
@@ -91,12 +89,8 @@ async fn run_steps(options: &Options, report: &mut Report) -> BenchResult {
             }
         }
     }
-    ensure(failed.is_empty(), || {
-        format!("steps failed: {}", failed.join("; "))
-    })?;
-    ensure(!report.is_empty(), || {
-        "nothing was measured; check --only, --column and --load".into()
-    })
+    ensure(failed.is_empty(), || format!("steps failed: {}", failed.join("; ")))?;
+    ensure(!report.is_empty(), || "nothing was measured; check --only, --column and --load".into())
 }
 
 /// Describes the programs, the size and the machine. A run is resumed only under the same conditions.
@@ -108,16 +102,12 @@ fn conditions(options: &Options) -> BenchResult<String> {
         "- Spine: {}\n- etcd: {}\n- rnacos: {}\n- size: {}{}\n- machine: {} cores ({}), Linux {}, data in {}",
         options.spine,
         options.etcd,
-        options.rnacos.as_ref().map_or(
-            "not measured; name its binary in RNACOS_BIN".into(),
-            ToString::to_string
-        ),
+        options
+            .rnacos
+            .as_ref()
+            .map_or("not measured; name its binary in RNACOS_BIN".into(), ToString::to_string),
         options.plan.name,
-        if options.load.is_empty() {
-            String::new()
-        } else {
-            format!(", only loads with {:?}", options.load)
-        },
+        if options.load.is_empty() { String::new() } else { format!(", only loads with {:?}", options.load) },
         std::thread::available_parallelism().map_or(1, NonZero::get),
         model.map_or(std::env::consts::ARCH, |(_, model)| model),
         rustix::system::uname().release().to_string_lossy(),

@@ -29,9 +29,7 @@ impl Options {
             spine: Program::new(crate::binary()?)?,
             etcd: Program::new(env::var_os("ETCD_BIN").unwrap_or("etcd".into()).into())
                 .map_err(|error| format!("{error}; install etcd-server, or name a binary in ETCD_BIN"))?,
-            rnacos: env::var_os("RNACOS_BIN")
-                .map(|path| Program::new(path.into()))
-                .transpose()?,
+            rnacos: env::var_os("RNACOS_BIN").map(|path| Program::new(path.into())).transpose()?,
             plan: Plan::WHOLE,
             parts: Part::ALL.to_vec(),
             column: None,
@@ -42,18 +40,12 @@ impl Options {
         };
         let (mut pairs, mut out) = (None, None);
         while let Some(argument) = arguments.next() {
-            let mut value = || {
-                arguments
-                    .next()
-                    .ok_or_else(|| format!("{argument} needs a value"))
-            };
+            let mut value = || arguments.next().ok_or_else(|| format!("{argument} needs a value"));
             match argument {
                 "--quick" => options.plan = Plan::QUICK,
                 "--smoke" => options.plan = Plan::SMOKE,
                 "--only" => {
-                    let parts = value()?
-                        .split(',')
-                        .map(|name| choose(Part::ALL, Part::name, name));
+                    let parts = value()?.split(',').map(|name| choose(Part::ALL, Part::name, name));
                     options.parts = parts.collect::<BenchResult<_>>()?;
                 }
                 "--pairs" => pairs = Some(value()?.parse().map_err(|_| "--pairs needs a number above 0")?),

@@ -38,10 +38,7 @@ pub(super) fn write_all(report: &Report, directory: &Path) -> BenchResult {
             let curves = curves(report, operation, column);
             if curves.iter().all(|curve| !curve.points.is_empty()) {
                 let file = format!("{}-{}.svg", operation.replace(' ', "-"), column.name());
-                fs::write(
-                    directory.join(file),
-                    draw(&format!("{operation}, {}", column.name()), &curves)?,
-                )?;
+                fs::write(directory.join(file), draw(&format!("{operation}, {}", column.name()), &curves)?)?;
             }
         }
     }
@@ -62,18 +59,10 @@ fn curves(report: &Report, operation: &str, column: Column) -> Vec<Curve> {
                     latency_ms: median(clients, percentile)?,
                 })
             });
-            Curve {
-                name: format!("{side} {percentile}"),
-                color,
-                dashes,
-                points: points.collect(),
-            }
+            Curve { name: format!("{side} {percentile}"), color, dashes, points: points.collect() }
         })
     };
-    let sides = [
-        of_side("Spine", "#0072b2", Row::spine),
-        of_side("etcd", "#d55e00", Row::of_peer),
-    ];
+    let sides = [of_side("Spine", "#0072b2", Row::spine), of_side("etcd", "#d55e00", Row::of_peer)];
     sides.into_iter().flatten().collect()
 }
 
@@ -105,21 +94,9 @@ fn draw(title: &str, curves: &[Curve]) -> BenchResult<String> {
     for exponent in (-3..=6).filter(|&exponent| (lowest..=highest).contains(&f64::from(exponent))) {
         let (y, latency) = (y(exponent.into()), 10_f64.powi(exponent));
         writeln!(svg, r#"<path d="M{LEFT} {y}H{RIGHT}" stroke="gainsboro"/>"#)?;
-        writeln!(
-            svg,
-            r#"<text x="{LEFT}" y="{y}" dx="-8" dy="4" text-anchor="end">{latency}</text>"#
-        )?;
+        writeln!(svg, r#"<text x="{LEFT}" y="{y}" dx="-8" dy="4" text-anchor="end">{latency}</text>"#)?;
     }
-    for (
-        at,
-        Curve {
-            name,
-            color,
-            dashes,
-            points,
-        },
-    ) in curves.iter().enumerate()
-    {
+    for (at, Curve { name, color, dashes, points }) in curves.iter().enumerate() {
         let (legend, mut line) = (TOP + 10.0 + 22.0 * float(at), String::new());
         for point in points {
             let (x, y, clients) = (x(point.rate), y(point.latency_ms.log10()), point.clients);

@@ -60,11 +60,7 @@ impl Processes {
     pub(super) fn add(&mut self, command: Command, address: SocketAddr) -> BenchResult {
         let at = self.servers.len();
         let process = Process::new(&format!("n{at}"), self.data(at).with_extension("log"));
-        self.servers.push(Server {
-            process,
-            command,
-            address,
-        });
+        self.servers.push(Server { process, command, address });
         self.start(at)
     }
 
@@ -105,10 +101,7 @@ impl Processes {
             };
             // A process that has ended has no memory.
             ensure(self.usage(at).is_ok() && began.elapsed() < READY_WITHIN, || {
-                format!(
-                    "server {at} doesn't serve: {error}\n{}",
-                    self.servers[at].process.last_output()
-                )
+                format!("server {at} doesn't serve: {error}\n{}", self.servers[at].process.last_output())
             })?;
             sleep(Duration::from_millis(5).max(began.elapsed() / 100)).await;
         }
@@ -116,10 +109,7 @@ impl Processes {
 
     /// Output of all servers.
     pub(super) fn output(&self) -> String {
-        self.servers
-            .iter()
-            .map(|server| server.process.output())
-            .collect()
+        self.servers.iter().map(|server| server.process.output()).collect()
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
@@ -142,9 +132,7 @@ impl Processes {
 
     /// Sets the peak memory of each server to its present memory.
     pub(super) fn reset_peaks(&self) -> BenchResult {
-        Ok(self
-            .ids()
-            .try_for_each(|id| fs::write(format!("/proc/{id}/clear_refs"), "5"))?)
+        Ok(self.ids().try_for_each(|id| fs::write(format!("/proc/{id}/clear_refs"), "5"))?)
     }
 
     /// Bytes that any process has written to the servers' disk. NaN if their directory isn't on a block device.
@@ -161,10 +149,7 @@ impl Processes {
         else {
             return Ok(f64::NAN);
         };
-        let sectors = counters
-            .split_whitespace()
-            .nth(6)
-            .ok_or("the disk has no count of written sectors")?;
+        let sectors = counters.split_whitespace().nth(6).ok_or("the disk has no count of written sectors")?;
         Ok(sectors.parse::<f64>()? * 512.0)
     }
 
@@ -194,9 +179,7 @@ impl Processes {
 
     /// Processor time of the threads that exist now. Unlike that of a process, it isn't rounded to clock ticks.
     fn thread_time(&self) -> Duration {
-        let processes = self
-            .ids()
-            .filter_map(|id| fs::read_dir(format!("/proc/{id}/task")).ok());
+        let processes = self.ids().filter_map(|id| fs::read_dir(format!("/proc/{id}/task")).ok());
         let times = processes.flatten().filter_map(|thread| {
             let times = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
             times.split(' ').next()?.parse().ok()
@@ -217,8 +200,6 @@ fn blocks(path: &Path) -> u64 {
 pub(super) fn output_of(command: &mut Command) -> BenchResult<String> {
     let program = command.get_program().display().to_string();
     let output = command.output().map_err(|error| format!("{program}: {error}"))?;
-    ensure(output.status.success(), || {
-        format!("{program}: {}", String::from_utf8_lossy(&output.stderr))
-    })?;
+    ensure(output.status.success(), || format!("{program}: {}", String::from_utf8_lossy(&output.stderr)))?;
     Ok(String::from_utf8(output.stdout)?)
 }

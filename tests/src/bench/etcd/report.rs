@@ -22,11 +22,7 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn new(conditions: String) -> Self {
-        Self {
-            conditions,
-            steps: Vec::new(),
-            rows: Vec::new(),
-        }
+        Self { conditions, steps: Vec::new(), rows: Vec::new() }
     }
 
     /// Reads the report of an earlier run, which must have had the same conditions.
@@ -74,9 +70,7 @@ impl Report {
     }
 
     fn position(&self, name: &str, column: Column) -> Option<usize> {
-        self.rows
-            .iter()
-            .position(|row| row.label.name == name && row.column == column)
+        self.rows.iter().position(|row| row.label.name == name && row.column == column)
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -166,30 +160,18 @@ fn verdict_text(row: &Row) -> String {
     let Some(verdict) = row.verdict() else {
         return "not measured".into();
     };
-    let text = format!(
-        "{}: {}",
-        if verdict.is_met { "yes" } else { "NO" },
-        rounded(verdict.judged)
-    );
-    if verdict.is_decisive {
-        text
-    } else {
-        format!("({text})")
-    }
+    let text = format!("{}: {}", if verdict.is_met { "yes" } else { "NO" }, rounded(verdict.judged));
+    if verdict.is_decisive { text } else { format!("({text})") }
 }
 
 fn samples_text(samples: Option<Samples>) -> String {
-    samples.map_or("-".into(), |samples| {
-        samples.min_median_max().map(rounded).join(" / ")
-    })
+    samples.map_or("-".into(), |samples| samples.min_median_max().map(rounded).join(" / "))
 }
 
 /// Number with about three significant digits.
 pub(super) fn rounded(number: f64) -> String {
     let bounds = [100.0, 10.0, 1.0, 0.1].into_iter();
-    let decimals = bounds
-        .filter(|&bound| number != 0.0 && number.abs() < bound)
-        .count();
+    let decimals = bounds.filter(|&bound| number != 0.0 && number.abs() < bound).count();
     format!("{number:.decimals$}")
 }
 
@@ -214,10 +196,6 @@ mod tests {
         let found = &second.to_json()[0];
         assert_eq!(found["ratio"], json!({"min": 0.1, "median": 0.3, "max": 0.9}));
         assert_eq!(found["met"], true);
-        assert!(
-            second
-                .to_string()
-                .ends_with("| 0.100 / 0.300 / 0.900 | yes: 0.500 |\n")
-        );
+        assert!(second.to_string().ends_with("| 0.100 / 0.300 / 0.900 | yes: 0.500 |\n"));
     }
 }

@@ -34,9 +34,7 @@ impl Calls {
     /// Time from the first start to the last end.
     pub(super) fn seconds(&self) -> f64 {
         let first = self.0.iter().map(|call| call.start).min();
-        first
-            .zip(self.0.last())
-            .map_or(f64::NAN, |(first, last)| (last.end - first).as_secs_f64())
+        first.zip(self.0.last()).map_or(f64::NAN, |(first, last)| (last.end - first).as_secs_f64())
     }
 
     /// Latency that this many calls of a thousand don't exceed. NaN if there are no calls.
@@ -61,18 +59,10 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    pub(super) const NONE: Self = Self {
-        throughput: None,
-        p50: None,
-        p99: None,
-        cpu: None,
-    };
+    pub(super) const NONE: Self = Self { throughput: None, p50: None, p99: None, cpu: None };
 
     pub(super) const fn throughput(ratio: f64) -> Self {
-        Self {
-            throughput: Some(ratio),
-            ..Self::NONE
-        }
+        Self { throughput: Some(ratio), ..Self::NONE }
     }
 }
 
@@ -126,11 +116,7 @@ pub(super) struct Clients<'a, C> {
 
 impl<'a, C> Clients<'a, C> {
     pub(super) fn new(processes: &'a Processes, states: impl IntoIterator<Item = C>) -> Self {
-        Self {
-            processes,
-            states: states.into_iter().collect(),
-            made: Cell::new(0),
-        }
+        Self { processes, states: states.into_iter().collect(), made: Cell::new(0) }
     }
 
     /// Runs one turn. `call` gets the state of a client, and the number of the call.
@@ -164,9 +150,7 @@ impl<'a, C> Clients<'a, C> {
             Ok(())
         }))
         .await?;
-        meter
-            .finish(&calls.take(), rate.get(), made.get() - made_before, targets)
-            .await
+        meter.finish(&calls.take(), rate.get(), made.get() - made_before, targets).await
     }
 }
 
@@ -247,12 +231,7 @@ mod tests {
     #[test]
     fn percentiles_are_taken_by_rank() {
         let now = Instant::now();
-        let calls = Calls(
-            (1..=200)
-                .rev()
-                .map(|ms| now..now + Duration::from_millis(ms))
-                .collect(),
-        );
+        let calls = Calls((1..=200).rev().map(|ms| now..now + Duration::from_millis(ms)).collect());
         let found = [500, 990, 999].map(|rank| format!("{:.0}", calls.latency_ms(rank)));
         assert_eq!(found, ["100", "198", "200"]);
         assert!(Calls::default().latency_ms(500).is_nan());

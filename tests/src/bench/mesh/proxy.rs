@@ -41,9 +41,7 @@ pub(super) async fn follow(
     })?;
     requests.unbounded_send(request(ResourceType::Secret, vec!["leaf".into(), "roots".into()]))?;
     requests.unbounded_send(request(ResourceType::Listener, Vec::new()))?;
-    let channel = tonic::transport::Endpoint::new(format!("http://{server}"))?
-        .connect()
-        .await?;
+    let channel = tonic::transport::Endpoint::new(format!("http://{server}"))?.connect().await?;
     let mut client = AggregatedDiscoveryServiceClient::new(channel);
     let mut responses = client.delta_aggregated_resources(outgoing).await?.into_inner();
     while let Some(response) = responses.message().await? {
@@ -68,11 +66,7 @@ pub(super) async fn follow(
             response_nonce: response.nonce,
             ..request(kind, Vec::new())
         })?;
-        report.send(Acknowledgement {
-            kind,
-            resources,
-            bytes,
-        })?;
+        report.send(Acknowledgement { kind, resources, bytes })?;
     }
     Ok(())
 }
@@ -85,14 +79,8 @@ fn decode<M: Message + Default>(resource: &Resource) -> Option<M> {
 fn routes(listener: Listener) -> impl Iterator<Item = String> {
     let filters = listener.filter_chains.into_iter().flat_map(|chain| chain.filters);
     filters.filter_map(|filter| {
-        let config = filter
-            .typed_config
-            .filter(|config| config.type_url == HttpConnectionManager::TYPE_URL)?;
-        Some(
-            HttpConnectionManager::decode(&*config.value)
-                .ok()?
-                .rds?
-                .route_config_name,
-        )
+        let config =
+            filter.typed_config.filter(|config| config.type_url == HttpConnectionManager::TYPE_URL)?;
+        Some(HttpConnectionManager::decode(&*config.value).ok()?.rds?.route_config_name)
     })
 }

@@ -89,12 +89,7 @@ impl Callers {
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        Self {
-            servers,
-            count,
-            pace,
-            work: Arc::new(move |client, number| work(client, number).boxed()),
-        }
+        Self { servers, count, pace, work: Arc::new(move |client, number| work(client, number).boxed()) }
     }
 
     /// Clients that put values of `value_bytes` bytes. `key` names the key of each put.
@@ -145,12 +140,7 @@ impl Callers {
             };
             tasks.spawn_on(caller.run(), handle);
         }
-        Ok(RunningCallers {
-            handle: handle.clone(),
-            tasks,
-            over,
-            began,
-        })
+        Ok(RunningCallers { handle: handle.clone(), tasks, over, began })
     }
 }
 
@@ -177,10 +167,7 @@ impl RunningCallers {
             }
             Ok::<_, Box<dyn std::error::Error>>(())
         })?;
-        Ok(Calls {
-            made,
-            time: self.began.elapsed(),
-        })
+        Ok(Calls { made, time: self.began.elapsed() })
     }
 }
 
@@ -206,10 +193,7 @@ impl Caller {
             }
             let due = self.turn(number).await;
             (self.work)(self.client.clone(), number).await?;
-            made.push(Call {
-                due,
-                took: due.elapsed(),
-            });
+            made.push(Call { due, took: due.elapsed() });
         }
         Ok(made)
     }

@@ -47,9 +47,7 @@ pub(super) fn measure(context: &mut BenchContext<'_>) -> BenchResult {
     let reports = reporting.stop()?.figures();
     context.table.add("heartbeats/s", reports.rate());
     for (name, percent) in [("p50", 50), ("p99", 99), ("longest", 100)] {
-        context
-            .table
-            .add(format!("heartbeat {name}, ms"), reports.percentile_ms(percent));
+        context.table.add(format!("heartbeat {name}, ms"), reports.percentile_ms(percent));
     }
     let failed = failed.load(Ordering::Relaxed);
     context.table.add("heartbeats missed", count(failed));
@@ -81,11 +79,7 @@ fn register(context: &mut BenchContext<'_>) -> BenchResult {
     })?;
     let register = move |client: Client, number: usize| async move {
         let (service, node) = (number % services, number / services);
-        client
-            .catalog
-            .register(instance(service, node, 0, ttl))
-            .await
-            .map(drop)
+        client.catalog.register(instance(service, node, 0, ttl)).await.map(drop)
     };
     let registering = Callers::new(context.servers(), CLIENTS, CallRate::FlatOut, register);
     let registered = registering.make(runtime.handle(), services * instances)?;
@@ -101,10 +95,7 @@ fn node(number: usize) -> String {
 fn host(name: String) -> RegisterRequest {
     RegisterRequest {
         node: name,
-        node_definition: Some(NodeDefinition {
-            address: "10.0.0.1".to_owned(),
-            ..NodeDefinition::default()
-        }),
+        node_definition: Some(NodeDefinition { address: "10.0.0.1".to_owned(), ..NodeDefinition::default() }),
         ..RegisterRequest::default()
     }
 }
@@ -132,10 +123,7 @@ fn id(service_number: usize) -> String {
 
 /// Instance of the service that the blocking queries read.
 fn queried(on: usize, turn: usize) -> Registration {
-    Registration::new(QUERIED, "10.0.0.1", 8080)
-        .node(&node(on))
-        .version("v1")
-        .meta("turn", &turn.to_string())
+    Registration::new(QUERIED, "10.0.0.1", 8080).node(&node(on)).version("v1").meta("turn", &turn.to_string())
 }
 
 /// Renews the check of every instance once in a period, and counts failed renewals.
@@ -175,18 +163,15 @@ struct Criticals {
 impl Criticals {
     fn watch(context: &BenchContext<'_>) -> BenchResult<Self> {
         let client = context.client(context.cluster.leader())?;
-        let mut stream = context
-            .runtime
-            .block_on(client.watch.topics([Topic::Checks]).start())?;
+        let mut stream = context.runtime.block_on(client.watch.topics([Topic::Checks]).start())?;
         let seen = Arc::new(AtomicUsize::new(0));
         let counted = seen.clone();
         let task = context.runtime.spawn(async move {
             while let Ok(batch) = stream.next().await {
                 let critical = batch.events.into_iter().filter(|event| match &event.change {
-                    Some(Event::Check(check)) => check
-                        .after
-                        .as_ref()
-                        .is_some_and(|check| check.status() == Status::Critical),
+                    Some(Event::Check(check)) => {
+                        check.after.as_ref().is_some_and(|check| check.status() == Status::Critical)
+                    }
                     _ => false,
                 });
                 counted.fetch_add(critical.count(), Ordering::Relaxed);
@@ -234,14 +219,10 @@ impl ProcessorTimes {
         let share = |spent: f64| spent * 100.0 / (now.at - self.at).as_secs_f64();
         for (now, before) in now.servers.iter().zip(&self.servers) {
             let share = share(now - before);
-            context
-                .table
-                .add(format!("CPU of a server {when}, % of a core"), share);
+            context.table.add(format!("CPU of a server {when}, % of a core"), share);
         }
         let share = share(now.load - self.load);
-        context
-            .table
-            .add(format!("CPU of the load itself {when}, % of a core"), share);
+        context.table.add(format!("CPU of the load itself {when}, % of a core"), share);
         Ok(())
     }
 }
@@ -276,23 +257,14 @@ fn change(context: &mut BenchContext<'_>, waiters: &mut Waiters) -> BenchResult 
         let wakes = of.flat_map(|change| wakes(change, &told)).collect();
         context.table.add_all(name, wakes);
     }
-    context
-        .table
-        .add("wakes missed", count(wanted - told.len().min(wanted)));
+    context.table.add("wakes missed", count(wanted - told.len().min(wanted)));
     Ok(())
 }
 
 /// Times in ms from the acknowledgement of a change to its receipt by each client; 0 if the client received it earlier.
 fn wakes<'a>(change: &'a Change, told: &'a [Notification]) -> impl Iterator<Item = f64> + 'a {
-    let of_it = told
-        .iter()
-        .filter(|told| told.kind == change.kind && told.index == change.index);
-    of_it.map(|told| {
-        told.at
-            .saturating_duration_since(change.acknowledged)
-            .as_secs_f64()
-            * 1e3
-    })
+    let of_it = told.iter().filter(|told| told.kind == change.kind && told.index == change.index);
+    of_it.map(|told| told.at.saturating_duration_since(change.acknowledged).as_secs_f64() * 1e3)
 }
 
 async fn make_changes(client: &Client, plan: &super::Plan) -> Result<Vec<Change>> {
@@ -313,11 +285,7 @@ async fn make_changes(client: &Client, plan: &super::Plan) -> Result<Vec<Change>
                     client.kv.put(key, turn.to_string()).await?.index
                 }
             };
-            changes.push(Change {
-                kind,
-                index,
-                acknowledged: Instant::now(),
-            });
+            changes.push(Change { kind, index, acknowledged: Instant::now() });
         }
     }
     Ok(changes)
@@ -329,9 +297,7 @@ fn deregister(context: &mut BenchContext<'_>) -> BenchResult {
     const RACK: &str = "rack";
     let ttl = context.plan.heartbeat * TTL_PERIODS;
     let client = context.client(context.cluster.leader())?;
-    context
-        .runtime
-        .block_on(client.catalog.register(host(RACK.to_owned())))?;
+    context.runtime.block_on(client.catalog.register(host(RACK.to_owned())))?;
     let register = move |client: Client, number: usize| async move {
         let registration = instance(number, 0, 0, ttl).node(RACK);
         client.catalog.register(registration).await.map(drop)
@@ -339,16 +305,10 @@ fn deregister(context: &mut BenchContext<'_>) -> BenchResult {
     let registering = Callers::new(context.servers(), CLIENTS, CallRate::FlatOut, register);
     let instances = context.plan.services * context.plan.instances;
     registering.make(context.runtime.handle(), instances)?;
-    let whole = DeregisterRequest {
-        node: RACK.to_owned(),
-        target: Some(Target::WholeNode(WholeNode {})),
-    };
+    let whole = DeregisterRequest { node: RACK.to_owned(), target: Some(Target::WholeNode(WholeNode {})) };
     let took = beside_probes(context, "deregistration of a node", async {
         client.catalog.deregister_with(whole).await.map(drop)
     })?;
-    context.table.add(
-        "deregistration of a node with as many instances, ms",
-        took.as_secs_f64() * 1e3,
-    );
+    context.table.add("deregistration of a node with as many instances, ms", took.as_secs_f64() * 1e3);
     Ok(())
 }

@@ -35,9 +35,8 @@ pub(super) fn measure(context: &mut BenchContext<'_>) -> BenchResult {
 fn cut_log(context: &BenchContext<'_>) -> BenchResult {
     let plan = context.plan;
     let keys = plan.keys;
-    let writers = context.writers(CallRate::FlatOut, plan.value_bytes, move |number| {
-        keys::any_key(number, keys)
-    });
+    let writers =
+        context.writers(CallRate::FlatOut, plan.value_bytes, move |number| keys::any_key(number, keys));
     // The log is purged up to the older of two checkpoints.
     let is_cut = |said: &ServerLog| said.checkpoints.len() >= 2;
     if context.server_logs().iter().all(is_cut) {
@@ -81,33 +80,21 @@ fn join(context: &mut BenchContext<'_>, load: &str, pace: CallRate) -> BenchResu
     for when in ["before", "during", "after"] {
         let figures = figures(puts.made.iter().filter(|put| phase_of(put) == when));
         for (name, percent) in [("p50", 50), ("p99", 99), ("longest", 100)] {
-            context.table.add(
-                format!("{load}: put {name} {when}, ms"),
-                figures.percentile_ms(percent),
-            );
+            context.table.add(format!("{load}: put {name} {when}, ms"), figures.percentile_ms(percent));
         }
     }
     let took = (caught_up - began).as_secs_f64();
     context.table.add(format!("{load}: join to caught up, s"), took);
     let installed = installed(context).split_off(installed_before);
-    context.table.add(
-        format!("{load}: snapshots installed"),
-        keys::count(installed.len()),
-    );
+    context.table.add(format!("{load}: snapshots installed"), keys::count(installed.len()));
     for (at, bytes) in installed {
         let after = at.saturating_duration_since(began).as_secs_f64();
-        context
-            .table
-            .add(format!("{load}: join to snapshot durable, s"), after);
-        context
-            .table
-            .add(format!("{load}: snapshot, MiB"), bytes / 1_048_576.0);
+        context.table.add(format!("{load}: join to snapshot durable, s"), after);
+        context.table.add(format!("{load}: snapshot, MiB"), bytes / 1_048_576.0);
     }
     for (who, at) in [("leader", leader), ("server that joined", lost)] {
         let peak = context.usages()?.swap_remove(at).peak_mib;
-        context
-            .table
-            .add(format!("{load}: greatest memory of the {who}, MiB"), peak);
+        context.table.add(format!("{load}: greatest memory of the {who}, MiB"), peak);
     }
     Ok(())
 }
@@ -116,14 +103,8 @@ fn join(context: &mut BenchContext<'_>, load: &str, pace: CallRate) -> BenchResu
 fn installed(context: &BenchContext<'_>) -> Vec<(Instant, f64)> {
     let said = context.server_logs();
     let installed = said.iter().flat_map(|said| &said.installed);
-    let mut installed: Vec<_> = installed
-        .map(|it| {
-            (
-                it.at,
-                keys::count(usize::try_from(it.bytes).unwrap_or(usize::MAX)),
-            )
-        })
-        .collect();
+    let mut installed: Vec<_> =
+        installed.map(|it| (it.at, keys::count(usize::try_from(it.bytes).unwrap_or(usize::MAX)))).collect();
     installed.sort_by_key(|(at, _)| *at);
     installed
 }

@@ -33,11 +33,7 @@ pub(super) fn measure(context: &mut BenchContext<'_>) -> BenchResult {
 pub(super) fn fill(context: &BenchContext<'_>) -> BenchResult<Calls> {
     let keys = context.plan.keys;
     let writers = context.writers(CallRate::FlatOut, context.plan.value_bytes, move |number| {
-        key(if number < keys {
-            number
-        } else {
-            scattered(number, keys)
-        })
+        key(if number < keys { number } else { scattered(number, keys) })
     });
     writers.make(context.runtime.handle(), keys + context.plan.overwritten)
 }
@@ -66,16 +62,11 @@ fn flat_out(context: &mut BenchContext<'_>) -> BenchResult {
     table.add("flat out: put p50, ms", all.percentile_ms(50));
     table.add("flat out: put p99, ms", all.percentile_ms(99));
     table.add("flat out: longest put, ms", all.percentile_ms(100));
-    table.add(
-        "flat out: CPU of all servers a put, us",
-        cpu_seconds * 1e6 / all.count(),
-    );
+    table.add("flat out: CPU of all servers a put, us", cpu_seconds * 1e6 / all.count());
     context.add_memory("with all keys")?;
     let said = context.server_logs();
     for said in &said {
-        context
-            .table
-            .add("checkpoints of a server", count(said.checkpoints.len()));
+        context.table.add("checkpoints of a server", count(said.checkpoints.len()));
     }
     let installed = said.iter().map(|said| said.installed.len()).sum();
     context.table.add("snapshots installed", count(installed));
@@ -86,26 +77,21 @@ fn flat_out(context: &mut BenchContext<'_>) -> BenchResult {
 /// Writes at a steady rate until every server has written a checkpoint of all keys meanwhile.
 fn steady(context: &mut BenchContext<'_>) -> BenchResult {
     let (keys, rate) = (context.plan.keys, context.plan.steady_rate);
-    let writers = context.writers(
-        CallRate::PerSecond(rate),
-        context.plan.checkpoint_bytes,
-        move |number| any_key(number, keys),
-    );
+    let writers = context.writers(CallRate::PerSecond(rate), context.plan.checkpoint_bytes, move |number| {
+        any_key(number, keys)
+    });
     let (began, calling) = (Instant::now(), writers.start(context.runtime.handle())?);
     let of_now = |checkpoint: &&Checkpoint| checkpoint.began > began;
     wait::until_true("each server writes a checkpoint", CHECKPOINT_WITHIN, || {
         let said = context.server_logs();
-        said.iter()
-            .all(|said| said.checkpoints.iter().any(|it| of_now(&it)))
+        said.iter().all(|said| said.checkpoints.iter().any(|it| of_now(&it)))
     });
     std::thread::sleep(context.plan.phase);
     let puts = calling.stop()?;
     let checkpoints = checkpoints(&context.server_logs());
     let checkpoints: Vec<_> = checkpoints.iter().filter(of_now).copied().collect();
     for checkpoint in &checkpoints {
-        context
-            .table
-            .add("checkpoint of all keys, s", checkpoint.took.as_secs_f64());
+        context.table.add("checkpoint of all keys, s", checkpoint.took.as_secs_f64());
     }
     beside_checkpoints(context, "steady", &puts, &checkpoints);
     Ok(())
@@ -122,19 +108,13 @@ fn beside_checkpoints(context: &mut BenchContext<'_>, what: &str, puts: &Calls, 
         checkpoints.any(|checkpoint| put.meets(checkpoint.began, checkpoint.ended()))
     };
     let (beside, otherwise): (Vec<_>, Vec<_>) = puts.made.iter().partition(beside);
-    for (when, puts) in [
-        ("while a checkpoint is written", beside),
-        ("otherwise", otherwise),
-    ] {
+    for (when, puts) in [("while a checkpoint is written", beside), ("otherwise", otherwise)] {
         let figures = figures(puts);
         if figures.is_empty() {
             continue;
         }
         for percent in [50, 99] {
-            context.table.add(
-                format!("{what}: put p{percent} {when}, ms"),
-                figures.percentile_ms(percent),
-            );
+            context.table.add(format!("{what}: put p{percent} {when}, ms"), figures.percentile_ms(percent));
         }
     }
 }
@@ -144,9 +124,7 @@ fn restart(context: &mut BenchContext<'_>) -> BenchResult {
     let began = Instant::now();
     context.cluster.ask_to_stop(at);
     context.cluster.await_stopped(at);
-    context
-        .table
-        .add("orderly stop, s", began.elapsed().as_secs_f64());
+    context.table.add("orderly stop, s", began.elapsed().as_secs_f64());
     let again = |context: &mut BenchContext<'_>| {
         let began = Instant::now();
         context.cluster.spawn(at);
@@ -171,12 +149,8 @@ fn delete(context: &mut BenchContext<'_>) -> BenchResult {
     if found != context.plan.keys as u64 {
         return Err(format!("{found} keys of {}", context.plan.keys).into());
     }
-    let took = beside_probes(context, "range delete", async {
-        client.kv.delete(all()).await.map(drop)
-    })?;
-    context
-        .table
-        .add("range delete of all keys, s", took.as_secs_f64());
+    let took = beside_probes(context, "range delete", async { client.kv.delete(all()).await.map(drop) })?;
+    context.table.add("range delete of all keys, s", took.as_secs_f64());
     let left = context.runtime.block_on(client.kv.count(all()))?;
     if left != 0 {
         return Err(format!("{left} keys are left").into());
@@ -201,9 +175,7 @@ pub(super) fn beside_probes(
     let took = began.elapsed();
     std::thread::sleep(context.plan.phase / 2);
     let longest = probing.stop()?.figures().percentile_ms(100);
-    context
-        .table
-        .add(format!("{what}: longest put beside it, ms"), longest);
+    context.table.add(format!("{what}: longest put beside it, ms"), longest);
     Ok(took)
 }
 

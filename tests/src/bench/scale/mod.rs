@@ -254,8 +254,7 @@ impl BenchContext<'_> {
     /// Adds the memory of each server to the table.
     fn add_memory(&mut self, when: &str) -> BenchResult {
         for usage in self.usages()? {
-            self.table
-                .add(format!("memory of a server {when}, MiB"), usage.rss_mib);
+            self.table.add(format!("memory of a server {when}, MiB"), usage.rss_mib);
         }
         Ok(())
     }
@@ -274,10 +273,7 @@ impl BenchContext<'_> {
 /// Raises the limit of open files, because each blocking query has a connection of its own.
 pub(crate) fn raise_open_files() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let raised = rustix::process::Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
+    let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
     // If the limit can't be raised, the error of a refused connection will show it.
     let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised);
 }

@@ -36,10 +36,7 @@ struct Clock {
 
 impl Clock {
     fn now() -> Self {
-        Self {
-            wall: SystemTime::now(),
-            here: Instant::now(),
-        }
+        Self { wall: SystemTime::now(), here: Instant::now() }
     }
 }
 
@@ -54,9 +51,7 @@ impl ServerLog {
     /// Events in the log of each server.
     pub(super) fn of_all(cluster: &Cluster) -> Vec<Self> {
         let clock = Clock::now();
-        (0..SERVERS)
-            .map(|at| Self::read(&cluster.output(at), clock))
-            .collect()
+        (0..SERVERS).map(|at| Self::read(&cluster.output(at), clock)).collect()
     }
 
     fn read(text: &str, clock: Clock) -> Self {
@@ -117,16 +112,10 @@ mod tests {
              2026-01-01T00:00:09Z  INFO b: a snapshot has come and is durable index=7 bytes=300\n",
             clock,
         );
-        let first = Checkpoint {
-            began: after(6_000),
-            took: Duration::from_millis(1500),
-        };
+        let first = Checkpoint { began: after(6_000), took: Duration::from_millis(1500) };
         assert_eq!(said.checkpoints, [first]);
         assert_eq!(first.ended(), after(7_500));
-        let installed = Installed {
-            at: after(9_000),
-            bytes: 300,
-        };
+        let installed = Installed { at: after(9_000), bytes: 300 };
         assert_eq!(said.installed, [installed]);
     }
 }

@@ -66,11 +66,7 @@ impl Waiters {
     pub(super) fn new() -> Self {
         // Unbounded, because the receiver is in this process and reads everything.
         let (sender, receiver) = mpsc::unbounded_channel();
-        Self {
-            tasks: JoinSet::new(),
-            sender,
-            receiver,
-        }
+        Self { tasks: JoinSet::new(), sender, receiver }
     }
 
     /// Opens the watch streams, half of them on services and half on keys.
@@ -84,19 +80,14 @@ impl Waiters {
             .collect::<Result<Vec<_>, _>>()?;
         let open = |number: usize| {
             let (kind, topic) = if number.is_multiple_of(2) {
-                (
-                    WaiterKind::OfService,
-                    Topic::service(service(number / 2 % plan.services)),
-                )
+                (WaiterKind::OfService, Topic::service(service(number / 2 % plan.services)))
             } else {
                 (WaiterKind::OfKeys, Topic::prefix(WATCHED_KEYS))
             };
             let watch = clients[number % connections].watch.topics([topic]);
             async move { Ok::<_, spine_client::Error>((kind, watch.start().await?)) }
         };
-        let opened = stream::iter(0..plan.watchers)
-            .map(open)
-            .buffer_unordered(OPENED_AT_ONCE);
+        let opened = stream::iter(0..plan.watchers).map(open).buffer_unordered(OPENED_AT_ONCE);
         let opened: Vec<_> = context.runtime.block_on(opened.try_collect())?;
         for (kind, stream) in opened {
             self.tasks.spawn(listen(kind, stream, self.sender.clone()));
@@ -187,11 +178,7 @@ impl Query {
             let newer = self.ask(index).await?;
             if newer > index {
                 let (kind, at) = (WaiterKind::Query, Instant::now());
-                self.sender.send(Notification {
-                    kind,
-                    index: newer,
-                    at,
-                })?;
+                self.sender.send(Notification { kind, index: newer, at })?;
             }
             index = newer;
         }

@@ -47,15 +47,9 @@ impl Client {
     }
 
     async fn get(&mut self, key: String, stale: bool) -> Option<Row> {
-        let id = self.invoke(Action::Get {
-            key: key.clone(),
-            stale,
-        });
-        let request = self.request(v1::GetRequest {
-            key: key.into(),
-            revision: None,
-            consistency: consistency(stale),
-        });
+        let id = self.invoke(Action::Get { key: key.clone(), stale });
+        let request =
+            self.request(v1::GetRequest { key: key.into(), revision: None, consistency: consistency(stale) });
         let mut kv = KvClient::new(self.channel.clone());
         let outcome = match self.answer(kv.get(request)).await {
             Ok(response) => rows(response.header, response.kv.into_iter().collect()),
@@ -70,10 +64,7 @@ impl Client {
     }
 
     async fn list(&mut self, prefix: &str, stale: bool) {
-        let id = self.invoke(Action::List {
-            prefix: prefix.to_owned(),
-            stale,
-        });
+        let id = self.invoke(Action::List { prefix: prefix.to_owned(), stale });
         let request = self.request(v1::ListRequest {
             range: Some(prefixed(prefix)),
             limit: PAGE,
@@ -91,10 +82,7 @@ impl Client {
     }
 
     pub(super) async fn put(&mut self, key: String, guard: Guard) {
-        let id = self.invoke(Action::Put {
-            key: key.clone(),
-            guard,
-        });
+        let id = self.invoke(Action::Put { key: key.clone(), guard });
         let condition = match guard {
             Guard::Always => None,
             Guard::Absent => Some(v1::guard::Condition::Absent(v1::Absent {})),
@@ -106,22 +94,16 @@ impl Client {
         let request = self.request(v1::PutRequest {
             key: key.into(),
             value: value.into(),
-            guard: condition.map(|condition| v1::Guard {
-                condition: Some(condition),
-            }),
+            guard: condition.map(|condition| v1::Guard { condition: Some(condition) }),
             write_unchanged,
             ..v1::PutRequest::default()
         });
         let mut kv = KvClient::new(self.channel.clone());
         let outcome = match self.answer(kv.put(request)).await {
             Ok(response) => match response.outcome() {
-                v1::PutOutcome::GuardFailed => Outcome::GuardFailed {
-                    index: response.index,
-                },
+                v1::PutOutcome::GuardFailed => Outcome::GuardFailed { index: response.index },
                 v1::PutOutcome::Written | v1::PutOutcome::Unchanged | v1::PutOutcome::Unspecified => {
-                    Outcome::Written {
-                        index: response.index,
-                    }
+                    Outcome::Written { index: response.index }
                 }
             },
             Err(outcome) => outcome,
@@ -145,16 +127,12 @@ impl Client {
     async fn delete(&mut self, key: String) {
         let id = self.invoke(Action::Delete { key: key.clone() });
         let request = self.request(v1::DeleteRequest {
-            range: Some(v1::KeyRange {
-                range: Some(v1::key_range::Range::Key(key.into())),
-            }),
+            range: Some(v1::KeyRange { range: Some(v1::key_range::Range::Key(key.into())) }),
             guard: None,
         });
         let mut kv = KvClient::new(self.channel.clone());
         let outcome = match self.answer(kv.delete(request)).await {
-            Ok(response) => Outcome::Written {
-                index: response.index,
-            },
+            Ok(response) => Outcome::Written { index: response.index },
             Err(outcome) => outcome,
         };
         self.finish(id, outcome);
@@ -163,9 +141,7 @@ impl Client {
 
 /// All keys with a prefix.
 pub(crate) fn prefixed(prefix: &str) -> v1::KeyRange {
-    v1::KeyRange {
-        range: Some(v1::key_range::Range::Prefix(prefix.to_owned().into())),
-    }
+    v1::KeyRange { range: Some(v1::key_range::Range::Prefix(prefix.to_owned().into())) }
 }
 
 /// Operation number that a client stored; `OpId::MAX` for any other value.
@@ -177,11 +153,7 @@ pub(super) fn stored(kv: &v1::KeyValue) -> OpId {
 }
 
 fn consistency(stale: bool) -> i32 {
-    let consistency = if stale {
-        v1::Consistency::Stale
-    } else {
-        v1::Consistency::Linearizable
-    };
+    let consistency = if stale { v1::Consistency::Stale } else { v1::Consistency::Linearizable };
     consistency.into()
 }
 
@@ -192,8 +164,5 @@ pub(crate) fn rows(header: Option<v1::ReadHeader>, kvs: Vec<v1::KeyValue>) -> Ou
         value: stored(&kv),
         index: kv.modify_index,
     });
-    Outcome::Rows {
-        at: header.map_or(0, |header| header.applied_index),
-        rows: rows.collect(),
-    }
+    Outcome::Rows { at: header.map_or(0, |header| header.applied_index), rows: rows.collect() }
 }

@@ -6,16 +6,15 @@ mod team;
 mod ttl;
 mod watcher;
 
-use std::cell::Cell;
-use std::io;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{cell::Cell, io, rc::Rc, time::Duration};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use spine_tests::disk::Rng;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response, Status};
+use tonic::{
+    Request, Response, Status,
+    transport::{Channel, Endpoint},
+};
 use turmoil::net::TcpStream;
 
 pub(crate) use self::{
@@ -23,11 +22,13 @@ pub(crate) use self::{
     ttl::TTL,
     watcher::key_change,
 };
-use crate::fleet::AddressBook;
-use crate::history::{Action, History, OpId, Outcome};
-use crate::node;
-use crate::plan::Plan;
-use crate::revocation::{MANAGEMENT_SECRET, TeamRound};
+use crate::{
+    fleet::AddressBook,
+    history::{Action, History, OpId, Outcome},
+    node,
+    plan::Plan,
+    revocation::{MANAGEMENT_SECRET, TeamRound},
+};
 
 /// Timeout of a connection attempt.
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
@@ -109,14 +110,7 @@ impl Client {
     pub(crate) fn new(number: usize, seed: u64, setting: Rc<ClientSettings>) -> Self {
         let mut rng = Rng::new(seed);
         let node = setting.book.choose(&mut rng);
-        Self {
-            number,
-            rng,
-            channel: channel(node),
-            setting,
-            node,
-            secret: MANAGEMENT_SECRET.to_owned(),
-        }
+        Self { number, rng, channel: channel(node), setting, node, secret: MANAGEMENT_SECRET.to_owned() }
     }
 
     /// Runs a workload.
@@ -188,11 +182,7 @@ impl Client {
 /// Converts an error status. Only `spine-outcome: not-applied` says that the operation had no effect.
 fn outcome_of(status: &Status) -> Outcome {
     let said = status.metadata().get("spine-outcome");
-    if said.is_some_and(|said| said == "not-applied") {
-        Outcome::Failed
-    } else {
-        Outcome::Unknown
-    }
+    if said.is_some_and(|said| said == "not-applied") { Outcome::Failed } else { Outcome::Unknown }
 }
 
 /// A number below `bound`.
@@ -205,11 +195,11 @@ pub(crate) fn channel(node: usize) -> Channel {
     let uri: Uri = format!("http://{}:{}", node::name(node), node::PORT)
         .parse()
         .expect("names of the simulation make a URI");
-    Endpoint::from(uri)
-        .connect_timeout(CONNECT_WITHIN)
-        .connect_with_connector_lazy(tower::service_fn(|uri: Uri| async move {
+    Endpoint::from(uri).connect_timeout(CONNECT_WITHIN).connect_with_connector_lazy(tower::service_fn(
+        |uri: Uri| async move {
             let host = uri.host().unwrap_or_default().to_owned();
             let stream = TcpStream::connect((host, uri.port_u16().unwrap_or_default())).await?;
             Ok::<_, io::Error>(TokioIo::new(stream))
-        }))
+        },
+    ))
 }

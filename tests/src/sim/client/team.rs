@@ -1,8 +1,7 @@
 //! Client workload: writes with a credential that is revoked while they are on their way.
 
 use super::Client;
-use crate::history::Guard;
-use crate::revocation;
+use crate::{history::Guard, revocation};
 
 impl Client {
     /// Writes new keys with the credential of the present round until the simulation ends.
@@ -13,12 +12,7 @@ impl Client {
                 continue;
             };
             self.secret = revocation::secret(round);
-            let key = format!(
-                "{}{}-{}",
-                revocation::prefix(round),
-                self.number,
-                self.rng.next_u64()
-            );
+            let key = format!("{}{}-{}", revocation::prefix(round), self.number, self.rng.next_u64());
             self.put(key, Guard::Always).await;
         }
     }

@@ -5,8 +5,10 @@ use std::time::Duration;
 use spine_proto::v1::{self, catalog_client::CatalogClient, health_client::HealthClient};
 
 use super::Client;
-use crate::history::{Action, Outcome};
-use crate::world;
+use crate::{
+    history::{Action, Outcome},
+    world,
+};
 
 /// TTL of the check.
 pub(crate) const TTL: Duration = Duration::from_secs(3);
@@ -24,11 +26,8 @@ impl Client {
                 registered = self.register().await;
             }
             // One pause in eight may be longer than the TTL.
-            let rest_ms = if self.rng.one_in(8) {
-                2_500 + self.rng.below(9_000)
-            } else {
-                200 + self.rng.below(2_000)
-            };
+            let rest_ms =
+                if self.rng.one_in(8) { 2_500 + self.rng.below(9_000) } else { 200 + self.rng.below(2_000) };
             let until = world::now() + Duration::from_millis(rest_ms);
             while world::now() < until {
                 let rest = Duration::from_millis(50 + self.rng.below(500));
@@ -62,20 +61,14 @@ impl Client {
                 address: "192.0.2.1".to_owned(),
                 ..v1::NodeDefinition::default()
             }),
-            service: Some(v1::Service {
-                name: service,
-                port: 80,
-                ..v1::Service::default()
-            }),
+            service: Some(v1::Service { name: service, port: 80, ..v1::Service::default() }),
             checks: vec![check],
             existing_checks: v1::ExistingChecks::Overwrite.into(),
             ..v1::RegisterRequest::default()
         });
         let mut catalog = CatalogClient::new(self.channel.clone());
         let outcome = match self.answer(catalog.register(request)).await {
-            Ok(response) => Outcome::Written {
-                index: response.index,
-            },
+            Ok(response) => Outcome::Written { index: response.index },
             Err(outcome) => outcome,
         };
         let done = matches!(outcome, Outcome::Written { .. });
@@ -93,9 +86,7 @@ impl Client {
         });
         let mut health = HealthClient::new(self.channel.clone());
         let outcome = match self.answer(health.update_check(request)).await {
-            Ok(response) => Outcome::Written {
-                index: response.index,
-            },
+            Ok(response) => Outcome::Written { index: response.index },
             Err(outcome) => outcome,
         };
         self.finish(id, outcome);
@@ -111,10 +102,7 @@ impl Client {
         let outcome = match self.answer(catalog.service_instances(request)).await {
             Ok(response) => Outcome::InstanceStatus {
                 at: response.header.map_or(0, |header| header.applied_index),
-                passes: response
-                    .endpoints
-                    .first()
-                    .map(|endpoint| endpoint.status() == v1::Status::Passing),
+                passes: response.endpoints.first().map(|endpoint| endpoint.status() == v1::Status::Passing),
             },
             Err(outcome) => outcome,
         };

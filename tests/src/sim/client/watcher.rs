@@ -5,10 +5,14 @@ use std::time::Duration;
 use spine_proto::v1::{self, watch_client::WatchClient};
 use tonic::Streaming;
 
-use super::keys::{prefixed, stored};
-use super::{Client, GRACE};
-use crate::history::{KeyChange, OpId};
-use crate::world;
+use super::{
+    Client, GRACE,
+    keys::{prefixed, stored},
+};
+use crate::{
+    history::{KeyChange, OpId},
+    world,
+};
 
 /// Interval of progress messages, which distinguish a quiet watch from a dead connection.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
@@ -35,9 +39,7 @@ impl Client {
     async fn watch_once(&mut self, prefix: &str, from: u64) -> Option<u64> {
         // No deadline: the stream stays open.
         let request = v1::WatchRequest {
-            topics: vec![v1::Topic {
-                topic: Some(v1::topic::Topic::Keys(prefixed(prefix))),
-            }],
+            topics: vec![v1::Topic { topic: Some(v1::topic::Topic::Keys(prefixed(prefix))) }],
             from_index: Some(from),
             progress_interval_ms: u64::try_from(PROGRESS_EVERY.as_millis()).expect("half a second"),
             with_before: true,

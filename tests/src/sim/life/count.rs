@@ -1,7 +1,9 @@
 //! Counters of cluster events other than faults.
 
-use std::fmt;
-use std::ops::{AddAssign, Index, IndexMut};
+use std::{
+    fmt,
+    ops::{AddAssign, Index, IndexMut},
+};
 
 /// Event that is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,16 +26,8 @@ pub(crate) enum Event {
     Moved,
 }
 
-const LABELS: [&str; 8] = [
-    "installs",
-    "interrupted",
-    "transfers",
-    "not taken",
-    "joined",
-    "removed",
-    "rejoined",
-    "moved",
-];
+const LABELS: [&str; 8] =
+    ["installs", "interrupted", "transfers", "not taken", "joined", "removed", "rejoined", "moved"];
 /// Beginning of the counts in a line that reports one seed.
 const MARK: &str = "; life: ";
 

@@ -9,14 +9,15 @@ mod count;
 mod plan;
 mod task;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::rc::Rc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    rc::Rc,
+    time::Duration,
+};
 
 use spine_api::Role;
-use spine_tests::disk::Rng;
-use spine_tests::trace::Trace;
+use spine_tests::{disk::Rng, trace::Trace};
 use turmoil::Sim;
 
 use self::task::{Removal, RemovalMethod, Task};
@@ -24,10 +25,12 @@ pub(crate) use self::{
     count::{Event, EventCounts},
     plan::LifePlan,
 };
-use crate::faults::Faults;
-use crate::fleet::Fleet;
-use crate::invariants::Invariants;
-use crate::node::{CommandResult, ServerCommand, SimServer};
+use crate::{
+    faults::Faults,
+    fleet::Fleet,
+    invariants::Invariants,
+    node::{CommandResult, ServerCommand, SimServer},
+};
 
 /// Time limit of a leadership transfer.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
@@ -137,11 +140,7 @@ impl Life {
         self.resting = true;
         self.leaving.iter_mut().for_each(|(at, _)| *at = Duration::ZERO);
         let removed_restarts = std::mem::take(&mut self.removed_restarts);
-        self.leaving.extend(
-            removed_restarts
-                .into_keys()
-                .map(|number| (Duration::ZERO, number)),
-        );
+        self.leaving.extend(removed_restarts.into_keys().map(|number| (Duration::ZERO, number)));
     }
 
     /// Checks that no change is in progress. The error describes the one that is.
@@ -180,23 +179,15 @@ impl Life {
     /// Checks that each wanted member knows exactly the wanted members, as voters and with their addresses.
     pub(crate) fn check_members(&self, fleet: &Fleet) -> Result<(), String> {
         let wanted = self.wanted(fleet);
-        let right: BTreeMap<_, _> = wanted
-            .iter()
-            .map(|subject| (subject.node_id(), (subject.peer_address(), true)))
-            .collect();
+        let right: BTreeMap<_, _> =
+            wanted.iter().map(|subject| (subject.node_id(), (subject.peer_address(), true))).collect();
         for subject in wanted {
-            let roster = subject
-                .roster()
-                .ok_or_else(|| format!("n{} knows no members", subject.number))?;
+            let roster = subject.roster().ok_or_else(|| format!("n{} knows no members", subject.number))?;
             let members = roster.members.into_iter();
-            let found: BTreeMap<_, _> = members
-                .map(|(id, member)| (Some(id), (member.peer.address, member.votes)))
-                .collect();
+            let found: BTreeMap<_, _> =
+                members.map(|(id, member)| (Some(id), (member.peer.address, member.votes))).collect();
             if found != right {
-                return Err(format!(
-                    "n{} knows {found:?}, and wanted is {right:?}",
-                    subject.number
-                ));
+                return Err(format!("n{} knows {found:?}, and wanted is {right:?}", subject.number));
             }
         }
         Ok(())
@@ -273,10 +264,7 @@ impl Life {
         let subject = self.one_of_wanted(scene.fleet);
         subject.node_id()?;
         let number = subject.number;
-        Some(Task::Move {
-            moving: [number].into(),
-            ending: [(number, None)].into(),
-        })
+        Some(Task::Move { moving: [number].into(), ending: [(number, None)].into() })
     }
 
     fn move_all(&mut self, scene: &mut SimContext<'_, '_>, now: Duration) -> Task {
@@ -285,10 +273,7 @@ impl Life {
             scene.faults.take_down(scene.sim, &subject, until);
             subject.change_address();
         }
-        Task::Move {
-            moving: self.wanted.clone(),
-            ending: BTreeMap::new(),
-        }
+        Task::Move { moving: self.wanted.clone(), ending: BTreeMap::new() }
     }
 
     /// Stops a server for good, and removes it by force.
@@ -297,11 +282,7 @@ impl Life {
         subject.node_id()?;
         scene.retire(subject.number);
         let not_before = now + self.for_ms(0, 2_000);
-        Some(Task::Remove(Removal::new(
-            &subject,
-            RemovalMethod::Forced,
-            not_before,
-        )))
+        Some(Task::Remove(Removal::new(&subject, RemovalMethod::Forced, not_before)))
     }
 
     fn remove_one(&mut self, scene: &mut SimContext<'_, '_>, now: Duration) -> Option<Task> {
@@ -320,9 +301,7 @@ impl Life {
         }
         // A member that is to stay goes down, just before the removal or long before it. The removal must not rely on it.
         let stays = |subject: &Rc<SimServer>| {
-            let leads = leader
-                .as_ref()
-                .is_some_and(|leader| leader.number == subject.number);
+            let leads = leader.as_ref().is_some_and(|leader| leader.number == subject.number);
             subject.number != going.number && !leads
         };
         let mut stay = self.wanted(scene.fleet);
@@ -334,11 +313,7 @@ impl Life {
             scene.faults.take_down(scene.sim, &down, until);
             not_before += self.for_ms(0, 900);
         }
-        Some(Task::Remove(Removal::new(
-            &going,
-            RemovalMethod::Requested,
-            not_before,
-        )))
+        Some(Task::Remove(Removal::new(&going, RemovalMethod::Requested, not_before)))
     }
 
     fn go_on(
@@ -411,19 +386,13 @@ impl Life {
 
     /// Stops removed servers that did not notice their removal, and starts some removed servers again.
     fn end_removed(&mut self, scene: &mut SimContext<'_, '_>, now: Duration) {
-        let (due, later) = std::mem::take(&mut self.leaving)
-            .into_iter()
-            .partition(|(at, _)| now >= *at);
+        let (due, later) = std::mem::take(&mut self.leaving).into_iter().partition(|(at, _)| now >= *at);
         self.leaving = later;
         for (_, number) in due {
             scene.retire(number);
         }
-        let due: Vec<usize> = self
-            .removed_restarts
-            .iter()
-            .filter(|(_, at)| now >= **at)
-            .map(|(number, _)| *number)
-            .collect();
+        let due: Vec<usize> =
+            self.removed_restarts.iter().filter(|(_, at)| now >= **at).map(|(number, _)| *number).collect();
         for number in due {
             self.removed_restarts.remove(&number);
             self.note(now, format_args!("n{number} is started, though it was removed"));
@@ -440,11 +409,7 @@ impl Life {
             if answered.is_none() && now < *at + TAKEN_WITHIN {
                 return;
             }
-            let event = if answered == Some(true) {
-                Event::Transferred
-            } else {
-                Event::NotTaken
-            };
+            let event = if answered == Some(true) { Event::Transferred } else { Event::NotTaken };
             self.count[event] += 1;
             self.transfer = None;
         }
@@ -528,8 +493,5 @@ fn leader(fleet: &Fleet) -> Option<Rc<SimServer>> {
         (status.role == Role::Leader).then_some((status.term, Rc::clone(subject)))
     };
     let leaders = fleet.present().iter().filter_map(leads).collect::<Vec<_>>();
-    leaders
-        .into_iter()
-        .max_by_key(|(term, _)| *term)
-        .map(|(_, subject)| subject)
+    leaders.into_iter().max_by_key(|(term, _)| *term).map(|(_, subject)| subject)
 }

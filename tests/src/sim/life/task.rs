@@ -1,16 +1,20 @@
 //! One change of the members or their addresses, from the request to its end.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use spine_tests::disk::Rng;
 
-use crate::config::MembershipConfig;
-use crate::faults::Faults;
-use crate::fleet::Fleet;
-use crate::invariants::Invariants;
-use crate::node::{CommandResult, ServerCommand, SimServer};
+use crate::{
+    config::MembershipConfig,
+    faults::Faults,
+    fleet::Fleet,
+    invariants::Invariants,
+    node::{CommandResult, ServerCommand, SimServer},
+};
 
 /// Timeout of a request to a server.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
@@ -162,12 +166,7 @@ impl Removal {
             let down = stay.iter().filter(|subject| faults.is_down(subject.number));
             down.map(|subject| (subject.number, subject.starts())).collect()
         });
-        self.asked = Some(PendingRequest {
-            number: asked.number,
-            run: asked.starts(),
-            at: now,
-            answer,
-        });
+        self.asked = Some(PendingRequest { number: asked.number, run: asked.starts(), at: now, answer });
     }
 
     /// Checks that a removal without force begins only if enough of the remaining members were up when it was requested.
@@ -181,10 +180,7 @@ impl Removal {
         if self.begun || self.method == RemovalMethod::Forced {
             return Ok(());
         }
-        let mut configs = fleet
-            .all()
-            .iter()
-            .filter_map(|subject| invariants.config(subject));
+        let mut configs = fleet.all().iter().filter_map(|subject| invariants.config(subject));
         let begins = |config: &&MembershipConfig| match &config.sets[..] {
             [old, new] => old.contains(&self.id) && !new.contains(&self.id),
             _ => false,

@@ -1,11 +1,12 @@
 //! Checks of TTL checks: none expires early, and each one expires in time.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use crate::client::TTL;
-use crate::history::{Action, Op, Outcome};
-use crate::leaderless::Leaderless;
+use crate::{
+    client::TTL,
+    history::{Action, Op, Outcome},
+    leaderless::Leaderless,
+};
 
 /// Delay that is allowed beyond the TTL and the time without a leader: two election timeouts and half a second.
 const LATE_MAX: Duration = Duration::from_millis(2 * 600 + 500);
@@ -22,9 +23,7 @@ pub(super) fn judge(ops: &[Op], leaderless: &Leaderless) -> Result<(), String> {
             by_client.entry(op.client).or_default().push(op);
         }
     }
-    by_client
-        .values()
-        .try_for_each(|ops| judge_instance(ops, leaderless))
+    by_client.values().try_for_each(|ops| judge_instance(ops, leaderless))
 }
 
 /// Time after which an operation without a response can no longer take effect. It is longer than any partition, in which a

@@ -1,10 +1,11 @@
 //! Checks of key operations: each write is applied exactly once, and each read matches the state at its index.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use crate::audit::KeyHistory;
-use crate::history::{Action, Guard, Op, OpId, Outcome, Row};
+use crate::{
+    audit::KeyHistory,
+    history::{Action, Guard, Op, OpId, Outcome, Row},
+};
 
 /// Checks that every acknowledged write was applied at its index, that no write was applied twice, and that no write was
 /// applied that failed or was never sent.
@@ -27,10 +28,7 @@ pub(super) fn effects(ops: &[Op], truth: &KeyHistory) -> Result<(), String> {
             return Err(format!("{op} must not have written {change:?}"));
         }
         if let Some(before) = written.insert(value, change.index) {
-            return Err(format!(
-                "{op} happened twice: at {before} and at {}",
-                change.index
-            ));
+            return Err(format!("{op} happened twice: at {before} and at {}", change.index));
         }
     }
     for op in ops {
@@ -147,9 +145,7 @@ pub(super) fn order(ops: &[Op]) -> Result<(), String> {
                 _ => index >= floor || !op.is_linearizable(),
             };
             if !enough {
-                return Err(format!(
-                    "{op} is older than what was there when it began: {earlier}"
-                ));
+                return Err(format!("{op} is older than what was there when it began: {earlier}"));
             }
         }
         if newest.is_none_or(|(newest, _)| newest < index) {

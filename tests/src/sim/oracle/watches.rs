@@ -1,7 +1,9 @@
 //! Checks of watches: changes arrive in order, without gaps and without repetition, and all of them are real.
 
-use crate::audit::KeyHistory;
-use crate::history::{KeyChange, WatchRecord};
+use crate::{
+    audit::KeyHistory,
+    history::{KeyChange, WatchRecord},
+};
 
 /// Checks that each watch received exactly the changes of its keys between its beginning and its end.
 pub(super) fn judge(streams: &[WatchRecord], truth: &KeyHistory) -> Result<(), String> {

@@ -1,21 +1,26 @@
 //! Channels and tower services that follow the instances of a service. The backends are registries themselves, each with its
 //! own name under a key.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::stream::{self, BoxStream};
-use spine_client::proto::kv_client::KvClient;
-use spine_client::proto::watch_client::WatchClient;
-use spine_client::proto::watch_server::{Watch, WatchServer};
-use spine_client::proto::{GetRequest, WatchRequest, WatchResponse};
-use spine_client::{Client, Registration};
+use spine_client::{
+    Client, Registration,
+    proto::{
+        GetRequest, WatchRequest, WatchResponse,
+        kv_client::KvClient,
+        watch_client::WatchClient,
+        watch_server::{Watch, WatchServer},
+    },
+};
 use spine_tests::local_api::{LocalApi, local};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::codegen::{Body, Bytes, StdError};
-use tonic::transport::Server;
-use tonic::{Code, Request, Response, Status};
+use tonic::{
+    Code, Request, Response, Status,
+    codegen::{Body, Bytes, StdError},
+    transport::Server,
+};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -48,10 +53,7 @@ where
     T::ResponseBody: Body<Data = Bytes> + Send + 'static,
     <T::ResponseBody as Body>::Error: Into<StdError> + Send,
 {
-    let mut request = Request::new(GetRequest {
-        key: "name".into(),
-        ..GetRequest::default()
-    });
+    let mut request = Request::new(GetRequest { key: "name".into(), ..GetRequest::default() });
     request.set_timeout(PATIENCE);
     let answer = stub.get(request).await?.into_inner();
     let value = answer.kv.unwrap_or_default().value;
@@ -103,10 +105,7 @@ async fn a_balanced_service_goes_by_weights_and_leaves_the_dead_alone() {
     for _ in 0..400 {
         reds += usize::from(name(&mut stub).await.unwrap() == "red");
     }
-    assert!(
-        (310..=390).contains(&reds),
-        "90 of 100 would be 360 of 400, and {reds} are"
-    );
+    assert!((310..=390).contains(&reds), "90 of 100 would be 360 of 400, and {reds} are");
 
     // The backend stops, and stays registered. After three failures it gets no more requests.
     drop(red);
@@ -126,10 +125,7 @@ async fn without_an_instance_the_answer_says_so() {
     let resolver = client.resolver("names").start().await.unwrap();
     let mut stub = KvClient::new(resolver.balanced());
     let status = name(&mut stub).await.unwrap_err();
-    assert_eq!(
-        (status.code(), status.message()),
-        (Code::Unavailable, "names has no instances")
-    );
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, "names has no instances"));
 }
 
 /// Backend that begins a response, and then fails.

@@ -1,19 +1,23 @@
 //! Client of three nodes in this process, whose leader is killed again and again.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
-use spine_client::proto::PutOutcome;
-use spine_client::{Client, Guard, Topic};
+use spine_client::{Client, Guard, Topic, proto::PutOutcome};
 use spine_core::NodeName;
-use spine_node::metrics_sink::Uncounted;
-use spine_node::node::{PeerPort, PeerSettings};
-use spine_node::raft::Peer;
-use spine_node::{Node, NodeSettings, World};
-use spine_tests::local_api::LocalApi;
-use spine_tests::spine_process::free_address;
+use spine_node::{
+    Node, NodeSettings, World,
+    metrics_sink::Uncounted,
+    node::{PeerPort, PeerSettings},
+    raft::Peer,
+};
+use spine_tests::{local_api::LocalApi, spine_process::free_address};
 use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_mins(2);
@@ -43,10 +47,7 @@ impl Cluster {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let peers: Vec<Peer> = (0..3)
-            .map(|number| Peer {
-                name: format!("n{number}"),
-                address: free_address().to_string(),
-            })
+            .map(|number| Peer { name: format!("n{number}"), address: free_address().to_string() })
             .collect();
         let members = peers.iter().map(|peer| {
             let api = free_address();
@@ -60,26 +61,16 @@ impl Cluster {
                     join: Vec::new(),
                     replace: None,
                 }),
-                ..NodeSettings::new(
-                    NodeName::parse(&peer.name).unwrap(),
-                    directory.path().join(&peer.name),
-                )
+                ..NodeSettings::new(NodeName::parse(&peer.name).unwrap(), directory.path().join(&peer.name))
             };
-            Member {
-                settings,
-                api,
-                running: None,
-            }
+            Member { settings, api, running: None }
         });
         let mut members: Vec<Member> = members.collect();
         let begun = futures::future::join_all(members.iter().map(Member::begin)).await;
         for (member, begun) in members.iter_mut().zip(begun) {
             member.running = Some(begun);
         }
-        Self {
-            members,
-            _directory: directory,
-        }
+        Self { members, _directory: directory }
     }
 
     fn addresses(&self) -> String {
@@ -137,11 +128,7 @@ async fn count(client: Client, acknowledged: Arc<AtomicU64>, up_to: Arc<AtomicU6
             }
             None => (0, Guard::Absent),
         };
-        assert_eq!(
-            before,
-            acknowledged.load(Ordering::Relaxed),
-            "an increment was lost, or done twice"
-        );
+        assert_eq!(before, acknowledged.load(Ordering::Relaxed), "an increment was lost, or done twice");
         let next = (before + 1).to_string();
         let put = client.kv.put_if("counter", next, guard).await.unwrap();
         assert_eq!(put.outcome(), PutOutcome::Written, "nobody else writes");
@@ -167,12 +154,7 @@ async fn every_increment_counts_once_and_a_watch_sees_each_while_leaders_are_los
         .prefer_leader(true)
         .exactly_once(true);
     let client = builder.build().unwrap();
-    let mut watch = client
-        .watch
-        .topics([Topic::key("counter")])
-        .start()
-        .await
-        .unwrap();
+    let mut watch = client.watch.topics([Topic::key("counter")]).start().await.unwrap();
     let acknowledged = Arc::new(AtomicU64::new(0));
     let up_to = Arc::new(AtomicU64::new(u64::MAX));
     let counting = tokio::spawn(count(client.clone(), acknowledged.clone(), up_to.clone()));

@@ -13,10 +13,7 @@ const WATCHES: usize = 1_100;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_watches_than_a_connection_carries_leave_room_for_calls() {
     let api = LocalApi::serve(local("").await);
-    let client = Client::builder(&api.address().to_string())
-        .follow_members(false)
-        .build()
-        .unwrap();
+    let client = Client::builder(&api.address().to_string()).follow_members(false).build().unwrap();
     let mut watches = Vec::new();
     for _ in 0..WATCHES {
         let watch = client.watch.topics([Topic::key("k")]).start();

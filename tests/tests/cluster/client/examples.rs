@@ -1,9 +1,11 @@
 //! Programs in `client/examples`, run against a server as a reader of them would run them.
 
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::{
+    io::{BufRead, BufReader},
+    net::SocketAddr,
+    path::Path,
+    process::{Child, Command, Stdio},
+};
 
 use spine_client::{Client, Registration};
 use spine_tests::spine_process::{SpineProcess, example, free_address};
@@ -16,11 +18,7 @@ struct Example {
 
 impl Example {
     fn start(name: &str, arguments: &[&str]) -> Self {
-        let mut child = Command::new(example(name))
-            .args(arguments)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut child = Command::new(example(name)).args(arguments).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         Self { child, lines }
     }
@@ -76,22 +74,9 @@ impl Served {
         let (http, grpc) = (free_address(), free_address());
         let address = grpc.to_string();
         let http_address = http.to_string();
-        let arguments = [
-            "dev",
-            "--name",
-            "n1",
-            "--http-addr",
-            &http_address,
-            "--grpc-addr",
-            &address,
-        ];
+        let arguments = ["dev", "--name", "n1", "--http-addr", &http_address, "--grpc-addr", &address];
         let server = tokio::task::block_in_place(|| SpineProcess::start(arguments, http));
-        Self {
-            _server: server,
-            grpc,
-            client: Client::connect(&address).unwrap(),
-            address,
-        }
+        Self { _server: server, grpc, client: Client::connect(&address).unwrap(), address }
     }
 
     /// Registers a service whose only instance is the server itself.
@@ -107,11 +92,7 @@ async fn lookup_says_where_a_service_is() {
     let Served { address, client, .. } = &served;
     let lookup = || Example::start("lookup", &[address, "photo"]).rest();
     assert_eq!(lookup(), ["photo is not registered"]);
-    client
-        .catalog
-        .register(Registration::new("photo", "10.0.0.7", 80).weight(3))
-        .await
-        .unwrap();
+    client.catalog.register(Registration::new("photo", "10.0.0.7", 80).weight(3)).await.unwrap();
     assert_eq!(lookup(), ["10.0.0.7:80 with weight 3"]);
 }
 
@@ -144,14 +125,8 @@ async fn resolve_chooses_and_leaves_alone_what_fails() {
     let fails = Registration::new("dead", &dead.ip().to_string(), dead.port());
     client.catalog.register(fails).await.unwrap();
     let said = Example::start("resolve", &[address, "dead", "4"]).rest();
-    assert!(
-        said[..3].iter().all(|line| line.starts_with(&dead.to_string())),
-        "{said:?}"
-    );
-    assert!(
-        said[3].starts_with("dead: requests to every instance have failed"),
-        "{said:?}"
-    );
+    assert!(said[..3].iter().all(|line| line.starts_with(&dead.to_string())), "{said:?}");
+    assert!(said[3].starts_with("dead: requests to every instance have failed"), "{said:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,11 +160,7 @@ async fn lock_waits_for_its_turn_and_is_refused_by_what_a_later_holder_has_touch
     let again = Example::start("lock", &[address, "account", "-5"]).rest();
     assert_eq!(again[1], "the balance is 20");
     // Another client with a higher fencing number has written to the account.
-    client
-        .kv
-        .put("account", format!("{} 20", u64::MAX))
-        .await
-        .unwrap();
+    client.kv.put("account", format!("{} 20", u64::MAX)).await.unwrap();
     let mut late = Example::start("lock", &[address, "account", "25"]);
     assert!(late.line().is_some());
     assert_eq!(late.line(), None);
@@ -244,9 +215,6 @@ fn every_example_is_run() {
     for file in std::fs::read_dir(folder).unwrap() {
         let path = file.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
-        assert!(
-            tests.contains(&format!("Example::start(\"{name}\"")),
-            "no test runs the example {name}"
-        );
+        assert!(tests.contains(&format!("Example::start(\"{name}\"")), "no test runs the example {name}");
     }
 }

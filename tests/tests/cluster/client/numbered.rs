@@ -1,17 +1,20 @@
 //! Numbered writes that are sent again.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use spine_api::access::AccessControl;
-use spine_api::hub::Hub;
-use spine_api::local::Local;
-use spine_api::{AdminCommand, AdminOutcome, Context, Error as ApiError, NodeStatus, Registry};
+use spine_api::{
+    AdminCommand, AdminOutcome, Context, Error as ApiError, NodeStatus, Registry, access::AccessControl,
+    hub::Hub, local::Local,
+};
 use spine_client::{Builder, Client, Error, Guard};
-use spine_core::limits::SESSION_IDLE;
-use spine_core::{Applied, Command, Renewal, Renewed, State};
+use spine_core::{Applied, Command, Renewal, Renewed, State, limits::SESSION_IDLE};
 use spine_tests::local_api::{LocalApi, local};
 use tokio::sync::watch;
 
@@ -23,10 +26,7 @@ struct Forgetful {
 
 impl Forgetful {
     async fn serve() -> (Arc<Self>, LocalApi) {
-        let this = Arc::new(Self {
-            local: local("").await,
-            forgets: AtomicUsize::new(0),
-        });
+        let this = Arc::new(Self { local: local("").await, forgets: AtomicUsize::new(0) });
         let api = LocalApi::serve(this.clone());
         (this, api)
     }
@@ -41,10 +41,7 @@ impl Registry for Forgetful {
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, ApiError> {
         let applied = self.local.propose(cx, command).await;
         let forgets = |left: usize| left.checked_sub(1);
-        match self
-            .forgets
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, forgets)
-        {
+        match self.forgets.fetch_update(Ordering::Relaxed, Ordering::Relaxed, forgets) {
             Ok(_) => Err(ApiError::Unknown("the answer was lost".into())),
             Err(_) => applied,
         }
@@ -96,10 +93,7 @@ async fn what_was_applied_and_not_answered_is_sent_again_and_applied_once() {
         let put = numbered.kv.put_if("k", number.to_string(), guard).await.unwrap();
         let after = numbered.kv.get("k").await.unwrap().unwrap();
         // A second application would have failed because of the guard.
-        assert_eq!(
-            (after.value.as_ref(), after.modify_index),
-            (number.to_string().as_bytes(), put.index)
-        );
+        assert_eq!((after.value.as_ref(), after.modify_index), (number.to_string().as_bytes(), put.index));
         assert_eq!(after.version, before.version + 1);
     }
 

@@ -1,12 +1,16 @@
 //! Resolvers: choice of a target, and updates when the catalog changes.
 
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
 
 use spine_api::local::Local;
-use spine_client::proto::{NodeDefinition, RegisterRequest, Status};
-use spine_client::resolver::{NoTarget, Report, Resolver, Targets};
-use spine_client::{Client, Registration};
+use spine_client::{
+    Client, Registration,
+    proto::{NodeDefinition, RegisterRequest, Status},
+    resolver::{NoTarget, Report, Resolver, Targets},
+};
 use spine_tests::local_api::{LocalApi, local};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -55,67 +59,35 @@ async fn until_ports(resolver: &Resolver, ports: &[u32]) {
     let mut changes = resolver.changes();
     let reached = tokio::time::timeout(PATIENCE, changes.wait_for(are)).await;
     let targets = resolver.targets();
-    reached
-        .unwrap_or_else(|_| panic!("not {ports:?} but {targets:?}"))
-        .unwrap();
+    reached.unwrap_or_else(|_| panic!("not {ports:?} but {targets:?}")).unwrap();
 }
 
 #[tokio::test]
 async fn the_cache_follows_registrations_checks_and_nodes() {
     let (_registry, _api, client) = served().await;
     let resolver = client.resolver("photo").start().await.unwrap();
-    assert_eq!(
-        resolver.pick().unwrap_err(),
-        NoTarget::NotFound {
-            service: "photo".into()
-        }
-    );
+    assert_eq!(resolver.pick().unwrap_err(), NoTarget::NotFound { service: "photo".into() });
 
     // The second instance is on a node that the resolver has not seen before.
-    client
-        .catalog
-        .register(photo(80).ttl_check(PATIENCE))
-        .await
-        .unwrap();
+    client.catalog.register(photo(80).ttl_check(PATIENCE)).await.unwrap();
     let elsewhere = RegisterRequest {
-        node_definition: Some(NodeDefinition {
-            address: "10.0.0.9".into(),
-            ..NodeDefinition::default()
-        }),
+        node_definition: Some(NodeDefinition { address: "10.0.0.9".into(), ..NodeDefinition::default() }),
         ..RegisterRequest::from(photo(81).node("elsewhere"))
     };
     client.catalog.register(elsewhere).await.unwrap();
     until_ports(&resolver, &[81]).await;
     assert_eq!(resolver.registered(), 2, "a TTL check is critical at first");
 
-    client
-        .health
-        .report("service:photo-80", Status::Passing, "")
-        .await
-        .unwrap();
+    client.health.report("service:photo-80", Status::Passing, "").await.unwrap();
     until_ports(&resolver, &[81, 80]).await;
     let picked = resolver.pick().unwrap();
     assert!(picked.address().starts_with("10.0.0.7:8"), "{}", picked.address());
 
-    client
-        .health
-        .report("service:photo-80", Status::Critical, "")
-        .await
-        .unwrap();
+    client.health.report("service:photo-80", Status::Critical, "").await.unwrap();
     until_ports(&resolver, &[81]).await;
-    client
-        .catalog
-        .deregister(Some("elsewhere"), "photo-81")
-        .await
-        .unwrap();
+    client.catalog.deregister(Some("elsewhere"), "photo-81").await.unwrap();
     until_ports(&resolver, &[]).await;
-    assert_eq!(
-        resolver.pick().unwrap_err(),
-        NoTarget::NonePasses {
-            service: "photo".into(),
-            registered: 1
-        }
-    );
+    assert_eq!(resolver.pick().unwrap_err(), NoTarget::NonePasses { service: "photo".into(), registered: 1 });
 }
 
 #[tokio::test]
@@ -126,18 +98,12 @@ async fn only_a_version_and_by_weight() {
         client.catalog.register(registration).await.unwrap();
     }
     let second = client.resolver("photo").version("2").start().await.unwrap();
-    assert_eq!(
-        (second.pick().unwrap().target().port, second.registered()),
-        (82, 1)
-    );
+    assert_eq!((second.pick().unwrap().target().port, second.registered()), (82, 1));
 
     let first = client.resolver("photo").version("1").start().await.unwrap();
     let heavy = (0..2_000).filter(|_| first.pick().unwrap().target().port == 80);
     let heavy = heavy.count();
-    assert!(
-        (1_450..1_750).contains(&heavy),
-        "80 of 100 would be 1,600 of 2,000, and {heavy} are"
-    );
+    assert!((1_450..1_750).contains(&heavy), "80 of 100 would be 1,600 of 2,000, and {heavy} are");
 }
 
 #[tokio::test]
@@ -204,10 +170,7 @@ async fn an_instance_that_fails_is_left_alone_until_a_probe_succeeds() {
     clock.advance(Duration::from_secs(30));
     let probe = resolver.pick().unwrap();
     assert_eq!(probe.target().port, 80);
-    assert!(
-        (0..50).all(|_| ports() == 81),
-        "one request at a time goes to see"
-    );
+    assert!((0..50).all(|_| ports() == 81), "one request at a time goes to see");
     probe.report(Report::Success);
     assert!((0..50).any(|_| ports() == 80));
 }
@@ -223,9 +186,6 @@ async fn where_every_circuit_is_open_it_is_said_for_how_long() {
     clock.advance(Duration::from_secs(10));
     assert_eq!(
         resolver.pick().unwrap_err(),
-        NoTarget::CircuitOpen {
-            service: "photo".into(),
-            retry_in: Duration::from_secs(20)
-        }
+        NoTarget::CircuitOpen { service: "photo".into(), retry_in: Duration::from_secs(20) }
     );
 }

@@ -3,9 +3,11 @@
 //! It is linked with glibc, so it needs no second Rust target and no C compiler for musl, and has the C library that all
 //! tests use. Only the last link has to know that the program is static.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::{fs, io};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use super::output;
 use crate::cargo::cargo;
@@ -27,13 +29,7 @@ pub const LINK_ARGUMENTS: &[&str] = &[
 pub fn build(root: &Path, target: &Path) -> io::Result<PathBuf> {
     let mut cargo = cargo();
     // Without the rest of the workspace, the binary gets no features that only tests ask for.
-    cargo.args([
-        "rustc",
-        "--profile=dist",
-        "--locked",
-        "--package=spine-node",
-        "--bin=spine",
-    ]);
+    cargo.args(["rustc", "--profile=dist", "--locked", "--package=spine-node", "--bin=spine"]);
     output(cargo.arg("--").args(LINK_ARGUMENTS).current_dir(root))?;
     Ok(target.join("dist/spine"))
 }

@@ -21,9 +21,7 @@ const SECRETS: [&str; 3] = ["header-secret", "body-secret", "url-secret"];
 
 async fn send(governed: &Governed, method: &str, path: &str, body: String, token: &str) -> String {
     let request = Request::builder().method(method).uri(path);
-    let request = request
-        .header("x-spine-host", "web7")
-        .header("x-spine-agent-token", "agent");
+    let request = request.header("x-spine-host", "web7").header("x-spine-agent-token", "agent");
     let request = request.header("x-consul-token", token).body(Body::from(body));
     let response = governed.router.clone().oneshot(request.unwrap()).await.unwrap();
     let status = response.status();
@@ -53,28 +51,15 @@ async fn answers(governed: &Governed, token: &str) -> Vec<(&'static str, String)
     let get = json!({"Check": {"Verb": "get", "Check": {"Node": "web7", "CheckID": "c"}}});
     let set = json!({"KV": {"Verb": "set", "Key": "k"}});
     for (name, ops) in [("reading txn", json!([get])), ("writing txn", json!([get, set]))] {
-        answers.push((
-            name,
-            send(governed, "PUT", "/v1/txn", ops.to_string(), token).await,
-        ));
+        answers.push((name, send(governed, "PUT", "/v1/txn", ops.to_string(), token).await));
     }
     let mut request = tonic::Request::new(v1::ListChecksRequest::default());
-    request
-        .metadata_mut()
-        .insert("authorization", format!("Bearer {token}").parse().unwrap());
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     let mut health = HealthClient::new(services(governed.local.clone(), Settings::default()));
-    answers.push((
-        "native",
-        format!("{:?}", health.list_checks(request).await.unwrap()),
-    ));
-    let mut cursor = governed
-        .local
-        .events(&client(token), vec![spine_core::Topic::Checks], Index(1));
+    answers.push(("native", format!("{:?}", health.list_checks(request).await.unwrap())));
+    let mut cursor = governed.local.events(&client(token), vec![spine_core::Topic::Checks], Index(1));
     answers.push(("watch", format!("{:?}", cursor.next(None).await.unwrap())));
-    let newest = governed
-        .local
-        .newest_view(&client(token))
-        .ask(&NewestEvents { before: None });
+    let newest = governed.local.newest_view(&client(token)).ask(&NewestEvents { before: None });
     answers.push(("newest events", format!("{:?}", newest.unwrap().value)));
     answers
 }
@@ -88,9 +73,7 @@ async fn with_check(is_external: bool) -> Governed {
         ("agent", Resource::Node, "web7"),
         ("other", Resource::Service, "a"),
     ] {
-        governed
-            .catalog_token(token, &[key, (Access::Write, resource, name)])
-            .await;
+        governed.catalog_token(token, &[key, (Access::Write, resource, name)]).await;
     }
     let mut check = json!({
         "HTTP": "http://user:url-secret@b.example/", "Header": {"Authorization": ["header-secret"]},
@@ -130,10 +113,7 @@ async fn only_who_may_write_a_check_or_runs_it_reads_its_secrets() {
                     assert_eq!(shown, [is_shown; 3], "{read} as {token} in {mode:?}: {answer}");
                 }
             }
-            for token in [None, Some("unknown")]
-                .into_iter()
-                .filter(|_| mode == Mode::Writes)
-            {
+            for token in [None, Some("unknown")].into_iter().filter(|_| mode == Mode::Writes) {
                 let (_, _, answer, _) = governed.get("/v1/health/service/b?index=1", token).await;
                 assert!(
                     answer.contains("http://user:...@b.example/") && !answer.contains("-secret"),

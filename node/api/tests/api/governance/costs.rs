@@ -23,11 +23,7 @@ const POWERLESS: [&str; 3] = ["", "forged", "denied"];
 
 async fn governed(mode: Mode) -> Governed {
     let governed = Governed::start(mode, false).await;
-    for (name, access) in [
-        ("denied", Access::Deny),
-        ("reader", Access::Read),
-        ("writer", Access::Write),
-    ] {
+    for (name, access) in [("denied", Access::Deny), ("reader", Access::Read), ("writer", Access::Write)] {
         governed.key_policy(name, NamePattern::ALL, access).await;
         governed.link_token(name).await;
     }
@@ -49,21 +45,11 @@ async fn no_large_body_is_decoded_for_a_sender_who_may_do_nothing() {
     for (mode, path, token, expected) in [
         (Mode::All, "/v1/txn", "reader", StatusCode::BAD_REQUEST),
         (Mode::All, "/v1/catalog/register", "reader", StatusCode::FORBIDDEN),
-        (
-            Mode::All,
-            "/v1/catalog/register",
-            "writer",
-            StatusCode::BAD_REQUEST,
-        ),
+        (Mode::All, "/v1/catalog/register", "writer", StatusCode::BAD_REQUEST),
         (Mode::All, "/v1/acl/policy", "writer", StatusCode::FORBIDDEN),
         (Mode::Writes, "/v1/txn", "", StatusCode::BAD_REQUEST),
         (Mode::Writes, "/v1/catalog/register", "", StatusCode::FORBIDDEN),
-        (
-            Mode::Open,
-            "/v1/catalog/register",
-            "forged",
-            StatusCode::BAD_REQUEST,
-        ),
+        (Mode::Open, "/v1/catalog/register", "forged", StatusCode::BAD_REQUEST),
     ] {
         let governed = self::governed(mode).await;
         let (status, text) = send(&governed, "PUT", &format!("{path}?token={token}"), &body).await;
@@ -110,21 +96,14 @@ async fn nothing_is_compiled_for_a_sender_without_the_right() {
         ("GET", filter, ""),
         ("PUT", "/v1/event/fire/deploy?node=(&", ""),
         ("PUT", "/v1/acl/policy?", r#"{"Name": "p", "Rules": "("}"#),
-        (
-            "PUT",
-            "/v1/acl/binding-rule?",
-            r#"{"BindType": "role", "Selector": "value.a matches `(`"}"#,
-        ),
+        ("PUT", "/v1/acl/binding-rule?", r#"{"BindType": "role", "Selector": "value.a matches `(`"}"#),
     ] {
         for token in POWERLESS {
             let (status, text) = send(&governed, method, &format!("{path}token={token}"), body).await;
             assert_eq!(status, StatusCode::FORBIDDEN, "{path} {token}: {text}");
         }
     }
-    assert_eq!(
-        governed.get(filter, Some("reader")).await.0,
-        StatusCode::BAD_REQUEST
-    );
+    assert_eq!(governed.get(filter, Some("reader")).await.0, StatusCode::BAD_REQUEST);
 }
 
 #[tokio::test]
@@ -137,20 +116,10 @@ async fn selectors_and_names_of_new_binding_rules_are_limited() {
     let long = "x".repeat(limits::BIND_NAME_BYTES_MAX + 1);
     for (name, selector, reason) in [
         (&*long, "", "BindName is longer than 1024 bytes"),
-        (
-            "a",
-            r"value.a matches `(?i)\p{Any}\p{Any}`",
-            "ignores case in classes",
-        ),
+        ("a", r"value.a matches `(?i)\p{Any}\p{Any}`", "ignores case in classes"),
     ] {
         let body = serde_json::json!({"BindType": "role", "BindName": name, "Selector": selector});
-        let (_, text) = send(
-            &governed,
-            "PUT",
-            "/v1/acl/binding-rule?token=root",
-            &body.to_string(),
-        )
-        .await;
+        let (_, text) = send(&governed, "PUT", "/v1/acl/binding-rule?token=root", &body.to_string()).await;
         assert!(text.contains(reason), "{text}");
     }
 }
@@ -183,13 +152,7 @@ async fn a_refused_query_reads_no_rows() {
     for cx in [anybody, client("forged"), client("denied"), client("reader")] {
         assert!(governed.local.newest_view(&cx).ask(&query).is_err());
     }
-    assert!(
-        governed
-            .local
-            .newest_view(&client("forged"))
-            .head(&query)
-            .is_err()
-    );
+    assert!(governed.local.newest_view(&client("forged")).head(&query).is_err());
     assert_eq!(query.0.load(Relaxed), 0);
 }
 
@@ -203,9 +166,7 @@ async fn a_changed_token_wakes_only_its_holder_and_a_policy_everybody() {
             governed.local.hub().enroll(&head.interest).unwrap()
         });
         governed.change(change).await;
-        tickets
-            .each_mut()
-            .map(|ticket| ticket.touched().now_or_never().is_some())
+        tickets.each_mut().map(|ticket| ticket.touched().now_or_never().is_some())
     };
     let set = |accessor: &str| {
         let mut token = Token::default();
@@ -215,14 +176,8 @@ async fn a_changed_token_wakes_only_its_holder_and_a_policy_everybody() {
     assert_eq!(woken_by(set("new")).await, [false; 3]);
     assert_eq!(woken_by(set("writer")).await, [false, true, false]);
     assert_eq!(woken_by(set(ANONYMOUS)).await, [false, false, true]);
-    assert_eq!(
-        woken_by(GovernanceChange::RemovePolicy("reader".into())).await,
-        [true; 3]
-    );
-    assert_eq!(
-        woken_by(GovernanceChange::RemoveToken("reader".into())).await,
-        [true, false, false]
-    );
+    assert_eq!(woken_by(GovernanceChange::RemovePolicy("reader".into())).await, [true; 3]);
+    assert_eq!(woken_by(GovernanceChange::RemoveToken("reader".into())).await, [true, false, false]);
 }
 
 #[tokio::test]
@@ -247,10 +202,7 @@ async fn tokens_of_one_policy_share_an_answer_and_lose_it_one_by_one() {
     assert_eq!(one.as_ptr(), other.as_ptr());
     for (token, index) in [Some("one"), Some("other"), None].into_iter().zip(created) {
         let keys = r#"["app/photo/a","app/photo/b"]"#.to_owned();
-        assert_eq!(
-            governed.get(path, token).await,
-            (StatusCode::OK, index, keys, token.is_some())
-        );
+        assert_eq!(governed.get(path, token).await, (StatusCode::OK, index, keys, token.is_some()));
     }
     governed.change(GovernanceChange::RemoveToken("one".into())).await;
     assert_eq!(governed.get(path, Some("one")).await.0, StatusCode::FORBIDDEN);

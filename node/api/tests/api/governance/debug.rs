@@ -19,10 +19,7 @@ impl Host for HostWithLog {
     }
 
     async fn debug(&self) -> v1::DebugResponse {
-        v1::DebugResponse {
-            log: vec![LINE.into()],
-            ..v1::DebugResponse::default()
-        }
+        v1::DebugResponse { log: vec![LINE.into()], ..v1::DebugResponse::default() }
     }
 
     fn unprotected_ports(&self) -> Vec<String> {
@@ -45,10 +42,7 @@ async fn the_log_needs_its_right_in_the_mode_writes_too() {
         (token.accessor, token.secret) = ("root".into(), hash_secret("root"));
         token.links.policies = vec![GLOBAL_MANAGEMENT.into()];
         governed.change(GovernanceChange::SetToken(token)).await;
-        let settings = Settings {
-            host: Some(Arc::new(HostWithLog)),
-            ..Settings::default()
-        };
+        let settings = Settings { host: Some(Arc::new(HostWithLog)), ..Settings::default() };
         let request = Request::post("/spine.v1.Admin/Debug")
             .header("content-type", "application/grpc")
             .header("authorization", secret)

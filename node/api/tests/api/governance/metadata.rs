@@ -26,9 +26,7 @@ fn metadata() -> impl Strategy<Value = Value> {
 }
 
 async fn register(governed: &Governed, body: Vec<u8>) -> StatusCode {
-    let request = Request::put("/v1/catalog/register")
-        .body(Body::from(body))
-        .unwrap();
+    let request = Request::put("/v1/catalog/register").body(Body::from(body)).unwrap();
     governed.router.clone().oneshot(request).await.unwrap().status()
 }
 
@@ -39,17 +37,11 @@ fn read(metadata: &Value) -> Value {
 
 #[test]
 fn metadata_is_refused_or_stored() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let start = || runtime.block_on(Governed::start(Mode::Open, false));
     // A damaged registration may be that of another node or instance, so it gets a registry of its own.
     let (governed, other) = (start(), start());
-    let config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     let damage = vec((any::<Index>(), any::<u8>()), 0..3);
     proptest!(config, |(node in metadata(), instance in metadata(), damage in damage, is_damaged: bool)| {
         let service = json!({ "Service": "web", "Meta": instance });

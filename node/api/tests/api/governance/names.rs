@@ -17,9 +17,8 @@ use tower::ServiceExt;
 use super::Governed;
 
 /// Parts of keys that a path could be read in two ways with.
-const PARTS: &[&str] = &[
-    "a", "app", "..", ".", "/", "//", "%2f", "%2F", "%", "%00", "+", " ", "?", "#", "é", "\\", ";",
-];
+const PARTS: &[&str] =
+    &["a", "app", "..", ".", "/", "//", "%2f", "%2F", "%", "%00", "+", " ", "?", "#", "é", "\\", ";"];
 
 /// A path with this key. Characters that a URI allows are encoded now and then, and all others always.
 fn path(key: &str, encoded: &[bool]) -> String {
@@ -37,10 +36,7 @@ fn path(key: &str, encoded: &[bool]) -> String {
 
 async fn send(governed: &Governed, method: &str, path: &str, body: String) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path);
-    let request = request
-        .header("x-consul-token", "writer")
-        .body(Body::from(body))
-        .unwrap();
+    let request = request.header("x-consul-token", "writer").body(Body::from(body)).unwrap();
     let response = governed.router.clone().oneshot(request).await.unwrap();
     let status = response.status();
     let text = response.into_body().collect().await.unwrap().to_bytes();
@@ -49,9 +45,7 @@ async fn send(governed: &Governed, method: &str, path: &str, body: String) -> (S
 
 /// Other names that a path with this key could be taken for.
 fn confusions(key: &str) -> Vec<String> {
-    let decoded = percent_encoding::percent_decode_str(key)
-        .decode_utf8_lossy()
-        .into_owned();
+    let decoded = percent_encoding::percent_decode_str(key).decode_utf8_lossy().into_owned();
     let mut folders = Vec::new();
     for part in key.split('/') {
         match part {
@@ -68,10 +62,7 @@ fn confusions(key: &str) -> Vec<String> {
 
 #[test]
 fn the_authorized_name_of_a_key_is_the_stored_one() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let governed = runtime.block_on(Governed::start(Mode::Writes, false));
     let may_write = async |name: &str| {
         let names = NamePattern::Exact(name.to_owned().into());
@@ -83,15 +74,9 @@ fn the_authorized_name_of_a_key_is_the_stored_one() {
     });
     let stored = |key: &str| {
         let state = governed.local.hub().newest();
-        GetKey(key.to_owned().into())
-            .ask(&state)
-            .value
-            .map(|row| row.value.clone())
+        GetKey(key.to_owned().into()).ask(&state).value.map(|row| row.value.clone())
     };
-    let config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(parts in vec(select(PARTS), 1..6), encoded in vec(any::<bool>(), 1..8), value in "[a-z]{8}")| {
         let key = parts.concat();
         let path = path(&key, &encoded);

@@ -80,9 +80,7 @@ fn delete_token(name: &str) -> GovernanceChange {
 async fn the_log_needs_a_right_and_ends_with_it() {
     for (pause, expires) in [(1, false), (1, true), (1_000_000, false), (1_000_000, true)] {
         let governed = Governed::start(Mode::Writes, false).await;
-        governed
-            .catalog_token("log", &[(Access::Read, Resource::Agent, "n1")])
-            .await;
+        governed.catalog_token("log", &[(Access::Read, Resource::Agent, "n1")]).await;
         let mut token = Token::default();
         (token.accessor, token.secret) = ("short".into(), hash_secret("short"));
         (token.links.policies, token.expires) = (vec!["log".into()], Some(WallTime(5_000)));
@@ -92,11 +90,7 @@ async fn the_log_needs_a_right_and_ends_with_it() {
         let router = consul::router(governed.local.clone(), settings);
         let anonymous = router.clone().oneshot(get("/v1/agent/monitor")).await.unwrap();
         assert_eq!(anonymous.status(), StatusCode::FORBIDDEN);
-        let mut log = router
-            .oneshot(get("/v1/agent/monitor?token=short"))
-            .await
-            .unwrap()
-            .into_body();
+        let mut log = router.oneshot(get("/v1/agent/monitor?token=short")).await.unwrap().into_body();
         assert!(log.frame().await.is_some());
         if expires {
             governed.local.advance(Ttl(5_000));
@@ -112,21 +106,10 @@ async fn a_read_that_would_be_refused_does_not_wait_first() {
     let governed = Governed::start(Mode::All, false).await;
     governed.token("photo", "app/photo/").await;
     let began = Instant::now();
-    for path in [
-        "/v1/snapshot",
-        "/v1/kv/app/web/a",
-        "/v1/spine/audit",
-        "/v1/acl/tokens",
-    ] {
+    for path in ["/v1/snapshot", "/v1/kv/app/web/a", "/v1/spine/audit", "/v1/acl/tokens"] {
         for token in [None, Some("photo")] {
-            let (status, ..) = governed
-                .get(&format!("{path}?stale&index=999999&wait=10m"), token)
-                .await;
-            assert_eq!(
-                (status, began.elapsed()),
-                (StatusCode::FORBIDDEN, Duration::ZERO),
-                "{path}"
-            );
+            let (status, ..) = governed.get(&format!("{path}?stale&index=999999&wait=10m"), token).await;
+            assert_eq!((status, began.elapsed()), (StatusCode::FORBIDDEN, Duration::ZERO), "{path}");
         }
     }
 }
@@ -134,9 +117,7 @@ async fn a_read_that_would_be_refused_does_not_wait_first() {
 #[tokio::test]
 async fn a_snapshot_is_authorized_before_it_takes_a_permit_and_while_it_is_sent() {
     let governed = Governed::start(Mode::Writes, false).await;
-    governed
-        .catalog_token("root", &[(Access::Write, Resource::Governance, "")])
-        .await;
+    governed.catalog_token("root", &[(Access::Write, Resource::Governance, "")]).await;
     // More chunks than a connection takes ahead.
     for number in 0..12 * spine_core::snapshot::CHUNK_BYTES / 10_000 {
         let put = Put {
@@ -149,19 +130,11 @@ async fn a_snapshot_is_authorized_before_it_takes_a_permit_and_while_it_is_sent(
         };
         governed.apply(Command::Put(put)).await;
     }
-    let mut admin = AdminClient::new(native::services(
-        governed.local.clone(),
-        native::Settings::default(),
-    ));
+    let mut admin = AdminClient::new(native::services(governed.local.clone(), native::Settings::default()));
     let mut save = async |token: &str| {
         let mut request = tonic::Request::new(v1::SaveSnapshotRequest::default());
-        request
-            .metadata_mut()
-            .insert("authorization", format!("Bearer {token}").parse().unwrap());
-        let http = governed
-            .router
-            .clone()
-            .oneshot(get(&format!("/v1/snapshot?token={token}")));
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+        let http = governed.router.clone().oneshot(get(&format!("/v1/snapshot?token={token}")));
         (http.await.unwrap(), admin.save_snapshot(request).await)
     };
     let mut begun = Vec::new();
@@ -175,12 +148,6 @@ async fn a_snapshot_is_authorized_before_it_takes_a_permit_and_while_it_is_sent(
     governed.change(delete_token("root")).await;
     let (http, native) = begun.remove(0);
     assert!(http.into_body().collect().await.is_err());
-    let last = native
-        .unwrap()
-        .into_inner()
-        .collect::<Vec<_>>()
-        .await
-        .pop()
-        .unwrap();
+    let last = native.unwrap().into_inner().collect::<Vec<_>>().await.pop().unwrap();
     assert_eq!(last.unwrap_err().code(), tonic::Code::Unauthenticated);
 }

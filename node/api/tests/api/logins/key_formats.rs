@@ -39,10 +39,7 @@ async fn certificates_and_keys_with_any_line_ends_are_read() {
             let key = pem.replace('\n', line_end);
             let registered = Registered::with_keys(json!({ "JWTValidationPubKeys": [key] })).await;
             assert!(registered.verify(&issuer.sign(&claims())).await.is_ok(), "{key}");
-            assert!(
-                registered.verify(&Issuer::new(2).sign(&claims())).await.is_err(),
-                "{key}"
-            );
+            assert!(registered.verify(&Issuer::new(2).sign(&claims())).await.is_err(), "{key}");
         }
     }
 }
@@ -70,19 +67,13 @@ async fn a_stored_auth_method_with_such_a_key_still_uses_its_other_keys() {
     let keys = json!([P_521, registered.issuer.pem()]);
     let config = json!({ "JWTValidationPubKeys": keys, "BoundAudiences": ["spine"], "ClaimMappings": { "team": "team" } });
     registered.store_unchecked(&config).await;
-    registered
-        .verify(&registered.issuer.sign(&claims()))
-        .await
-        .unwrap();
+    registered.verify(&registered.issuer.sign(&claims())).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_modulus_may_have_padding_and_a_leading_zero() {
     let signed: Value = serde_json::from_str(include_str!("signed_elsewhere.json")).unwrap();
-    let (pem, jwt) = (
-        signed[0]["key"].as_str().unwrap(),
-        signed[0]["jwt"].as_str().unwrap(),
-    );
+    let (pem, jwt) = (signed[0]["key"].as_str().unwrap(), signed[0]["jwt"].as_str().unwrap());
     let body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     let der = BASE64_STANDARD.decode(body).unwrap();
     // The key ends with a zero, the 256 bytes of the modulus, and 5 bytes for the exponent.

@@ -29,11 +29,7 @@ impl Registered {
             (claims["x"], claims["xs"]) = (value.clone(), value);
         }
         let holder = self.verify(&self.issuer.sign(&claims)).await.unwrap();
-        let mut services = holder
-            .links
-            .services
-            .iter()
-            .map(|identity| identity.service.to_string());
+        let mut services = holder.links.services.iter().map(|identity| identity.service.to_string());
         services.find(|service| service != "photo")
     }
 }
@@ -41,10 +37,7 @@ impl Registered {
 #[tokio::test]
 async fn a_name_that_needs_a_missing_claim_gives_nothing() {
     let registered = Registered::with_rule("", "admin${value.x}").await;
-    assert_eq!(
-        registered.service_for(Some(json!("-a"))).await.unwrap(),
-        "admin-a"
-    );
+    assert_eq!(registered.service_for(Some(json!("-a"))).await.unwrap(), "admin-a");
     assert_eq!(registered.service_for(None).await, None);
     assert_eq!(registered.service_for(Some(Value::Null)).await, None);
 }

@@ -17,14 +17,8 @@ struct Verifier {
 
 impl Verifier {
     fn start() -> Self {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        Self {
-            registered: runtime.block_on(Registered::start()),
-            _runtime: runtime,
-        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        Self { registered: runtime.block_on(Registered::start()), _runtime: runtime }
     }
 
     fn identify(&self, jwt: &str) -> Result<std::sync::Arc<Principal>, Reason> {
@@ -35,10 +29,7 @@ impl Verifier {
 }
 
 fn config() -> ProptestConfig {
-    ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    }
+    ProptestConfig { failure_persistence: None, ..ProptestConfig::default() }
 }
 
 /// Part of a text that is replaced: its place, its length, and the new text.
@@ -90,9 +81,7 @@ fn json() -> impl Strategy<Value = Value> {
 #[test]
 fn any_signed_claims_are_judged() {
     let verifier = Verifier::start();
-    let names = [
-        "iss", "aud", "sub", "iat", "nbf", "exp", "team", "groups", "other",
-    ];
+    let names = ["iss", "aud", "sub", "iat", "nbf", "exp", "team", "groups", "other"];
     proptest!(config(), |(changes in vec((prop::sample::select(names.to_vec()), json()), 0..4))| {
         let mut claims = claims();
         for (name, value) in changes {

@@ -9,7 +9,6 @@ use spine_api::{
     access::{ExternalIdentities, IdentityError},
     limits,
 };
-
 use spine_fixtures::issuer::jwt;
 
 use super::{Issuer, Registered, claims, with};
@@ -59,16 +58,10 @@ async fn an_audience_is_only_accepted_by_an_auth_method_that_names_it() {
     registered.must_put("binding-rule", &rule).await;
     let log_in = async |claims: Value| {
         let (state, token) = (registered.local.hub().newest(), registered.issuer.sign(&claims));
-        registered
-            .identities
-            .log_in(state.governance(), "any", &token)
-            .await
+        registered.identities.log_in(state.governance(), "any", &token).await
     };
     let refused = log_in(claims()).await.unwrap_err().to_string();
-    assert!(
-        refused.contains("the auth method has no BoundAudiences"),
-        "{refused}"
-    );
+    assert!(refused.contains("the auth method has no BoundAudiences"), "{refused}");
     log_in(with("aud", Value::Null)).await.unwrap();
 }
 
@@ -80,9 +73,8 @@ async fn forged_and_damaged_tokens_are_refused() {
 
     // The public key is no secret, so it must not serve as one.
     let key = hmac::Key::new(hmac::HMAC_SHA256, registered.issuer.pem().as_bytes());
-    let by_hmac = jwt(&json!({ "alg": "HS256" }), &claims(), |message| {
-        hmac::sign(&key, message).as_ref().to_vec()
-    });
+    let by_hmac =
+        jwt(&json!({ "alg": "HS256" }), &claims(), |message| hmac::sign(&key, message).as_ref().to_vec());
     let unsigned = jwt(&json!({ "alg": "none" }), &claims(), |_| Vec::new());
     let extended = json!({ "alg": "EdDSA", "crit": ["exp"], "exp": 1 });
     let extended = jwt(&extended, &claims(), |_| vec![0; 64]);
@@ -131,10 +123,7 @@ async fn signatures_of_others_are_verified() {
     for Signed { algorithm, key, jwt } in &signed {
         let config = json!({ "JWTValidationPubKeys": [key], "JWTSupportedAlgs": [algorithm] });
         let registered = Registered::with_keys(config).await;
-        let holder = registered
-            .verify(jwt)
-            .await
-            .unwrap_or_else(|error| panic!("{algorithm}: {error}"));
+        let holder = registered.verify(jwt).await.unwrap_or_else(|error| panic!("{algorithm}: {error}"));
         assert_eq!(&*holder.origin.subject, "deploy");
 
         let others = signed.iter().filter(|other| other.jwt != *jwt);
@@ -156,9 +145,7 @@ async fn an_auth_method_has_a_limited_number_of_keys() {
         let keys = vec![registered.issuer.pem(); count];
         json!({ "Name": "many", "Type": "jwt", "Config": { "JWTValidationPubKeys": keys } })
     };
-    registered
-        .must_put("auth-method", &method(limits::JWT_KEYS_TRIED_MAX))
-        .await;
+    registered.must_put("auth-method", &method(limits::JWT_KEYS_TRIED_MAX)).await;
     for (limit, expected) in [
         (limits::JWT_KEYS_TRIED_MAX, "more than 8 keys for one algorithm"),
         (limits::ISSUER_KEYS_MAX, "at most 64 are allowed"),
@@ -175,10 +162,7 @@ async fn a_stored_auth_method_keeps_all_its_keys() {
     keys.push(registered.issuer.pem());
     let config = json!({ "JWTValidationPubKeys": keys, "BoundAudiences": ["spine"], "ClaimMappings": { "team": "team" } });
     registered.store_unchecked(&config).await;
-    registered
-        .verify(&registered.issuer.sign(&claims()))
-        .await
-        .unwrap();
+    registered.verify(&registered.issuer.sign(&claims())).await.unwrap();
 }
 
 #[tokio::test]

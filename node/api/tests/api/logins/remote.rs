@@ -46,18 +46,10 @@ async fn keys_are_fetched_once_and_again_when_they_change() {
     tokio::time::advance(Duration::from_secs(11)).await;
     registered.verify(&new.sign(&claims())).await.unwrap();
     for number in 3..10 {
-        assert!(
-            registered
-                .verify(&Issuer::new(number).sign(&claims()))
-                .await
-                .is_err()
-        );
+        assert!(registered.verify(&Issuer::new(number).sign(&claims())).await.is_err());
     }
     assert_eq!(registered.count_requests(), 2);
-    assert!(
-        registered.verify(&old.sign(&claims())).await.is_err(),
-        "the old key is withdrawn"
-    );
+    assert!(registered.verify(&old.sign(&claims())).await.is_err(), "the old key is withdrawn");
 }
 
 #[tokio::test]
@@ -90,10 +82,7 @@ async fn a_key_for_encryption_verifies_no_token() {
     key["use"] = "enc".into();
     registered.answer(JWKS, json!({ "keys": [key] }));
     let refused = registered.verify(&registered.issuer.sign(&claims())).await;
-    assert!(
-        matches!(refused, Err(IdentityError::Unacceptable(_))),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Err(IdentityError::Unacceptable(_))), "{refused:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,20 +94,9 @@ async fn an_issuer_that_fails_makes_a_login_fail_and_not_a_token_invalid() {
         matches!(&error, IdentityError::Unavailable(text) if text.contains("connection refused")),
         "{error}"
     );
-    assert_eq!(
-        registered.log_in(&token).await.unwrap_err().0,
-        500,
-        "clients try again"
-    );
-    assert_eq!(
-        registered.write("app/a", &token).await,
-        Err(Reason::KeysUnavailable)
-    );
-    assert_eq!(
-        registered.count_requests(),
-        1,
-        "the issuer isn't asked all the time"
-    );
+    assert_eq!(registered.log_in(&token).await.unwrap_err().0, 500, "clients try again");
+    assert_eq!(registered.write("app/a", &token).await, Err(Reason::KeysUnavailable));
+    assert_eq!(registered.count_requests(), 1, "the issuer isn't asked all the time");
 
     registered.answer(JWKS, json!({ "keys": [registered.issuer.jwk()] }));
     tokio::time::advance(Duration::from_secs(11)).await;
@@ -128,10 +106,7 @@ async fn an_issuer_that_fails_makes_a_login_fail_and_not_a_token_invalid() {
     tokio::time::advance(Duration::from_mins(50)).await;
     registered.verify(&token).await.unwrap();
     tokio::time::advance(Duration::from_mins(11)).await;
-    assert!(matches!(
-        registered.verify(&token).await,
-        Err(IdentityError::Unavailable(_))
-    ));
+    assert!(matches!(registered.verify(&token).await, Err(IdentityError::Unavailable(_))));
 }
 
 #[tokio::test]
@@ -140,18 +115,11 @@ async fn an_oidc_provider_names_keys_on_its_own_server_only() {
     let token = registered.issuer.sign(&claims());
     let configuration = "https://idp.example/.well-known/openid-configuration";
     registered.answer(JWKS, json!({ "keys": [registered.issuer.jwk()] }));
-    registered.answer(
-        configuration,
-        json!({ "issuer": "https://idp.example", "jwks_uri": JWKS }),
-    );
+    registered.answer(configuration, json!({ "issuer": "https://idp.example", "jwks_uri": JWKS }));
     registered.verify(&token).await.unwrap();
 
     for (issuer, keys, expected) in [
-        (
-            "https://idp.example",
-            "https://elsewhere.example/keys",
-            "its keys are on another server",
-        ),
+        ("https://idp.example", "https://elsewhere.example/keys", "its keys are on another server"),
         ("https://other.example", JWKS, "the provider says that it is"),
     ] {
         let registered = Registered::with_keys(json!({ "OIDCDiscoveryURL": "https://idp.example" })).await;
@@ -179,10 +147,7 @@ async fn discovery_needs_audiences_unless_the_auth_method_is_stored_already() {
     for name in ["new", "idp"] {
         let method = json!({ "Name": name, "Type": "jwt", "Config": config });
         let (status, text) = registered.put("auth-method", &method).await;
-        assert!(
-            status == 500 && text.contains("'BoundAudiences' must be set"),
-            "{status} {text}"
-        );
+        assert!(status == 500 && text.contains("'BoundAudiences' must be set"), "{status} {text}");
     }
 
     registered.store_unchecked(&config).await;
@@ -193,21 +158,9 @@ async fn discovery_needs_audiences_unless_the_auth_method_is_stored_already() {
 #[tokio::test]
 async fn only_its_own_kubernetes_gets_the_token_of_the_server() {
     for (issuer, named_by_it, bearer) in [
-        (
-            "https://kubernetes.default.svc.cluster.local",
-            "https://10.0.0.1:6443",
-            Some("own"),
-        ),
-        (
-            "http://kubernetes.default.svc",
-            "http://kubernetes.default.svc",
-            None,
-        ),
-        (
-            "https://kubernetes.default.svc.example",
-            "https://kubernetes.default.svc.example",
-            None,
-        ),
+        ("https://kubernetes.default.svc.cluster.local", "https://10.0.0.1:6443", Some("own")),
+        ("http://kubernetes.default.svc", "http://kubernetes.default.svc", None),
+        ("https://kubernetes.default.svc.example", "https://kubernetes.default.svc.example", None),
     ] {
         let registered = Registered::with_keys(json!({ "OIDCDiscoveryURL": issuer })).await;
         *registered.host.kubernetes_token.lock() = Some("own".into());
@@ -217,10 +170,7 @@ async fn only_its_own_kubernetes_gets_the_token_of_the_server() {
         );
         let keys = json!({ "keys": [registered.issuer.jwk()] });
         registered.answer(&format!("{issuer}/openid/v1/jwks"), keys);
-        registered
-            .verify(&registered.issuer.sign(&with("iss", issuer)))
-            .await
-            .unwrap();
+        registered.verify(&registered.issuer.sign(&with("iss", issuer))).await.unwrap();
         let requests = registered.host.requests.lock();
         let sent: Vec<_> = requests.iter().map(|(_, bearer, _)| bearer.as_deref()).collect();
         assert_eq!(sent, [bearer; 2], "{issuer}");
@@ -257,22 +207,14 @@ async fn kubernetes_verifies_its_service_accounts() {
         status == 501 && text.contains("--kubernetes-token-file") && !text.contains("secret\""),
         "{text}"
     );
-    registered
-        .must_put(
-            "auth-method",
-            &method(json!({ "Host": "https://k8s.example", "CACert": ca })),
-        )
-        .await;
+    registered.must_put("auth-method", &method(json!({ "Host": "https://k8s.example", "CACert": ca }))).await;
     let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}",
                        "Selector": "serviceaccount.namespace == shop" });
     registered.must_put("binding-rule", &rule).await;
 
     let log_in = || async {
         let state = registered.local.hub().newest();
-        registered
-            .identities
-            .log_in(state.governance(), "k8s", "the.pod's.token")
-            .await
+        registered.identities.log_in(state.governance(), "k8s", "the.pod's.token").await
     };
     let error = log_in().await.unwrap_err();
     assert!(
@@ -291,10 +233,7 @@ async fn kubernetes_verifies_its_service_accounts() {
     ] {
         registered.answer(review, status(name, authenticated));
         let refused = log_in().await;
-        assert!(
-            matches!(refused, Err(IdentityError::Unacceptable(_))),
-            "{name}: {refused:?}"
-        );
+        assert!(matches!(refused, Err(IdentityError::Unacceptable(_))), "{name}: {refused:?}");
     }
     registered.answer(review, status("system:serviceaccount:shop:web", true));
     let account = "https://k8s.example/api/v1/namespaces/shop/serviceaccounts/web";
@@ -304,11 +243,7 @@ async fn kubernetes_verifies_its_service_accounts() {
     registered.answer(account, json!({ "metadata": { "annotations": annotations } }));
     assert_eq!(&*log_in().await.unwrap().links.services[0].service, "shop-web");
     let requests = registered.host.requests.lock();
-    assert!(
-        requests
-            .iter()
-            .all(|(_, bearer, _)| bearer.as_deref() == Some("reviewer"))
-    );
+    assert!(requests.iter().all(|(_, bearer, _)| bearer.as_deref() == Some("reviewer")));
 }
 
 #[tokio::test]
@@ -326,15 +261,9 @@ async fn a_selector_that_does_not_parse_is_refused_when_it_is_set() {
         let rule =
             json!({ "AuthMethod": "idp", "BindType": "service", "BindName": name, "Selector": selector });
         let (status, text) = registered.put("binding-rule", &rule).await;
-        assert!(
-            status == 500 && text.contains(expected),
-            "{selector:?} {name:?}: {status} {text}"
-        );
+        assert!(status == 500 && text.contains(expected), "{selector:?} {name:?}: {status} {text}");
     }
     // The JWT lacks the group, so that only the other rule applies.
-    let holder = registered
-        .verify(&registered.issuer.sign(&with("groups", Value::Null)))
-        .await
-        .unwrap();
+    let holder = registered.verify(&registered.issuer.sign(&with("groups", Value::Null))).await.unwrap();
     assert!(holder.roles.is_empty() && holder.links.services.len() == 1);
 }

@@ -10,10 +10,7 @@ pub(super) fn old_agents(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(answer) = most.filter(|answer| answer.old_agents_count > 0) else {
         return Vec::new();
     };
-    let more = match answer
-        .old_agents_count
-        .saturating_sub(answer.old_agents.len() as u64)
-    {
+    let more = match answer.old_agents_count.saturating_sub(answer.old_agents.len() as u64) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };

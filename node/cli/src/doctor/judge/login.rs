@@ -6,9 +6,7 @@ use super::{ClusterFacts, Finding};
 
 /// Names each auth method that accepts JWTs for any audience.
 pub(super) fn audiences(facts: &ClusterFacts) -> Vec<Finding> {
-    let names = facts
-        .reached()
-        .flat_map(|(_, reached)| &reached.answer.methods_for_any_audience);
+    let names = facts.reached().flat_map(|(_, reached)| &reached.answer.methods_for_any_audience);
     let warn = |name| {
         Finding::warn(
             "login",

@@ -24,11 +24,8 @@ pub(super) fn copies(facts: &ClusterFacts) -> Vec<Finding> {
         Finding::ok("mirror", age)
     }];
     let check = "check that these deletions are wanted; `spine mirror compare` lists them";
-    findings.extend(
-        HeldPlan::all(mirror)
-            .iter()
-            .map(|held| warn(&format!("held: {}", held.describe()), check)),
-    );
+    findings
+        .extend(HeldPlan::all(mirror).iter().map(|held| warn(&format!("held: {}", held.describe()), check)));
     findings.extend(mirror.notes.iter().map(|note| warn(note, "see the mirror's log")));
     findings
 }

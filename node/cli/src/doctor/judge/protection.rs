@@ -1,9 +1,9 @@
 //! Check of the protection of traffic between servers.
 
 use spine_client::proto as v1;
+use spine_server::config::HostPort;
 
 use super::{ClusterFacts, Diagnosis, Finding, or_ok};
-use spine_server::config::HostPort;
 
 const CHECK: &str = "peer TLS";
 
@@ -53,19 +53,13 @@ pub(super) fn peer_tls(facts: &ClusterFacts) -> Vec<Finding> {
         };
         findings.push(Finding::warn(CHECK, name, measured, remedy));
     }
-    or_ok(findings, CHECK, || {
-        "the servers accept only each other's certificates".to_owned()
-    })
+    or_ok(findings, CHECK, || "the servers accept only each other's certificates".to_owned())
 }
 
 impl ClusterFacts {
     /// Returns true if the servers reach each other over the loopback interface, so that no network is between them.
     fn are_on_one_machine(&self) -> bool {
         let mut addresses = self.servers.iter().map(|server| &server.member.peer_address);
-        addresses.all(|address| {
-            address
-                .parse()
-                .is_ok_and(|address: HostPort| address.is_loopback())
-        })
+        addresses.all(|address| address.parse().is_ok_and(|address: HostPort| address.is_loopback()))
     }
 }

@@ -24,9 +24,7 @@ pub(super) fn isolation(facts: &ClusterFacts) -> Vec<Finding> {
     let Some(rules) = newest.filter(|rules| *rules < ISOLATING_RULES) else {
         return Vec::new();
     };
-    let all_know_them = facts
-        .reached()
-        .all(|(_, reached)| reached.answer.rules_known >= ISOLATING_RULES);
+    let all_know_them = facts.reached().all(|(_, reached)| reached.answer.rules_known >= ISOLATING_RULES);
     vec![Finding::warn(
         "rules",
         "",

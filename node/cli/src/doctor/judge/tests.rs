@@ -6,17 +6,15 @@ use crate::doctor::finding::Verdict::{self, Fail, Ok as Healthy, Warn};
 /// Facts about a healthy server, one of three.
 fn server(number: u64) -> ServerFacts {
     let name = format!("n{number}");
-    let peers = (1..=3)
-        .filter(|peer| *peer != number)
-        .map(|peer| v1::PeerCondition {
-            name: format!("n{peer}"),
-            id: peer,
-            peer_address: format!("10.0.0.{peer}:8300"),
-            answered_ms: Some(700),
-            round_trip_us: 400,
-            clock_ahead_ms: 1,
-            failure: String::new(),
-        });
+    let peers = (1..=3).filter(|peer| *peer != number).map(|peer| v1::PeerCondition {
+        name: format!("n{peer}"),
+        id: peer,
+        peer_address: format!("10.0.0.{peer}:8300"),
+        answered_ms: Some(700),
+        round_trip_us: 400,
+        clock_ahead_ms: 1,
+        failure: String::new(),
+    });
     let answer = v1::DiagnoseResponse {
         name: name.clone(),
         id: number,
@@ -37,28 +35,14 @@ fn server(number: u64) -> ServerFacts {
             longest_us: 9_000,
             waiting_us: 0,
         }),
-        disk: Some(v1::Disk {
-            kind: "ext4".to_owned(),
-            total_bytes: 100 << 30,
-            available_bytes: 50 << 30,
-        }),
-        open_files: Some(v1::OpenFiles {
-            open: 90,
-            limit: 1 << 20,
-        }),
+        disk: Some(v1::Disk { kind: "ext4".to_owned(), total_bytes: 100 << 30, available_bytes: 50 << 30 }),
+        open_files: Some(v1::OpenFiles { open: 90, limit: 1 << 20 }),
         peers: peers.collect(),
-        marks: vec![v1::StateMark {
-            index: 1_000,
-            digest: vec![7; 16].into(),
-        }],
+        marks: vec![v1::StateMark { index: 1_000, digest: vec![7; 16].into() }],
         peer_tls: v1::PeerTls::Required.into(),
         ..v1::DiagnoseResponse::default()
     };
-    let port = |name| AdvertisedAddress {
-        name,
-        address: format!("10.0.0.{number}:1"),
-        problem: None,
-    };
+    let port = |name| AdvertisedAddress { name, address: format!("10.0.0.{number}:1"), problem: None };
     ServerFacts {
         member: v1::Member {
             name,
@@ -67,21 +51,13 @@ fn server(number: u64) -> ServerFacts {
             peer_address: format!("10.0.0.{number}:8300"),
             ..v1::Member::default()
         },
-        answer: Ok(Diagnosis {
-            answer,
-            round_trip: Duration::from_millis(2),
-            ahead_ms: 3,
-        }),
+        answer: Ok(Diagnosis { answer, round_trip: Duration::from_millis(2), ahead_ms: 3 }),
         ports: vec![port("grpc"), port("http"), port("peer")],
     }
 }
 
 fn three() -> ClusterFacts {
-    ClusterFacts {
-        mirror: None,
-        servers: (1..=3).map(server).collect(),
-        voters: None,
-    }
+    ClusterFacts { mirror: None, servers: (1..=3).map(server).collect(), voters: None }
 }
 
 /// Problems after the second of three servers has been changed: check, server and result.
@@ -94,17 +70,11 @@ fn problems_after(change: impl FnOnce(&mut ServerFacts)) -> Vec<(&'static str, S
 fn problems(facts: &ClusterFacts) -> Vec<(&'static str, String, Verdict)> {
     let findings = judge(facts);
     for finding in &findings {
-        assert_eq!(
-            finding.result == Healthy,
-            finding.remedy.is_empty(),
-            "{finding:?}"
-        );
+        assert_eq!(finding.result == Healthy, finding.remedy.is_empty(), "{finding:?}");
         assert!(!finding.measured.is_empty(), "{finding:?}");
     }
     let problems = findings.into_iter().filter(|finding| finding.result != Healthy);
-    problems
-        .map(|finding| (finding.check, finding.server, finding.result))
-        .collect()
+    problems.map(|finding| (finding.check, finding.server, finding.result)).collect()
 }
 
 fn answer(change: impl FnOnce(&mut v1::DiagnoseResponse)) -> impl FnOnce(&mut ServerFacts) {
@@ -133,11 +103,7 @@ fn a_healthy_cluster_has_one_finding_per_check() {
 
 #[test]
 fn rules_without_isolation_are_a_warning_with_the_next_step() {
-    assert_eq!(
-        problems_after(answer(|answer| answer.rules = 7)),
-        [],
-        "it lags behind"
-    );
+    assert_eq!(problems_after(answer(|answer| answer.rules = 7)), [], "it lags behind");
     for (known, advice) in [(8, "run `spine upgrade finalize`"), (7, "upgrade all servers")] {
         let mut facts = three();
         for server in &mut facts.servers {
@@ -146,10 +112,7 @@ fn rules_without_isolation_are_a_warning_with_the_next_step() {
         answer(|answer| answer.rules_known = known)(&mut facts.servers[1]);
         assert_eq!(problems(&facts), [all("rules", Warn)]);
         let finding = &rules::isolation(&facts)[0];
-        assert!(
-            finding.measured.contains("request sessions have owners"),
-            "{finding:?}"
-        );
+        assert!(finding.measured.contains("request sessions have owners"), "{finding:?}");
         assert!(finding.remedy.starts_with(advice), "{finding:?}");
     }
 }
@@ -173,48 +136,30 @@ fn a_mass_failure_is_reported() {
 #[test]
 fn a_failed_server_is_reported_with_its_effect_on_the_quorum() {
     let down = |server: &mut ServerFacts| server.answer = Err(Error::Unreachable("refused".into()));
-    assert_eq!(
-        problems_after(down),
-        [("members", "n2".to_owned(), Fail), all("quorum", Warn)]
-    );
+    assert_eq!(problems_after(down), [("members", "n2".to_owned(), Fail), all("quorum", Warn)]);
     let mut facts = three();
     facts.servers[1..].iter_mut().for_each(down);
-    let results: Vec<_> = problems(&facts)
-        .into_iter()
-        .map(|(check, _, result)| (check, result))
-        .collect();
+    let results: Vec<_> = problems(&facts).into_iter().map(|(check, _, result)| (check, result)).collect();
     assert_eq!(results, [("members", Fail), ("members", Fail), ("quorum", Fail)]);
-    assert_eq!(
-        problems_after(|server| server.member.failed = true),
-        one("members", Warn)
-    );
+    assert_eq!(problems_after(|server| server.member.failed = true), one("members", Warn));
 }
 
 /// A healthy cluster with `count` servers.
 fn of(count: u64) -> ClusterFacts {
-    let mut facts = ClusterFacts {
-        mirror: None,
-        servers: (1..=count).map(server).collect(),
-        voters: None,
-    };
+    let mut facts = ClusterFacts { mirror: None, servers: (1..=count).map(server).collect(), voters: None };
     for server in &mut facts.servers {
         let own = server.member.id;
         let answer = &mut server.answer.as_mut().unwrap().answer;
         let model = answer.peers[0].clone();
         let others = (1..=count).filter(|id| *id != own);
-        answer.peers = others
-            .map(|id| v1::PeerCondition { id, ..model.clone() })
-            .collect();
+        answer.peers = others.map(|id| v1::PeerCondition { id, ..model.clone() }).collect();
     }
     facts
 }
 
 /// Measured values of the quorum check.
 fn quorum_of(facts: &ClusterFacts) -> Vec<String> {
-    quorum(facts)
-        .into_iter()
-        .map(|finding| finding.measured)
-        .collect()
+    quorum(facts).into_iter().map(|finding| finding.measured).collect()
 }
 
 #[test]
@@ -236,18 +181,11 @@ fn a_learner_is_no_voter_even_if_it_does_not_answer() {
     let unreachable = || Err(Error::Unreachable("refused".into()));
     facts.servers[3].answer = unreachable();
     assert_eq!(quorum_of(&facts), ["3 of 3 voters answer, 2 are needed"]);
-    assert_eq!(
-        problems(&facts),
-        [("members", "n4".to_owned(), Fail)],
-        "its death costs no quorum"
-    );
+    assert_eq!(problems(&facts), [("members", "n4".to_owned(), Fail)], "its death costs no quorum");
     // A failed voter does.
     facts.servers[2].answer = unreachable();
     let down = quorum_of(&facts);
-    assert_eq!(
-        down,
-        ["2 of 3 voters answer, 2 are needed: one more failure stops the cluster"]
-    );
+    assert_eq!(down, ["2 of 3 voters answer, 2 are needed: one more failure stops the cluster"]);
 }
 
 #[test]
@@ -268,10 +206,7 @@ fn a_server_without_its_old_directory_does_not_count_as_the_old_voter() {
     let wiped = &mut facts.servers[1].answer.as_mut().unwrap().answer;
     wiped.id = 9;
     wiped.role = v1::Role::Learner.into();
-    assert_eq!(
-        quorum_of(&facts),
-        ["2 of 3 voters answer, 2 are needed: one more failure stops the cluster"]
-    );
+    assert_eq!(quorum_of(&facts), ["2 of 3 voters answer, 2 are needed: one more failure stops the cluster"]);
 }
 
 #[test]
@@ -297,39 +232,17 @@ fn the_vote_of_a_replaced_server_counts_until_the_new_one_votes() {
 
 #[test]
 fn each_fault_of_a_server_is_found() {
-    assert_eq!(
-        problems_after(answer(|answer| answer.leader.clear())),
-        one("leader", Fail)
-    );
-    assert_eq!(
-        problems_after(answer(|answer| answer.term = 4)),
-        [all("leader", Warn)]
-    );
-    assert_eq!(
-        problems_after(answer(|answer| answer.ready = false)),
-        one("lag", Fail)
-    );
-    assert_eq!(
-        problems_after(answer(|answer| answer.apply_stuck_ms = 5_000)),
-        one("lag", Fail)
-    );
-    assert_eq!(
-        problems_after(answer(|answer| answer.committed = 30_000)).len(),
-        3,
-        "all are behind it"
-    );
-    assert_eq!(
-        problems_after(answer(|answer| answer.digest_mismatches = 1)),
-        one("digests", Fail)
-    );
+    assert_eq!(problems_after(answer(|answer| answer.leader.clear())), one("leader", Fail));
+    assert_eq!(problems_after(answer(|answer| answer.term = 4)), [all("leader", Warn)]);
+    assert_eq!(problems_after(answer(|answer| answer.ready = false)), one("lag", Fail));
+    assert_eq!(problems_after(answer(|answer| answer.apply_stuck_ms = 5_000)), one("lag", Fail));
+    assert_eq!(problems_after(answer(|answer| answer.committed = 30_000)).len(), 3, "all are behind it");
+    assert_eq!(problems_after(answer(|answer| answer.digest_mismatches = 1)), one("digests", Fail));
     assert_eq!(
         problems_after(answer(|answer| answer.marks[0].digest = vec![8; 16].into())),
         one("digests", Fail)
     );
-    assert_eq!(
-        problems_after(answer(|answer| answer.disk = None)),
-        one("disk space", Warn)
-    );
+    assert_eq!(problems_after(answer(|answer| answer.disk = None)), one("disk space", Warn));
     let space = |bytes| answer(move |answer| answer.disk.as_mut().unwrap().available_bytes = bytes);
     assert_eq!(problems_after(space(1 << 30)), one("disk space", Warn));
     assert_eq!(problems_after(space(1 << 20)), one("disk space", Fail));
@@ -339,31 +252,19 @@ fn each_fault_of_a_server_is_found() {
         assert_eq!(problems_after(kind(untrusted)), one("file system", Warn));
     }
     assert_eq!(problems_after(kind("xfs")), []);
-    assert_eq!(
-        problems_after(answer(|answer| answer.state_bytes = 15 << 29)),
-        one("quota", Warn)
-    );
+    assert_eq!(problems_after(answer(|answer| answer.state_bytes = 15 << 29)), one("quota", Warn));
     let full = problems_after(answer(|answer| answer.state_bytes = 8 << 30));
     assert_eq!(full, one("quota", Fail));
     let files = |open, limit| answer(move |answer| answer.open_files = Some(v1::OpenFiles { open, limit }));
     assert_eq!(problems_after(files(90, 1_024)), one("open files", Warn));
     assert_eq!(problems_after(files(900_000, 1 << 20)), one("open files", Warn));
-    assert_eq!(
-        problems_after(|server| server.member.version = "0.2.0".to_owned()),
-        [all("versions", Warn)]
-    );
-    assert_eq!(
-        problems_after(answer(|answer| answer.rules = 9)),
-        one("versions", Fail)
-    );
+    assert_eq!(problems_after(|server| server.member.version = "0.2.0".to_owned()), [all("versions", Warn)]);
+    assert_eq!(problems_after(answer(|answer| answer.rules = 9)), one("versions", Fail));
 }
 
 #[test]
 fn a_server_that_cannot_reach_its_peers_is_reported() {
-    assert_eq!(
-        problems_after(answer(|answer| answer.peers[0].answered_ms = None)),
-        one("peers", Fail)
-    );
+    assert_eq!(problems_after(answer(|answer| answer.peers[0].answered_ms = None)), one("peers", Fail));
     assert_eq!(
         problems_after(answer(|answer| answer.peers[0].answered_ms = Some(6_000))),
         one("peers", Fail)
@@ -372,10 +273,7 @@ fn a_server_that_cannot_reach_its_peers_is_reported() {
         problems_after(answer(|answer| answer.peers[0].failure = "refused".to_owned())),
         one("peers", Fail)
     );
-    assert_eq!(
-        problems_after(answer(|answer| drop(answer.peers.pop()))),
-        one("peers", Warn)
-    );
+    assert_eq!(problems_after(answer(|answer| drop(answer.peers.pop()))), one("peers", Warn));
 }
 
 #[test]
@@ -398,24 +296,12 @@ fn a_clock_difference_within_the_round_trip_is_ignored() {
 
 #[test]
 fn log_speed_comes_from_recent_writes_or_a_test_write() {
-    assert_eq!(
-        problems_after(pace(|log| log.median_us = 30_000)),
-        one("log", Warn)
-    );
+    assert_eq!(problems_after(pace(|log| log.median_us = 30_000)), one("log", Warn));
     assert_eq!(problems_after(pace(|log| log.p99_us = 200_000)), one("log", Warn));
-    assert_eq!(
-        problems_after(pace(|log| log.median_us = 60_000)),
-        one("log", Fail)
-    );
-    assert_eq!(
-        problems_after(pace(|log| log.waiting_us = 6_000_000)),
-        one("log", Fail)
-    );
+    assert_eq!(problems_after(pace(|log| log.median_us = 60_000)), one("log", Fail));
+    assert_eq!(problems_after(pace(|log| log.waiting_us = 6_000_000)), one("log", Fail));
     let stuck_for_long = |log: &mut v1::LogPace| {
-        *log = v1::LogPace {
-            waiting_us: 60_000_000,
-            ..v1::LogPace::default()
-        };
+        *log = v1::LogPace { waiting_us: 60_000_000, ..v1::LogPace::default() };
     };
     assert_eq!(problems_after(pace(stuck_for_long)), one("log", Fail));
     let probed = |probe_us| {
@@ -436,27 +322,16 @@ fn a_closed_client_port_is_a_failure_and_a_closed_peer_port_a_warning() {
     assert_eq!(problems_after(closed(0)), one("ports", Fail));
     assert_eq!(problems_after(closed(1)), one("ports", Fail));
     assert_eq!(problems_after(closed(2)), one("ports", Warn));
-    let mut alone = ClusterFacts {
-        mirror: None,
-        servers: vec![server(1)],
-        voters: Some(1),
-    };
+    let mut alone = ClusterFacts { mirror: None, servers: vec![server(1)], voters: Some(1) };
     closed(2)(&mut alone.servers[0]);
     alone.servers[0].answer.as_mut().unwrap().answer.peers.clear();
-    assert_eq!(
-        problems(&alone),
-        [all("quorum", Warn)],
-        "nobody is to reach it there"
-    );
+    assert_eq!(problems(&alone), [all("quorum", Warn)], "nobody is to reach it there");
 }
 
 #[test]
 fn sizes_are_formatted_for_people() {
     let formatted: Vec<_> = [0, 1_023, 1_024, 1_536, 3 << 30, 5 << 40].map(size).into();
-    assert_eq!(
-        formatted,
-        ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "3.0 GiB", "5.0 TiB"]
-    );
+    assert_eq!(formatted, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "3.0 GiB", "5.0 TiB"]);
 }
 
 #[test]
@@ -470,11 +345,7 @@ fn plain_text_between_servers_is_a_warning() {
     for server in &mut facts.servers {
         is(v1::PeerTls::Off)(server);
     }
-    assert_eq!(
-        problems(&facts),
-        [all(CHECK, Warn)],
-        "one finding for all servers"
-    );
+    assert_eq!(problems(&facts), [all(CHECK, Warn)], "one finding for all servers");
     for server in &mut facts.servers {
         server.member.peer_address = "127.0.0.1:8300".to_owned();
     }
@@ -485,10 +356,7 @@ fn plain_text_between_servers_is_a_warning() {
         answer.peer_tls = v1::PeerTls::Optional.into();
         answer.plain_peers = vec!["n3 at 10.0.0.3:8300: it has not announced TLS".to_owned()];
     })(&mut facts.servers[0]);
-    let finding = judge(&facts)
-        .into_iter()
-        .find(|finding| finding.check == CHECK)
-        .unwrap();
+    let finding = judge(&facts).into_iter().find(|finding| finding.check == CHECK).unwrap();
     assert!(finding.measured.contains("n3 at 10.0.0.3:8300"), "{finding:?}");
 }
 

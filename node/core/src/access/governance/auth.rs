@@ -129,20 +129,13 @@ impl Governance {
                 return Ok(());
             }
             RoleChange::Grant(granted) => {
-                role.permissions
-                    .retain(|permission| permission.keys != granted.keys);
-                let position = role
-                    .permissions
-                    .partition_point(|permission| permission.keys < granted.keys);
+                role.permissions.retain(|permission| permission.keys != granted.keys);
+                let position = role.permissions.partition_point(|permission| permission.keys < granted.keys);
                 role.permissions.insert(position, granted.clone());
             }
             RoleChange::Revoke(keys) => {
-                let position = role
-                    .permissions
-                    .iter()
-                    .position(|permission| permission.keys == *keys);
-                role.permissions
-                    .remove(position.ok_or(EtcdRejection::PermissionNotGranted)?);
+                let position = role.permissions.iter().position(|permission| permission.keys == *keys);
+                role.permissions.remove(position.ok_or(EtcdRejection::PermissionNotGranted)?);
             }
         }
         // etcd's tools create the role `root`. Its row takes nothing from its rights.

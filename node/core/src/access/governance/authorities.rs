@@ -53,13 +53,7 @@ impl Governance {
             None => self.check_only_root(&authority.name)?,
         }
         let name = authority.name.clone();
-        put(
-            &mut self.authorities,
-            index,
-            &name,
-            authority,
-            ("authorities", limits::GOVERNANCE_ROWS_MAX),
-        )?;
+        put(&mut self.authorities, index, &name, authority, ("authorities", limits::GOVERNANCE_ROWS_MAX))?;
         self.revision = index;
         Ok(())
     }
@@ -98,11 +92,7 @@ impl Governance {
         } else if self.revocations.len() >= limits::REVOCATIONS_MAX {
             return Err(Rejection::too_many("revocations", limits::REVOCATIONS_MAX));
         }
-        let row = GovernanceRow {
-            content: revocation,
-            create_index: index,
-            modify_index: index,
-        };
+        let row = GovernanceRow { content: revocation, create_index: index, modify_index: index };
         self.load_revocation(id, Arc::new(row));
         self.revision = index;
         Ok(())
@@ -116,8 +106,7 @@ impl Governance {
     /// Loads a revocation from a snapshot.
     pub(crate) fn load_revocation(&mut self, id: Bytes, row: Arc<GovernanceRow<Revocation>>) {
         if let Some(expires) = row.content.expires {
-            self.expiring
-                .insert((expires, Expiring::Revocation(id.clone())), ());
+            self.expiring.insert((expires, Expiring::Revocation(id.clone())), ());
         }
         self.revocations.put(id, row);
     }
@@ -137,14 +126,9 @@ impl Governance {
     /// Checks that no other authority has the key, revoked ones included. Otherwise a revocation could be undone by another
     /// name, and it wouldn't be clear whose limits hold for a grant.
     fn check_key(&self, authority: &Authority) -> Result<(), Rejection> {
-        let mut others = self
-            .authorities
-            .iter()
-            .filter(|(name, _)| **name != authority.name);
+        let mut others = self.authorities.iter().filter(|(name, _)| **name != authority.name);
         match others.find(|(_, row)| row.content.key == authority.key) {
-            Some((other, _)) => Err(Rejection::invalid(format!(
-                "the key belongs to authority {other:?}"
-            ))),
+            Some((other, _)) => Err(Rejection::invalid(format!("the key belongs to authority {other:?}"))),
             None => Ok(()),
         }
     }

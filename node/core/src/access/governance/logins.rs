@@ -34,13 +34,7 @@ impl Governance {
             return Err(Rejection::invalid("the type of an auth method can't be changed"));
         }
         let name = method.name.clone();
-        put(
-            &mut self.auth_methods,
-            index,
-            &name,
-            method,
-            ("auth methods", limits::AUTH_METHODS_MAX),
-        )?;
+        put(&mut self.auth_methods, index, &name, method, ("auth methods", limits::AUTH_METHODS_MAX))?;
         self.revision = index;
         Ok(())
     }
@@ -73,13 +67,7 @@ impl Governance {
         let methods = std::slice::from_ref(&rule.method);
         check_links("auth method", methods, |name| self.auth_methods.contains(name))?;
         let id = rule.id.clone();
-        put(
-            &mut self.binding_rules,
-            index,
-            &id,
-            rule,
-            ("binding rules", limits::GOVERNANCE_ROWS_MAX),
-        )?;
+        put(&mut self.binding_rules, index, &id, rule, ("binding rules", limits::GOVERNANCE_ROWS_MAX))?;
         self.revision = index;
         Ok(())
     }
@@ -110,9 +98,7 @@ impl Governance {
         };
         let changed = self.method_changed(&origin.method);
         if !self.has_origin(token) || changed.is_none_or(|changed| changed > *decided_at) {
-            return Ok(GovernanceDone::GuardFailed {
-                modify_index: changed,
-            });
+            return Ok(GovernanceDone::GuardFailed { modify_index: changed });
         }
         check_name("accessor ID", &token.accessor)?;
         if origin.subject.len() > limits::NAME_BYTES_MAX {
@@ -123,10 +109,7 @@ impl Governance {
         if self.token_with_secret(&token.secret).is_some() {
             return Err(Rejection::invalid("another token has this secret"));
         }
-        let secret = LoginSecret {
-            secret: token.secret,
-            expires: token.expires,
-        };
+        let secret = LoginSecret { secret: token.secret, expires: token.expires };
         if let Some(row) = self.tokens.get(&token.accessor).cloned() {
             self.add_login(index, row, token, secret)?;
         } else {
@@ -177,10 +160,7 @@ impl Governance {
     /// Ends the login with this secret. Its token ends with its last login. Returns false if no login has the secret.
     pub(super) fn log_out(&mut self, index: Index, secret: &SecretHash) -> bool {
         let token = self.token_with_secret(secret);
-        let Some(accessor) = token
-            .filter(|token| token.origin.is_some())
-            .map(|token| &token.accessor)
-        else {
+        let Some(accessor) = token.filter(|token| token.origin.is_some()).map(|token| &token.accessor) else {
             return false;
         };
         let accessor = accessor.clone();

@@ -17,18 +17,12 @@ impl Governance {
     pub fn root_with_key(&self, key: [u8; 32]) -> Authority {
         let new = Authority::root(key);
         if let Some(row) = self.root_authority() {
-            return Authority {
-                key: new.key,
-                ..row.content.clone()
-            };
+            return Authority { key: new.key, ..row.content.clone() };
         }
         // The name of a revoked authority can't be used again.
         let numbered = (2..).map(|number| Arc::from(format!("{}-{number}", Authority::ROOT)));
         let mut names = std::iter::once(new.name.clone()).chain(numbered);
         let name = names.find(|name| !self.authorities.contains(name));
-        Authority {
-            name: name.expect("the table has an end, and the numbers have none"),
-            ..new
-        }
+        Authority { name: name.expect("the table has an end, and the numbers have none"), ..new }
     }
 }

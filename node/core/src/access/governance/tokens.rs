@@ -46,13 +46,7 @@ impl Governance {
             return Err(name_taken("policy", &policy.name));
         }
         let id = policy.id.clone();
-        put(
-            &mut self.policies,
-            index,
-            &id,
-            policy,
-            ("policies", limits::GOVERNANCE_ROWS_MAX),
-        )?;
+        put(&mut self.policies, index, &id, policy, ("policies", limits::GOVERNANCE_ROWS_MAX))?;
         rename(&mut self.policy_names, before.as_ref(), Some(name));
         self.revision = index;
         Ok(())
@@ -67,11 +61,7 @@ impl Governance {
     /// Removes a policy. Tokens and roles that are linked to it lose its rules. Returns false if it doesn't exist.
     pub fn remove_policy(&mut self, index: Index, id: &Arc<str>) -> bool {
         let row = self.policies.remove(id);
-        rename(
-            &mut self.policy_names,
-            row.as_ref().map(|row| &row.content.name),
-            None,
-        );
+        rename(&mut self.policy_names, row.as_ref().map(|row| &row.content.name), None);
         self.record_link_removal(index, row.is_some())
     }
 
@@ -89,13 +79,7 @@ impl Governance {
             return Err(name_taken("role", &role.name));
         }
         let id = role.id.clone();
-        put(
-            &mut self.roles,
-            index,
-            &id,
-            role,
-            ("roles", limits::GOVERNANCE_ROWS_MAX),
-        )?;
+        put(&mut self.roles, index, &id, role, ("roles", limits::GOVERNANCE_ROWS_MAX))?;
         rename(&mut self.role_names, before.as_ref(), Some(name));
         self.revision = index;
         Ok(())
@@ -110,11 +94,7 @@ impl Governance {
     /// Removes a role. Tokens that are linked to it lose its rules. Returns false if it doesn't exist.
     pub fn remove_role(&mut self, index: Index, id: &Arc<str>) -> bool {
         let row = self.roles.remove(id);
-        rename(
-            &mut self.role_names,
-            row.as_ref().map(|row| &row.content.name),
-            None,
-        );
+        rename(&mut self.role_names, row.as_ref().map(|row| &row.content.name), None);
         self.record_link_removal(index, row.is_some())
     }
 
@@ -138,13 +118,7 @@ impl Governance {
             return Err(Rejection::invalid("another token has this secret"));
         }
         let accessor = token.accessor.clone();
-        put(
-            &mut self.tokens,
-            index,
-            &accessor,
-            token.clone(),
-            ("tokens", limits::TOKENS_MAX),
-        )?;
+        put(&mut self.tokens, index, &accessor, token.clone(), ("tokens", limits::TOKENS_MAX))?;
         if let Some(before) = before {
             self.unlist_token(&before.content);
         }
@@ -289,10 +263,7 @@ mod tests {
         let visited = |count| {
             let mut tables = Governance::default();
             for content in (0..count).map(|number| policy(number, number)) {
-                let row = GovernanceRow {
-                    content,
-                    ..GovernanceRow::default()
-                };
+                let row = GovernanceRow { content, ..GovernanceRow::default() };
                 tables.load_policy(row.content.id.clone(), row.into());
             }
             visits::during(|| tables.set_policy(Index(1), policy(0, count)).unwrap()).1

@@ -27,17 +27,9 @@ impl Governance {
     /// A limit is exceeded, or a role doesn't exist.
     pub fn set_user(&mut self, index: Index, user: User) -> Result<(), Rejection> {
         check_name("user name", &user.name)?;
-        check_links("user roles", &user.roles, |name| {
-            **name == *ROOT || self.user_roles.contains(name)
-        })?;
+        check_links("user roles", &user.roles, |name| **name == *ROOT || self.user_roles.contains(name))?;
         let name = user.name.clone();
-        put(
-            &mut self.users,
-            index,
-            &name,
-            user,
-            ("users", limits::GOVERNANCE_ROWS_MAX),
-        )?;
+        put(&mut self.users, index, &name, user, ("users", limits::GOVERNANCE_ROWS_MAX))?;
         self.revision = index;
         Ok(())
     }
@@ -67,21 +59,11 @@ impl Governance {
         if role.permissions.len() > limits::RULES_MAX {
             return Err(Rejection::too_many("permissions of one role", limits::RULES_MAX));
         }
-        if role
-            .permissions
-            .iter()
-            .any(|permission| permission.keys.is_empty())
-        {
+        if role.permissions.iter().any(|permission| permission.keys.is_empty()) {
             return Err(Rejection::invalid("a permission is for an interval without keys"));
         }
         let name = role.name.clone();
-        put(
-            &mut self.user_roles,
-            index,
-            &name,
-            role,
-            ("user roles", limits::GOVERNANCE_ROWS_MAX),
-        )?;
+        put(&mut self.user_roles, index, &name, role, ("user roles", limits::GOVERNANCE_ROWS_MAX))?;
         self.revision = index;
         Ok(())
     }

@@ -26,11 +26,7 @@ impl Needs<'_> {
             self.add_node(Access::Write, node);
         }
         if let Some(service) = &register.service {
-            self.add(Need::named(
-                Access::Write,
-                Resource::Service,
-                service.name.as_str(),
-            ));
+            self.add(Need::named(Access::Write, Resource::Service, service.name.as_str()));
             let key = instance_key(node, &service.id);
             self.add_instance(Access::Write, &key);
             if self.follows_effects && state.catalog().instance(&key).is_none() {
@@ -102,9 +98,7 @@ impl Needs<'_> {
         let key = instance_key(target, id);
         let (service, proxy) = (&registration.register.service, &registration.service.proxy);
         let is_own = service.as_ref().is_some_and(|service| service.id == *id)
-            || proxy
-                .as_ref()
-                .is_some_and(|proxy| *proxy.destination_id == *id.as_str());
+            || proxy.as_ref().is_some_and(|proxy| *proxy.destination_id == *id.as_str());
         if self.state.catalog().instance(&key).is_some() {
             self.add_instance(Access::Read, &key);
         } else if !is_own {
@@ -135,13 +129,7 @@ impl Needs<'_> {
     /// Adds the needs of a check's report. The id may be that of an instance, whose check is then meant. The agent of a host
     /// reports for every service there, so it needs the node.
     pub(super) fn add_report(&mut self, update: &CheckUpdate) {
-        let CheckUpdate {
-            node,
-            check,
-            source,
-            scope,
-            ..
-        } = update;
+        let CheckUpdate { node, check, source, scope, .. } = update;
         if let UpdateSource::Probe(_) = source {
             self.add_node(Access::Write, node);
         } else if let Ok(Some(key)) = self.state.locate_check(node, check, *scope) {
@@ -207,15 +195,9 @@ impl Needs<'_> {
 }
 
 fn check_key(node: &NodeName, id: &CheckId) -> CheckKey {
-    CheckKey {
-        node: node.clone(),
-        id: id.clone(),
-    }
+    CheckKey { node: node.clone(), id: id.clone() }
 }
 
 fn instance_key(node: &NodeName, id: &InstanceId) -> InstanceKey {
-    InstanceKey {
-        node: node.clone(),
-        id: id.clone(),
-    }
+    InstanceKey { node: node.clone(), id: id.clone() }
 }

@@ -81,7 +81,6 @@ impl Needs<'_> {
     }
 
     fn is_creator(&self, id: LeaseId) -> bool {
-        self.author
-            .is_some_and(|author| self.state.is_lease_creator(id, author))
+        self.author.is_some_and(|author| self.state.is_lease_creator(id, author))
     }
 }

@@ -36,11 +36,7 @@ impl State {
         let mut open: Vec<Place> = vec![(node.clone(), instance.cloned())];
         while let Some(place) = open.last() {
             let aliases = left.entry(place.clone()).or_insert_with(|| {
-                let aliases: Vec<_> = self
-                    .health
-                    .aliases_of(&place.0, place.1.as_ref())
-                    .cloned()
-                    .collect();
+                let aliases: Vec<_> = self.health.aliases_of(&place.0, place.1.as_ref()).cloned().collect();
                 aliases.into_iter()
             });
             let Some(key) = aliases.next() else {
@@ -89,28 +85,17 @@ impl State {
     fn aliased_health(&self, node: &NodeName, alias: &Check, worst: &mut WorstChecks) -> (Status, Arc<str>) {
         let service = alias.details.alias_service.as_ref();
         let exists = match service {
-            Some(id) => self
-                .catalog
-                .instance(&InstanceKey {
-                    node: node.clone(),
-                    id: id.clone(),
-                })
-                .is_some(),
+            Some(id) => self.catalog.instance(&InstanceKey { node: node.clone(), id: id.clone() }).is_some(),
             None => self.catalog.node(node).is_some(),
         };
         if !exists {
-            let target = service.map_or_else(
-                || format!("node {node}"),
-                |id| format!("service {id} on node {node}"),
-            );
+            let target =
+                service.map_or_else(|| format!("node {node}"), |id| format!("service {id} on node {node}"));
             return (Status::Critical, format!("{target} is not registered").into());
         }
         let mut worst_of = |instance: Option<&InstanceId>| {
             let known = worst.entry((node.clone(), instance.cloned())).or_insert_with(|| {
-                let checks = self
-                    .health
-                    .of(node, instance)
-                    .filter(|check| !check.details.is_alias());
+                let checks = self.health.of(node, instance).filter(|check| !check.details.is_alias());
                 checks.max_by_key(|check| check.status).cloned()
             });
             known.clone()

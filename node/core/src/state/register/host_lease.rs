@@ -26,11 +26,7 @@ impl State {
         }
         let id = register.node_update.as_ref().map(|update| &update.id);
         let present = self.catalog.node(node).map(|row| &row.definition.id);
-        if id != present
-            && self
-                .host_lease(node)
-                .is_some_and(|lease| lease.status != Status::Critical)
-        {
+        if id != present && self.host_lease(node).is_some_and(|lease| lease.status != Status::Critical) {
             return Err(Rejection::invalid(format!(
                 "the node {node} belongs to the agent of another host, which is alive; give this agent another name"
             )));
@@ -41,8 +37,6 @@ impl State {
     /// Lease of the agent on a node. `None` if there was never an agent.
     pub(crate) fn host_lease(&self, node: &NodeName) -> Option<&Check> {
         let mut checks = self.health.of(node, None);
-        checks
-            .find(|check| check.details.host_lease)
-            .map(|check| &**check)
+        checks.find(|check| check.details.host_lease).map(|check| &**check)
     }
 }

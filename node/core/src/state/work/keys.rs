@@ -75,9 +75,7 @@ impl WorkCounter<'_> {
 
     /// Upper bound of the number of keys in an interval.
     fn keys_in(&self, range: &KeyRange) -> u64 {
-        range
-            .single_key()
-            .map_or_else(|| self.state.kv.count(range), |_| 1)
+        range.single_key().map_or_else(|| self.state.kv.count(range), |_| 1)
     }
 
     fn compare(&mut self, compare: &Compare) -> Result<(), Rejection> {
@@ -113,12 +111,9 @@ impl WorkCounter<'_> {
             return Ok(());
         }
         // Sorting compares each value with about log2(n) others.
-        let rows = kv
-            .rows_at(&read.range, at)
-            .zip(0..limits::NESTED_TXN_ROWS_MAX as u64);
-        let (rows, bytes) = rows.fold((0_u64, 0), |(rows, bytes), ((_, row), _)| {
-            (rows + 1, bytes + row.value.len())
-        });
+        let rows = kv.rows_at(&read.range, at).zip(0..limits::NESTED_TXN_ROWS_MAX as u64);
+        let (rows, bytes) =
+            rows.fold((0_u64, 0), |(rows, bytes), ((_, row), _)| (rows + 1, bytes + row.value.len()));
         self.add(rows + work::of_bytes(bytes) * u64::from(rows.max(1).ilog2()))
     }
 }

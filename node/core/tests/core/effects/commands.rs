@@ -26,10 +26,7 @@ pub(super) enum Author {
 
 impl Step {
     pub(super) fn of(token: usize, line: &str) -> Self {
-        Self {
-            author: Author::Token(token),
-            line: line.into(),
-        }
+        Self { author: Author::Token(token), line: line.into() }
     }
 }
 
@@ -39,14 +36,8 @@ const PARTS: [(&str, &str); 15] = [
         "<catalog op>",
         "(set <node> service=<service> id='<id>'|set <node> <check>|set <node> node-address=h[12]|remove-(instance '<node>/<id>'|check '<node>/<check id>'|node <node>)|read-instance '<node>/<id>'|end-lease <lease>|<key op>)",
     ),
-    (
-        "<key op>",
-        "(<plain op>|lock <key> <lease>|lock <key> <lease>|unlock <key> <lease>)",
-    ),
-    (
-        "<plain op>",
-        "(put <key> value=[12]( lease=<lease>)?|delete <range>|get <range>)",
-    ),
+    ("<key op>", "(<plain op>|lock <key> <lease>|lock <key> <lease>|unlock <key> <lease>)"),
+    ("<plain op>", "(put <key> value=[12]( lease=<lease>)?|delete <range>|get <range>)"),
     (
         "<register>",
         "<node>( node-address=h[12]||||)( service=<service> id='<id>'| service=<service>|)( existing=(replace|overwrite))?( heartbeat=5s)?",
@@ -169,9 +160,7 @@ impl Generator {
             Sender::Cluster => cluster.boxed(),
             Sender::Both => prop_oneof![client, cluster].boxed(),
         };
-        (author, self.lines())
-            .prop_map(|(author, line)| Step { author, line })
-            .boxed()
+        (author, self.lines()).prop_map(|(author, line)| Step { author, line }).boxed()
     }
 }
 
@@ -187,15 +176,7 @@ fn each_generator_makes_valid_commands_of_its_kind() {
         let lines = generator.lines();
         let mut command = || super::parse(&lines.new_tree(&mut runner).expect("a line").current()).command;
         let commands: Vec<_> = (0..20).map(|_| command()).collect();
-        assert!(
-            commands
-                .iter()
-                .all(|command| variant(command) == generator.command)
-        );
-        assert!(
-            commands.iter().any(|command| command.check_sent().is_ok()),
-            "{}",
-            generator.command
-        );
+        assert!(commands.iter().all(|command| variant(command) == generator.command));
+        assert!(commands.iter().any(|command| command.check_sent().is_ok()), "{}", generator.command);
     }
 }

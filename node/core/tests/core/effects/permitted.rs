@@ -43,9 +43,7 @@ pub(super) fn is_bookkeeping(table: u8) -> bool {
 }
 
 fn require(is_permitted: bool, row: impl Debug) -> Result<(), String> {
-    is_permitted
-        .then_some(())
-        .ok_or_else(|| format!("no right to change {row:?}"))
+    is_permitted.then_some(()).ok_or_else(|| format!("no right to change {row:?}"))
 }
 
 impl Effect<'_> {
@@ -70,10 +68,7 @@ impl Effect<'_> {
             36 => self.named(Resource::Secret, &row.read::<String>()),
             40 => self.prepared_query(&row.read::<(String, StoredRow<PreparedQuery>)>().1.content),
             41 => self.config_entry(&row.read()),
-            42 => self.named(
-                Resource::Event,
-                &row.read::<(Index, StoredRow<UserEvent>)>().1.content.name,
-            ),
+            42 => self.named(Resource::Event, &row.read::<(Index, StoredRow<UserEvent>)>().1.content.name),
             table => Err(format!("table {table} needs a rule")),
         }
     }
@@ -82,22 +77,13 @@ impl Effect<'_> {
     pub(super) fn check_values(&self) -> Result<(), String> {
         let of_operator = |state: &State| (state.rules(), state.kv().compacted());
         let is_same = of_operator(self.old) == of_operator(self.new);
-        require(
-            is_same || self.may(Access::Write, Resource::Operator, ""),
-            "rules or compaction",
-        )?;
+        require(is_same || self.may(Access::Write, Resource::Operator, ""), "rules or compaction")?;
         let is_same = self.old.audit().retention() == self.new.audit().retention();
-        require(
-            is_same || self.may(Access::Write, Resource::Governance, ""),
-            "audit retention",
-        )
+        require(is_same || self.may(Access::Write, Resource::Governance, ""), "audit retention")
     }
 
     pub(super) fn may(&self, access: Access, resource: Resource, name: &str) -> bool {
-        self.author
-            .rules
-            .judge(&Need::named(access, resource, name))
-            .allowed
+        self.author.rules.judge(&Need::named(access, resource, name)).allowed
     }
 
     fn may_write_key(&self, key: &Key) -> bool {
@@ -121,10 +107,7 @@ impl Effect<'_> {
     fn key(&self, key: &Key) -> Result<(), String> {
         let ties = |state: &State| {
             let row = state.kv().get(key);
-            row.into_iter()
-                .flat_map(|row| [row.lease, row.lock])
-                .flatten()
-                .collect::<BTreeSet<_>>()
+            row.into_iter().flat_map(|row| [row.lease, row.lock]).flatten().collect::<BTreeSet<_>>()
         };
         let (old, new) = (ties(self.old), ties(self.new));
         if old.union(&new).any(|lease| self.lease_differs(*lease)) {
@@ -133,28 +116,19 @@ impl Effect<'_> {
         for lease in new.difference(&ties(self.before)) {
             require(self.may_use_lease(*lease), ("the keys of", lease))?;
         }
-        require(
-            self.may_write_key(key) || self.may(Access::Write, Resource::Governance, ""),
-            key,
-        )
+        require(self.may_write_key(key) || self.may(Access::Write, Resource::Governance, ""), key)
     }
 
     /// True if the author has the right to a lease: see `access/needs/lease.rs`.
     fn may_use_lease(&self, id: LeaseId) -> bool {
-        let terms = [self.before, self.new]
-            .into_iter()
-            .find_map(|state| state.leases().terms(id));
+        let terms = [self.before, self.new].into_iter().find_map(|state| state.leases().terms(id));
         if let Some(node) = terms.and_then(|terms| terms.node.as_ref()) {
             return self.may(Access::Write, Resource::Session, node.as_str());
         }
         let kv = self.before.kv();
         let keys: Vec<_> = kv.of_lease(id).chain(kv.locked_by(id)).collect();
         self.own_leases.contains(&id)
-            || self
-                .author
-                .rules
-                .judge(&Need::all(Access::Write, Resource::Key))
-                .allowed
+            || self.author.rules.judge(&Need::all(Access::Write, Resource::Key)).allowed
             || (!keys.is_empty() && keys.into_iter().all(|key| self.may_write_key(key)))
     }
 
@@ -203,11 +177,7 @@ impl Effect<'_> {
 
     fn may_write_instance(&self, row: &Instance) -> bool {
         let may_write = |service: &str| self.may(Access::Write, Resource::Service, service);
-        let sidecar = row
-            .details
-            .proxy
-            .as_ref()
-            .filter(|proxy| !proxy.destination_id.is_empty());
+        let sidecar = row.details.proxy.as_ref().filter(|proxy| !proxy.destination_id.is_empty());
         may_write(row.service.name.as_str())
             || sidecar.is_some_and(|proxy| may_write(&proxy.destination))
             || self.follows_its_node(&row.node)
@@ -217,12 +187,7 @@ impl Effect<'_> {
     fn instance(&self, key: &InstanceKey) -> Result<(), String> {
         let mut rows = self.both(|state| state.catalog().instance(key));
         require(rows.all(|row| self.may_write_instance(row)), key)?;
-        let proxy = |state: &State| {
-            state
-                .catalog()
-                .instance(key)
-                .and_then(|row| row.details.proxy.clone())
-        };
+        let proxy = |state: &State| state.catalog().instance(key).and_then(|row| row.details.proxy.clone());
         match proxy(self.new) {
             // A proxy gets the traffic of the service that it stands for.
             Some(new) if proxy(self.before).as_ref() != Some(&new) => {
@@ -247,15 +212,13 @@ impl Effect<'_> {
         }
         let may_write = |state: &State| {
             let check = state.health().check(key)?;
-            Some(
-                match check.judged().and_then(|key| state.catalog().instance(&key)) {
-                    Some(instance) => self.may_write_instance(instance),
-                    None => {
-                        self.may(Access::Write, Resource::Node, key.node.as_str())
-                            || self.has_server_left(&key.node)
-                    }
-                },
-            )
+            Some(match check.judged().and_then(|key| state.catalog().instance(&key)) {
+                Some(instance) => self.may_write_instance(instance),
+                None => {
+                    self.may(Access::Write, Resource::Node, key.node.as_str())
+                        || self.has_server_left(&key.node)
+                }
+            })
         };
         require(self.both(may_write).all(|may_write| may_write), key)
     }
@@ -266,10 +229,7 @@ impl Effect<'_> {
         let may_read = match alias.details.alias_service.clone() {
             None => self.may(Access::Read, Resource::Node, node.as_str()),
             Some(id) => {
-                let instance = self.new.catalog().instance(&InstanceKey {
-                    node: node.clone(),
-                    id,
-                });
+                let instance = self.new.catalog().instance(&InstanceKey { node: node.clone(), id });
                 instance
                     .is_none_or(|row| self.may(Access::Read, Resource::Service, row.service.name.as_str()))
             }

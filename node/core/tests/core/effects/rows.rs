@@ -28,9 +28,7 @@ impl Row {
 
     fn prefix<T: DeserializeOwned>(&self) -> (T, usize) {
         let decoded = |length| Some((codec::decode_row(&self.body[..length]).ok()?, length));
-        (1..=self.body.len())
-            .find_map(decoded)
-            .expect("the row has this type")
+        (1..=self.body.len()).find_map(decoded).expect("the row has this type")
     }
 
     /// The row without its value. `None` for tables that clients don't see.
@@ -43,10 +41,7 @@ impl Row {
             LEASES => self.prefix::<LeaseId>().1,
             _ => return None,
         };
-        Some(Self {
-            table: self.table,
-            body: self.body[..length].to_vec(),
-        })
+        Some(Self { table: self.table, body: self.body[..length].to_vec() })
     }
 }
 
@@ -60,10 +55,7 @@ impl Rows {
             let mut rest = &chunk[..];
             while let Some((length, after)) = rest.split_first_chunk() {
                 let (row, after) = after.split_at(u32::from_le_bytes(*length) as usize);
-                rows.insert(Row {
-                    table: row[0],
-                    body: row[1..].to_vec(),
-                });
+                rows.insert(Row { table: row[0], body: row[1..].to_vec() });
                 rest = after;
             }
         }

@@ -43,31 +43,16 @@ pub(crate) fn compare(
         let changed = before.value != after.value;
         let details = || format!("{}: {before:?} -> {after:?} by {events:?}", before.question);
         assert!(after.index >= before.index, "the index fell: {}", details());
-        assert!(
-            !changed || after.index > before.index,
-            "the index stood: {}",
-            details()
-        );
-        assert!(
-            touched || after.index == before.index,
-            "the index moved: {}",
-            details()
-        );
+        assert!(!changed || after.index > before.index, "the index stood: {}", details());
+        assert!(touched || after.index == before.index, "the index moved: {}", details());
         assert!(!changed || touched, "a wake was missed: {}", details());
-        assert!(
-            !touched || !state.is_quiet(&before.interest, since),
-            "it was not quiet: {}",
-            details()
-        );
+        assert!(!touched || !state.is_quiet(&before.interest, since), "it was not quiet: {}", details());
     }
 }
 
 /// Runs all queries.
 pub(crate) fn all(state: &State) -> Vec<RecordedAnswer> {
-    let mut recorder = AnswerRecorder {
-        state,
-        answers: Vec::new(),
-    };
+    let mut recorder = AnswerRecorder { state, answers: Vec::new() };
     recorder.of_keys();
     recorder.of_catalog();
     recorder.of_checks();
@@ -83,17 +68,8 @@ impl AnswerRecorder<'_> {
     fn ask<Q: Query, S: Serialize>(&mut self, name: &str, query: &Q, shown: impl Fn(Q::Value) -> S) {
         let answer = query.ask(self.state);
         let head = query.head(self.state);
-        assert_eq!(
-            (&head.index, &head.interest),
-            (&answer.index, &answer.interest),
-            "{name}"
-        );
-        let Answer {
-            value,
-            index,
-            interest,
-            is_restricted: _,
-        } = answer;
+        assert_eq!((&head.index, &head.interest), (&answer.index, &answer.interest), "{name}");
+        let Answer { value, index, interest, is_restricted: _ } = answer;
         self.answers.push(RecordedAnswer {
             question: name.to_owned(),
             value: codec::encode_row(&shown(value)),
@@ -116,11 +92,7 @@ impl AnswerRecorder<'_> {
             }
         }
         for prefix in ["a/", "b/", ""] {
-            let queue = KeyQueue {
-                includes_deeper: false,
-                prefix: prefix.into(),
-                places_max: 2,
-            };
+            let queue = KeyQueue { includes_deeper: false, prefix: prefix.into(), places_max: 2 };
             let row = |place: QueuePlace| (place.key, place.row);
             self.ask("queue", &FirstInQueue(queue.clone()), |front| {
                 front.map(|front| (front.first.map(row), front.waiting))
@@ -130,11 +102,8 @@ impl AnswerRecorder<'_> {
             let places = steps::KEYS.into_iter().filter(is_place);
             // Keys have the first revisions only in short runs.
             for (key, created) in places.flat_map(|key| [2, 3, 5].map(|revision| (key, Revision(revision)))) {
-                let query = PlaceInQueue {
-                    queue: queue.clone(),
-                    key: Key::from_static(key.as_bytes()),
-                    created,
-                };
+                let query =
+                    PlaceInQueue { queue: queue.clone(), key: Key::from_static(key.as_bytes()), created };
                 self.ask("place", &query, |position| {
                     position.map(|found| found.map(|found| (row(found.place), found.before, found.ahead)))
                 });
@@ -151,9 +120,7 @@ impl AnswerRecorder<'_> {
         self.ask("services", &Services, |services| services);
         self.ask("endpoints", &AllEndpoints, endpoints);
         let member = OneMember(NodeName::parse("s1").expect("a name"));
-        self.ask("member", &member, |found| {
-            found.map(|view| (view.member, view.liveness))
-        });
+        self.ask("member", &member, |found| found.map(|view| (view.member, view.liveness)));
         self.ask("members", &Members, |all| -> Vec<_> {
             all.into_iter().map(|view| (view.member, view.liveness)).collect()
         });
@@ -163,38 +130,23 @@ impl AnswerRecorder<'_> {
                 node: node.map(|name| NodeName::parse(name).expect("a name")),
                 ..AllLeases::default()
             };
-            self.ask("leases", &query, |all| {
-                all.into_iter().map(lease).collect::<Vec<_>>()
-            });
+            self.ask("leases", &query, |all| all.into_iter().map(lease).collect::<Vec<_>>());
         }
         for id in [1, 2] {
             let lease_id = LeaseId(id);
             self.ask("lease", &OneLease(lease_id), |found| found.map(lease));
             // The remaining time is left out, because it changes with every entry.
-            let usage = LeaseUsage {
-                lease: lease_id,
-                limit: 1,
-            };
-            self.ask("usage", &usage, |usage| {
-                (usage.keys, usage.keys_count, usage.locks, usage.locks_count)
-            });
+            let usage = LeaseUsage { lease: lease_id, limit: 1 };
+            self.ask("usage", &usage, |usage| (usage.keys, usage.keys_count, usage.locks, usage.locks_count));
         }
         self.ask("roots", &CaRoots, |roots| -> Vec<_> {
-            roots
-                .into_iter()
-                .map(|view| (view.root, view.active, view.index))
-                .collect()
+            roots.into_iter().map(|view| (view.root, view.active, view.index)).collect()
         });
         // Includes ids, one of which is the name of another node.
         for node in steps::NODES.into_iter().chain(["id", "uuid-s1"]) {
             let query = NodeServices { node: node.into() };
             self.ask(node, &query, |found| {
-                found.map(|found| {
-                    (
-                        found.node,
-                        found.instances.iter().map(instance).collect::<Vec<_>>(),
-                    )
-                })
+                found.map(|found| (found.node, found.instances.iter().map(instance).collect::<Vec<_>>()))
             });
         }
         for service in steps::SERVICES.into_iter().chain(["consul", "none"]) {
@@ -208,9 +160,7 @@ impl AnswerRecorder<'_> {
                 node: NodeName::parse(node).expect("a name"),
                 id: InstanceId::parse(id).expect("an id"),
             };
-            self.ask(id, &InstanceHealth(key.clone()), |found| {
-                endpoints(found.into_iter().collect())
-            });
+            self.ask(id, &InstanceHealth(key.clone()), |found| endpoints(found.into_iter().collect()));
             self.ask(id, &FindInstance(key), |found| found);
         }
     }
@@ -225,18 +175,10 @@ impl AnswerRecorder<'_> {
         };
         let health = ServiceHealth(service.clone()).ask(self.state);
         let nodes = health.value.iter().map(|endpoint| &endpoint.node.name);
-        assert_eq!(
-            Some(health.index),
-            newest(nodes.collect()).max(Some(Index(1))),
-            "{service}"
-        );
+        assert_eq!(Some(health.index), newest(nodes.collect()).max(Some(Index(1))), "{service}");
         let checks = ServiceChecks(service.clone()).ask(self.state);
         let nodes = checks.value.iter().map(|view| &view.node.name);
-        assert_eq!(
-            Some(checks.index),
-            newest(nodes.collect()).max(Some(Index(1))),
-            "{service}"
-        );
+        assert_eq!(Some(checks.index), newest(nodes.collect()).max(Some(Index(1))), "{service}");
     }
 
     fn of_checks(&mut self) {
@@ -244,9 +186,7 @@ impl AnswerRecorder<'_> {
             self.ask("checks", &AllChecks { status }, |all| -> Vec<_> {
                 // The index of a check covers only the name and the tags of its instance.
                 let of = |view: CheckView| {
-                    let of = view
-                        .instance
-                        .map(|row| (row.service.name.clone(), row.service.tags.clone()));
+                    let of = view.instance.map(|row| (row.service.name.clone(), row.service.tags.clone()));
                     (check(&view.check), of, view.node)
                 };
                 all.into_iter().map(of).collect()
@@ -266,49 +206,29 @@ impl AnswerRecorder<'_> {
 }
 
 fn row_keys<'a>(ids: &'a [&'a str]) -> impl Iterator<Item = (&'static str, &'a str)> {
-    ["n1", "s2"]
-        .into_iter()
-        .flat_map(move |node| ids.iter().map(move |id| (node, *id)))
+    ["n1", "s2"].into_iter().flat_map(move |node| ids.iter().map(move |id| (node, *id)))
 }
 
 type EndpointRows = (Arc<Node>, Instance, Vec<Check>);
 
 fn endpoints(all: Vec<Endpoint>) -> Vec<EndpointRows> {
     all.into_iter()
-        .map(|one| {
-            (
-                one.node,
-                instance(&one.instance),
-                one.checks.iter().map(check).collect(),
-            )
-        })
+        .map(|one| (one.node, instance(&one.instance), one.checks.iter().map(check).collect()))
         .collect()
 }
 
 fn views(all: Vec<CheckView>) -> Vec<(Check, Option<Instance>, Arc<Node>)> {
     all.into_iter()
-        .map(|view| {
-            (
-                check(&view.check),
-                view.instance.as_ref().map(instance),
-                view.node,
-            )
-        })
+        .map(|view| (check(&view.check), view.instance.as_ref().map(instance), view.node))
         .collect()
 }
 
 /// The output is left out, because a change of the output alone raises no index for some time.
 fn check(row: &Arc<Check>) -> Check {
-    Check {
-        output: "".into(),
-        ..Check::clone(row)
-    }
+    Check { output: "".into(), ..Check::clone(row) }
 }
 
 /// The hash of the registration is left out, because it is internal to the core.
 fn instance(row: &Arc<Instance>) -> Instance {
-    Instance {
-        content: 0,
-        ..Instance::clone(row)
-    }
+    Instance { content: 0, ..Instance::clone(row) }
 }

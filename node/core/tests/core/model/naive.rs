@@ -135,24 +135,21 @@ impl Model {
             Command::LeaseOpen(open) => self.open(open),
             Command::Delete(delete) => self.keys.delete(Index(self.index), delete),
             Command::Compact(at) => self.keys.compact(at.0),
-            Command::Register(register) => self
-                .register_for_client(register)
-                .map(|changed| Outcome::Registered { changed }),
+            Command::Register(register) => {
+                self.register_for_client(register).map(|changed| Outcome::Registered { changed })
+            }
             Command::Deregister(deregister) => self.deregister(deregister),
             Command::CheckUpdate(update) => self.report(update),
             Command::LeaseGrant(grant) => self.grant(*grant),
             Command::LeaseRevoke(id) => self.revoke(*id),
-            Command::Renew(renewals) => Ok(Outcome::Renewed(
-                renewals.iter().map(|one| self.renew(&one.renewal)).collect(),
-            )),
+            Command::Renew(renewals) => {
+                Ok(Outcome::Renewed(renewals.iter().map(|one| self.renew(&one.renewal)).collect()))
+            }
             Command::Pulse => Ok(self.pulse()),
             Command::OpenSession => {
                 let id = SessionId(self.index);
-                let session = Session {
-                    answered: 0,
-                    results: BTreeMap::new(),
-                    idle: self.now + SESSION_IDLE,
-                };
+                let session =
+                    Session { answered: 0, results: BTreeMap::new(), idle: self.now + SESSION_IDLE };
                 self.sessions.insert(id, session);
                 self.opened.push(id);
                 Ok(Outcome::SessionOpened(id))
@@ -277,21 +274,9 @@ impl Model {
         let mut all: BTreeSet<_> = BTreeSet::new();
         let ends = |(id, row): (&LeaseId, &Lease)| Some((row.ends?, Expiry::Lease(*id)));
         all.extend(self.leases.iter().filter_map(ends));
-        all.extend(
-            self.delays
-                .iter()
-                .map(|(key, at)| (*at, Expiry::LockDelay(key.clone()))),
-        );
-        all.extend(
-            self.orphans
-                .iter()
-                .map(|(node, at)| (*at, Expiry::Orphans(node.clone()))),
-        );
-        all.extend(
-            self.sessions
-                .iter()
-                .map(|(id, row)| (row.idle, Expiry::Session(*id))),
-        );
+        all.extend(self.delays.iter().map(|(key, at)| (*at, Expiry::LockDelay(key.clone()))));
+        all.extend(self.orphans.iter().map(|(node, at)| (*at, Expiry::Orphans(node.clone()))));
+        all.extend(self.sessions.iter().map(|(id, row)| (row.idle, Expiry::Session(*id))));
         for ((node, id), row) in &self.checks {
             let due = |at: Option<u64>, due: fn(String, String) -> Expiry| {
                 at.map(|at| (at, due(node.clone(), id.clone())))

@@ -66,10 +66,7 @@ const MANY: usize = 5 * TXN_OPS_MAX;
 /// Steps that write many keys below `a/`, delete them at once, and read them in between.
 pub(crate) fn steps_with_many_keys() -> impl Strategy<Value = Vec<Step>> {
     let all = |asks: Vec<PlannedCommand>| {
-        let asks = asks.into_iter().map(|command| PlannedRequest {
-            session: None,
-            command,
-        });
+        let asks = asks.into_iter().map(|command| PlannedRequest { session: None, command });
         Step::Entry(0, asks.collect())
     };
     let fill = (select(&["1", "2"][..]), prop::option::of(lease()));
@@ -117,10 +114,7 @@ fn many_keys(value: &'static str, lease: Option<LeaseId>) -> Vec<PlannedCommand>
     let ttl = Ttl::seconds(5);
     let grant = lease.map(|id| Command::LeaseGrant(LeaseGrant { id, ttl }));
     let puts = (0..MANY).step_by(TXN_OPS_MAX).map(|first| {
-        Command::Txn(Txn {
-            then: (first..first + TXN_OPS_MAX).map(put).collect(),
-            ..Txn::default()
-        })
+        Command::Txn(Txn { then: (first..first + TXN_OPS_MAX).map(put).collect(), ..Txn::default() })
     });
     grant.into_iter().chain(puts).map(PlannedCommand::Do).collect()
 }
@@ -181,12 +175,7 @@ pub(crate) fn range() -> impl Strategy<Value = KeyRange> {
 }
 
 fn guard() -> impl Strategy<Value = Guard> {
-    let of = |index: u64| {
-        [
-            Guard::ModifyIndex(Index(index)),
-            Guard::ModRevision(Revision(index)),
-        ]
-    };
+    let of = |index: u64| [Guard::ModifyIndex(Index(index)), Guard::ModRevision(Revision(index))];
     prop_oneof![
         6 => Just(Guard::Always),
         1 => Just(Guard::Absent),
@@ -200,14 +189,7 @@ fn put() -> impl Strategy<Value = Command> {
     let repeat = select(vec![Repeat::Skip, Repeat::Write]);
     (key(), select(&["1", "2"][..]), 0..2_u64, lease, guard(), repeat).prop_map(
         |(key, value, flags, lease, guard, repeat)| {
-            Command::Put(Put {
-                key,
-                value: value.into(),
-                flags,
-                lease,
-                guard,
-                repeat,
-            })
+            Command::Put(Put { key, value: value.into(), flags, lease, guard, repeat })
         },
     )
 }
@@ -222,10 +204,7 @@ fn lease() -> impl Strategy<Value = LeaseId> {
 
 fn lease_open() -> impl Strategy<Value = Command> {
     let checks = || {
-        prop::collection::vec(
-            prop_oneof![3 => check_id(), 2 => Just("serfHealth").prop_map(parsed)],
-            0..2,
-        )
+        prop::collection::vec(prop_oneof![3 => check_id(), 2 => Just("serfHealth").prop_map(parsed)], 0..2)
     };
     let terms = (
         prop::option::weighted(0.8, node()),
@@ -234,16 +213,14 @@ fn lease_open() -> impl Strategy<Value = Command> {
         select(vec![LeaseEnd::Release, LeaseEnd::Delete]),
         select(vec![Ttl(0), Ttl(2_000), Ttl::seconds(61)]),
     );
-    let terms = terms.prop_map(
-        |(node, node_checks, service_checks, end, lock_delay)| LeaseTerms {
-            name: "".into(),
-            node,
-            node_checks,
-            service_checks,
-            end,
-            lock_delay,
-        },
-    );
+    let terms = terms.prop_map(|(node, node_checks, service_checks, end, lock_delay)| LeaseTerms {
+        name: "".into(),
+        node,
+        node_checks,
+        service_checks,
+        end,
+        lock_delay,
+    });
     (lease(), prop::option::weighted(0.5, ttl()), terms)
         .prop_map(|(id, ttl, terms)| Command::LeaseOpen(Box::new(LeaseOpen { id, ttl, terms })))
 }
@@ -255,13 +232,7 @@ fn parsed(id: &str) -> CheckId {
 fn txn() -> impl Strategy<Value = Command> {
     let ops = || prop::collection::vec(txn_op(), 0..4);
     let when = prop::collection::vec(compare(), 0..3);
-    (when, ops(), ops()).prop_map(|(when, then, otherwise)| {
-        Command::Txn(Txn {
-            when,
-            then,
-            otherwise,
-        })
-    })
+    (when, ops(), ops()).prop_map(|(when, then, otherwise)| Command::Txn(Txn { when, then, otherwise }))
 }
 
 fn catalog_txn() -> impl Strategy<Value = Command> {
@@ -305,12 +276,7 @@ fn row_guard() -> impl Strategy<Value = Guard> {
 
 fn txn_op() -> impl Strategy<Value = TxnOp> {
     let read = (range(), prop::option::of(0..2_u32), any::<bool>()).prop_map(|(range, limit, required)| {
-        TxnOp::Read(ReadKeys {
-            range,
-            revision: None,
-            limit,
-            required,
-        })
+        TxnOp::Read(ReadKeys { range, revision: None, limit, required })
     });
     let put = put().prop_map(|command| match command {
         Command::Put(put) => TxnOp::Put(put),
@@ -340,13 +306,8 @@ fn locking() -> impl Strategy<Value = Locking> {
 }
 
 fn compare() -> impl Strategy<Value = Compare> {
-    let relation = select(vec![
-        Relation::Equal,
-        Relation::Equal,
-        Relation::NotEqual,
-        Relation::Greater,
-        Relation::Less,
-    ]);
+    let relation =
+        select(vec![Relation::Equal, Relation::Equal, Relation::NotEqual, Relation::Greater, Relation::Less]);
     let operand = prop_oneof![
         select(&["1", "2"][..]).prop_map(|value| Operand::Value(value.into())),
         (0..3_u64).prop_map(Operand::Version),
@@ -357,11 +318,7 @@ fn compare() -> impl Strategy<Value = Compare> {
         prop::option::of(lease()).prop_map(Operand::Lease),
         prop::option::of(lease()).prop_map(Operand::Lock),
     ];
-    (range(), relation, operand).prop_map(|(range, relation, operand)| Compare {
-        range,
-        relation,
-        operand,
-    })
+    (range(), relation, operand).prop_map(|(range, relation, operand)| Compare { range, relation, operand })
 }
 
 fn ttl() -> impl Strategy<Value = Ttl> {
@@ -385,21 +342,13 @@ fn status() -> impl Strategy<Value = Status> {
 }
 
 fn register() -> impl Strategy<Value = Command> {
-    let definition = (
-        select(&["", "id", "s2"][..]),
-        select(&["10.0.0.1", "10.0.0.2"][..]),
-    );
+    let definition = (select(&["", "id", "s2"][..]), select(&["10.0.0.1", "10.0.0.2"][..]));
     let definition = definition.prop_map(|(id, address)| NodeDefinition {
         id: id.into(),
         address: address.into(),
         ..NodeDefinition::default()
     });
-    let service = (
-        select(&SERVICES[..]),
-        instance(),
-        select(vec![80, 81]),
-        any::<bool>(),
-    );
+    let service = (select(&SERVICES[..]), instance(), select(vec![80, 81]), any::<bool>());
     let service = service.prop_map(|(name, id, port, tagged)| spine_core::Service {
         port,
         tags: tagged.then(|| "v1".into()).into_iter().collect(),
@@ -419,14 +368,7 @@ fn register() -> impl Strategy<Value = Command> {
         prop::option::weighted(0.5, ttl()),
     )
         .prop_map(|(node, node_update, service, checks, existing, heartbeat)| {
-            Command::Register(Box::new(Register {
-                node,
-                node_update,
-                service,
-                checks,
-                existing,
-                heartbeat,
-            }))
+            Command::Register(Box::new(Register { node, node_update, service, checks, existing, heartbeat }))
         })
 }
 
@@ -470,16 +412,9 @@ fn scope() -> impl Strategy<Value = Scope> {
 }
 
 fn check_update() -> impl Strategy<Value = Command> {
-    let id = prop_oneof![
-        check_id(),
-        instance().prop_map(|id| CheckId::parse(id.as_str()).expect("an id"))
-    ];
-    let probe = (node(), select(vec![0, 0, 0, 1])).prop_map(|(member, since)| {
-        UpdateSource::Probe(Assignment {
-            member,
-            since: Index(since),
-        })
-    });
+    let id = prop_oneof![check_id(), instance().prop_map(|id| CheckId::parse(id.as_str()).expect("an id"))];
+    let probe = (node(), select(vec![0, 0, 0, 1]))
+        .prop_map(|(member, since)| UpdateSource::Probe(Assignment { member, since: Index(since) }));
     let source = prop_oneof![
         2 => Just(UpdateSource::Service),
         2 => ttl().prop_map(UpdateSource::ServiceOrImplicit),
@@ -487,25 +422,14 @@ fn check_update() -> impl Strategy<Value = Command> {
     ];
     (node(), id, status(), select(&["", "fine"][..]), source, scope()).prop_map(
         |(node, check, status, output, source, scope)| {
-            Command::CheckUpdate(CheckUpdate {
-                node,
-                check,
-                status,
-                output: output.into(),
-                source,
-                scope,
-            })
+            Command::CheckUpdate(CheckUpdate { node, check, status, output: output.into(), source, scope })
         },
     )
 }
 
 fn member_up() -> impl Strategy<Value = Command> {
-    (
-        select(&["s1", "s2", "s3"][..]),
-        1..3_u64,
-        select(&["10.0.0.1", "10.0.0.2"][..]),
-    )
-        .prop_map(|(name, id, host)| {
+    (select(&["s1", "s2", "s3"][..]), 1..3_u64, select(&["10.0.0.1", "10.0.0.2"][..])).prop_map(
+        |(name, id, host)| {
             Command::MemberUp(Member {
                 name: NodeName::parse(name).expect("a name"),
                 id,
@@ -517,17 +441,14 @@ fn member_up() -> impl Strategy<Value = Command> {
                 version: "0.1.0".into(),
                 rules: 1,
             })
-        })
+        },
+    )
 }
 
 fn member_status() -> impl Strategy<Value = Command> {
     let status = select(vec![MemberStatus::Alive, MemberStatus::Failed]);
     (select(&["s1", "s2", "s3"][..]), 1..3_u64, status).prop_map(|(name, id, status)| {
-        Command::MemberStatus(MemberReport {
-            name: NodeName::parse(name).expect("a name"),
-            id,
-            status,
-        })
+        Command::MemberStatus(MemberReport { name: NodeName::parse(name).expect("a name"), id, status })
     })
 }
 
@@ -537,20 +458,14 @@ fn member_addresses() -> impl Strategy<Value = Command> {
         let name = NodeName::parse(name).expect("a name");
         Command::MemberAddresses(MemberAddresses {
             member: MemberName { name, id },
-            addresses: https
-                .map(|address| ("https".into(), address.into()))
-                .into_iter()
-                .collect(),
+            addresses: https.map(|address| ("https".into(), address.into())).into_iter().collect(),
         })
     })
 }
 
 fn member_remove() -> impl Strategy<Value = Command> {
     (select(&["s1", "s2", "s3"][..]), 1..3_u64).prop_map(|(name, id)| {
-        Command::MemberRemove(MemberName {
-            name: NodeName::parse(name).expect("a name"),
-            id,
-        })
+        Command::MemberRemove(MemberName { name: NodeName::parse(name).expect("a name"), id })
     })
 }
 

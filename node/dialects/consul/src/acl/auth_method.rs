@@ -8,6 +8,7 @@ use spine_core::{
     GovernanceChange, Ttl,
     access::{AuthMethod, AuthMethodKind, GovernanceRow},
 };
+use spine_registry::access::IdentityError;
 
 use super::{
     super::{
@@ -19,7 +20,6 @@ use super::{
     body::AuthMethodBody,
     change, check_enabled, check_writer, decode, identities, only_found, read_tables, stored,
 };
-use spine_registry::access::IdentityError;
 
 /// Auth method.
 #[derive(Serialize)]
@@ -65,10 +65,7 @@ impl<'a> AuthMethodWire<'a> {
 
     /// Auth method in a list, without its configuration.
     fn listed(row: &'a GovernanceRow<AuthMethod>) -> Self {
-        Self {
-            config: None,
-            ..Self::of(row)
-        }
+        Self { config: None, ..Self::of(row) }
     }
 }
 
@@ -101,12 +98,10 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
         return Err(Failure::bad_request(text));
     }
     let method = method(&call, body)?;
-    identities(&call)?
-        .check_method(&method)
-        .map_err(|error| match error {
-            IdentityError::Configuration(text) => Failure::Acl(format!("Invalid Auth Method: {text}")),
-            other => other.into(),
-        })?;
+    identities(&call)?.check_method(&method).map_err(|error| match error {
+        IdentityError::Configuration(text) => Failure::Acl(format!("Invalid Auth Method: {text}")),
+        other => other.into(),
+    })?;
     let tables = change(&call, |tables| {
         let before = tables.auth_methods().get(&method.name);
         if before.is_some_and(|row| row.content.kind != method.kind) {
@@ -124,19 +119,14 @@ fn method(call: &Call, body: AuthMethodBody) -> Result<AuthMethod, Failure> {
     let invalid = |text: &str| Failure::Acl(format!("Invalid Auth Method: {text}"));
     let is_valid = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
     if body.name.is_empty() || body.name.len() > 128 || !body.name.bytes().all(is_valid) {
-        return Err(invalid(
-            "invalid Name. Only alphanumeric characters, '-' and '_' are allowed",
-        ));
+        return Err(invalid("invalid Name. Only alphanumeric characters, '-' and '_' are allowed"));
     }
     let mut method = AuthMethod::default();
     method.kind = match body.kind.as_str() {
         "jwt" => AuthMethodKind::Jwt,
         "kubernetes" => AuthMethodKind::Kubernetes,
         "oidc" | "aws-iam" => {
-            return Err(unsupported::error(format!(
-                "auth methods of the type {:?}",
-                body.kind
-            )));
+            return Err(unsupported::error(format!("auth methods of the type {:?}", body.kind)));
         }
         _ => return Err(invalid("Type should be one of: [jwt kubernetes]")),
     };
@@ -150,10 +140,7 @@ fn method(call: &Call, body: AuthMethodBody) -> Result<AuthMethod, Failure> {
         }
     };
     if body.maxtokenttl < GoDuration(0) {
-        return Err(invalid(&format!(
-            "MaxTokenTTL {} cannot be less than 0",
-            body.maxtokenttl
-        )));
+        return Err(invalid(&format!("MaxTokenTTL {} cannot be less than 0", body.maxtokenttl)));
     }
     method.token_ttl = body.maxtokenttl.ttl().unwrap_or_default();
     method.name = body.name.into();

@@ -7,6 +7,7 @@ use spine_core::{
     GovernanceChange,
     access::{BindingKind, BindingRule, GovernanceRow},
 };
+use spine_registry::access::IdentityError;
 
 use super::{
     super::{
@@ -20,7 +21,6 @@ use super::{
     stored,
 };
 use crate::limits::BIND_NAME_BYTES_MAX;
-use spine_registry::access::IdentityError;
 
 /// Binding rule.
 #[derive(Serialize)]
@@ -126,9 +126,7 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
 async fn check_limits(call: &Call, body: &BindingRuleBody) -> Result<(), Failure> {
     let invalid = |text| Err(IdentityError::Configuration(text).into());
     if body.bindname.len() > BIND_NAME_BYTES_MAX {
-        return invalid(format!(
-            "Invalid Binding Rule: BindName is longer than {BIND_NAME_BYTES_MAX} bytes"
-        ));
+        return invalid(format!("Invalid Binding Rule: BindName is longer than {BIND_NAME_BYTES_MAX} bytes"));
     }
     match RequestFilter::prepare(call, &body.selector).await?.error() {
         Some(error) => invalid(format!("invalid Binding Rule: Selector is invalid: {error}")),
@@ -144,9 +142,7 @@ fn kind(name: &str) -> Result<BindingKind, Failure> {
         "policy" => BindingKind::Policy,
         "templated-policy" => return Err(unsupported::error("templated policies")),
         _ => {
-            return Err(Failure::Acl(format!(
-                "Invalid Binding Rule: unknown BindType {name:?}"
-            )));
+            return Err(Failure::Acl(format!("Invalid Binding Rule: unknown BindType {name:?}")));
         }
     })
 }

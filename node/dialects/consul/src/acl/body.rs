@@ -9,12 +9,12 @@ use std::{
 
 use serde::{Deserialize, de::IgnoredAny};
 use spine_core::access::{Governance, NodeIdentity, PolicyLinks, ServiceIdentity};
+use spine_registry::login::is_identity_name;
 
 use super::{
     super::{duration::GoDuration, error::Failure, unsupported},
     builtin,
 };
-use spine_registry::login::is_identity_name;
 
 /// Body of `acl/bootstrap`.
 #[derive(Default, Deserialize)]
@@ -149,11 +149,8 @@ impl LinkBody {
     ) -> Result<Vec<Arc<str>>, Failure> {
         let mut ids = Vec::new();
         for Self { id, name } in links {
-            let (found, key, value) = if id.is_empty() {
-                (by_name(name), "name", name)
-            } else {
-                (by_id(id), "ID", id)
-            };
+            let (found, key, value) =
+                if id.is_empty() { (by_name(name), "name", name) } else { (by_id(id), "ID", id) };
             let missing = || Failure::Acl(format!("No such ACL {what} with {key} {value:?}"));
             let id = found.ok_or_else(missing)?;
             if !ids.contains(&id) {
@@ -185,11 +182,7 @@ impl LinksBody {
     /// Service identities. Those for the same service are joined.
     fn services(&self, owner: &str) -> Result<Vec<ServiceIdentity>, Failure> {
         let mut services: Vec<ServiceIdentity> = Vec::new();
-        for ServiceBody {
-            servicename: service,
-            datacenters,
-        } in &self.serviceidentities
-        {
+        for ServiceBody { servicename: service, datacenters } in &self.serviceidentities {
             if service.is_empty() {
                 return Err(missing("Service", "service name", owner));
             }
@@ -218,11 +211,7 @@ impl LinksBody {
 
     fn nodes(&self, owner: &str) -> Result<Vec<NodeIdentity>, Failure> {
         let mut nodes = Vec::new();
-        for NodeBody {
-            nodename: node,
-            datacenter,
-        } in &self.nodeidentities
-        {
+        for NodeBody { nodename: node, datacenter } in &self.nodeidentities {
             if node.is_empty() {
                 return Err(missing("Node", "node name", owner));
             }
@@ -232,10 +221,7 @@ impl LinksBody {
             if !is_identity_name(node) {
                 return Err(invalid_name("Node identity"));
             }
-            let identity = NodeIdentity {
-                node: node.clone(),
-                datacenter: datacenter.clone(),
-            };
+            let identity = NodeIdentity { node: node.clone(), datacenter: datacenter.clone() };
             if !nodes.contains(&identity) {
                 nodes.push(identity);
             }
@@ -245,9 +231,7 @@ impl LinksBody {
 }
 
 fn missing(kind: &str, field: &str, owner: &str) -> Failure {
-    Failure::Acl(format!(
-        "{kind} identity is missing the {field} field on this {owner}"
-    ))
+    Failure::Acl(format!("{kind} identity is missing the {field} field on this {owner}"))
 }
 
 fn invalid_name(what: &str) -> Failure {

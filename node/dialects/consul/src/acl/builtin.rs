@@ -15,11 +15,8 @@ use super::rules;
 
 /// Policy that allows everything.
 static MANAGEMENT: LazyLock<Arc<GovernanceRow<Policy>>> = LazyLock::new(|| {
-    let everything = Resource::ALL.map(|resource| Rule {
-        resource,
-        names: NamePattern::ALL,
-        access: Access::Write,
-    });
+    let everything =
+        Resource::ALL.map(|resource| Rule { resource, names: NamePattern::ALL, access: Access::Write });
     let mut policy = Policy::default();
     policy.id = GLOBAL_MANAGEMENT.into();
     policy.name = "global-management".into();
@@ -57,18 +54,12 @@ static ANONYMOUS_TOKEN: LazyLock<Arc<GovernanceRow<Token>>> = LazyLock::new(|| {
 });
 
 fn unchanged<T>(content: T) -> Arc<GovernanceRow<T>> {
-    Arc::new(GovernanceRow {
-        content,
-        create_index: Index(1),
-        modify_index: Index(1),
-    })
+    Arc::new(GovernanceRow { content, create_index: Index(1), modify_index: Index(1) })
 }
 
 /// All policies, by id.
 pub(super) fn policies(tables: &Governance) -> impl Iterator<Item = &Arc<GovernanceRow<Policy>>> {
-    [&*MANAGEMENT, &*READ_ONLY]
-        .into_iter()
-        .chain(tables.policies().iter().map(|(_, row)| row))
+    [&*MANAGEMENT, &*READ_ONLY].into_iter().chain(tables.policies().iter().map(|(_, row)| row))
 }
 
 /// Finds a policy by its id.
@@ -95,10 +86,7 @@ pub(super) fn all_policies(view: &TokenWithLinks) -> Vec<Arc<GovernanceRow<Polic
     let links: Vec<_> = std::iter::once(&view.token.content.links).chain(roles).collect();
     let mut policies = view.policies.clone();
     for id in [GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY] {
-        if links
-            .iter()
-            .any(|links| links.policies.iter().any(|linked| **linked == *id))
-        {
+        if links.iter().any(|links| links.policies.iter().any(|linked| **linked == *id)) {
             policies.extend(builtin_policy(id).cloned());
         }
     }

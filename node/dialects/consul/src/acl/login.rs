@@ -1,5 +1,11 @@
 //! `/v1/acl/login` and `/v1/acl/logout`.
 
+use spine_registry::{
+    access::IdentityError,
+    login::exchange::{LoginFailure, LoginOrder, log_in, log_out},
+    registry::Consistency,
+};
+
 use super::{
     super::{
         call::{Call, HandlerResult},
@@ -9,11 +15,6 @@ use super::{
     body::LoginBody,
     check_enabled, decode, stored,
     wire::TokenWire,
-};
-use spine_registry::{
-    access::IdentityError,
-    login::exchange::{LoginFailure, LoginOrder, log_in, log_out},
-    registry::Consistency,
 };
 
 /// Exchanges the credential of another system for a token.

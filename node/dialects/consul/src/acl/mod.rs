@@ -25,6 +25,11 @@ use spine_core::{
     Outcome,
     access::{Access, Governance, Mode, Need, Resource},
 };
+use spine_registry::{
+    access::{Demand, ExternalIdentities, hash_secret},
+    read::Read,
+    registry::Consistency,
+};
 use uuid::Uuid;
 
 pub use self::notation::NOTATION;
@@ -36,11 +41,6 @@ use super::{
     error::Failure,
     reply::Reply,
     unsupported,
-};
-use spine_registry::{
-    access::{Demand, ExternalIdentities, hash_secret},
-    read::Read,
-    registry::Consistency,
 };
 
 /// Attempts to set a row that others change at the same time.
@@ -80,10 +80,8 @@ where
         let before = call.registry().read(&cx, &GovernanceTables, None).await?.value;
         let change = make(&before)?;
         let modify_index = change.row().and_then(|row| before.modify_index(&row));
-        let update = GovernanceUpdate {
-            change,
-            guard: modify_index.map_or(Guard::Absent, Guard::ModifyIndex),
-        };
+        let update =
+            GovernanceUpdate { change, guard: modify_index.map_or(Guard::Absent, Guard::ModifyIndex) };
         let found = match call.propose(Command::Governance(Box::new(update))).await? {
             Outcome::Governance(GovernanceDone::GuardFailed { .. }) => continue,
             Outcome::Governance(GovernanceDone::Removed { found }) => found,
@@ -133,9 +131,7 @@ fn id_to_set(in_path: &str, in_body: &str, mismatch: &str) -> Result<String, Fai
 /// Id for a new row: 122 random bits, so that it also serves as a secret.
 fn new_id(call: &Call) -> String {
     let bits = call.settings().host.random_bits();
-    uuid::Builder::from_random_bytes(bits.to_be_bytes())
-        .into_uuid()
-        .to_string()
+    uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid().to_string()
 }
 
 /// True if a text is a UUID in the form that Consul accepts.

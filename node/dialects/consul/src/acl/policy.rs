@@ -60,10 +60,7 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
     };
     let policy = if body.rules.len() > SHORT_RULES_BYTES {
         let id = id.clone();
-        call.dialect
-            .answers
-            .make(Box::new(move || policy(&id, body)))
-            .await?
+        call.dialect.answers.make(Box::new(move || policy(&id, body))).await?
     } else {
         policy(&id, body)?
     };
@@ -79,10 +76,7 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
         Ok(GovernanceChange::SetPolicy(policy.clone()))
     });
     let tables = tables.await?.0;
-    stored(
-        &call,
-        builtin::policy(&tables, &id).map(|row| PolicyWire::of(row)),
-    )
+    stored(&call, builtin::policy(&tables, &id).map(|row| PolicyWire::of(row)))
 }
 
 fn policy(id: &str, body: PolicyBody) -> Result<Policy, Failure> {
@@ -106,10 +100,7 @@ fn policy(id: &str, body: PolicyBody) -> Result<Policy, Failure> {
 /// True if a policy can have this name. Consul's built-in policies begin with `builtin/`.
 fn is_policy_name(name: &str) -> bool {
     let (first, second) = name.split_once('/').unwrap_or((name, ""));
-    let is_valid = |part: &str| {
-        part.bytes()
-            .all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_'))
-    };
+    let is_valid = |part: &str| part.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_'));
     name.len() <= 128
         && !first.is_empty()
         && is_valid(first)
@@ -122,10 +113,9 @@ pub(crate) async fn delete(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
     let id = call.name_or(Failure::bad_request("Missing policy ID"))?;
     let id = id.to_ascii_lowercase();
-    for (builtin, name) in [
-        (GLOBAL_MANAGEMENT, "global-management"),
-        (GLOBAL_READ_ONLY, "builtin/global-read-only"),
-    ] {
+    for (builtin, name) in
+        [(GLOBAL_MANAGEMENT, "global-management"), (GLOBAL_READ_ONLY, "builtin/global-read-only")]
+    {
         if id == builtin {
             let text = format!("Delete operation not permitted on the builtin {name} policy");
             return Err(Failure::Acl(text));

@@ -26,10 +26,8 @@ pub(crate) async fn list(call: Call) -> HandlerResult {
         policy.is_none_or(|policy| policies.any(|id| id.eq_ignore_ascii_case(policy)))
     };
     let roles = found.value.roles().iter();
-    let roles: Vec<_> = roles
-        .filter(|(_, row)| has_policy(&row.content))
-        .map(|(_, row)| wire(&found.value, row))
-        .collect();
+    let roles: Vec<_> =
+        roles.filter(|(_, row)| has_policy(&row.content)).map(|(_, row)| wire(&found.value, row)).collect();
     Ok(call.json(&roles).with_all(found.headers))
 }
 
@@ -100,10 +98,7 @@ pub(crate) async fn write(call: Call) -> HandlerResult {
 }
 
 fn is_role_name(name: &str) -> bool {
-    name.len() <= 256
-        && name
-            .bytes()
-            .all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_'))
+    name.len() <= 256 && name.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_'))
 }
 
 /// Removes a role. Tokens lose its rules.

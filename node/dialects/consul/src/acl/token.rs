@@ -10,6 +10,7 @@ use spine_core::{
     TokenWithLinks, WallTime,
     access::{ANONYMOUS, GLOBAL_MANAGEMENT, Governance, SecretHash, Token},
 };
+use spine_registry::registry::Consistency;
 
 use super::{
     super::{
@@ -24,16 +25,12 @@ use super::{
     only_found, read_tables, role, stored,
     wire::{BootstrapWire, ExpandedWire, HIDDEN, PolicyWire, RoleWire, TokenWire, shown_secret},
 };
-use spine_registry::registry::Consistency;
 
 /// Creates the first management token.
 pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
-    let body: BootstrapBody = if call.body.is_empty() {
-        BootstrapBody::default()
-    } else {
-        decode(&call, "Request")?
-    };
+    let body: BootstrapBody =
+        if call.body.is_empty() { BootstrapBody::default() } else { decode(&call, "Request")? };
     let mut token = Token::default();
     token.accessor = new_id(&call).into();
     let secret = chosen_or_new(&call, &body.bootstrapsecret, "BootstrapSecret")?;
@@ -44,8 +41,7 @@ pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
     let by_secret = TokenBySecret(token.secret);
     let reset = call.settings().host.bootstrap_reset().map(Index);
     let bootstrap = GovernanceChange::Bootstrap(AccessBootstrap { token, reset });
-    call.propose(Command::Governance(Box::new(GovernanceUpdate::always(bootstrap))))
-        .await?;
+    call.propose(Command::Governance(Box::new(GovernanceUpdate::always(bootstrap)))).await?;
     if reset.is_some() {
         call.settings().host.bootstrap_was_reset();
     }
@@ -53,10 +49,7 @@ pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
     let view = call.query_local(&by_secret).await?;
     stored(
         &call,
-        view.as_ref().map(|view| BootstrapWire {
-            secret: &secret,
-            token: TokenWire::of(view, &secret),
-        }),
+        view.as_ref().map(|view| BootstrapWire { secret: &secret, token: TokenWire::of(view, &secret) }),
     )
 }
 
@@ -74,12 +67,7 @@ pub(crate) async fn list(call: Call) -> HandlerResult {
             && policy.is_none_or(|id| has(policies, id))
             && role.is_none_or(|id| has(&token.roles, id))
             && service.is_none_or(|name| services.iter().any(|identity| *identity.service == *name))
-            && method.is_none_or(|name| {
-                token
-                    .origin
-                    .as_ref()
-                    .is_some_and(|origin| *origin.method == *name)
-            })
+            && method.is_none_or(|name| token.origin.as_ref().is_some_and(|origin| *origin.method == *name))
     };
     let tokens = builtin::tokens(&found.value).filter(|row| is_listed(&row.content));
     let tokens: Vec<_> = tokens.map(|row| TokenWithLinks::of(&found.value, row)).collect();
@@ -101,14 +89,9 @@ pub(crate) async fn read(call: Call) -> HandlerResult {
 /// Reads the token of the request. That needs no right.
 pub(crate) async fn read_self(call: Call) -> HandlerResult {
     check_enabled(&call).await?;
-    let found = call
-        .query(&TokenBySecret(hash_secret(&credential(&call))))
-        .await?;
+    let found = call.query(&TokenBySecret(hash_secret(&credential(&call)))).await?;
     let now = call.settings().host.wall();
-    let view = found
-        .value
-        .as_ref()
-        .filter(|view| is_live(&view.token.content, now));
+    let view = found.value.as_ref().filter(|view| is_live(&view.token.content, now));
     let reply = response(&call, view, Failure::NoSuchToken).await?;
     Ok(reply.with_all(found.headers))
 }
@@ -124,18 +107,10 @@ async fn response(call: &Call, view: Option<&TokenWithLinks>, missing: Failure) 
     let policies = view.map(builtin::all_policies).unwrap_or_default();
     let expanded = view.map(|view| ExpandedWire {
         policies: policies.iter().map(|row| PolicyWire::of(row)).collect(),
-        roles: view
-            .roles
-            .iter()
-            .map(|row| RoleWire::of(row, |id| builtin::policy_of(view, id)))
-            .collect(),
+        roles: view.roles.iter().map(|row| RoleWire::of(row, |id| builtin::policy_of(view, id))).collect(),
         namespace_policies: None,
         namespace_roles: None,
-        default_policy: if settings.tokens_allow_by_default {
-            "allow"
-        } else {
-            "deny"
-        },
+        default_policy: if settings.tokens_allow_by_default { "allow" } else { "deny" },
         down_policy: "deny",
         agent: call.settings().node.as_str(),
         token: wire(view),
@@ -332,11 +307,8 @@ fn expiration_time(body: &TokenBody) -> Result<Option<WallTime>, Failure> {
     if text.is_empty() || text == moment::ZERO {
         return Ok(None);
     }
-    let invalid = || {
-        Failure::bad_request(format!(
-            "Token decoding failed: ExpirationTime: invalid time {text:?}"
-        ))
-    };
+    let invalid =
+        || Failure::bad_request(format!("Token decoding failed: ExpirationTime: invalid time {text:?}"));
     moment::parse(text).map(Some).ok_or_else(invalid)
 }
 

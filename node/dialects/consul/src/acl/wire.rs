@@ -51,12 +51,7 @@ impl<'a> PolicyWire<'a> {
             description: &policy.description,
             rules: Some(&policy.text),
             datacenters: &policy.datacenters,
-            hash: content_hash(&(
-                &policy.name,
-                &policy.description,
-                &policy.text,
-                &policy.datacenters,
-            )),
+            hash: content_hash(&(&policy.name, &policy.description, &policy.text, &policy.datacenters)),
             create_index: row.create_index.0,
             modify_index: row.modify_index.0,
         }
@@ -64,10 +59,7 @@ impl<'a> PolicyWire<'a> {
 
     /// Policy in a list, without its rules.
     pub(super) fn listed(row: &'a GovernanceRow<Policy>) -> Self {
-        Self {
-            rules: None,
-            ..Self::of(row)
-        }
+        Self { rules: None, ..Self::of(row) }
     }
 }
 
@@ -130,9 +122,7 @@ pub(super) struct TokenWire<'a> {
 impl<'a> TokenWire<'a> {
     /// Converts a token. Only the hash of its secret is stored, so the secret is shown if it is the given one.
     pub(super) fn of(view: &'a TokenWithLinks, secret: &'a str) -> Self {
-        let TokenWithLinks {
-            token: row, roles, ..
-        } = view;
+        let TokenWithLinks { token: row, roles, .. } = view;
         let token = &row.content;
         Self {
             accessor: &token.accessor,
@@ -141,10 +131,7 @@ impl<'a> TokenWire<'a> {
             links: LinksWire::of(&token.links, |id| builtin::policy_of(view, id)),
             roles: roles
                 .iter()
-                .map(|row| LinkWire {
-                    id: &row.content.id,
-                    name: &row.content.name,
-                })
+                .map(|row| LinkWire { id: &row.content.id, name: &row.content.name })
                 .collect(),
             local: token.local,
             auth_method: token.origin.as_ref().map(|origin| &*origin.method),
@@ -223,17 +210,12 @@ impl<'a> LinksWire<'a> {
             service_name: &identity.service,
             datacenters: &identity.datacenters,
         });
-        let nodes = links.nodes.iter().map(|identity| NodeWire {
-            node_name: &identity.node,
-            datacenter: &identity.datacenter,
-        });
+        let nodes = links
+            .nodes
+            .iter()
+            .map(|identity| NodeWire { node_name: &identity.node, datacenter: &identity.datacenter });
         Self {
-            policies: policies
-                .map(|row| LinkWire {
-                    id: &row.content.id,
-                    name: &row.content.name,
-                })
-                .collect(),
+            policies: policies.map(|row| LinkWire { id: &row.content.id, name: &row.content.name }).collect(),
             service_identities: services.collect(),
             node_identities: nodes.collect(),
         }

@@ -44,11 +44,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
 pub(crate) async fn deregister(call: Call) -> HandlerResult {
     let id = check_id(&call)?;
     let node = call.node()?;
-    let deregister = Deregister {
-        node,
-        target: Target::Check(id.clone()),
-        scope: call.scope(),
-    };
+    let deregister = Deregister { node, target: Target::Check(id.clone()), scope: call.scope() };
     if is_clusters_check(&id) {
         return Err(Failure::UnknownCheckId(id.to_string()));
     }
@@ -96,14 +92,8 @@ async fn report(call: &Call, status: Status, output: &str, source: UpdateSource)
     if is_clusters_check(&check) && call.host()?.is_some() {
         return Err(Failure::UnknownCheckId(check.to_string()));
     }
-    let update = CheckUpdate {
-        node: call.node()?,
-        check,
-        status,
-        output: output.into(),
-        source,
-        scope: call.scope(),
-    };
+    let update =
+        CheckUpdate { node: call.node()?, check, status, output: output.into(), source, scope: call.scope() };
     let reply = Reply::empty(StatusCode::OK);
     match call.propose(Command::CheckUpdate(update)).await? {
         Outcome::CheckUpdated { created: true } => {
@@ -116,13 +106,11 @@ async fn report(call: &Call, status: Status, output: &str, source: UpdateSource)
 fn check_id(call: &Call) -> Result<CheckId, Failure> {
     let name = call.name()?;
     // An empty ID is reported as unknown, like any other missing ID.
-    CheckId::parse(&name).map_err(|error| {
-        if name.is_empty() {
-            Failure::UnknownCheckId(name)
-        } else {
-            error.into()
-        }
-    })
+    CheckId::parse(&name).map_err(
+        |error| {
+            if name.is_empty() { Failure::UnknownCheckId(name) } else { error.into() }
+        },
+    )
 }
 
 /// Lists the checks of this server by ID.
@@ -130,10 +118,7 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     let keep = call.filter(&CHECK)?;
     let query = NodeChecks(call.node()?);
     let found = call.query_agent(&query).await?;
-    let own = found
-        .value
-        .iter()
-        .filter(|view| !is_clusters_check(&view.check.definition.id));
+    let own = found.value.iter().filter(|view| !is_clusters_check(&view.check.definition.id));
     let checks = own
         .map(|view| (view.check.definition.id.as_str(), CheckWire::of_view(view)))
         .filter(|(_, check)| keep.holds(check))

@@ -14,6 +14,10 @@ use spine_core::{
     MemberStatus, MemberView, Members,
     access::{Access, Need, Resource},
 };
+use spine_registry::{
+    read::Read,
+    registry::{AdminCommand, Consistency, Error},
+};
 use tracing::Level;
 
 use crate::{
@@ -21,10 +25,6 @@ use crate::{
     error::Failure,
     reply::Reply,
     routes::{Route, route_table},
-};
-use spine_registry::{
-    read::Read,
-    registry::{AdminCommand, Consistency, Error},
 };
 
 #[rustfmt::skip]
@@ -231,7 +231,6 @@ async fn force_leave(call: Call) -> HandlerResult {
         return Ok(Reply::text(StatusCode::OK, text));
     }
     let id = member.member.id;
-    call.admin(Consistency::Linearizable, AdminCommand::RemoveServer { id })
-        .await?;
+    call.admin(Consistency::Linearizable, AdminCommand::RemoveServer { id }).await?;
     Ok(Reply::empty(StatusCode::OK))
 }

@@ -15,18 +15,11 @@ use crate::{
 /// Reads the health of one instance.
 pub(crate) async fn by_id(call: Call) -> HandlerResult {
     let id = call.name_or(Failure::MissingServiceId)?;
-    let key = InstanceKey {
-        node: call.node()?,
-        id: InstanceId::parse(&id)?,
-    };
+    let key = InstanceKey { node: call.node()?, id: InstanceId::parse(&id)? };
     let Some(endpoint) = call.query_local(&InstanceHealth(key)).await? else {
         return Ok(absent(&call, &format!("ServiceId {id} not found"), &None::<()>));
     };
-    Ok(answer(
-        &call,
-        aggregated(&endpoint),
-        &AgentHealthWire::of(&endpoint, call.datacenter()),
-    ))
+    Ok(answer(&call, aggregated(&endpoint), &AgentHealthWire::of(&endpoint, call.datacenter())))
 }
 
 /// Reads the health of all instances of a service on this server.
@@ -40,10 +33,7 @@ pub(crate) async fn by_name(call: Call) -> HandlerResult {
     let Some(worst) = statuses.max_by_key(|status| code(status)) else {
         return Ok(absent(&call, &format!("ServiceName {name} not found"), &[(); 0]));
     };
-    let wire: Vec<_> = endpoints
-        .iter()
-        .map(|it| AgentHealthWire::of(it, call.datacenter()))
-        .collect();
+    let wire: Vec<_> = endpoints.iter().map(|it| AgentHealthWire::of(it, call.datacenter())).collect();
     Ok(answer(&call, worst, &wire))
 }
 
@@ -56,27 +46,16 @@ fn code(status: &str) -> StatusCode {
 }
 
 fn answer(call: &Call, status: &str, wire: &impl Serialize) -> Reply {
-    if wants_text(call) {
-        Reply::text(code(status), status)
-    } else {
-        call.json_with(code(status), wire)
-    }
+    if wants_text(call) { Reply::text(code(status), status) } else { call.json_with(code(status), wire) }
 }
 
 fn absent(call: &Call, text: &str, wire: &impl Serialize) -> Reply {
     let code = StatusCode::NOT_FOUND;
-    if wants_text(call) {
-        Reply::text(code, text)
-    } else {
-        call.json_with(code, wire)
-    }
+    if wants_text(call) { Reply::text(code, text) } else { call.json_with(code, wire) }
 }
 
 fn wants_text(call: &Call) -> bool {
-    let accept = call
-        .headers
-        .get(header::ACCEPT)
-        .and_then(|value| value.to_str().ok());
+    let accept = call.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     call.params.first("format") == Some("text")
         || accept.is_some_and(|accept| accept.starts_with("text/plain"))
 }

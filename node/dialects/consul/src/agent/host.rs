@@ -149,12 +149,8 @@ pub(crate) async fn checks(call: Call) -> HandlerResult {
     let found = call.query(&NodeChecks(node.clone())).await?;
     // The right may have ended during the wait. The agent then keeps the checks that it has.
     call.require(agents_need(&node))?;
-    let rows: Vec<_> = found
-        .value
-        .iter()
-        .map(|view| &view.check)
-        .filter(|check| check.details.on_host)
-        .collect();
+    let rows: Vec<_> =
+        found.value.iter().map(|view| &view.check).filter(|check| check.details.on_host).collect();
     Ok(call.json(&rows).with_all(found.headers))
 }
 
@@ -168,10 +164,7 @@ pub(crate) async fn report(call: Call) -> HandlerResult {
         check: CheckId::parse(&body.check)?,
         status,
         output: body.output.into(),
-        source: UpdateSource::Probe(Assignment {
-            member: node,
-            since: Index(body.since),
-        }),
+        source: UpdateSource::Probe(Assignment { member: node, since: Index(body.since) }),
         scope: Scope::Node,
     };
     call.propose(Command::CheckUpdate(update)).await?;
@@ -181,10 +174,6 @@ pub(crate) async fn report(call: Call) -> HandlerResult {
 /// Succeeds if the sender may control the agent of a host. The agent asks this before it takes a token from a client, or
 /// reloads its files. It needs no valid token of its own for that, so that an operator can give it one.
 pub(crate) async fn control(call: Call) -> HandlerResult {
-    call.require(Need::named(
-        Access::Write,
-        Resource::Agent,
-        agents_node(&call)?.as_str(),
-    ))?;
+    call.require(Need::named(Access::Write, Resource::Agent, agents_node(&call)?.as_str()))?;
     Ok(Reply::empty(StatusCode::OK))
 }

@@ -17,10 +17,7 @@ use crate::{
 pub(crate) async fn service(call: Call) -> HandlerResult {
     let id = InstanceId::parse(&call.name_or(Failure::MissingServiceId)?)?;
     let enable = enable(&call)?;
-    let called = InstanceKey {
-        node: call.node()?,
-        id,
-    };
+    let called = InstanceKey { node: call.node()?, id };
     let meant = call.query_local(&FindInstance(called.clone())).await??;
     // A client of a host agent means its own host.
     let meant = meant.filter(|key| key.node == called.node || call.scope() == Scope::Servers);

@@ -14,6 +14,7 @@ use spine_core::{
     Index,
     access::{Access, Need, Refusal, Resource},
 };
+use spine_registry::{read::Read, registry::Consistency};
 use tracing::Level;
 
 use crate::{
@@ -21,17 +22,13 @@ use crate::{
     error::Failure,
     reply::Reply,
 };
-use spine_registry::{read::Read, registry::Consistency};
 
 /// Interval at which the right to follow a silent log is checked. No event announces the expiry of a credential.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the lines of the log, until the client leaves or loses the right, or the server stops.
 pub(super) async fn follow(call: Call) -> HandlerResult {
-    let mut client = LogClient {
-        call,
-        waived_at: None,
-    };
+    let mut client = LogClient { call, waived_at: None };
     client.authorize()?;
     let call = &client.call;
     let level = match call.params.text("loglevel") {
@@ -69,10 +66,7 @@ impl LogClient {
         // Who may not read may not write, and that is refused in both modes.
         call.require_agent_write().map_err(|failure| match failure {
             Failure::Forbidden(refusal) if refusal.need.is_some() => {
-                let refusal = Refusal {
-                    need: Some(need),
-                    ..Refusal::clone(&refusal)
-                };
+                let refusal = Refusal { need: Some(need), ..Refusal::clone(&refusal) };
                 Failure::Forbidden(refusal.into())
             }
             other => other,

@@ -13,13 +13,13 @@ use spine_core::{
     AgentProof, Dialect, HostAgent, NodeName, Scope,
     access::{Access, Need, Resource},
 };
-
-use crate::{call::Call, error::Failure};
 use spine_registry::{
     read::Read,
     registry::{Consistency, Context, Credential},
     view::View,
 };
+
+use crate::{call::Call, error::Failure};
 
 /// Request header: node of the host whose agent sent the request. The calls of `/v1/agent/` then act on that node.
 pub const HOST: HeaderName = HeaderName::from_static("x-spine-host");
@@ -63,11 +63,7 @@ impl Call {
 
     /// Nodes on which the client's IDs are looked up. A client of a host agent means its own host.
     pub(crate) fn scope(&self) -> Scope {
-        if self.headers.contains_key(HOST) {
-            Scope::Node
-        } else {
-            Scope::Servers
-        }
+        if self.headers.contains_key(HOST) { Scope::Node } else { Scope::Servers }
     }
 
     /// Host that the request names, without any proof.

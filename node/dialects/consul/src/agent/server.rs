@@ -5,12 +5,12 @@ use std::{borrow::Cow, collections::BTreeMap};
 use serde::Serialize;
 use serde_json::json;
 use spine_core::{MemberStatus, MemberView, Members, NodeName, NodeServices};
+use spine_registry::registry::{NodeStatus, Role};
 
 use crate::{
     CONSUL_VERSION,
     call::{Call, HandlerResult},
 };
-use spine_registry::registry::{NodeStatus, Role};
 
 /// Describes this server. Clients depend on `Config.Version`, so it is the supported Consul release.
 pub(crate) async fn itself(call: Call) -> HandlerResult {
@@ -55,17 +55,12 @@ pub(crate) async fn itself(call: Call) -> HandlerResult {
 
 /// Describes the host whose agent sent the request.
 async fn itself_as_host(call: &Call, host: &NodeName, servers: usize) -> HandlerResult {
-    let query = NodeServices {
-        node: host.as_str().into(),
-    };
+    let query = NodeServices { node: host.as_str().into() };
     let found = call.query_local(&query).await?;
     let node = found.map(|found| found.node);
-    let (id, address) = node
-        .as_ref()
-        .map_or(("", ""), |node| (&*node.definition.id, &*node.definition.address));
-    let member = node
-        .as_ref()
-        .map(|_| MemberWire::of_host(host, (id, address), call.datacenter()));
+    let (id, address) =
+        node.as_ref().map_or(("", ""), |node| (&*node.definition.id, &*node.definition.address));
+    let member = node.as_ref().map(|_| MemberWire::of_host(host, (id, address), call.datacenter()));
     let wire = json!({
         "Config": {
             "Datacenter": call.datacenter(),
@@ -174,11 +169,7 @@ impl<'a> MemberWire<'a> {
 
     fn of(view: &'a MemberView, datacenter: &str) -> Self {
         let member = &view.member;
-        let port = member
-            .peer_address
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse().ok())
-            .unwrap_or(0);
+        let port = member.peer_address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
         let tags = [
             ("role", "consul".to_owned()),
             ("dc", datacenter.to_owned()),
@@ -208,10 +199,7 @@ impl<'a> MemberWire<'a> {
 /// Lists the servers of the cluster.
 pub(crate) async fn members(call: Call) -> HandlerResult {
     let members = call.query_local(&Members).await?;
-    let mut wire: Vec<_> = members
-        .iter()
-        .map(|view| MemberWire::of(view, call.datacenter()))
-        .collect();
+    let mut wire: Vec<_> = members.iter().map(|view| MemberWire::of(view, call.datacenter())).collect();
     if call.params.switch("wan")?.unwrap_or(false) {
         for member in &mut wire {
             member.name = format!("{}.{}", member.name, call.datacenter()).into();

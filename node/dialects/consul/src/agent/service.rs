@@ -8,6 +8,12 @@ use spine_core::{
     NodeServices, Outcome, PlanSidecar, Register, Registration, Scope, Service, SidecarSource, Status,
     Target,
 };
+use spine_registry::{
+    mesh,
+    read::Read,
+    registry::{Consistency, Error},
+    view::View,
+};
 use tokio::time::Instant;
 
 use super::{is_clusters_service, run_on_host};
@@ -22,12 +28,6 @@ use crate::{
     unsupported,
     wire::{AgentServiceWire, InOrder},
 };
-use spine_registry::{
-    mesh,
-    read::Read,
-    registry::{Consistency, Error},
-    view::View,
-};
 
 /// Registers a service with its checks and its sidecar, or renews an existing registration.
 pub(crate) async fn register(call: Call) -> HandlerResult {
@@ -37,11 +37,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     }
     let sidecar = proxy::take_sidecar(&mut body)?;
     let registration = decode_registration(&call, body)?;
-    let service = registration
-        .register
-        .service
-        .as_ref()
-        .expect("it was made from a service");
+    let service = registration.register.service.as_ref().expect("it was made from a service");
     let id = service.id.clone();
     let mut reply = Reply::empty(StatusCode::OK);
     if let Some(address) = call.healthy_elsewhere(service) {
@@ -82,10 +78,7 @@ async fn register_with_sidecar(
 
 async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -> Result<(), Failure> {
     let plan = PlanSidecar {
-        instance: InstanceKey {
-            node: call.node()?,
-            id: of.clone(),
-        },
+        instance: InstanceKey { node: call.node()?, id: of.clone() },
         scope: Scope::Node,
         source: SidecarSource::Instance(sidecar.into()),
     };
@@ -96,16 +89,11 @@ async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -
 fn decode_registration(call: &Call, mut body: ServiceBody) -> Result<Registration, Failure> {
     // An empty `Check` counts as none, because clients without a check send one.
     let check = body.check.take().filter(|check| *check != CheckBody::default());
-    let checks = check
-        .into_iter()
-        .chain(std::mem::take(&mut body.checks))
-        .collect();
+    let checks = check.into_iter().chain(std::mem::take(&mut body.checks)).collect();
     let details = definition::service_details(&body)?;
     for upstream in details.proxy.iter().flat_map(|proxy| &proxy.upstreams) {
         let elsewhere = |_| unsupported::error("upstreams in other data centres");
-        call.dialect
-            .check_datacenter(&upstream.datacenter)
-            .map_err(elsewhere)?;
+        call.dialect.check_datacenter(&upstream.datacenter).map_err(elsewhere)?;
     }
     let mut service = definition::service(body)?;
     // The port of a sidecar may still have to be assigned.
@@ -129,11 +117,7 @@ fn decode_registration(call: &Call, mut body: ServiceBody) -> Result<Registratio
         node_update: None,
         checks: Vec::new(),
         service: Some(service),
-        existing: if replace {
-            ExistingChecks::Replace
-        } else {
-            ExistingChecks::Keep
-        },
+        existing: if replace { ExistingChecks::Replace } else { ExistingChecks::Keep },
         heartbeat: call.settings().default_service_ttl,
     };
     let mut registration = Registration::from(register).with_checks(checks);
@@ -152,10 +136,7 @@ impl Call {
     /// address. Most likely two machines register the same default ID through one server, and keep replacing
     /// each other.
     fn healthy_elsewhere(&self, service: &Service) -> Option<HeaderValue> {
-        let key = InstanceKey {
-            node: self.node().ok()?,
-            id: service.id.clone(),
-        };
+        let key = InstanceKey { node: self.node().ok()?, id: service.id.clone() };
         let state = self.registry().newest_view(&self.context(Consistency::Stale));
         let present = state.ask(&InstanceHealth(key)).ok()?.value?;
         let before = &present.instance.service;
@@ -178,11 +159,7 @@ impl Call {
 pub(crate) async fn deregister(call: Call) -> HandlerResult {
     let id = InstanceId::parse(&call.name_or(Failure::MissingServiceId)?)?;
     let node = call.node()?;
-    let deregister = Deregister {
-        node,
-        target: Target::Instance(id.clone()),
-        scope: call.scope(),
-    };
+    let deregister = Deregister { node, target: Target::Instance(id.clone()), scope: call.scope() };
     if is_clusters_service(&id) {
         return Err(Failure::UnknownServiceId(id.to_string()));
     }
@@ -195,21 +172,12 @@ pub(crate) async fn deregister(call: Call) -> HandlerResult {
 /// Lists the services of this server by ID.
 pub(crate) async fn all(call: Call) -> HandlerResult {
     let keep = call.filter(&SERVICE)?;
-    let query = NodeServices {
-        node: call.node()?.as_str().into(),
-    };
+    let query = NodeServices { node: call.node()?.as_str().into() };
     let found = call.query_agent(&query).await?;
     let instances: Vec<Arc<Instance>> = found.value.map(|node| node.instances).unwrap_or_default();
-    let registered_here = instances
-        .iter()
-        .filter(|instance| !is_clusters_service(&instance.service.id));
+    let registered_here = instances.iter().filter(|instance| !is_clusters_service(&instance.service.id));
     let services = registered_here
-        .map(|instance| {
-            (
-                instance.service.id.as_str(),
-                AgentServiceWire::of(instance, call.datacenter()),
-            )
-        })
+        .map(|instance| (instance.service.id.as_str(), AgentServiceWire::of(instance, call.datacenter())))
         .filter(|(_, service)| keep.holds(service))
         .collect();
     Ok(call.json(&InOrder(services)).with_all(found.headers))
@@ -220,10 +188,7 @@ const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash")
 /// Reads one service. With `?hash`, waits until its content differs from what the client has.
 pub(crate) async fn one(call: Call) -> HandlerResult {
     let id = call.name_or(Failure::MissingServiceId)?;
-    let query = InstanceHealth(InstanceKey {
-        node: call.node()?,
-        id: InstanceId::parse(&id)?,
-    });
+    let query = InstanceHealth(InstanceKey { node: call.node()?, id: InstanceId::parse(&id)? });
     let known = call.params.text("hash");
     let until = Instant::now() + call.spread(call.wait_asked()?);
     let is_known = |view: &View| -> Result<Option<Interest>, Error> {

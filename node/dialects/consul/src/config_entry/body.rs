@@ -12,20 +12,19 @@ use spine_core::stored::{
     ChainPart, ConfigEntry, ConfigKind, ServiceResolver, ServiceSplit, ServiceSubset, ServiceTarget,
     SubsetDefinition,
 };
+use spine_registry::gateway::{Gateway, JwtProvider};
 
 use super::{
     names::{NAMES, NUMBER_DURATIONS, TEXT_DURATIONS},
     parse_kind,
 };
-use crate::limits;
 use crate::{
     duration::GoDuration,
     error::Failure,
     field_names::FieldNames,
     filter::{ENDPOINT, Filter},
-    unsupported,
+    limits, unsupported,
 };
-use spine_registry::gateway::{Gateway, JwtProvider};
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -166,15 +165,11 @@ fn part(kind: ConfigKind, fields: &mut Map<String, Value>) -> Result<ChainPart, 
         ConfigKind::ServiceSplitter => splitter(FieldNames::read(fields.clone())?)?,
         ConfigKind::ServiceRouter => route::router(FieldNames::read(fields.clone())?)?,
         ConfigKind::IngressGateway => {
-            FieldNames::read::<Gateway>(fields.clone())?
-                .check()
-                .map_err(Failure::bad_request)?;
+            FieldNames::read::<Gateway>(fields.clone())?.check().map_err(Failure::bad_request)?;
             ChainPart::None
         }
         ConfigKind::JwtProvider => {
-            FieldNames::read::<JwtProvider>(fields.clone())?
-                .keys()
-                .map_err(Failure::bad_request)?;
+            FieldNames::read::<JwtProvider>(fields.clone())?.keys().map_err(Failure::bad_request)?;
             ChainPart::None
         }
         _ => ChainPart::None,
@@ -182,21 +177,15 @@ fn part(kind: ConfigKind, fields: &mut Map<String, Value>) -> Result<ChainPart, 
 }
 
 fn resolver(body: ResolverBody) -> Result<ChainPart, Failure> {
-    for (name, duration) in [
-        ("ConnectTimeout", body.connect_timeout),
-        ("RequestTimeout", body.request_timeout),
-    ] {
+    for (name, duration) in
+        [("ConnectTimeout", body.connect_timeout), ("RequestTimeout", body.request_timeout)]
+    {
         if duration < GoDuration(0) {
-            return Err(Failure::bad_request(format!(
-                "Bad {name} '{duration}', must be >= 0"
-            )));
+            return Err(Failure::bad_request(format!("Bad {name} '{duration}', must be >= 0")));
         }
     }
     // Each regular expression follows this word, so they are counted before any is compiled.
-    let regexes = body
-        .subsets
-        .values()
-        .map(|subset| subset.filter.matches("matches").count());
+    let regexes = body.subsets.values().map(|subset| subset.filter.matches("matches").count());
     if regexes.sum::<usize>() > limits::SUBSET_REGEXES_MAX {
         return Err(Failure::bad_request(format!(
             "The filters of all subsets have the word 'matches' more than {} times",
@@ -207,14 +196,10 @@ fn resolver(body: ResolverBody) -> Result<ChainPart, Failure> {
     for (name, SubsetBody { filter, only_passing }) in body.subsets {
         if !filter.is_empty() {
             Filter::compile(&filter, &ENDPOINT).map_err(|error| {
-                Failure::bad_request(format!(
-                    "Filter for subset {name:?} is not a valid expression: {error}"
-                ))
+                Failure::bad_request(format!("Filter for subset {name:?} is not a valid expression: {error}"))
             })?;
         }
-        resolver
-            .subsets
-            .insert(name, SubsetDefinition { filter, only_passing });
+        resolver.subsets.insert(name, SubsetDefinition { filter, only_passing });
     }
     resolver.default_subset = body.default_subset;
     resolver.redirect = body.redirect.map(target).transpose()?;
@@ -229,21 +214,14 @@ fn resolver(body: ResolverBody) -> Result<ChainPart, Failure> {
 fn target(body: TargetBody) -> Result<ServiceTarget, Failure> {
     check_sameness_group(&body.sameness_group)?;
     Ok(ServiceTarget {
-        to: ServiceSubset {
-            service: body.service,
-            subset: body.service_subset,
-        },
+        to: ServiceSubset { service: body.service, subset: body.service_subset },
         datacenter: body.datacenter,
         peer: body.peer,
     })
 }
 
 fn check_sameness_group(group: &str) -> Result<(), Failure> {
-    if group.is_empty() {
-        Ok(())
-    } else {
-        Err(unsupported::error("sameness groups"))
-    }
+    if group.is_empty() { Ok(()) } else { Err(unsupported::error("sameness groups")) }
 }
 
 /// Targets of a failover, which has a list of them, or one service in several data centres.
@@ -252,15 +230,8 @@ fn targets(body: FailoverBody) -> Result<Vec<ServiceTarget>, Failure> {
     if !body.targets.is_empty() {
         return body.targets.into_iter().map(target).collect();
     }
-    let to = ServiceSubset {
-        service: body.service,
-        subset: body.service_subset,
-    };
-    let in_datacenter = |datacenter| ServiceTarget {
-        to: to.clone(),
-        datacenter,
-        peer: "".into(),
-    };
+    let to = ServiceSubset { service: body.service, subset: body.service_subset };
+    let in_datacenter = |datacenter| ServiceTarget { to: to.clone(), datacenter, peer: "".into() };
     if body.datacenters.is_empty() && to != ServiceSubset::default() {
         return Ok(vec![in_datacenter("".into())]);
     }
@@ -271,10 +242,7 @@ fn splitter(body: SplitterBody) -> Result<ChainPart, Failure> {
     let splits = body.splits.into_iter().map(|split| {
         Ok(ServiceSplit {
             weight: hundredths(split.weight)?,
-            to: ServiceSubset {
-                service: split.service,
-                subset: split.service_subset,
-            },
+            to: ServiceSubset { service: split.service, subset: split.service_subset },
         })
     });
     splits.collect::<Result<_, Failure>>().map(ChainPart::Splitter)
@@ -284,14 +252,8 @@ fn splitter(body: SplitterBody) -> Result<ChainPart, Failure> {
 fn hundredths(percent: f64) -> Result<u32, Failure> {
     let hundredths = (percent * 100.0).round();
     if !(0.0..=10_000.0).contains(&hundredths) {
-        return Err(Failure::bad_request(format!(
-            "Weight {percent} must be between 0 and 100"
-        )));
+        return Err(Failure::bad_request(format!("Weight {percent} must be between 0 and 100")));
     }
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "checked above"
-    )]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked above")]
     Ok(hundredths as u32)
 }

@@ -12,6 +12,7 @@ use spine_core::{
         ServiceSubset, ServiceTarget,
     },
 };
+use spine_registry::compiling;
 
 use super::fields;
 use crate::{
@@ -20,7 +21,6 @@ use crate::{
     error::Failure,
     field_names::FieldNames,
 };
-use spine_registry::compiling;
 
 const OPTION_NAMES: FieldNames = FieldNames {
     names: "OverrideMeshGateway Mode OverrideProtocol OverrideConnectTimeout",
@@ -114,19 +114,12 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     let respond = move || {
         let found = requested.view.ask(&query)?;
         let view = &found.value;
-        let chain = view
-            .chain
-            .as_ref()
-            .map_err(|reason| Failure::Config(reason.clone()))?;
+        let chain = view.chain.as_ref().map_err(|reason| Failure::Config(reason.clone()))?;
         let wire = ChainEncoder::new(&query.0, &body, view);
         let reply = call.json(&json!({ "Chain": wire.chain(chain) }));
         Ok(reply.with_all(requested.headers(found.index, &call.registry().status())))
     };
-    if is_large {
-        compiling::run(respond).await?
-    } else {
-        respond()
-    }
+    if is_large { compiling::run(respond).await? } else { respond() }
 }
 
 struct ChainEncoder<'a> {
@@ -143,12 +136,7 @@ impl<'a> ChainEncoder<'a> {
         let resolvers = entries.filter(|entry| entry.kind == ConfigKind::ServiceResolver);
         let balancers =
             resolvers.filter_map(|entry| Some((entry.key(), fields(entry).remove("LoadBalancer")?)));
-        Self {
-            options,
-            body,
-            view,
-            balancers: balancers.collect(),
-        }
+        Self { options, body, view, balancers: balancers.collect() }
     }
 
     fn chain(&self, chain: &'a DiscoveryChain) -> ChainWire<'a> {
@@ -163,18 +151,10 @@ impl<'a> ChainEncoder<'a> {
             customization_hash: self.customization_hash(),
             default: chain.is_default(),
             protocol: &chain.protocol,
-            service_meta: meta
-                .and_then(|meta| meta.as_object().cloned())
-                .unwrap_or_default(),
+            service_meta: meta.and_then(|meta| meta.as_object().cloned()).unwrap_or_default(),
             start_node: &chain.start,
-            nodes: chain
-                .nodes
-                .iter()
-                .map(|(id, node)| (&**id, self.node(node)))
-                .collect(),
-            targets: targets
-                .map(|(id, target)| (&**id, self.target(id, target)))
-                .collect(),
+            nodes: chain.nodes.iter().map(|(id, node)| (&**id, self.node(node))).collect(),
+            targets: targets.map(|(id, target)| (&**id, self.target(id, target))).collect(),
         }
     }
 
@@ -203,10 +183,7 @@ impl<'a> ChainEncoder<'a> {
             ChainNode::Router { service, routes } => {
                 let router = self.entry(ConfigKind::ServiceRouter, service).unwrap_or_default();
                 let definition = |position: Option<usize>| match position {
-                    Some(position) => router
-                        .get("Routes")
-                        .and_then(|routes| routes.get(position))
-                        .cloned(),
+                    Some(position) => router.get("Routes").and_then(|routes| routes.get(position)).cloned(),
                     None => Some(
                         json!({"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"Service": service}}),
                     ),
@@ -240,17 +217,10 @@ impl<'a> ChainEncoder<'a> {
     }
 
     fn target(&self, id: &'a str, row: &'a ChainTarget) -> TargetWire<'a> {
-        let ServiceTarget {
-            to: ServiceSubset { service, subset },
-            datacenter,
-            peer,
-        } = &row.target;
+        let ServiceTarget { to: ServiceSubset { service, subset }, datacenter, peer } = &row.target;
         let dot = if subset.is_empty() { "" } else { "." };
         // The name under which proxies find the certificate of the service.
-        let sni = format!(
-            "{subset}{dot}{service}.default.{datacenter}.internal.{}",
-            self.view.trust_domain
-        );
+        let sni = format!("{subset}{dot}{service}.default.{datacenter}.internal.{}", self.view.trust_domain);
         let mut definition = Map::new();
         if !row.subset.filter.is_empty() {
             definition.insert("Filter".into(), row.subset.filter.to_string().into());

@@ -8,6 +8,7 @@ use spine_core::{
     limits::LEAF_TTL_DEFAULT,
     mesh::CaUpdate,
 };
+use spine_registry::{duration::GoDuration, mesh::ca, registry::Consistency};
 
 use crate::{
     body::says_nothing,
@@ -16,7 +17,6 @@ use crate::{
     field_names::FieldNames,
     unsupported,
 };
-use spine_registry::{duration::GoDuration, mesh::ca, registry::Consistency};
 
 /// Name that Consul gives its built-in CA.
 const PROVIDER: &str = "consul";
@@ -51,17 +51,13 @@ fn fixed() -> Value {
 /// Reads the settings.
 pub(super) async fn get(call: Call) -> HandlerResult {
     let requested = call.requested_view(&|view| view.head(&MeshCa)).await?;
-    requested
-        .view
-        .require(Need::unnamed(Access::Read, Resource::Operator))?;
+    requested.view.require(Need::unnamed(Access::Read, Resource::Operator))?;
     let found = requested.view.ask(&MeshCa)?;
     let mut config = fixed();
     config["LeafCertTTL"] = GoDuration::from(found.value.leaf_ttl).to_string().into();
     let index = found.index.0;
     let wire = json!({"Provider": PROVIDER, "Config": config, "CreateIndex": index, "ModifyIndex": index});
-    Ok(call
-        .json(&wire)
-        .with_all(requested.headers(found.index, &call.registry().status())))
+    Ok(call.json(&wire).with_all(requested.headers(found.index, &call.registry().status())))
 }
 
 /// Replaces the settings.
@@ -74,18 +70,9 @@ pub(super) async fn put(call: Call) -> HandlerResult {
     }
     let is_changed = |(name, value): &(&String, &Value)| !says_nothing(value) && fixed()[name] != **value;
     if let Some((name, _)) = config.others.iter().find(is_changed) {
-        return Err(unsupported::error(format!(
-            "the CA setting {name}; `spine ca rotate` makes a new root"
-        )));
+        return Err(unsupported::error(format!("the CA setting {name}; `spine ca rotate` makes a new root")));
     }
-    let ttl = config
-        .leaf_ttl
-        .map_or(LEAF_TTL_DEFAULT, |ttl| ttl.ttl().unwrap_or_default());
-    ca::update(
-        call.registry(),
-        &call.context(Consistency::Linearizable),
-        CaUpdate::SetLeafTtl(ttl),
-    )
-    .await?;
+    let ttl = config.leaf_ttl.map_or(LEAF_TTL_DEFAULT, |ttl| ttl.ttl().unwrap_or_default());
+    ca::update(call.registry(), &call.context(Consistency::Linearizable), CaUpdate::SetLeafTtl(ttl)).await?;
     Ok(call.json(&true))
 }

@@ -12,6 +12,7 @@ use spine_core::{
     mesh::{ANY_SERVICE, spiffe_id},
     stored::{ConfigChange, ConfigKey},
 };
+use spine_registry::{read::Read, registry::Consistency};
 
 use crate::{
     body,
@@ -21,7 +22,6 @@ use crate::{
     reply::Reply,
     unsupported,
 };
-use spine_registry::{read::Read, registry::Consistency};
 
 const KIND: ConfigKind = ConfigKind::ServiceIntentions;
 
@@ -86,11 +86,7 @@ fn intentions(rows: &[Arc<StoredRow<ConfigEntry>>]) -> Vec<IntentionWire<'_>> {
 /// Service in a query parameter, which may begin with the default partition and namespace.
 fn service<'a>(call: &'a Call, parameter: &str) -> Result<&'a str, Failure> {
     let missing = || Failure::bad_request(format!("required query parameter '{parameter}' not set"));
-    Ok(call
-        .params
-        .text(parameter)
-        .ok_or_else(missing)?
-        .trim_start_matches("default/"))
+    Ok(call.params.text(parameter).ok_or_else(missing)?.trim_start_matches("default/"))
 }
 
 /// Lists all intentions.
@@ -98,10 +94,7 @@ pub(super) async fn list(call: Call) -> HandlerResult {
     if call.params.has("filter") {
         return Err(unsupported::error("filters for intentions"));
     }
-    call.respond(ConfigEntriesOfKind(KIND), |call, rows| {
-        call.json(&intentions(&rows))
-    })
-    .await
+    call.respond(ConfigEntriesOfKind(KIND), |call, rows| call.json(&intentions(&rows))).await
 }
 
 /// Lists the intentions that match a source or a destination.
@@ -110,9 +103,7 @@ pub(super) async fn matching(call: Call) -> HandlerResult {
         Some("source") => true,
         Some("destination") => false,
         _ => {
-            return Err(Failure::bad_request(
-                "'by' parameter must be one of 'source' or 'destination'",
-            ));
+            return Err(Failure::bad_request("'by' parameter must be one of 'source' or 'destination'"));
         }
     };
     if call.params.all("name").count() > 1 {
@@ -143,36 +134,23 @@ pub(super) async fn check(call: Call) -> HandlerResult {
         source: service(&call, "source")?.into(),
         destination: service(&call, "destination")?.into(),
     };
-    call.respond(query, |call, allowed| call.json(&json!({"Allowed": allowed})))
-        .await
+    call.respond(query, |call, allowed| call.json(&json!({"Allowed": allowed}))).await
 }
 
 /// Says whether the holder of a certificate may call a service. It is for services without a proxy, and needs no leader.
 pub(super) async fn authorize(call: Call) -> HandlerResult {
-    let AuthorizeBody {
-        target,
-        clientcerturi: uri,
-    } = body::decode(&call.body)?;
+    let AuthorizeBody { target, clientcerturi: uri } = body::decode(&call.body)?;
     if target.is_empty() {
         return Err(Failure::bad_request("Target service must be specified"));
     }
-    let source = uri
-        .strip_prefix("spiffe://")
-        .and_then(|id| id.split_once("/svc/"));
+    let source = uri.strip_prefix("spiffe://").and_then(|id| id.split_once("/svc/"));
     let (_, source) =
         source.ok_or_else(|| Failure::bad_request("ClientCertURI must be the SPIFFE ID of a service"))?;
     let source = percent_decode_str(source).decode_utf8_lossy();
     let callers = call.query_local(&IntentionsFor(target.into())).await?;
-    let expected = spiffe_id(
-        call.query_local(&MeshCa).await?.trust_domain(),
-        call.datacenter(),
-        &source,
-    );
+    let expected = spiffe_id(call.query_local(&MeshCa).await?.trust_domain(), call.datacenter(), &source);
     let (authorized, reason) = if expected.eq_ignore_ascii_case(&uri) {
-        (
-            callers.allows(&source),
-            "Decided by the intentions and their default",
-        )
+        (callers.allows(&source), "Decided by the intentions and their default")
     } else {
         (false, "The certificate belongs to another cluster")
     };
@@ -185,10 +163,7 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     let key = ConfigKey::new(KIND, service(&call, "destination")?);
     let found = call.query(&OneConfigEntry(key)).await?;
     let all = intentions(found.value.as_slice());
-    let reply = match all
-        .iter()
-        .find(|wire| wire.source_name.eq_ignore_ascii_case(source))
-    {
+    let reply = match all.iter().find(|wire| wire.source_name.eq_ignore_ascii_case(source)) {
         Some(wire) => call.json(wire),
         None => Reply::text(StatusCode::NOT_FOUND, "Intention not found".to_owned()),
     };
@@ -222,17 +197,11 @@ async fn replace_source(call: &Call, replacement: Option<&Value>) -> HandlerResu
     let query = OneConfigEntry(ConfigKey::new(KIND, destination));
     loop {
         let (guard, mut text) = match registry.read(&cx, &query, None).await?.value {
-            Some(row) => (
-                Guard::ModifyIndex(row.modify_index),
-                config_entry::fields(&row.content).into(),
-            ),
+            Some(row) => (Guard::ModifyIndex(row.modify_index), config_entry::fields(&row.content).into()),
             None => (Guard::Absent, json!({})),
         };
-        let is_other = |other: &&Value| {
-            !other["Name"]
-                .as_str()
-                .is_some_and(|name| name.eq_ignore_ascii_case(source))
-        };
+        let is_other =
+            |other: &&Value| !other["Name"].as_str().is_some_and(|name| name.eq_ignore_ascii_case(source));
         let others = text["Sources"].as_array().into_iter().flatten().filter(is_other);
         let sources: Vec<_> = others.chain(replacement).cloned().collect();
         let change = if sources.is_empty() {

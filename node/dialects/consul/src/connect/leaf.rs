@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use serde_json::json;
 use spine_core::{Index, MeshCa, Topic};
+use spine_registry::{
+    mesh::ca::Leaf,
+    read::Read,
+    registry::{Consistency, Error},
+    view::View,
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -11,12 +17,6 @@ use crate::{
     call::{Call, HandlerResult},
     error::Failure,
     moment::rfc3339,
-};
-use spine_registry::{
-    mesh::ca::Leaf,
-    read::Read,
-    registry::{Consistency, Error},
-    view::View,
 };
 
 /// Returns the certificate of a service with its private key. A blocking query waits for the next one.

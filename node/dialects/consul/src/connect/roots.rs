@@ -82,12 +82,7 @@ pub(crate) async fn roots(call: Call) -> HandlerResult {
         call.json(&RootsWire {
             active_root_id: &active.root.id,
             trust_domain: &active.root.trust_domain,
-            roots: found
-                .value
-                .roots
-                .iter()
-                .map(|root| RootWire::of(root, &found.value))
-                .collect(),
+            roots: found.value.roots.iter().map(|root| RootWire::of(root, &found.value)).collect(),
         })
     };
     Ok(reply.with_all(found.headers))

@@ -37,11 +37,7 @@ impl Origin {
 
     fn at(node: &Node) -> Self {
         let Locality { region, zone } = &node.details.locality;
-        Self {
-            node: node.name.clone(),
-            region: (**region).into(),
-            zone: (**zone).into(),
-        }
+        Self { node: node.name.clone(), region: (**region).into(), zone: (**zone).into() }
     }
 
     /// Distance of a node or an instance on it: 0 on the same node, 1 in the same zone, 2 in the same region, 3 elsewhere.

@@ -33,9 +33,9 @@ impl Evaluation {
                 self.take(steps(&comparison.test, value))
                     && passes(&comparison.test, value) != comparison.negated
             }
-            (Some(_), Value::Array(elements)) => elements
-                .iter()
-                .any(|element| self.compare(comparison, path, element)),
+            (Some(_), Value::Array(elements)) => {
+                elements.iter().any(|element| self.compare(comparison, path, element))
+            }
             (Some((name, rest)), Value::Object(fields)) => match fields.get(name) {
                 Some(value) => self.compare(comparison, rest, value),
                 None => absent(comparison),

@@ -118,11 +118,8 @@ pub(crate) static JWT_IDENTITY: [(&str, Field); 2] =
 pub(crate) static KUBERNETES_IDENTITY: [(&str, Field); 1] =
     [("serviceaccount", Field::Struct(&SERVICE_ACCOUNT))];
 
-static SERVICE_ACCOUNT: [(&str, Field); 3] = [
-    ("namespace", Field::Text),
-    ("name", Field::Text),
-    ("uid", Field::Text),
-];
+static SERVICE_ACCOUNT: [(&str, Field); 3] =
+    [("namespace", Field::Text), ("name", Field::Text), ("uid", Field::Text)];
 
 /// Type of the field at a path; `None` if there is no such field.
 pub(super) fn resolve(fields: &'static Fields, path: &[String]) -> Option<Field> {
@@ -142,8 +139,5 @@ pub(super) fn resolve(fields: &'static Fields, path: &[String]) -> Option<Field>
 }
 
 fn find(fields: &'static Fields, name: &str) -> Option<Field> {
-    fields
-        .iter()
-        .find(|(field, _)| *field == name)
-        .map(|(_, field)| *field)
+    fields.iter().find(|(field, _)| *field == name).map(|(_, field)| *field)
 }

@@ -48,10 +48,7 @@ impl Filter {
     /// checks the client's rights first, and uses another thread.
     pub(crate) fn compile(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
         let (tokens, texts) = tokens_of(text)?;
-        Ok(Self {
-            expr: parse::parse(&tokens, &patterns::compile(&texts)?, fields)?,
-            steps_left: None,
-        })
+        Ok(Self { expr: parse::parse(&tokens, &patterns::compile(&texts)?, fields)?, steps_left: None })
     }
 
     /// Compiles an expression that is stored in the state. Its regular expressions are kept for the next call.

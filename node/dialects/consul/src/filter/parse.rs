@@ -17,13 +17,7 @@ pub(super) fn parse(
     patterns: &Patterns,
     fields: &'static Fields,
 ) -> Result<Expr, FilterError> {
-    let mut parser = Parser {
-        tokens,
-        at: 0,
-        depth: 0,
-        patterns,
-        fields,
-    };
+    let mut parser = Parser { tokens, at: 0, depth: 0, patterns, fields };
     let expr = parser.any()?;
     match parser.next() {
         None => Ok(expr),
@@ -119,20 +113,12 @@ impl Parser<'_> {
                 let right = self.left()?;
                 let path = right.selector()?;
                 let field = self.field(&path)?;
-                Ok(Match {
-                    test: contains(field, &path, value)?,
-                    path,
-                    negated,
-                })
+                Ok(Match { test: contains(field, &path, value)?, path, negated })
             }
             Operator::Equal(negated) => {
                 let (path, field) = self.selected(left)?;
                 let value = self.value()?;
-                Ok(Match {
-                    test: equal(field, &path, value)?,
-                    path,
-                    negated,
-                })
+                Ok(Match { test: equal(field, &path, value)?, path, negated })
             }
             Operator::IsEmpty(negated) => {
                 let (path, field) = self.selected(left)?;
@@ -142,11 +128,7 @@ impl Parser<'_> {
                     | Field::TextMap
                     | Field::StructMap(_)
                     | Field::TextListMap
-                    | Field::StructList(_) => Ok(Match {
-                        test: Test::Empty,
-                        path,
-                        negated,
-                    }),
+                    | Field::StructList(_) => Ok(Match { test: Test::Empty, path, negated }),
                     Field::Number | Field::Bool | Field::Struct(_) => {
                         Err(invalid_operator("is empty", &path))
                     }
@@ -155,11 +137,7 @@ impl Parser<'_> {
             Operator::Contains(negated) => {
                 let (path, field) = self.selected(left)?;
                 let value = self.value()?;
-                Ok(Match {
-                    test: contains(field, &path, value)?,
-                    path,
-                    negated,
-                })
+                Ok(Match { test: contains(field, &path, value)?, path, negated })
             }
             Operator::Matches(negated) => {
                 let (path, field) = self.selected(left)?;
@@ -167,11 +145,7 @@ impl Parser<'_> {
                 let Field::Text = field else {
                     return Err(invalid_operator("matches", &path));
                 };
-                Ok(Match {
-                    test: Test::Matches(self.regex(&value)),
-                    path,
-                    negated,
-                })
+                Ok(Match { test: Test::Matches(self.regex(&value)), path, negated })
             }
         }
     }
@@ -200,9 +174,7 @@ impl Parser<'_> {
             }
             Some(Token::Word(word)) => Ok(LeftOperand::Word(word)),
             Some(token) => Err(unexpected(&token)),
-            None => Err(FilterError(
-                "the expression ends where a comparison is expected".into(),
-            )),
+            None => Err(FilterError("the expression ends where a comparison is expected".into())),
         }
     }
 
@@ -237,9 +209,7 @@ impl Parser<'_> {
             },
             Some(token) => return Err(unexpected(&token)),
             None => {
-                return Err(FilterError(
-                    "the expression ends where an operator is expected".into(),
-                ));
+                return Err(FilterError("the expression ends where an operator is expected".into()));
             }
         };
         Ok(operator)
@@ -251,9 +221,7 @@ impl Parser<'_> {
             Some(Token::Equal | Token::NotEqual) => true,
             Some(Token::Word(word)) => match word.as_str() {
                 "is" | "in" | "contains" | "matches" => true,
-                "not" => ["in", "contains", "matches"]
-                    .iter()
-                    .any(|word| self.is_word(ahead + 1, word)),
+                "not" => ["in", "contains", "matches"].iter().any(|word| self.is_word(ahead + 1, word)),
                 _ => false,
             },
             _ => false,
@@ -264,9 +232,7 @@ impl Parser<'_> {
         match self.next() {
             Some(Token::Quoted(value) | Token::Word(value)) => Ok(value),
             Some(token) => Err(unexpected(&token)),
-            None => Err(FilterError(
-                "the expression ends where a value is expected".into(),
-            )),
+            None => Err(FilterError("the expression ends where a value is expected".into())),
         }
     }
 
@@ -292,11 +258,7 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, token: &Token) -> Result<(), FilterError> {
-        if self.take(token) {
-            Ok(())
-        } else {
-            Err(FilterError(format!("{token:?} is missing")))
-        }
+        if self.take(token) { Ok(()) } else { Err(FilterError(format!("{token:?} is missing"))) }
     }
 
     fn is_word(&self, ahead: usize, word: &str) -> bool {
@@ -317,13 +279,10 @@ impl LeftOperand {
             Self::Selector(path) => Ok(path),
             Self::Word(word) => dotted(&word),
             Self::Quoted(text) => match text.strip_prefix('/') {
-                Some(pointer) => Ok(pointer
-                    .split('/')
-                    .map(|part| part.replace("~1", "/").replace("~0", "~"))
-                    .collect()),
-                None => Err(FilterError(format!(
-                    "{text:?} is a value where a selector is expected"
-                ))),
+                Some(pointer) => {
+                    Ok(pointer.split('/').map(|part| part.replace("~1", "/").replace("~0", "~")).collect())
+                }
+                None => Err(FilterError(format!("{text:?} is a value where a selector is expected"))),
             },
         }
     }
@@ -368,10 +327,7 @@ fn contains(field: Field, path: &[String], value: String) -> Result<Test, Filter
 }
 
 fn invalid_operator(operator: &str, path: &[String]) -> FilterError {
-    FilterError(format!(
-        "Invalid match operator {operator:?} for selector {:?}",
-        path.join(".")
-    ))
+    FilterError(format!("Invalid match operator {operator:?} for selector {:?}", path.join(".")))
 }
 
 fn unexpected(token: &Token) -> FilterError {

@@ -86,10 +86,7 @@ pub(super) fn compile_stored(texts: &[String]) -> Result<Patterns, FilterError> 
     let compile = |text: &str| {
         // It was compiled when it was written, perhaps on this server.
         let sent = SENT.lock().get(text);
-        sent.map_or_else(
-            || regex_bounds::compile_stored(text),
-            |sent| Ok(sent.regex.clone()),
-        )
+        sent.map_or_else(|| regex_bounds::compile_stored(text), |sent| Ok(sent.regex.clone()))
     };
     let find = |text: &String| Ok((text.clone(), find(&STORED, text, compile)?));
     texts.iter().map(find).collect()
@@ -108,11 +105,7 @@ fn find(
     let tree = ast::parse::Parser::new().parse(text).expect("it was compiled");
     let size = Size::of(&tree, text);
     let steps_per_byte = if is_words(&tree) { 1 } else { size.parts };
-    let pattern = Arc::new(Pattern {
-        regex,
-        size,
-        steps_per_byte,
-    });
+    let pattern = Arc::new(Pattern { regex, size, steps_per_byte });
     cache.lock().insert(text.to_owned(), pattern.clone());
     Ok(pattern)
 }
@@ -124,19 +117,13 @@ impl Size {
             Ast::Concat(all) => (&all.asts[..], 1),
             Ast::Alternation(all) => (&all.asts[..], 1),
             Ast::Group(group) => (std::slice::from_ref(&*group.ast), 1),
-            Ast::Repetition(repetition) => (
-                std::slice::from_ref(&*repetition.ast),
-                copies(&repetition.op.kind),
-            ),
+            Ast::Repetition(repetition) => {
+                (std::slice::from_ref(&*repetition.ast), copies(&repetition.op.kind))
+            }
             leaf => {
                 let written = &text[leaf.span().start.offset..leaf.span().end.offset];
-                let is_large = [r"\w", r"\W", r"\p", r"\P"]
-                    .iter()
-                    .any(|class| written.contains(class));
-                return Self {
-                    parts: 1,
-                    classes: is_large.into(),
-                };
+                let is_large = [r"\w", r"\W", r"\p", r"\P"].iter().any(|class| written.contains(class));
+                return Self { parts: 1, classes: is_large.into() };
             }
         };
         let sizes = trees.iter().map(|tree| Self::of(tree, text));
@@ -188,12 +175,7 @@ struct Cache {
 
 impl Cache {
     fn new(weight_max: usize) -> Mutex<Self> {
-        Mutex::new(Self {
-            young: Patterns::new(),
-            old: Patterns::new(),
-            weight: 0,
-            weight_max,
-        })
+        Mutex::new(Self { young: Patterns::new(), old: Patterns::new(), weight: 0, weight_max })
     }
 
     fn get(&mut self, text: &str) -> Option<Arc<Pattern>> {
@@ -234,11 +216,7 @@ mod tests {
 
     #[test]
     fn a_choice_of_words_costs_one_step_for_each_byte() {
-        let steps = |text| {
-            find(&Cache::new(4), text, regex_bounds::compile)
-                .unwrap()
-                .steps_per_byte
-        };
+        let steps = |text| find(&Cache::new(4), text, regex_bounds::compile).unwrap().steps_per_byte;
         assert_eq!(["connection refused|timed out", "^(web|api)$"].map(steps), [1, 1]);
         assert_eq!(["a.{9}", "(a|b)(a|b)"].map(steps), [10, 4]);
     }
@@ -246,11 +224,7 @@ mod tests {
     #[test]
     fn a_stored_expression_beyond_the_limits_keeps_working() {
         let texts = ["x".repeat(spine_core::limits::REGEX_BYTES_MAX + 1)];
-        assert!(
-            compile_stored(&texts).unwrap()[&texts[0]]
-                .regex
-                .is_match(&texts[0])
-        );
+        assert!(compile_stored(&texts).unwrap()[&texts[0]].regex.is_match(&texts[0]));
         assert!(cached(&texts).is_none() && compile(&texts).is_err());
     }
 }

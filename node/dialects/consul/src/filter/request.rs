@@ -5,6 +5,8 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
+use spine_registry::access::Demand;
+
 use super::{
     Fields, Filter, FilterError,
     lex::Token,
@@ -13,7 +15,6 @@ use super::{
     tokens_of,
 };
 use crate::{call::Call, error::Failure, limits};
-use spine_registry::access::Demand;
 
 /// Number of tokens up to which a filter without regular expressions costs about as much as encoding an element.
 const CHEAP_TOKENS: usize = 64;
@@ -39,21 +40,13 @@ impl RequestFilter {
                 }
                 let patterns = match patterns::cached(&texts) {
                     Some(patterns) => Ok(patterns),
-                    None => {
-                        call.dialect
-                            .answers
-                            .filter(Box::new(move || patterns::compile(&texts)))
-                            .await?
-                    }
+                    None => call.dialect.answers.filter(Box::new(move || patterns::compile(&texts))).await?,
                 };
                 patterns.map(|patterns| (tokens, patterns))
             }
             Err(error) => Err(error),
         };
-        Ok(Self {
-            compiled,
-            steps_left: Arc::new(limits::FILTER_STEPS_MAX.into()),
-        })
+        Ok(Self { compiled, steps_left: Arc::new(limits::FILTER_STEPS_MAX.into()) })
     }
 
     /// Reason why the filter is invalid for all elements.

@@ -45,11 +45,7 @@ struct AutopilotBody {
 /// Reads the settings.
 pub(crate) async fn read(call: Call) -> HandlerResult {
     let stored = call.query(&AutopilotSettings).await?.value;
-    let StoredAutopilot {
-        settings,
-        create_index,
-        modify_index,
-    } = stored;
+    let StoredAutopilot { settings, create_index, modify_index } = stored;
     Ok(call.json(&AutopilotWire {
         cleanup_dead_servers: settings.replaces_lost,
         last_contact_threshold: GoDuration::from(settings.silence_max).to_string(),

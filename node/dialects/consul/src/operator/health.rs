@@ -6,6 +6,7 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 use spine_core::{MemberStatus, MemberView, Members};
+use spine_registry::registry::{Consistency, ServerReport, ServersReport};
 
 use crate::{
     CONSUL_VERSION,
@@ -14,7 +15,6 @@ use crate::{
     error::Failure,
     moment,
 };
-use spine_registry::registry::{Consistency, ServerReport, ServersReport};
 
 /// Reports whether all servers are healthy. The status is 429 if one isn't.
 pub(crate) async fn health(call: Call) -> HandlerResult {
@@ -25,21 +25,15 @@ pub(crate) async fn health(call: Call) -> HandlerResult {
         "FailureTolerance": cluster.failure_tolerance(),
         "Servers": servers,
     });
-    let status = if cluster.is_healthy() {
-        StatusCode::OK
-    } else {
-        StatusCode::TOO_MANY_REQUESTS
-    };
+    let status = if cluster.is_healthy() { StatusCode::OK } else { StatusCode::TOO_MANY_REQUESTS };
     Ok(call.json_with(status, &wire))
 }
 
 /// Reports the same by server id.
 pub(crate) async fn state(call: Call) -> HandlerResult {
     let cluster = ClusterHealth::of(&call).await?;
-    let servers: BTreeMap<_, _> = cluster
-        .servers()
-        .map(|server| (&*server.report.uuid, StateWire::of(server)))
-        .collect();
+    let servers: BTreeMap<_, _> =
+        cluster.servers().map(|server| (&*server.report.uuid, StateWire::of(server))).collect();
     let ids = |fits: fn(&ServerReport) -> bool| {
         let servers = cluster.report.servers.iter();
         let ids = servers.filter(|server| fits(server)).map(|server| &*server.uuid);
@@ -95,10 +89,7 @@ impl ClusterHealth {
     fn failure_tolerance(&self) -> usize {
         let voters = || self.report.servers.iter().filter(|server| server.votes);
         let quorum = voters().count() / 2 + 1;
-        voters()
-            .filter(|server| server.healthy)
-            .count()
-            .saturating_sub(quorum)
+        voters().filter(|server| server.healthy).count().saturating_sub(quorum)
     }
 }
 
@@ -124,9 +115,7 @@ impl ServerHealth<'_> {
     }
 
     fn stable_since(&self) -> String {
-        self.report
-            .since
-            .map_or_else(|| moment::ZERO.to_owned(), moment::rfc3339)
+        self.report.since.map_or_else(|| moment::ZERO.to_owned(), moment::rfc3339)
     }
 }
 

@@ -3,13 +3,13 @@
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
+use spine_registry::registry::{AdminCommand, Consistency, Error, ServerReport};
 
 use crate::{
     call::{Call, HandlerResult},
     error::Failure,
     reply::Reply,
 };
-use spine_registry::registry::{AdminCommand, Consistency, Error, ServerReport};
 
 /// Server in the Raft configuration.
 #[derive(Serialize)]
@@ -41,11 +41,7 @@ impl<'a> RaftServerWire<'a> {
 
 /// Lists the servers. With `?stale`, any server answers, also without a leader. It only knows its own log.
 pub(crate) async fn configuration(call: Call) -> HandlerResult {
-    let consistency = if call.params.has("stale") {
-        Consistency::Stale
-    } else {
-        Consistency::Linearizable
-    };
+    let consistency = if call.params.has("stale") { Consistency::Stale } else { Consistency::Linearizable };
     let report = call.servers(consistency).await?;
     let servers: Vec<_> = report.servers.iter().map(RaftServerWire::of).collect();
     Ok(call.json(&json!({ "Servers": servers, "Index": report.members_index })))
@@ -94,13 +90,9 @@ pub(crate) async fn remove_peer(call: Call) -> HandlerResult {
         None => *server.peer_address == *wanted,
     };
     // Clients search for this text.
-    let unknown = || {
-        Failure::bad_request(format!(
-            "{what} {wanted:?} was not found in the Raft configuration"
-        ))
-    };
+    let unknown =
+        || Failure::bad_request(format!("{what} {wanted:?} was not found in the Raft configuration"));
     let id = report.servers.iter().find(is_wanted).ok_or_else(unknown)?.id;
-    call.admin(Consistency::Linearizable, AdminCommand::RemoveServer { id })
-        .await?;
+    call.admin(Consistency::Linearizable, AdminCommand::RemoveServer { id }).await?;
     Ok(Reply::empty(StatusCode::OK))
 }

@@ -93,9 +93,7 @@ pub(super) struct DnsWire {
 
 impl DnsWire {
     pub(super) fn of(query: &PreparedQuery) -> Self {
-        Self {
-            ttl: query.dns_ttl_text.to_string(),
-        }
+        Self { ttl: query.dns_ttl_text.to_string() }
     }
 }
 
@@ -141,14 +139,10 @@ impl TemplateWire {
 impl ServiceWire {
     fn definition(self) -> Result<QueryTarget, Failure> {
         if self.connect {
-            return Err(unsupported::error(
-                "prepared queries for the service mesh (Connect)",
-            ));
+            return Err(unsupported::error("prepared queries for the service mesh (Connect)"));
         }
         if !(self.peer.is_empty() && self.sameness_group.is_empty()) {
-            return Err(unsupported::error(
-                "prepared queries for other clusters (Peer, SamenessGroup)",
-            ));
+            return Err(unsupported::error("prepared queries for other clusters (Peer, SamenessGroup)"));
         }
         let mut target = QueryTarget::default();
         target.service = self.service.into();
@@ -170,9 +164,7 @@ impl FailoverWire {
         failover.nearest = u32::try_from(self.nearest_n)
             .map_err(|_| Failure::bad_request(format!("Bad NearestN '{}', must be >= 0", self.nearest_n)))?;
         if !self.targets.is_empty() && (failover.nearest > 0 || !self.datacenters.is_empty()) {
-            return Err(Failure::bad_request(
-                "Targets cannot be populated with NearestN or Datacenters",
-            ));
+            return Err(Failure::bad_request("Targets cannot be populated with NearestN or Datacenters"));
         }
         failover.datacenters = self.datacenters;
         let targets = self.targets.into_iter();
@@ -213,10 +205,10 @@ impl From<&NameTemplate> for TemplateWire {
 impl From<&QueryTarget> for ServiceWire {
     fn from(target: &QueryTarget) -> Self {
         let failover = &target.failover;
-        let targets = failover.targets.iter().map(|target| TargetWire {
-            peer: target.peer.clone(),
-            datacenter: target.datacenter.clone(),
-        });
+        let targets = failover
+            .targets
+            .iter()
+            .map(|target| TargetWire { peer: target.peer.clone(), datacenter: target.datacenter.clone() });
         Self {
             service: target.service.to_string(),
             failover: FailoverWire {

@@ -5,13 +5,13 @@ use std::io::{self, Read};
 use axum::body::Body;
 use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
-use tokio::{sync::mpsc, time::timeout};
-
-use crate::{error::Failure, limits};
 use spine_registry::{
     registry::Error,
     snapshot_file::{self, FileError, LoadedSnapshot, SnapshotReadError},
 };
+use tokio::{sync::mpsc, time::timeout};
+
+use crate::{error::Failure, limits};
 
 /// Pieces of a body that wait to be read.
 const PIECES_AHEAD: usize = 4;
@@ -20,10 +20,7 @@ const PIECES_AHEAD: usize = 4;
 pub(super) async fn read(mut body: Body, bytes_max: u64) -> Result<LoadedSnapshot, Failure> {
     let (pieces, received) = mpsc::channel(PIECES_AHEAD);
     let loading = tokio::task::spawn_blocking(move || {
-        let input = PiecesReader {
-            received,
-            piece: Bytes::new(),
-        };
+        let input = PiecesReader { received, piece: Bytes::new() };
         snapshot_file::read(input, &mut |_| {})
     });
     let mut size = 0;
@@ -36,10 +33,7 @@ pub(super) async fn read(mut body: Body, bytes_max: u64) -> Result<LoadedSnapsho
         };
         size += data.len() as u64;
         if size > bytes_max {
-            break Err(Failure::BodyTooLarge {
-                size,
-                limit: bytes_max,
-            });
+            break Err(Failure::BodyTooLarge { size, limit: bytes_max });
         }
         // The reader ends early if the file is invalid. The rest is read and dropped, because a client that is still sending
         // would not read the error.

@@ -100,10 +100,7 @@ impl NodeBody {
         }
         let verb = parse_verb("Node", &verb)?;
         let node = NodeName::parse(&fields.node)?;
-        let asked = RequestedRow {
-            row: format!("node {:?}", fields.node),
-            verb,
-        };
+        let asked = RequestedRow { row: format!("node {:?}", fields.node), verb };
         let (key, index) = (CatalogKey::Node(node.clone()), fields.modifyindex);
         let op = verb.op(key, index, || {
             let definition = NodeDefinition {
@@ -121,22 +118,12 @@ impl NodeBody {
 impl ServiceOpBody {
     pub(super) fn compile(self) -> CompiledOp {
         let Self { verb, node, service } = self;
-        let id = if service.id.is_empty() {
-            &service.service
-        } else {
-            &service.id
-        };
+        let id = if service.id.is_empty() { &service.service } else { &service.id };
         let verb = parse_verb("Service", &verb)?;
-        let asked = RequestedRow {
-            row: format!("service {id:?} on node {node:?}"),
-            verb,
-        };
+        let asked = RequestedRow { row: format!("service {id:?} on node {node:?}"), verb };
         let node = NodeName::parse(&node)?;
         let id = InstanceId::parse(id)?;
-        let key = InstanceKey {
-            node: node.clone(),
-            id,
-        };
+        let key = InstanceKey { node: node.clone(), id };
         let index = service.modifyindex;
         let op = verb.op(CatalogKey::Instance(key), index, || {
             let (service, details) = catalog_service(service)?;
@@ -149,22 +136,12 @@ impl ServiceOpBody {
 impl CheckOpBody {
     pub(super) fn compile(self) -> CompiledOp {
         let Self { verb, check } = self;
-        let id = if check.checkid.is_empty() {
-            &check.name
-        } else {
-            &check.checkid
-        };
+        let id = if check.checkid.is_empty() { &check.name } else { &check.checkid };
         let verb = parse_verb("Check", &verb)?;
-        let asked = RequestedRow {
-            row: format!("check {id:?} on node {:?}", check.node),
-            verb,
-        };
+        let asked = RequestedRow { row: format!("check {id:?} on node {:?}", check.node), verb };
         let node = NodeName::parse(&check.node)?;
         let id = CheckId::parse(id)?;
-        let key = CheckKey {
-            node: node.clone(),
-            id,
-        };
+        let key = CheckKey { node: node.clone(), id };
         let index = check.modifyindex;
         let op = verb.op(CatalogKey::Check(key), index, || {
             let (check, details) = catalog_check(&node, check)?;
@@ -182,10 +159,7 @@ impl TxnSession {
             return Err(unknown_verb("Session", &verb));
         }
         let lease = session::parse(id).ok_or_else(|| Failure::bad_request(session::invalid(id)))?;
-        let asked = RequestedRow {
-            row: format!("session {id:?}"),
-            verb: CatalogVerb::Delete,
-        };
+        let asked = RequestedRow { row: format!("session {id:?}"), verb: CatalogVerb::Delete };
         Ok((asked, CatalogOp::EndLease(lease)))
     }
 }

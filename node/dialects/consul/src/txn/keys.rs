@@ -76,25 +76,15 @@ impl KvBody {
         let encoded = self.value.replace(['\r', '\n'], "");
         let value = STANDARD.decode(encoded).map_err(|error| error.to_string())?;
         Ok(op(&self, &value.into()).map(|(verb, op)| {
-            let Self {
-                key, index, session, ..
-            } = self;
-            let asked = RequestedKey {
-                key,
-                verb,
-                index,
-                session,
-            };
+            let Self { key, index, session, .. } = self;
+            let asked = RequestedKey { key, verb, index, session };
             (asked, op)
         }))
     }
 }
 
 fn op(kv: &KvBody, value: &Bytes) -> Result<(KeyVerb, TxnOp), String> {
-    let verb = VERBS
-        .iter()
-        .find(|(word, _)| *word == kv.verb)
-        .map(|(_, verb)| *verb);
+    let verb = VERBS.iter().find(|(word, _)| *word == kv.verb).map(|(_, verb)| *verb);
     let verb = verb.ok_or_else(|| format!("unknown KV verb {:?}", kv.verb))?;
     let key = Key::from(kv.key.clone().into_bytes());
     if key.is_empty() && !matches!(verb, KeyVerb::GetTree | KeyVerb::DeleteTree) {
@@ -113,26 +103,9 @@ fn op(kv: &KvBody, value: &Bytes) -> Result<(KeyVerb, TxnOp), String> {
             repeat: Repeat::Skip,
         })
     };
-    let read = |range, required| {
-        TxnOp::Read(ReadKeys {
-            range,
-            revision: None,
-            limit: None,
-            required,
-        })
-    };
-    let check = |operand| {
-        TxnOp::Check(Compare {
-            range: one.clone(),
-            relation: Relation::Equal,
-            operand,
-        })
-    };
-    let locking = |lease| Locking {
-        key: key.clone(),
-        lease,
-        content: Some((value.clone(), kv.flags)),
-    };
+    let read = |range, required| TxnOp::Read(ReadKeys { range, revision: None, limit: None, required });
+    let check = |operand| TxnOp::Check(Compare { range: one.clone(), relation: Relation::Equal, operand });
+    let locking = |lease| Locking { key: key.clone(), lease, content: Some((value.clone(), kv.flags)) };
     let delete = |range, guard| TxnOp::Delete(Delete { range, guard });
     let op = match verb {
         KeyVerb::Set => put(Guard::Always),
@@ -220,11 +193,7 @@ impl RequestedKey {
                 format!("failed to check session, key {key:?} doesn't exist")
             }
             (KeyVerb::CheckSession, why) => {
-                let current = if let Unmet::Locked(id) = why {
-                    holder(id)
-                } else {
-                    String::new()
-                };
+                let current = if let Unmet::Locked(id) = why { holder(id) } else { String::new() };
                 let asked = &self.session;
                 format!("failed session check for key {key:?}, current session {current:?} != {asked:?}")
             }

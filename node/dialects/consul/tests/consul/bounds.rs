@@ -84,11 +84,7 @@ impl Reply {
 async fn send(router: &Router, request: Request<Body>) -> Reply {
     let response = router.clone().oneshot(request).await.unwrap();
     let (parts, body) = response.into_parts();
-    Reply {
-        status: parts.status,
-        headers: parts.headers,
-        body: body.collect().await.unwrap().to_bytes(),
-    }
+    Reply { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
 }
 
 async fn get(router: &Router, path: &str) -> Reply {
@@ -136,10 +132,7 @@ async fn the_size_of_a_body_is_limited() {
     assert_eq!(put(&router, "/v1/kv/a", largest.clone()).await.text(), "true");
     let refused = put(&router, "/v1/kv/b", largest + "x").await;
     assert_eq!(refused.status, StatusCode::PAYLOAD_TOO_LARGE);
-    assert_eq!(
-        refused.text(),
-        "Request body(524289 bytes) too large, max size: 524288 bytes"
-    );
+    assert_eq!(refused.text(), "Request body(524289 bytes) too large, max size: 524288 bytes");
     assert_eq!(get(&router, "/v1/kv/b").await.status, StatusCode::NOT_FOUND);
 }
 
@@ -168,17 +161,9 @@ async fn a_body_in_hex_can_contain_the_largest_value() {
     let largest = padded(spine_consul::limits::HEX_BODY_BYTES_MAX);
     assert_eq!(put(&router, "/hex/v1/kv/a", largest).await.text(), "true");
     assert_eq!(get(&router, "/v1/kv/a?raw").await.body.len(), VALUE_BYTES_MAX);
-    let refused = put(
-        &router,
-        "/hex/v1/kv/b",
-        padded(spine_consul::limits::HEX_BODY_BYTES_MAX + 1),
-    )
-    .await;
+    let refused = put(&router, "/hex/v1/kv/b", padded(spine_consul::limits::HEX_BODY_BYTES_MAX + 1)).await;
     assert_eq!(refused.status, StatusCode::PAYLOAD_TOO_LARGE);
-    assert_eq!(
-        refused.text(),
-        "Request body(1048641 bytes) too large, max size: 1048640 bytes"
-    );
+    assert_eq!(refused.text(), "Request body(1048641 bytes) too large, max size: 1048640 bytes");
 }
 
 /// The pauses between the pieces are short, so only the time limit for the whole body can end the request.
@@ -205,10 +190,9 @@ async fn a_slow_body_times_out() {
 #[tokio::test]
 async fn long_responses_are_compressed() {
     let router = router(local());
-    for (bytes, packed) in [
-        (spine_consul::limits::GZIP_BYTES_MIN, false),
-        (spine_consul::limits::GZIP_BYTES_MIN + 1, true),
-    ] {
+    for (bytes, packed) in
+        [(spine_consul::limits::GZIP_BYTES_MIN, false), (spine_consul::limits::GZIP_BYTES_MIN + 1, true)]
+    {
         put(&router, "/v1/kv/a", "x".repeat(bytes)).await;
         let request = Request::get("/v1/kv/a?raw").header("accept-encoding", "gzip");
         let reply = send(&router, request.body(Body::empty()).unwrap()).await;
@@ -292,11 +276,7 @@ async fn the_wait_of_a_blocking_query_is_limited() {
         let began = Instant::now();
         let reply = get(&router, &format!("/v1/kv/a?index={index}{wait}")).await;
         assert_eq!(reply.status, StatusCode::OK);
-        assert!(
-            spread(bound).contains(&began.elapsed()),
-            "{wait}: {:?}",
-            began.elapsed()
-        );
+        assert!(spread(bound).contains(&began.elapsed()), "{wait}: {:?}", began.elapsed());
     }
 }
 
@@ -308,18 +288,13 @@ async fn the_wait_of_a_blocking_query_by_hash_is_limited() {
     let path = "/v1/agent/service/web-1";
     let hash = get(&router, path).await.headers["x-consul-contenthash"].clone();
     let hash = hash.to_str().unwrap();
-    for (wait, bound) in [
-        ("", spine_consul::limits::WAIT_DEFAULT),
-        ("&wait=1000h", spine_consul::limits::WAIT_MAX),
-    ] {
+    for (wait, bound) in
+        [("", spine_consul::limits::WAIT_DEFAULT), ("&wait=1000h", spine_consul::limits::WAIT_MAX)]
+    {
         let began = Instant::now();
         let reply = get(&router, &format!("{path}?hash={hash}{wait}")).await;
         assert_eq!(reply.status, StatusCode::OK);
-        assert!(
-            spread(bound).contains(&began.elapsed()),
-            "{wait}: {:?}",
-            began.elapsed()
-        );
+        assert!(spread(bound).contains(&began.elapsed()), "{wait}: {:?}", began.elapsed());
     }
 }
 
@@ -329,22 +304,13 @@ async fn the_number_of_waiting_requests_is_limited() {
     let router = router(local.clone());
     let index = change(&local, key("a".into())).await;
     let hub = local.hub();
-    let mut parked: Vec<_> = (1..limits::WAITERS_MAX)
-        .map(|_| hub.enroll(&[Topic::Nodes]).unwrap())
-        .collect();
+    let mut parked: Vec<_> = (1..limits::WAITERS_MAX).map(|_| hub.enroll(&[Topic::Nodes]).unwrap()).collect();
     let blocking = format!("/v1/kv/a?index={index}&wait=1s");
-    assert_eq!(
-        get(&router, &blocking).await.status,
-        StatusCode::OK,
-        "the last place"
-    );
+    assert_eq!(get(&router, &blocking).await.status, StatusCode::OK, "the last place");
     parked.push(hub.enroll(&[Topic::Nodes]).unwrap());
     let refused = get(&router, &blocking).await;
     assert_eq!(refused.status, StatusCode::TOO_MANY_REQUESTS);
-    assert_eq!(
-        refused.text(),
-        "too many waiting requests: at most 100000 at once"
-    );
+    assert_eq!(refused.text(), "too many waiting requests: at most 100000 at once");
     // Requests that don't wait still succeed, and a slot that was given up can be used again.
     assert_eq!(get(&router, "/v1/kv/a").await.status, StatusCode::OK);
     parked.pop();
@@ -359,14 +325,8 @@ async fn a_batch_of_a_watch_is_limited_but_never_splits_a_request() {
     for n in 0..keys {
         change(&local, key(n.to_string())).await;
     }
-    let deleted = change(
-        &local,
-        Command::Delete(Delete {
-            range: KeyRange::all(),
-            guard: Guard::Always,
-        }),
-    )
-    .await;
+    let deleted =
+        change(&local, Command::Delete(Delete { range: KeyRange::all(), guard: Guard::Always })).await;
     let mut cursor = local.watch(vec![Topic::Keys(KeyRange::all())], begin);
     let first = cursor.next(None).await.unwrap();
     assert_eq!(first.events.len(), limits::WATCH_BATCH_EVENTS);
@@ -400,9 +360,7 @@ async fn filter(router: &Router, filter: &str) -> Result<(), String> {
         return Ok(());
     }
     assert_eq!(reply.status, StatusCode::BAD_REQUEST);
-    let said = reply
-        .text()
-        .strip_prefix("Failed to create boolean expression evaluator: ");
+    let said = reply.text().strip_prefix("Failed to create boolean expression evaluator: ");
     Err(said.unwrap().to_owned())
 }
 
@@ -412,10 +370,7 @@ async fn filters_are_limited() {
     let refused = |text: &str| Err(text.to_owned());
 
     let long = |bytes: usize| format!("Node == `{}`", "x".repeat(bytes - "Node == ``".len()));
-    assert_eq!(
-        filter(&router, &long(spine_consul::limits::FILTER_BYTES_MAX)).await,
-        Ok(())
-    );
+    assert_eq!(filter(&router, &long(spine_consul::limits::FILTER_BYTES_MAX)).await, Ok(()));
     assert_eq!(
         filter(&router, &long(spine_consul::limits::FILTER_BYTES_MAX + 1)).await,
         refused("the expression is 8193 bytes long, at most 8192 are allowed")
@@ -424,10 +379,7 @@ async fn filters_are_limited() {
     let nested = |depth: usize| format!("{}Node == a{}", "(".repeat(depth), ")".repeat(depth));
     let negated = |depth: usize| format!("{}Node == a", "not ".repeat(depth));
     for deep in [&nested as &(dyn Fn(usize) -> String + Sync), &negated] {
-        assert_eq!(
-            filter(&router, &deep(spine_consul::limits::FILTER_DEPTH_MAX)).await,
-            Ok(())
-        );
+        assert_eq!(filter(&router, &deep(spine_consul::limits::FILTER_DEPTH_MAX)).await, Ok(()));
         assert_eq!(
             filter(&router, &deep(spine_consul::limits::FILTER_DEPTH_MAX + 1)).await,
             refused("the expression nests deeper than 64")
@@ -435,10 +387,7 @@ async fn filters_are_limited() {
     }
 
     let regexes = |count: usize| vec!["Node matches x"; count].join(" or ");
-    assert_eq!(
-        filter(&router, &regexes(spine_consul::limits::FILTER_REGEXES_MAX)).await,
-        Ok(())
-    );
+    assert_eq!(filter(&router, &regexes(spine_consul::limits::FILTER_REGEXES_MAX)).await, Ok(()));
     assert_eq!(
         filter(&router, &regexes(spine_consul::limits::FILTER_REGEXES_MAX + 1)).await,
         refused("more than 16 regular expressions")
@@ -450,14 +399,9 @@ async fn filters_are_limited() {
     for (regex, reason) in [
         ("x{1000}{100}", "with its repetitions written out".to_owned()),
         (r"(?i)\p{Any}\p{Any}", "ignores case in classes".to_owned()),
-        (
-            r"\pL{100}",
-            format!("larger than {} bytes", limits::FILTER_REGEX_BYTES_MAX),
-        ),
+        (r"\pL{100}", format!("larger than {} bytes", limits::FILTER_REGEX_BYTES_MAX)),
     ] {
-        let said = filter(&router, &format!("Node matches `{regex}`"))
-            .await
-            .unwrap_err();
+        let said = filter(&router, &format!("Node matches `{regex}`")).await.unwrap_err();
         assert!(said.contains(&reason), "{said}");
     }
 
@@ -468,10 +412,7 @@ async fn filters_are_limited() {
     };
     assert_eq!(filter(&router, &classes(8)).await, Ok(()));
     let said = filter(&router, &classes(9)).await.unwrap_err();
-    assert!(
-        said.starts_with("the regular expressions have more than 128 classes"),
-        "{said}"
-    );
+    assert!(said.starts_with("the regular expressions have more than 128 classes"), "{said}");
 }
 
 #[tokio::test]
@@ -486,27 +427,16 @@ async fn a_filter_that_takes_too_many_steps_gives_no_partial_list() {
     };
     let fitting = spine_consul::limits::FILTER_STEPS_MAX / (PARTS * OUTPUT_BYTES);
     for number in 0..=fitting {
-        let check = format!(
-            r#"{{"CheckID": "c{number}", "Output": "{}"}}"#,
-            "o".repeat(OUTPUT_BYTES)
-        );
+        let check = format!(r#"{{"CheckID": "c{number}", "Output": "{}"}}"#, "o".repeat(OUTPUT_BYTES));
         let body = format!(r#"{{"Node": "n1", "Address": "10.0.0.1", "Check": {check}}}"#);
         put("/v1/catalog/register".into(), body).await;
         for path in ["/v1/health/state/any", "/v1/health/node/n1", "/v1/agent/checks"] {
-            let reply = get(
-                &router,
-                &format!("{path}?filter=Output+not+matches+%22x%7B{PARTS}%7D%22"),
-            )
-            .await;
+            let reply = get(&router, &format!("{path}?filter=Output+not+matches+%22x%7B{PARTS}%7D%22")).await;
             if number < fitting {
                 assert_eq!(reply.text().matches("\"CheckID\"").count(), number + 1, "{path}");
             } else {
                 assert_eq!(reply.status, StatusCode::BAD_REQUEST, "{path}");
-                assert!(
-                    reply
-                        .text()
-                        .starts_with("the filter takes more than 268435456 steps")
-                );
+                assert!(reply.text().starts_with("the filter takes more than 268435456 steps"));
             }
         }
     }
@@ -540,10 +470,7 @@ async fn register(local: &Local, service: &str, instance: &str) {
     };
     let register = Register {
         node: NodeName::parse("n1").unwrap(),
-        node_update: Some(NodeDefinition {
-            address: "127.0.0.1".into(),
-            ..NodeDefinition::default()
-        }),
+        node_update: Some(NodeDefinition { address: "127.0.0.1".into(), ..NodeDefinition::default() }),
         service: Some(service),
         checks: vec![check],
         existing: ExistingChecks::Overwrite,

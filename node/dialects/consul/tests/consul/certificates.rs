@@ -17,14 +17,13 @@ use rustls::{
 use serde_json::Value;
 use spine_consul::router;
 use spine_core::{Command, Dialect, MeshCa, RULES_KNOWN, Ttl, limits::LEAF_TTL_DEFAULT, mesh::CaUpdate};
+use spine_fixtures::consul::{seal_keys, settings};
 use spine_registry::{
     Context, Read, Registry, View, limits,
     local::Local,
     mesh::ca::{self, Leaf, Leaves},
 };
 use tower::ServiceExt;
-
-use spine_fixtures::consul::{seal_keys, settings};
 
 /// Registry with a root that is sealed as release 0.3.0 did.
 struct Mesh {
@@ -46,10 +45,7 @@ impl Mesh {
         for command in [Command::CaRootSet(root), Command::RulesRaise(RULES_KNOWN)] {
             local.propose(&cx(), command).await.unwrap().result.unwrap();
         }
-        Self {
-            local,
-            leaves: Leaves::default(),
-        }
+        Self { local, leaves: Leaves::default() }
     }
 
     fn view(&self) -> View {
@@ -67,20 +63,14 @@ impl Mesh {
     /// True if a proxy with these roots accepts a leaf now.
     fn accepts(&self, roots: &str, leaf: &Leaf) -> bool {
         let parse = |pem: &str| {
-            CertificateDer::pem_slice_iter(pem.as_bytes())
-                .map(Result::unwrap)
-                .collect::<Vec<_>>()
+            CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect::<Vec<_>>()
         };
         let (mut trusted, chain) = (RootCertStore::empty(), parse(&leaf.chain_pem));
         trusted.add_parsable_certificates(parse(roots));
         let verifier =
             WebPkiClientVerifier::builder_with_provider(trusted.into(), ring::default_provider().into());
         let now = UnixTime::since_unix_epoch(Duration::from_millis(self.view().wall().0));
-        verifier
-            .build()
-            .unwrap()
-            .verify_client_cert(&chain[0], &chain[1..], now)
-            .is_ok()
+        verifier.build().unwrap().verify_client_cert(&chain[0], &chain[1..], now).is_ok()
     }
 }
 
@@ -95,9 +85,7 @@ async fn proxies_accept_each_other_whichever_rotations_they_know() {
     for (roots, _) in &proxies {
         assert!(proxies.iter().all(|(_, leaf)| mesh.accepts(roots, leaf)));
     }
-    ca::update(&*mesh.local, &cx(), CaUpdate::RetireOldRoots)
-        .await
-        .unwrap();
+    ca::update(&*mesh.local, &cx(), CaUpdate::RetireOldRoots).await.unwrap();
     let accepted = proxies.iter().map(|(_, leaf)| mesh.accepts(&mesh.roots(), leaf));
     assert_eq!(accepted.collect::<Vec<_>>(), [false, false, true]);
 }
@@ -106,8 +94,7 @@ async fn proxies_accept_each_other_whichever_rotations_they_know() {
 async fn a_leaf_is_renewed_at_two_thirds_of_its_life_also_without_a_leader() {
     let mesh = Mesh::start().await;
     mesh.local.set_leaderless(true);
-    mesh.local
-        .advance(Ttl(mesh.leaf("web").term.renew_at.0 - mesh.view().wall().0));
+    mesh.local.advance(Ttl(mesh.leaf("web").term.renew_at.0 - mesh.view().wall().0));
     let (leaf, third) = (mesh.leaf("web"), LEAF_TTL_DEFAULT.0 / 3);
     mesh.local.advance(Ttl(2 * third - 1));
     assert_eq!(mesh.leaf("WEB").serial, leaf.serial);
@@ -125,10 +112,7 @@ async fn a_leaf_is_renewed_at_two_thirds_of_its_life_also_without_a_leader() {
 #[tokio::test]
 async fn a_name_cannot_pose_as_another_identity() {
     let leaf = Mesh::start().await.leaf("X/../db");
-    assert_eq!(
-        leaf.uri,
-        "spiffe://0123456789.consul/ns/default/dc/dc1/svc/x%2F..%2Fdb"
-    );
+    assert_eq!(leaf.uri, "spiffe://0123456789.consul/ns/default/dc/dc1/svc/x%2F..%2Fdb");
     assert!(!format!("{leaf:?}").contains("KEY"));
 }
 
@@ -154,18 +138,14 @@ async fn a_blocking_query_waits_for_the_next_leaf() {
     let first = after(0.into()).await;
     let mut waiting = Box::pin(after(first["ModifyIndex"].clone()));
     assert_eq!((&mut waiting).now_or_never(), None);
-    ca::update(&*mesh.local, &cx(), CaUpdate::SetLeafTtl(Ttl::seconds(30)))
-        .await
-        .unwrap();
+    ca::update(&*mesh.local, &cx(), CaUpdate::SetLeafTtl(Ttl::seconds(30))).await.unwrap();
     let second = waiting.now_or_never().unwrap();
     assert_ne!(second["CertPEM"], first["CertPEM"]);
 
     let mut waiting = Box::pin(after(second["ModifyIndex"].clone()));
     assert_eq!((&mut waiting).now_or_never(), None);
     mesh.local.advance(Ttl::seconds(20));
-    let third = tokio::time::timeout(Duration::from_secs(21), waiting)
-        .await
-        .unwrap();
+    let third = tokio::time::timeout(Duration::from_secs(21), waiting).await.unwrap();
     assert_ne!(third["CertPEM"], second["CertPEM"]);
     assert!(third["ModifyIndex"].as_u64() > second["ModifyIndex"].as_u64());
 }

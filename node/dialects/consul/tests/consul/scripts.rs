@@ -23,14 +23,13 @@ use spine_core::{
     MemberStatus, NodeName, Ttl, WallTime,
     access::{AccessSettings, Mode},
 };
-use spine_registry::{Context as Call, Registry, local::Local, login::Identities};
-use tokio::{runtime::Runtime, task::JoinHandle};
-use tower::ServiceExt;
-
 use spine_fixtures::{
     consul::{seal_keys, settings},
     issuer::{Issuer, TestLoginHost},
 };
+use spine_registry::{Context as Call, Registry, local::Local, login::Identities};
+use tokio::{runtime::Runtime, task::JoinHandle};
+use tower::ServiceExt;
 
 fn scripts(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("a directory of scripts") {
@@ -47,10 +46,7 @@ fn scripts(dir: &Path, found: &mut Vec<PathBuf>) {
 #[test]
 fn scripts_match_their_output() {
     let mut found = Vec::new();
-    scripts(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts"),
-        &mut found,
-    );
+    scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts"), &mut found);
     assert!(!found.is_empty(), "no scripts");
     for path in found {
         println!("{}", path.display());
@@ -60,15 +56,10 @@ fn scripts_match_their_output() {
 
 #[test]
 fn a_script_with_another_output_fails() {
-    let output = goldenscript::generate(
-        &mut Script::default(),
-        "GET \"/v1/status/leader\"\n---\n200 \"elsewhere\"\n",
-    )
-    .expect("it runs");
-    assert!(
-        output.contains("\"n1.example:8300\"") && !output.contains("elsewhere"),
-        "{output}"
-    );
+    let output =
+        goldenscript::generate(&mut Script::default(), "GET \"/v1/status/leader\"\n---\n200 \"elsewhere\"\n")
+            .expect("it runs");
+    assert!(output.contains("\"n1.example:8300\"") && !output.contains("elsewhere"), "{output}");
 }
 
 #[test]
@@ -77,10 +68,7 @@ fn a_listener_can_have_the_hex_mount_at_its_root() {
     script.router = hex_router(script.local.clone(), settings());
     let session = "PUT \"/v1/kv/a\" '{\"Value\":\"6869\"}'\nGET \"/v1/kv/a\"\nGET \"/v1/kv/a?raw\"\n---\n";
     let output = goldenscript::generate(&mut script, session).expect("it runs");
-    assert!(
-        output.contains(r#""Value":"6869""#) && output.contains("\nhi\n"),
-        "{output}"
-    );
+    assert!(output.contains(r#""Value":"6869""#) && output.contains("\nhi\n"), "{output}");
 }
 
 /// Registry with one server, the Consul API in front of it, and requests that wait for a response.
@@ -96,10 +84,7 @@ struct Script {
 impl Default for Script {
     fn default() -> Self {
         let local = Arc::new(Local::new(settings().node).with_seal_keys(seal_keys()));
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let script = Self {
             runtime: runtime.expect("a runtime"),
             router: router(local.clone(), settings()),
@@ -139,8 +124,7 @@ impl Runner for Script {
             "advance" => {
                 let ms: u64 = args.next_pos().ok_or("time not given")?.parse()?;
                 args.reject_next()?;
-                self.runtime
-                    .block_on(tokio::time::advance(Duration::from_millis(ms)));
+                self.runtime.block_on(tokio::time::advance(Duration::from_millis(ms)));
                 self.local.advance(Ttl(ms));
                 self.settle();
                 Ok(String::new())
@@ -155,11 +139,7 @@ impl Runner for Script {
             "lose" | "hear" => {
                 let name = args.next_pos().ok_or("name not given")?.to_owned();
                 args.reject_next()?;
-                let status = if command.name == "lose" {
-                    MemberStatus::Failed
-                } else {
-                    MemberStatus::Alive
-                };
+                let status = if command.name == "lose" { MemberStatus::Failed } else { MemberStatus::Alive };
                 self.member_status(&name, status)
             }
             // Adds a server: member NAME
@@ -207,9 +187,7 @@ impl Runner for Script {
                 args.reject_next()?;
                 let all = context.tags.contains("headers");
                 let router = self.router.clone();
-                let shown = self
-                    .runtime
-                    .block_on(async { show(router.oneshot(request).await, all).await });
+                let shown = self.runtime.block_on(async { show(router.oneshot(request).await, all).await });
                 self.settle();
                 Ok(shown)
             }
@@ -260,9 +238,7 @@ impl Script {
     /// Sends a request and waits for the response in the background.
     fn begin(&mut self, name: String, request: Request<Body>) {
         let router = self.router.clone();
-        let task = self
-            .runtime
-            .spawn(async move { show(router.oneshot(request).await, false).await });
+        let task = self.runtime.spawn(async move { show(router.oneshot(request).await, false).await });
         self.begun.insert(name, task);
         self.settle();
     }
@@ -319,9 +295,7 @@ impl Script {
     }
 
     fn change(&self, change: Change) -> Result<String, Box<dyn Error>> {
-        let applied = self
-            .runtime
-            .block_on(self.local.propose(&Call::new(Dialect::Internal), change))?;
+        let applied = self.runtime.block_on(self.local.propose(&Call::new(Dialect::Internal), change))?;
         applied.result?;
         Ok(String::new())
     }
@@ -347,11 +321,7 @@ async fn show(response: Result<Response<Body>, std::convert::Infallible>, all: b
     let Ok(response) = response;
     let (parts, body) = response.into_parts();
     let body = body.collect().await.expect("a body in memory").to_bytes();
-    assert_eq!(
-        parts.headers[header::CONTENT_LENGTH],
-        body.len().to_string(),
-        "on every reply"
-    );
+    assert_eq!(parts.headers[header::CONTENT_LENGTH], body.len().to_string(), "on every reply");
     let mut text = format!("{}\n", parts.status);
     for (name, value) in shown_headers(&parts.headers, all) {
         writeln!(text, "{name}: {value}").expect("writes to memory");
@@ -364,9 +334,7 @@ async fn show(response: Result<Response<Body>, std::convert::Infallible>, all: b
 }
 
 fn shown_headers(headers: &HeaderMap, all: bool) -> BTreeMap<&str, &str> {
-    let text = headers
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.to_str().expect("text")));
+    let text = headers.iter().map(|(name, value)| (name.as_str(), value.to_str().expect("text")));
     // Response bodies are JSON, and errors plain text, unless the script shows another content type.
     let always = [
         "x-consul-index",

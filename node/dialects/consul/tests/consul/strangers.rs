@@ -72,11 +72,7 @@ impl Server {
             version: "0".into(),
             host: Arc::new(TestHost),
         };
-        let server = Self {
-            runtime,
-            router: router(local.clone(), settings),
-            local,
-        };
+        let server = Self { runtime, router: router(local.clone(), settings), local };
         server.change(Command::MemberUp(member));
         server
     }
@@ -399,23 +395,15 @@ fn body() -> impl Strategy<Value = Vec<u8>> {
 fn request(paths: &'static [&'static str]) -> impl Strategy<Value = Request<Body>> {
     let method = select(&["GET", "PUT", "POST", "DELETE", "PATCH", "OPTIONS", "HEAD"][..]);
     let rest = prop_oneof![
-        select(
-            &[
-                "", "a", "web", "any", "%00", "%ff", "a/b", "/", "%25", "n1", "consul"
-            ][..]
-        )
-        .prop_map(str::to_owned),
+        select(&["", "a", "web", "any", "%00", "%ff", "a/b", "/", "%25", "n1", "consul"][..])
+            .prop_map(str::to_owned),
         "[ -~]{0,20}".prop_map(|text| escape(&text)),
     ];
     (method, select(paths), rest, query(), body()).prop_filter_map(
         "a URI",
         |(method, path, rest, query, body)| {
             let rest = if path.ends_with('/') { rest } else { String::new() };
-            Request::builder()
-                .method(method)
-                .uri(format!("{path}{rest}?{query}"))
-                .body(Body::from(body))
-                .ok()
+            Request::builder().method(method).uri(format!("{path}{rest}?{query}")).body(Body::from(body)).ok()
         },
     )
 }
@@ -423,11 +411,7 @@ fn request(paths: &'static [&'static str]) -> impl Strategy<Value = Request<Body
 /// Number of cases, which `PROPTEST_CASES` can raise.
 fn config() -> ProptestConfig {
     let usual = ProptestConfig::default();
-    ProptestConfig {
-        cases: usual.cases.max(4_000),
-        failure_persistence: None,
-        ..usual
-    }
+    ProptestConfig { cases: usual.cases.max(4_000), failure_persistence: None, ..usual }
 }
 
 #[test]

@@ -60,20 +60,12 @@ async fn register(router: &Router, body: Value) {
 async fn register_instance(router: &Router, number: usize, port: u16) {
     let service = json!({"Service": "web", "Port": port});
     let node = format!("n{number}");
-    register(
-        router,
-        json!({"Node": node, "Address": "10.0.0.1", "Service": service}),
-    )
-    .await;
+    register(router, json!({"Node": node, "Address": "10.0.0.1", "Service": service})).await;
 }
 
 async fn report(router: &Router, node: &str, status: &str) {
     let check = json!({"Name": "ping", "Status": status});
-    register(
-        router,
-        json!({"Node": node, "Address": "10.0.0.1", "Check": check}),
-    )
-    .await;
+    register(router, json!({"Node": node, "Address": "10.0.0.1", "Check": check})).await;
 }
 
 /// Waits until `count` clients wait for a change.

@@ -71,13 +71,9 @@ impl JwtKey {
             "PS512" => rsa(&s::RSA_PSS_SHA512, &s::RSA_PSS_2048_8192_SHA512),
             "ES256" => ecdsa(&s::ECDSA_P256_SHA256_FIXED_SIGNING, &s::ECDSA_P256_SHA256_FIXED),
             "ES384" => ecdsa(&s::ECDSA_P384_SHA384_FIXED_SIGNING, &s::ECDSA_P384_SHA384_FIXED),
-            "EdDSA" => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der)
-                .ok()
-                .map(Signer::Ed25519),
+            "EdDSA" => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok().map(Signer::Ed25519),
             _ => {
-                return Err(format!(
-                    "the method {method:?} is not supported; use ES256, RS256 or EdDSA"
-                ));
+                return Err(format!("the method {method:?} is not supported; use ES256, RS256 or EdDSA"));
             }
         };
         let unusable =
@@ -99,8 +95,7 @@ impl JwtKey {
             Signer::Hmac(key) => BASE64.encode(hmac::sign(key, message)),
             Signer::Rsa(pair, padding, _) => {
                 let mut signature = vec![0; pair.public().modulus_len()];
-                pair.sign(*padding, &SystemRandom::new(), message, &mut signature)
-                    .expect(RANDOM);
+                pair.sign(*padding, &SystemRandom::new(), message, &mut signature).expect(RANDOM);
                 BASE64.encode(signature)
             }
             Signer::Ecdsa(pair, _) => BASE64.encode(pair.sign(&SystemRandom::new(), message).expect(RANDOM)),
@@ -137,8 +132,6 @@ impl Eq for JwtKey {}
 
 impl fmt::Debug for JwtKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("JwtKey")
-            .field(&self.method)
-            .finish_non_exhaustive()
+        f.debug_tuple("JwtKey").field(&self.method).finish_non_exhaustive()
     }
 }

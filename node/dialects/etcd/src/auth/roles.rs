@@ -37,9 +37,7 @@ pub(crate) async fn grant(
     call: Call,
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse> {
-    let permission = request
-        .perm
-        .ok_or_else(|| status::invalid("permission not given"))?;
+    let permission = request.perm.ok_or_else(|| status::invalid("permission not given"))?;
     let grant = RoleChange::Grant(Permission {
         kind: match Type::try_from(permission.perm_type).map_err(|_| EtcdRejection::InvalidAuthManagement)? {
             Type::Read => PermissionKind::Read,
@@ -64,37 +62,17 @@ pub(crate) async fn revoke(
 pub(crate) async fn get(call: Call, request: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse> {
     let name = Arc::from(request.role);
     let tables = tables(&call, |sender| sender.roles.contains(&name)).await?;
-    let role = tables
-        .user_roles()
-        .get(&name)
-        .ok_or(EtcdRejection::RoleNotFound)?;
-    let everything = [Permission {
-        kind: PermissionKind::ReadWrite,
-        keys: KeyRange::all(),
-    }];
-    let permissions = if *name == *ROOT {
-        &everything[..]
-    } else {
-        &role.content.permissions
-    };
+    let role = tables.user_roles().get(&name).ok_or(EtcdRejection::RoleNotFound)?;
+    let everything = [Permission { kind: PermissionKind::ReadWrite, keys: KeyRange::all() }];
+    let permissions = if *name == *ROOT { &everything[..] } else { &role.content.permissions };
     let perm = permissions.iter().map(encoded).collect();
-    Ok(pb::AuthRoleGetResponse {
-        header: call.header(),
-        perm,
-    })
+    Ok(pb::AuthRoleGetResponse { header: call.header(), perm })
 }
 
 pub(crate) async fn list(call: Call, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse> {
     let (tables, _) = call.read(GovernanceTables).await?;
-    let roles = tables
-        .user_roles()
-        .iter()
-        .map(|(name, _)| name.to_string())
-        .collect();
-    Ok(pb::AuthRoleListResponse {
-        header: call.header(),
-        roles,
-    })
+    let roles = tables.user_roles().iter().map(|(name, _)| name.to_string()).collect();
+    Ok(pb::AuthRoleListResponse { header: call.header(), roles })
 }
 
 fn encoded(Permission { kind, keys }: &Permission) -> authpb::Permission {

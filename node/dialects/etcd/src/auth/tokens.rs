@@ -39,10 +39,7 @@ pub struct TokenSettings {
 
 impl Default for TokenSettings {
     fn default() -> Self {
-        Self {
-            ttl: Ttl::seconds(300),
-            jwt: None,
-        }
+        Self { ttl: Ttl::seconds(300), jwt: None }
     }
 }
 
@@ -57,20 +54,15 @@ impl TokenSettings {
         read_key: impl FnOnce(&str) -> io::Result<Vec<u8>>,
     ) -> std::result::Result<Self, String> {
         let (kind, options) = text.split_once(',').unwrap_or((text, ""));
-        let options = options
-            .split_terminator(',')
-            .map(|option| option.trim().split_once('=').unwrap_or((option, "")));
+        let options =
+            options.split_terminator(',').map(|option| option.trim().split_once('=').unwrap_or((option, "")));
         let mut options: BTreeMap<_, _> = options.collect();
         let mut settings = Self::default();
         if let Some(text) = options.remove("ttl") {
             let allowed = Duration::from_secs(1)..=Duration::from_hours(365 * 24);
-            let ttl = humantime::parse_duration(text)
-                .ok()
-                .filter(|ttl| allowed.contains(ttl));
-            settings.ttl = Ttl::seconds(
-                ttl.ok_or("ttl must be a time from 1s to a year, such as 10m")?
-                    .as_secs(),
-            );
+            let ttl = humantime::parse_duration(text).ok().filter(|ttl| allowed.contains(ttl));
+            settings.ttl =
+                Ttl::seconds(ttl.ok_or("ttl must be a time from 1s to a year, such as 10m")?.as_secs());
         }
         match (kind, options.remove("sign-method"), options.remove("priv-key")) {
             ("simple", None, None) => {}
@@ -94,11 +86,7 @@ pub(super) struct Extensions(Mutex<HashSet<SecretHash>>);
 
 /// Token in the metadata of a call. It may also be a grant, or a token of Consul's ACL.
 pub fn token_of(headers: &HeaderMap) -> Option<Credential> {
-    let line = headers
-        .get("token")
-        .or_else(|| headers.get(AUTHORIZATION))?
-        .to_str()
-        .ok()?;
+    let line = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.to_str().ok()?;
     let token = line.strip_prefix("Bearer ").unwrap_or(line).trim();
     (!token.is_empty()).then(|| Credential(token.into()))
 }
@@ -122,10 +110,7 @@ pub(super) async fn issue(call: &Call, login: UserLogin) -> Result<String> {
 async fn keep(api: &Api, secret: SecretHash, login: UserLogin) -> Result<()> {
     let ttl = Ttl(api.settings.tokens.ttl.0 * 3 / 2);
     let command = Command::Etcd(EtcdUpdate::KeepToken { secret, login, ttl });
-    api.registry
-        .propose(&Context::new(Dialect::Internal), command)
-        .await?
-        .result?;
+    api.registry.propose(&Context::new(Dialect::Internal), command).await?.result?;
     Ok(())
 }
 
@@ -136,12 +121,7 @@ pub(crate) async fn identify(
     connection: &ClientConnection,
 ) -> Result<Option<Credential>> {
     let Some(token) = token_of(headers) else {
-        let login = |user| {
-            Credential::of_login(&UserLogin {
-                user,
-                verified_at: None,
-            })
-        };
+        let login = |user| Credential::of_login(&UserLogin { user, verified_at: None });
         return Ok(connection.common_name.clone().map(login));
     };
     let login = if token.0.as_bytes().get(SIMPLE_DIGITS) == Some(&b'.') {
@@ -175,14 +155,7 @@ async fn simple_login(call: &Call, secret: SecretHash) -> Result<Option<UserLogi
 }
 
 fn jwt_login(call: &Call, token: &str) -> Result<Option<UserLogin>> {
-    let Some(claims) = call
-        .api
-        .settings
-        .tokens
-        .jwt
-        .as_ref()
-        .and_then(|key| key.verify(token))
-    else {
+    let Some(claims) = call.api.settings.tokens.jwt.as_ref().and_then(|key| key.verify(token)) else {
         return Ok(None);
     };
     if claims.exp <= call.newest().wall().0 / 1_000 {
@@ -191,8 +164,5 @@ fn jwt_login(call: &Call, token: &str) -> Result<Option<UserLogin>> {
     if claims.revision < call.api.store().auth_revision && super::is_enabled(&call.api) {
         return Err(status::invalid("revision of auth store is old"));
     }
-    Ok(Some(UserLogin {
-        user: claims.username,
-        verified_at: Some(claims.revision),
-    }))
+    Ok(Some(UserLogin { user: claims.username, verified_at: Some(claims.revision) }))
 }

@@ -21,12 +21,7 @@ async fn hashed(call: &mut Call, password: String, foreign_hash: &str) -> Result
     // Otherwise anybody could keep the hasher busy, for which logins wait.
     let need = Need::unnamed(Access::Write, Resource::Governance);
     call.precheck(&Demand::Right(need)).await?;
-    let hash = call
-        .api
-        .logins
-        .hasher
-        .hash(password, call.api.host.random_bits())
-        .await?;
+    let hash = call.api.logins.hasher.hash(password, call.api.host.random_bits()).await?;
     call.cx = call.cx.with_default_deadline();
     Ok(hash)
 }
@@ -36,11 +31,7 @@ pub(crate) async fn add(mut call: Call, request: pb::AuthUserAddRequest) -> Resu
         Some(options) if options.no_password => None,
         _ => Some(hashed(&mut call, request.password, &request.hashed_password).await?),
     };
-    let header = change(
-        &call,
-        AuthChange::User(request.name.into(), UserChange::Add(hash)),
-    )
-    .await?;
+    let header = change(&call, AuthChange::User(request.name.into(), UserChange::Add(hash))).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
 
@@ -49,11 +40,7 @@ pub(crate) async fn change_password(
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse> {
     let hash = hashed(&mut call, request.password, &request.hashed_password).await?;
-    let header = change(
-        &call,
-        AuthChange::User(request.name.into(), UserChange::SetPassword(hash)),
-    )
-    .await?;
+    let header = change(&call, AuthChange::User(request.name.into(), UserChange::SetPassword(hash))).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
 
@@ -88,17 +75,11 @@ pub(crate) async fn get(call: Call, request: pb::AuthUserGetRequest) -> Result<p
     let tables = tables(&call, |sender| sender.name == name).await?;
     let user = tables.users().get(&name).ok_or(EtcdRejection::UserNotFound)?;
     let roles = user.content.roles.iter().map(ToString::to_string).collect();
-    Ok(pb::AuthUserGetResponse {
-        header: call.header(),
-        roles,
-    })
+    Ok(pb::AuthUserGetResponse { header: call.header(), roles })
 }
 
 pub(crate) async fn list(call: Call, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse> {
     let (tables, _) = call.read(GovernanceTables).await?;
     let users = tables.users().iter().map(|(name, _)| name.to_string()).collect();
-    Ok(pb::AuthUserListResponse {
-        header: call.header(),
-        users,
-    })
+    Ok(pb::AuthUserListResponse { header: call.header(), users })
 }

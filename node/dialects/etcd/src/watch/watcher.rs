@@ -38,11 +38,7 @@ impl Watcher {
     /// Decodes a request. The error is the reason for the client.
     pub(super) fn new(request: &pb::WatchCreateRequest) -> Result<Self, String> {
         // Copies, because the request's bytes keep its whole buffer in memory.
-        let key = Bytes::copy_from_slice(if request.key.is_empty() {
-            b"\0"
-        } else {
-            &request.key
-        });
+        let key = Bytes::copy_from_slice(if request.key.is_empty() { b"\0" } else { &request.key });
         let mut range = decode::interval(key, Bytes::copy_from_slice(&request.range_end));
         if let Some(end) = range.end.as_ref().filter(|end| end.starts_with(&range.start)) {
             // Both ends of a single key share their memory.
@@ -88,11 +84,7 @@ impl Watcher {
     }
 
     fn gets(&self, change: &KeyChange) -> bool {
-        let is_wanted = if change.after.is_some() {
-            self.gets_puts
-        } else {
-            self.gets_deletes
-        };
+        let is_wanted = if change.after.is_some() { self.gets_puts } else { self.gets_deletes };
         is_wanted && change.revision >= self.next && self.range.contains(&change.key)
     }
 

@@ -30,12 +30,7 @@ use crate::{
 async fn raw(server: &TestServer, path: &str, version: &[u8], body: impl Into<Body>) -> Option<Code> {
     let request = Request::post(format!("/etcdserverpb.{path}")).header("content-type", "application/grpc");
     let request = request.header("client-api-version", HeaderValue::from_bytes(version).unwrap());
-    let response = server
-        .router
-        .clone()
-        .oneshot(request.body(body.into()).unwrap())
-        .await
-        .unwrap();
+    let response = server.router.clone().oneshot(request.body(body.into()).unwrap()).await.unwrap();
     Status::from_header_map(response.headers()).map(|status| status.code())
 }
 
@@ -54,10 +49,7 @@ async fn malformed_and_slow_calls_are_refused() {
     }
     let (silence, began) = (stream::pending::<Result<String, Infallible>>(), Instant::now());
     let code = raw(&server, "KV/Put", b"3", Body::from_stream(silence)).await;
-    assert_eq!(
-        (code, began.elapsed()),
-        (Some(Code::DeadlineExceeded), limits::REQUEST_TIME_MAX)
-    );
+    assert_eq!((code, began.elapsed()), (Some(Code::DeadlineExceeded), limits::REQUEST_TIME_MAX));
     assert_eq!(server.post("kv/put", "{").await.status(), 400);
     assert_eq!(server.post("kv/txn", "\u{feff}").await.status(), 200);
 }
@@ -67,10 +59,7 @@ async fn requests_have_a_limited_size() {
     let server = TestServer::new().await;
     let refused = server.kv().put(put("a", limits::MESSAGE_BYTES_MAX)).await;
     assert_eq!(refused.unwrap_err().code(), Code::ResourceExhausted);
-    for (path, bytes) in [
-        ("kv/put", limits::JSON_BYTES_MAX),
-        ("watch", limits::JSON_STREAMED_BYTES_MAX),
-    ] {
+    for (path, bytes) in [("kv/put", limits::JSON_BYTES_MAX), ("watch", limits::JSON_STREAMED_BYTES_MAX)] {
         let response = server.post(path, format!("\"{}", "x".repeat(bytes))).await;
         assert!(text(response).await.contains("request is too large"));
     }
@@ -81,18 +70,12 @@ async fn inner_transactions_share_the_limit_of_operations() {
     let server = TestServer::new().await;
     let repeated = |txn, count| {
         let request = Some(request_op::Request::RequestTxn(txn));
-        pb::TxnRequest {
-            failure: vec![pb::RequestOp { request }; count],
-            ..Default::default()
-        }
+        pb::TxnRequest { failure: vec![pb::RequestOp { request }; count], ..Default::default() }
     };
     let nested = |inner| repeated(repeated(pb::TxnRequest::default(), inner), 100);
     server.kv().txn(nested(28)).await.unwrap();
     let refused = server.kv().txn(nested(29)).await.unwrap_err();
-    assert_eq!(
-        refused.message(),
-        "etcdserver: too many operations in txn request"
-    );
+    assert_eq!(refused.message(), "etcdserver: too many operations in txn request");
 }
 
 #[tokio::test]
@@ -101,21 +84,13 @@ async fn the_gateway_converts_no_huge_response() {
     for number in 0..limits::JSON_RESPONSE_BYTES_MAX >> 20 {
         server.put(number.to_string(), 1 << 20).await;
     }
-    let response = server
-        .post("kv/range", r#"{"key": "AA==", "range_end": "AA=="}"#)
-        .await;
+    let response = server.post("kv/range", r#"{"key": "AA==", "range_end": "AA=="}"#).await;
     assert_eq!(response.status(), 429);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_stops_reading_a_range_is_cut_off() {
-    let mut stream = filled()
-        .await
-        .kv()
-        .range_stream(everything())
-        .await
-        .unwrap()
-        .into_inner();
+    let mut stream = filled().await.kv().range_stream(everything()).await.unwrap().into_inner();
     stream.message().await.unwrap();
     settled(std::future::pending::<()>()).await;
     tokio::time::advance(limits::READ_PAUSE_MAX).await;
@@ -132,19 +107,10 @@ async fn renewals_are_answered_in_order_and_read_only_as_fast() {
         counter.fetch_add(1, Relaxed);
         pb::LeaseKeepAliveRequest { id }
     });
-    let responses = LeaseClient::new(server.router)
-        .lease_keep_alive(requests)
-        .await
-        .unwrap()
-        .into_inner();
+    let responses = LeaseClient::new(server.router).lease_keep_alive(requests).await.unwrap().into_inner();
     settled(std::future::pending::<()>()).await;
     assert!(read.load(Relaxed) < 4 * limits::RENEWALS_PENDING_MAX);
-    let ids: Vec<_> = responses
-        .map_ok(|response| response.id)
-        .take(10_000)
-        .try_collect()
-        .await
-        .unwrap();
+    let ids: Vec<_> = responses.map_ok(|response| response.id).take(10_000).try_collect().await.unwrap();
     assert!(ids.into_iter().eq(1..=10_000));
 }
 
@@ -152,10 +118,7 @@ async fn renewals_are_answered_in_order_and_read_only_as_fast() {
 async fn watchers_are_limited_until_their_stream_ends() {
     const KEY_BYTES: usize = 1 << 20;
     let server = TestServer::new().await;
-    let request = pb::WatchCreateRequest {
-        key: vec![1; KEY_BYTES].into(),
-        ..Default::default()
-    };
+    let request = pb::WatchCreateRequest { key: vec![1; KEY_BYTES].into(), ..Default::default() };
     let is_refused = async |watches: &mut Watches| {
         watches.create(request.clone());
         watches.next().await.unwrap().canceled
@@ -173,30 +136,13 @@ async fn watchers_are_limited_until_their_stream_ends() {
 async fn the_health_service_reports_a_stop_before_its_stream_ends() {
     let server = TestServer::new().await;
     let mut client = HealthClient::new(server.router);
-    let of = |service: &str| HealthCheckRequest {
-        service: service.into(),
-    };
-    assert_eq!(
-        client
-            .check(of(""))
-            .await
-            .unwrap()
-            .into_inner()
-            .status()
-            .as_str_name(),
-        "SERVING"
-    );
-    assert_eq!(
-        client.check(of("other")).await.unwrap_err().code(),
-        Code::NotFound
-    );
+    let of = |service: &str| HealthCheckRequest { service: service.into() };
+    assert_eq!(client.check(of("")).await.unwrap().into_inner().status().as_str_name(), "SERVING");
+    assert_eq!(client.check(of("other")).await.unwrap_err().code(), Code::NotFound);
     let stream = client.watch(of("")).await.unwrap().into_inner();
     server.local.hub().close();
-    let seen: Vec<_> = stream
-        .map_ok(|seen| seen.status().as_str_name())
-        .map_err(|status| status.code())
-        .collect()
-        .await;
+    let seen: Vec<_> =
+        stream.map_ok(|seen| seen.status().as_str_name()).map_err(|status| status.code()).collect().await;
     assert_eq!(seen, [Ok("SERVING"), Ok("NOT_SERVING"), Err(Code::Unavailable)]);
 }
 

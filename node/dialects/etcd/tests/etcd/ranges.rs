@@ -9,11 +9,7 @@ use tonic::Code;
 use crate::server::TestServer;
 
 pub(crate) fn everything() -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }
 }
 
 /// Server with 300 keys, which fill several pieces.
@@ -29,28 +25,16 @@ pub(crate) async fn filled() -> TestServer {
 async fn the_pieces_of_a_stream_equal_the_range_at_one_revision() {
     let server = filled().await;
     for (limit, revision, rows, count) in [(0, 0, 300, 300), (200, 251, 200, 250)] {
-        let request = pb::RangeRequest {
-            limit,
-            revision,
-            ..everything()
-        };
+        let request = pb::RangeRequest { limit, revision, ..everything() };
         let whole = server.kv().range(request.clone()).await.unwrap().into_inner();
-        assert!(
-            whole
-                .kvs
-                .iter()
-                .map(|kv| kv.key.clone())
-                .eq((0..rows).map(|number| format!("{number:03}")))
-        );
+        assert!(whole.kvs.iter().map(|kv| kv.key.clone()).eq((0..rows).map(|number| format!("{number:03}"))));
         assert_eq!((whole.count, whole.more), (count, rows < count));
 
         let mut stream = server.kv().range_stream(request).await.unwrap().into_inner();
         let (mut merged, mut pieces) = (pb::RangeResponse::default(), 0);
         while let Some(piece) = stream.message().await.unwrap() {
             assert_eq!(merged.header, None, "only the last piece has it");
-            merged
-                .merge(&piece.range_response.unwrap().encode_to_vec()[..])
-                .unwrap();
+            merged.merge(&piece.range_response.unwrap().encode_to_vec()[..]).unwrap();
             server.put("199", 1).await;
             pieces += 1;
         }
@@ -62,11 +46,7 @@ async fn the_pieces_of_a_stream_equal_the_range_at_one_revision() {
 async fn a_stream_is_neither_sorted_nor_filtered() {
     let server = TestServer::new().await;
     for (sort_target, min_mod_revision) in [(1, 0), (0, 1)] {
-        let request = pb::RangeRequest {
-            sort_target,
-            min_mod_revision,
-            ..everything()
-        };
+        let request = pb::RangeRequest { sort_target, min_mod_revision, ..everything() };
         let mut stream = server.kv().range_stream(request).await.unwrap().into_inner();
         assert_eq!(stream.message().await.unwrap_err().code(), Code::Unimplemented);
     }
@@ -80,16 +60,8 @@ async fn a_snapshot_ends_as_etcdctl_expects_and_is_checked_to_its_last_byte() {
         Ok(())
     };
     let mut client = MaintenanceClient::new(filled().await.router);
-    let stream = client
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .unwrap()
-        .into_inner();
-    let mut file = stream
-        .map_ok(|part| Vec::from(part.blob))
-        .try_concat()
-        .await
-        .unwrap();
+    let stream = client.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
+    let mut file = stream.map_ok(|part| Vec::from(part.blob)).try_concat().await.unwrap();
     assert_eq!(file.len() % 512, 32);
     read(&file).unwrap();
     assert!(read(&[&file[..], b"x"].concat()).is_err());

@@ -75,25 +75,15 @@ impl Script {
             "leaderless" => server.local.set_leaderless(first.parse()?),
             "learner" => server.host.is_learner.store(first.parse()?, Ordering::Relaxed),
             "join" => {
-                server
-                    .join(first.parse()?, args.next_pos() == Some("voter"))
-                    .await;
+                server.join(first.parse()?, args.next_pos() == Some("voter")).await;
             }
             "quota" => server.apply(spine_core::Command::QuotaSet(first.parse()?)).await,
             "stop" => server.local.hub().close(),
             "close" => drop(self.calls.remove(first)),
             "GET" => {
-                let response = server
-                    .router
-                    .clone()
-                    .oneshot(Request::get(first).body(Body::empty())?)
-                    .await?;
-                writeln!(
-                    output,
-                    "{} {}",
-                    response.status().as_u16(),
-                    text(response).await.trim()
-                )?;
+                let response =
+                    server.router.clone().oneshot(Request::get(first).body(Body::empty())?).await?;
+                writeln!(output, "{} {}", response.status().as_u16(), text(response).await.trim())?;
             }
             _ => output = self.call(command).await?,
         }
@@ -140,18 +130,10 @@ impl Script {
 
     fn open(&self, request: http::request::Builder) -> OpenCall {
         let (requests, body) = unbounded();
-        let response = self
-            .server
-            .router
-            .clone()
-            .oneshot(request.body(Body::from_stream(body)).unwrap());
-        let lines = response
-            .map(|response| response.unwrap().into_body().into_data_stream())
-            .flatten_stream();
-        let responses = lines
-            .map(|line| serde_json::from_slice(&line.unwrap()).unwrap())
-            .fuse()
-            .boxed();
+        let response = self.server.router.clone().oneshot(request.body(Body::from_stream(body)).unwrap());
+        let lines =
+            response.map(|response| response.unwrap().into_body().into_data_stream()).flatten_stream();
+        let responses = lines.map(|line| serde_json::from_slice(&line.unwrap()).unwrap()).fuse().boxed();
         OpenCall { requests, responses }
     }
 }
@@ -176,10 +158,7 @@ fn set(message: &mut Value, path: &str, text: &str) {
 }
 
 fn show_response(response: &Value) -> String {
-    let inner = ["result", "error"]
-        .iter()
-        .map(|name| &response[name])
-        .find(|inner| inner.is_object());
+    let inner = ["result", "error"].iter().map(|name| &response[name]).find(|inner| inner.is_object());
     let response = inner.unwrap_or(response);
     match response["message"].as_str() {
         Some(message) => format!("error {}: {message}", response["code"]),
@@ -191,20 +170,13 @@ fn show(name: &str, value: &Value) -> String {
     match value {
         Value::Object(_) if name == "header" => show("", &value["revision"]),
         Value::Object(fields) => {
-            let fields: Vec<_> = fields
-                .iter()
-                .map(|(name, value)| format!("{name}={}", show(name, value)))
-                .collect();
+            let fields: Vec<_> =
+                fields.iter().map(|(name, value)| format!("{name}={}", show(name, value))).collect();
             format!("{{{}}}", fields.join(" "))
         }
-        Value::Array(items) => format!(
-            "[{}]",
-            items
-                .iter()
-                .map(|item| show(name, item))
-                .collect::<Vec<_>>()
-                .join(" ")
-        ),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(|item| show(name, item)).collect::<Vec<_>>().join(" "))
+        }
         Value::String(text) if BYTES.contains(&name) => match BASE64_STANDARD.decode(text).unwrap() {
             long if long.len() > 32 => format!("{}*{}", char::from(long[0]), long.len()),
             short => short.escape_ascii().to_string(),

@@ -34,11 +34,7 @@ impl Host for TestHost {
 
     fn cluster_time(&self) -> Time {
         // Both clocks of this registry advance together.
-        Time(
-            spine_registry::Read::newest_view(&*self.local, &Context::new(Dialect::Internal))
-                .wall()
-                .0,
-        )
+        Time(spine_registry::Read::newest_view(&*self.local, &Context::new(Dialect::Internal)).wall().0)
     }
 
     /// Gives the ids 100, 101 and so on.
@@ -66,11 +62,7 @@ impl TestServer {
 
     pub(crate) async fn with(settings: Settings) -> Self {
         let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
-        let host = Arc::new(TestHost {
-            local: local.clone(),
-            is_learner: false.into(),
-            drawn: 100.into(),
-        });
+        let host = Arc::new(TestHost { local: local.clone(), is_learner: false.into(), drawn: 100.into() });
         let router = Router::new().fallback_service(spine_etcd::EtcdService::new(
             local.clone(),
             host.clone(),
@@ -83,10 +75,7 @@ impl TestServer {
     }
 
     pub(crate) async fn apply(&self, command: Command) {
-        let applied = self
-            .local
-            .propose(&Context::new(Dialect::Internal), command)
-            .await;
+        let applied = self.local.propose(&Context::new(Dialect::Internal), command).await;
         applied.unwrap().result.unwrap();
     }
 
@@ -125,27 +114,17 @@ impl TestServer {
 }
 
 pub(crate) fn put(key: impl Into<Bytes>, value_bytes: usize) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: vec![b'v'; value_bytes].into(),
-        ..Default::default()
-    }
+    PutRequest { key: key.into(), value: vec![b'v'; value_bytes].into(), ..Default::default() }
 }
 
 pub(crate) async fn text(response: Response) -> String {
-    let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
-        .await
-        .unwrap();
+    let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
     String::from_utf8(bytes.into()).unwrap()
 }
 
 /// Runtime whose clock advances only while all tasks wait.
 pub(crate) fn paused_runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .start_paused(true)
-        .build()
-        .unwrap()
+    tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap()
 }
 
 /// Result of a future on such a runtime. `None` if all tasks wait and there is none yet.

@@ -14,11 +14,7 @@ const ROOT: &str = r#"{"name": "root", "password": "r", "user": "root", "role": 
 const INVALID: &str = "etcdserver: invalid auth token";
 
 async fn with_root(tokens: TokenSettings) -> TestServer {
-    let server = TestServer::with(Settings {
-        tokens,
-        ..Settings::default()
-    })
-    .await;
+    let server = TestServer::with(Settings { tokens, ..Settings::default() }).await;
     for path in ["auth/user/add", "auth/user/grant", "auth/enable"] {
         assert_eq!(server.post(path, ROOT).await.status(), 200);
     }
@@ -26,10 +22,8 @@ async fn with_root(tokens: TokenSettings) -> TestServer {
 }
 
 async fn log_in(server: &TestServer) -> String {
-    let response: serde_json::Value = text(server.post("auth/authenticate", ROOT).await)
-        .await
-        .parse()
-        .unwrap();
+    let response: serde_json::Value =
+        text(server.post("auth/authenticate", ROOT).await).await.parse().unwrap();
     response["token"].as_str().unwrap().into()
 }
 
@@ -37,15 +31,10 @@ async fn log_in(server: &TestServer) -> String {
 async fn put_as(server: &TestServer, token: &str, common_name: Option<&str>) -> String {
     let mut request = tonic::Request::new(put("a", 1));
     request.metadata_mut().insert("token", token.parse().unwrap());
-    request.extensions_mut().insert(ClientConnection {
-        address: None,
-        common_name: common_name.map(Into::into),
-    });
-    server
-        .kv()
-        .put(request)
-        .await
-        .map_or_else(|status| status.message().into(), |_| "ok".into())
+    request
+        .extensions_mut()
+        .insert(ClientConnection { address: None, common_name: common_name.map(Into::into) });
+    server.kv().put(request).await.map_or_else(|status| status.message().into(), |_| "ok".into())
 }
 
 #[tokio::test]
@@ -65,13 +54,8 @@ async fn a_jwt_counts_until_it_expires_or_the_roles_change() {
         assert_eq!(put_as(&server, &token, None).await, "ok");
         assert_eq!(put_as(&server, &foreign, None).await, INVALID);
         let change = GovernanceChange::Auth(AuthChange::Role("new".into(), RoleChange::Add));
-        server
-            .apply(Command::Governance(GovernanceUpdate::always(change).into()))
-            .await;
-        assert_eq!(
-            put_as(&server, &token, None).await,
-            "etcdserver: revision of auth store is old"
-        );
+        server.apply(Command::Governance(GovernanceUpdate::always(change).into())).await;
+        assert_eq!(put_as(&server, &token, None).await, "etcdserver: revision of auth store is old");
         server.local.advance(Ttl::seconds(60));
         assert_eq!(put_as(&server, &token, None).await, INVALID);
         foreign = token;
@@ -96,26 +80,17 @@ fn wrong_settings_are_named_without_the_key() {
 async fn a_certificate_names_the_user_unless_there_is_a_token() {
     let server = with_root(TokenSettings::default()).await;
     assert_eq!(put_as(&server, "", Some("root")).await, "ok");
-    assert_eq!(
-        put_as(&server, "", Some("other")).await,
-        "etcdserver: permission denied"
-    );
+    assert_eq!(put_as(&server, "", Some("other")).await, "etcdserver: permission denied");
     assert_eq!(put_as(&server, "wrong", Some("root")).await, INVALID);
 }
 
 #[tokio::test]
 async fn no_client_can_present_the_credential_of_a_verified_login() {
     let server = with_root(TokenSettings::default()).await;
-    let credential = Credential::of_login(&UserLogin {
-        user: "root".into(),
-        verified_at: None,
-    });
+    let credential = Credential::of_login(&UserLogin { user: "root".into(), verified_at: None });
     assert!(http::HeaderValue::from_str(&credential.0).is_err());
     for dialect in [Dialect::Etcd, Dialect::Consul, Dialect::Native] {
-        let cx = Context {
-            credential: Some(credential.clone()),
-            ..Context::new(dialect)
-        };
+        let cx = Context { credential: Some(credential.clone()), ..Context::new(dialect) };
         let read = server.local.read(&cx, &GetKey("a".into()), None).await;
         assert_eq!(read.is_ok(), dialect == Dialect::Etcd);
     }
@@ -131,18 +106,13 @@ async fn nothing_large_is_decoded_and_no_password_is_hashed_for_a_stranger() {
         assert!(said.contains(NO_USER), "{path}: {said}");
     }
     let mut request = tonic::Request::new(put("a", large.len()));
-    request
-        .metadata_mut()
-        .insert("token", log_in(&server).await.parse().unwrap());
+    request.metadata_mut().insert("token", log_in(&server).await.parse().unwrap());
     server.kv().put(request).await.unwrap();
 
     // Each hash draws its salt.
     let drawn = server.host.random_bits() >> 65;
     for path in ["auth/user/add", "auth/user/changepw"] {
-        assert!(
-            text(server.post(path, ROOT).await).await.contains(NO_USER),
-            "{path}"
-        );
+        assert!(text(server.post(path, ROOT).await).await.contains(NO_USER), "{path}");
     }
     assert_eq!(server.host.random_bits() >> 65, drawn + 1);
 }

@@ -20,20 +20,12 @@ pub(crate) struct Watches {
 impl Watches {
     pub(crate) async fn open(server: &TestServer) -> Self {
         let (requests, sent) = unbounded();
-        let responses = WatchClient::new(server.router.clone())
-            .watch(sent)
-            .await
-            .unwrap()
-            .into_inner();
+        let responses = WatchClient::new(server.router.clone()).watch(sent).await.unwrap().into_inner();
         Self { requests, responses }
     }
 
     fn send(&self, request: RequestUnion) {
-        self.requests
-            .unbounded_send(pb::WatchRequest {
-                request_union: Some(request),
-            })
-            .unwrap();
+        self.requests.unbounded_send(pb::WatchRequest { request_union: Some(request) }).unwrap();
     }
 
     pub(crate) fn create(&self, request: pb::WatchCreateRequest) {
@@ -47,10 +39,7 @@ impl Watches {
 }
 
 fn revisions(response: &pb::WatchResponse) -> impl Iterator<Item = i64> {
-    response
-        .events
-        .iter()
-        .map(|event| event.kv.as_ref().unwrap().mod_revision)
+    response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision)
 }
 
 #[derive(Clone, Debug)]
@@ -89,10 +78,7 @@ struct Model {
 impl Model {
     fn due(&self, id: i64, through: i64) -> Vec<i64> {
         let (key, next) = self.running[&id];
-        let due = self
-            .written
-            .range(next..)
-            .filter(|(at, written)| **at <= through && **written == key);
+        let due = self.written.range(next..).filter(|(at, written)| **at <= through && **written == key);
         due.map(|(at, _)| *at).collect()
     }
 
@@ -104,8 +90,7 @@ impl Model {
         let (id, revision) = (response.watch_id, response.header.unwrap().revision);
         if response.created {
             let (key, start) = self.asked[usize::try_from(id).unwrap()];
-            self.running
-                .insert(id, (key, if start == 0 { revision + 1 } else { start }));
+            self.running.insert(id, (key, if start == 0 { revision + 1 } else { start }));
         } else if response.canceled {
             assert!(self.running.remove(&id).unwrap().1 < response.compact_revision);
         } else if id == -1 {
@@ -142,10 +127,7 @@ async fn play(steps: Vec<Step>) {
             Step::Compact(before) => drop(
                 server
                     .kv()
-                    .compact(pb::CompactionRequest {
-                        revision: newest - before,
-                        physical: false,
-                    })
+                    .compact(pb::CompactionRequest { revision: newest - before, physical: false })
                     .await,
             ),
             Step::Read(count) => {
@@ -176,16 +158,10 @@ proptest! {
 async fn a_watcher_continues_in_installed_snapshots_or_learns_of_the_gap() {
     let (leader, follower) = (TestServer::new().await, TestServer::new().await);
     let install = || {
-        follower
-            .local
-            .hub()
-            .replace(State::clone(&leader.local.hub().newest()));
+        follower.local.hub().replace(State::clone(&leader.local.hub().newest()));
     };
     let mut watches = Watches::open(&follower).await;
-    watches.create(pb::WatchCreateRequest {
-        key: "a".into(),
-        ..Default::default()
-    });
+    watches.create(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
     assert!(watches.next().await.unwrap().created);
     for expected in [[2, 3], [4, 5]] {
         for _ in expected {

@@ -17,16 +17,8 @@ fn rule(wire: v1::AccessRule) -> Decoded<Rule> {
         return invalid("the access is read, list, write, write-only or deny");
     };
     let resource = resource(&wire.resource, &wire.name)?;
-    let names = if wire.is_prefix {
-        NamePattern::Prefix(wire.name)
-    } else {
-        NamePattern::Exact(wire.name)
-    };
-    Ok(Rule {
-        resource,
-        names,
-        access,
-    })
+    let names = if wire.is_prefix { NamePattern::Prefix(wire.name) } else { NamePattern::Exact(wire.name) };
+    Ok(Rule { resource, names, access })
 }
 
 /// Access that a client asks about.
@@ -66,10 +58,7 @@ mod tests {
     #[test]
     fn rules_are_read_as_written() {
         for (rule, expected) in [
-            (
-                wire("write", "service", "photo", false),
-                "write service \"photo\"",
-            ),
+            (wire("write", "service", "photo", false), "write service \"photo\""),
             (wire("read", "key", "app/", true), "read key prefix \"app/\""),
             (wire("write", "governance", "", true), "write governance"),
         ] {

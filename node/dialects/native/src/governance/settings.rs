@@ -3,12 +3,12 @@
 use spine_core::{
     GovernanceChange, GovernanceDone, GovernanceStatus, GovernanceUpdate, Guard, access::AccessSettings,
 };
-
-use super::Api;
 use spine_registry::{
     read::Read,
     registry::{Consistency, Context, Error},
 };
+
+use super::Api;
 
 /// Attempts to change the settings while others change them, too.
 const ATTEMPTS_MAX: usize = 5;
@@ -20,10 +20,7 @@ impl Api {
         cx: &Context,
         change: impl Fn(&mut AccessSettings) + Send + Sync,
     ) -> Result<(), Error> {
-        let reading = Context {
-            consistency: Consistency::Linearizable,
-            ..cx.clone()
-        };
+        let reading = Context { consistency: Consistency::Linearizable, ..cx.clone() };
         for _ in 0..ATTEMPTS_MAX {
             let view = self.registry.consistent_view(&reading).await?;
             let status = view.ask(&GovernanceStatus)?.value;
@@ -37,8 +34,6 @@ impl Api {
                 return Ok(());
             }
         }
-        Err(Error::Unsafe(
-            "the settings change all the time; try again".into(),
-        ))
+        Err(Error::Unsafe("the settings change all the time; try again".into()))
     }
 }

@@ -48,20 +48,14 @@ async fn a_snapshot_is_the_state_of_one_moment() {
     };
     assert_eq!(start.server, "n1");
     assert_eq!(start.cluster_id, "11111111-2222-3333-4444-555555555555");
-    assert_eq!(
-        (start.index, start.revision),
-        (before.index().0, before.revision().0)
-    );
+    assert_eq!((start.index, start.revision), (before.index().0, before.revision().0));
     assert_eq!(start.state_bytes, before.bytes());
     let (chunks, end) = rest(&mut parts).await;
     let bytes: usize = chunks.iter().map(Vec::len).sum();
     assert_eq!((end.chunks, end.bytes), (chunks.len() as u64, bytes as u64));
     assert!(chunks.len() > 1);
     assert_eq!(built(&start, &chunks).digest(), before.digest());
-    assert!(
-        parts.message().await.unwrap().is_none(),
-        "nothing is behind the end"
-    );
+    assert!(parts.message().await.unwrap().is_none(), "nothing is behind the end");
 }
 
 #[tokio::test]

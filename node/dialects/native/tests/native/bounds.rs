@@ -56,40 +56,22 @@ async fn each_service_limits_the_size_of_messages() {
         "/spine.v1.Admin/SaveSnapshot",
         "/grpc.health.v1.Health/Check",
     ] {
-        let too_large = call(
-            &served,
-            method,
-            put_of(spine_native::limits::GRPC_MESSAGE_BYTES_MAX + 1),
-        )
-        .await;
+        let too_large = call(&served, method, put_of(spine_native::limits::GRPC_MESSAGE_BYTES_MAX + 1)).await;
         let status = too_large.unwrap_err();
         assert_eq!(status.code(), Code::OutOfRange, "{method}: {status}");
         let said = "found 2097153 bytes, the limit is: 2097152 bytes";
         assert!(status.message().ends_with(said), "{method}: {status}");
-        let largest = call(
-            &served,
-            method,
-            put_of(spine_native::limits::GRPC_MESSAGE_BYTES_MAX),
-        )
-        .await;
+        let largest = call(&served, method, put_of(spine_native::limits::GRPC_MESSAGE_BYTES_MAX)).await;
         assert!(
             !matches!(&largest, Err(status) if status.code() == Code::OutOfRange),
             "{method}: {largest:?}"
         );
     }
     // A message within the limit is decoded, and the registry checks its content.
-    let status = call(
-        &served,
-        "/spine.v1.KV/Put",
-        put_of(spine_native::limits::GRPC_MESSAGE_BYTES_MAX),
-    )
-    .await;
+    let status =
+        call(&served, "/spine.v1.KV/Put", put_of(spine_native::limits::GRPC_MESSAGE_BYTES_MAX)).await;
     let status = status.unwrap_err();
-    assert_eq!(
-        status.metadata().get("spine-code").unwrap(),
-        "too_large",
-        "{status}"
-    );
+    assert_eq!(status.metadata().get("spine-code").unwrap(), "too_large", "{status}");
     let mut largest = put("k", "");
     largest.value = vec![0; VALUE_BYTES_MAX].into();
     served.kv().put(largest).await.unwrap();
@@ -112,9 +94,7 @@ async fn reflection_limits_the_size_of_messages() {
             host: "x".repeat(bytes),
             message_request: Some(MessageRequest::ListServices(String::new())),
         };
-        let answers = reflection
-            .server_reflection_info(futures::stream::iter([request]))
-            .await;
+        let answers = reflection.server_reflection_info(futures::stream::iter([request])).await;
         let answer = answers.unwrap().into_inner().message().await.unwrap();
         assert_eq!(answer.is_some(), is_read, "{bytes}");
     }
@@ -151,11 +131,7 @@ async fn the_number_of_rows_on_a_page_is_limited() {
     }
     let mut kv = KvClient::new(routes);
     for limit in [0, 1_000_000] {
-        let request = v1::ListRequest {
-            range: Some(prefix("k")),
-            limit,
-            ..v1::ListRequest::default()
-        };
+        let request = v1::ListRequest { range: Some(prefix("k")), limit, ..v1::ListRequest::default() };
         let page = kv.list(request).await.unwrap().into_inner();
         assert_eq!(page.kvs.len(), limits::PAGE_ROWS_MAX);
         assert_eq!(page.next.unwrap(), format!("k{:05}", limits::PAGE_ROWS_MAX));
@@ -175,19 +151,10 @@ async fn the_sizes_of_a_page_and_of_a_watch_message_are_limited() {
     // All rows have the same size, and there are fewer than a page may have.
     for n in 0..100 {
         let key: &'static str = format!("k{n:05}").leak();
-        registry
-            .put_here(key, "x".repeat(spine_native::limits::PAGE_BYTES_MAX / 60))
-            .await;
+        registry.put_here(key, "x".repeat(spine_native::limits::PAGE_BYTES_MAX / 60)).await;
     }
-    let request = v1::ListRequest {
-        range: Some(prefix("k")),
-        ..v1::ListRequest::default()
-    };
-    let page = KvClient::new(routes.clone())
-        .list(request)
-        .await
-        .unwrap()
-        .into_inner();
+    let request = v1::ListRequest { range: Some(prefix("k")), ..v1::ListRequest::default() };
+    let page = KvClient::new(routes.clone()).list(request).await.unwrap().into_inner();
     assert!(
         page.next.is_some() && fills(&page.kvs, spine_native::limits::PAGE_BYTES_MAX),
         "{}",
@@ -197,22 +164,13 @@ async fn the_sizes_of_a_page_and_of_a_watch_message_are_limited() {
     let mut told = watch(routes, everything(1), 0).await.unwrap();
     told.message().await.unwrap().unwrap();
     let message = told.message().await.unwrap().unwrap();
-    let keys: Vec<_> = message
-        .events
-        .into_iter()
-        .filter(|event| matches!(event.change, Some(Change::Key(_))))
-        .collect();
-    assert!(
-        keys.len() < 100 && fills(&keys, spine_native::limits::PAGE_BYTES_MAX),
-        "{}",
-        keys.len()
-    );
+    let keys: Vec<_> =
+        message.events.into_iter().filter(|event| matches!(event.change, Some(Change::Key(_)))).collect();
+    assert!(keys.len() < 100 && fills(&keys, spine_native::limits::PAGE_BYTES_MAX), "{}", keys.len());
 }
 
 fn everything(topics: usize) -> Vec<v1::Topic> {
-    let everything = v1::Topic {
-        topic: Some(Topic::Everything(v1::Everything {})),
-    };
+    let everything = v1::Topic { topic: Some(Topic::Everything(v1::Everything {})) };
     vec![everything; topics]
 }
 
@@ -222,12 +180,8 @@ async fn watch(
     topics: Vec<v1::Topic>,
     progress_interval_ms: u64,
 ) -> Result<tonic::Streaming<v1::WatchResponse>, Status> {
-    let request = v1::WatchRequest {
-        topics,
-        from_index: Some(0),
-        progress_interval_ms,
-        ..v1::WatchRequest::default()
-    };
+    let request =
+        v1::WatchRequest { topics, from_index: Some(0), progress_interval_ms, ..v1::WatchRequest::default() };
     let answer = WatchClient::new(routes).watch(request).await;
     answer.map(tonic::Response::into_inner)
 }
@@ -235,30 +189,20 @@ async fn watch(
 #[tokio::test]
 async fn the_number_of_topics_is_limited() {
     let (_, routes) = served_here().await;
-    let most = watch(
-        routes.clone(),
-        everything(spine_native::limits::WATCH_TOPICS_MAX),
-        0,
-    )
-    .await;
+    let most = watch(routes.clone(), everything(spine_native::limits::WATCH_TOPICS_MAX), 0).await;
     assert!(most.is_ok());
-    let refused = watch(routes, everything(spine_native::limits::WATCH_TOPICS_MAX + 1), 0)
-        .await
-        .unwrap_err();
+    let refused = watch(routes, everything(spine_native::limits::WATCH_TOPICS_MAX + 1), 0).await.unwrap_err();
     assert_eq!(refused.metadata().get("spine-code").unwrap(), "too_many");
     assert_eq!(refused.code(), Code::ResourceExhausted);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_progress_interval_of_a_watch_is_limited() {
-    for (asked, bound) in [
-        (1, spine_native::limits::WATCH_PROGRESS_MIN),
-        (u64::MAX, spine_native::limits::WATCH_PROGRESS_MAX),
-    ] {
+    for (asked, bound) in
+        [(1, spine_native::limits::WATCH_PROGRESS_MIN), (u64::MAX, spine_native::limits::WATCH_PROGRESS_MAX)]
+    {
         let (_, routes) = served_here().await;
-        let nothing = v1::Topic {
-            topic: Some(Topic::Keys(prefix("none"))),
-        };
+        let nothing = v1::Topic { topic: Some(Topic::Keys(prefix("none"))) };
         let mut told = watch(routes, vec![nothing], asked).await.unwrap();
         told.message().await.unwrap().unwrap();
         for _ in 0..3 {
@@ -274,9 +218,8 @@ async fn the_progress_interval_of_a_watch_is_limited() {
 async fn a_watch_fails_if_there_are_too_many_waiters() {
     let (registry, routes) = served_here().await;
     let hub = spine_registry::Registry::hub(&*registry);
-    let parked: Vec<_> = (0..limits::WAITERS_MAX)
-        .map(|_| hub.enroll(&[spine_core::Topic::Nodes]).unwrap())
-        .collect();
+    let parked: Vec<_> =
+        (0..limits::WAITERS_MAX).map(|_| hub.enroll(&[spine_core::Topic::Nodes]).unwrap()).collect();
     let mut told = watch(routes, everything(1), 0).await.unwrap();
     told.message().await.unwrap().unwrap();
     let status = told.message().await.unwrap_err();
@@ -308,11 +251,7 @@ async fn the_number_of_simultaneous_snapshots_is_limited() {
     assert_eq!(refused.metadata().get("spine-code").unwrap(), "overloaded");
     // After a client has disconnected, another snapshot is possible as soon as the server notices.
     sending.pop();
-    while admin
-        .save_snapshot(v1::SaveSnapshotRequest::default())
-        .await
-        .is_err()
-    {
+    while admin.save_snapshot(v1::SaveSnapshotRequest::default()).await.is_err() {
         tokio::task::yield_now().await;
     }
 }
@@ -345,10 +284,7 @@ async fn a_client_that_stops_reading_a_snapshot_is_disconnected() {
 const USUAL_MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 async fn resolve(catalog: &mut CatalogClient<Routes>) -> v1::ResolveResponse {
-    let request = v1::ResolveRequest {
-        service: "photo".into(),
-        ..v1::ResolveRequest::default()
-    };
+    let request = v1::ResolveRequest { service: "photo".into(), ..v1::ResolveRequest::default() };
     let answer = catalog.resolve(request).await.unwrap().into_inner();
     assert!(answer.encoded_len() < USUAL_MESSAGE_BYTES_MAX);
     answer
@@ -362,16 +298,10 @@ async fn the_number_of_resolved_targets_is_limited() {
         catalog.register(photo(&format!("p{n}"), "1", 1)).await.unwrap();
     }
     let answer = resolve(&mut catalog).await;
-    assert_eq!(
-        (answer.targets.len(), answer.more),
-        (spine_native::limits::TARGETS_MAX, false)
-    );
+    assert_eq!((answer.targets.len(), answer.more), (spine_native::limits::TARGETS_MAX, false));
     catalog.register(photo("one-more", "1", 1)).await.unwrap();
     let answer = resolve(&mut catalog).await;
-    assert_eq!(
-        (answer.targets.len(), answer.more),
-        (spine_native::limits::TARGETS_MAX, true)
-    );
+    assert_eq!((answer.targets.len(), answer.more), (spine_native::limits::TARGETS_MAX, true));
     assert_eq!(answer.registered as usize, spine_native::limits::TARGETS_MAX + 1);
 }
 
@@ -386,11 +316,7 @@ async fn the_size_of_the_resolved_targets_is_limited() {
         catalog.register(request).await.unwrap();
     }
     let answer = resolve(&mut catalog).await;
-    assert!(
-        fills(&answer.targets, spine_native::limits::TARGETS_BYTES_MAX),
-        "{}",
-        answer.targets.len()
-    );
+    assert!(fills(&answer.targets, spine_native::limits::TARGETS_BYTES_MAX), "{}", answer.targets.len());
     assert_eq!((answer.registered, answer.more), (100, true));
 }
 
@@ -404,17 +330,10 @@ async fn the_sizes_of_a_services_tags_and_an_instances_checks_are_limited() {
         request.service.as_mut().unwrap().tags = vec![format!("{n:02}{}", "x".repeat(100 << 10))];
         catalog.register(request).await.unwrap();
     }
-    let request = v1::ListServicesRequest {
-        after: "consul".into(),
-        ..v1::ListServicesRequest::default()
-    };
+    let request = v1::ListServicesRequest { after: "consul".into(), ..v1::ListServicesRequest::default() };
     let page = catalog.list_services(request).await.unwrap().into_inner();
     let summary = &page.services[0];
-    assert!(
-        fills(&summary.tags, spine_native::limits::PAGE_BYTES_MAX),
-        "{}",
-        summary.tags.len()
-    );
+    assert!(fills(&summary.tags, spine_native::limits::PAGE_BYTES_MAX), "{}", summary.tags.len());
     assert_eq!(summary.passing, 20, "all are counted");
 
     for n in 0..15 {
@@ -425,10 +344,8 @@ async fn the_sizes_of_a_services_tags_and_an_instances_checks_are_limited() {
             output: "x".repeat(4 << 10),
             ..v1::CheckDefinition::default()
         };
-        let request = v1::RegisterRequest {
-            checks: (0..20).map(check).collect(),
-            ..v1::RegisterRequest::default()
-        };
+        let request =
+            v1::RegisterRequest { checks: (0..20).map(check).collect(), ..v1::RegisterRequest::default() };
         catalog.register(request).await.unwrap();
     }
     let last = v1::CheckDefinition {
@@ -437,35 +354,21 @@ async fn the_sizes_of_a_services_tags_and_an_instances_checks_are_limited() {
         status: v1::Status::Warning.into(),
         ..v1::CheckDefinition::default()
     };
-    let request = v1::RegisterRequest {
-        checks: vec![last],
-        ..v1::RegisterRequest::default()
-    };
+    let request = v1::RegisterRequest { checks: vec![last], ..v1::RegisterRequest::default() };
     catalog.register(request).await.unwrap();
-    let request = v1::ServiceInstancesRequest {
-        service: "photo".into(),
-        ..v1::ServiceInstancesRequest::default()
-    };
+    let request =
+        v1::ServiceInstancesRequest { service: "photo".into(), ..v1::ServiceInstancesRequest::default() };
     let page = catalog.service_instances(request).await.unwrap().into_inner();
     assert!(page.more && page.encoded_len() < USUAL_MESSAGE_BYTES_MAX);
     let endpoint = &page.endpoints[0];
-    assert!(
-        fills(&endpoint.checks, spine_native::limits::PAGE_BYTES_MAX),
-        "{}",
-        endpoint.checks.len()
-    );
+    assert!(fills(&endpoint.checks, spine_native::limits::PAGE_BYTES_MAX), "{}", endpoint.checks.len());
     assert_eq!(endpoint.status(), v1::Status::Warning, "all are judged by");
 }
 
 /// Grants a lease and returns its id.
 async fn leased(routes: &Routes) -> bytes::Bytes {
-    let request = v1::LeaseGrantRequest {
-        ttl_ms: 10_000,
-        ..v1::LeaseGrantRequest::default()
-    };
-    let granted = v1::lease_client::LeaseClient::new(routes.clone())
-        .grant(request)
-        .await;
+    let request = v1::LeaseGrantRequest { ttl_ms: 10_000, ..v1::LeaseGrantRequest::default() };
+    let granted = v1::lease_client::LeaseClient::new(routes.clone()).grant(request).await;
     granted.unwrap().into_inner().id
 }
 
@@ -473,26 +376,14 @@ async fn leased(routes: &Routes) -> bytes::Bytes {
 async fn the_wait_for_a_lock_is_limited() {
     let (_registry, routes) = served_here().await;
     let mut lock = v1::lock_client::LockClient::new(routes.clone());
-    let acquire = |lease, wait_ms| v1::LockAcquireRequest {
-        name: "job".into(),
-        lease,
-        wait_ms,
-        keep_place: true,
-    };
-    let first = lock
-        .acquire(acquire(leased(&routes).await, 0))
-        .await
-        .unwrap()
-        .into_inner();
+    let acquire =
+        |lease, wait_ms| v1::LockAcquireRequest { name: "job".into(), lease, wait_ms, keep_place: true };
+    let first = lock.acquire(acquire(leased(&routes).await, 0)).await.unwrap().into_inner();
     assert!(first.acquired);
     let other = leased(&routes).await;
     for (asked, waited) in [(1_000, Duration::from_secs(1)), (u64::MAX, limits::LOCK_WAIT_MAX)] {
         let began = Instant::now();
-        let answer = lock
-            .acquire(acquire(other.clone(), asked))
-            .await
-            .unwrap()
-            .into_inner();
+        let answer = lock.acquire(acquire(other.clone(), asked)).await.unwrap().into_inner();
         assert!(!answer.acquired);
         assert_eq!(began.elapsed(), waited);
     }

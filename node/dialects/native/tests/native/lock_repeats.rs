@@ -31,10 +31,7 @@ async fn settled(served: &TestServer) {
 }
 
 async fn holder(served: &TestServer) -> Option<Bytes> {
-    let asked = v1::LockHolderRequest {
-        name: "job".into(),
-        consistency: 0,
-    };
+    let asked = v1::LockHolderRequest { name: "job".into(), consistency: 0 };
     let told = served.lock().holder(asked).await.unwrap().into_inner();
     told.holder.map(|place| place.lease)
 }
@@ -47,11 +44,7 @@ async fn revoke(served: &TestServer, lease: &Bytes) {
 
 #[tokio::test]
 async fn a_failed_repetition_does_not_release_the_lock() {
-    for error in [
-        Error::NoLeader,
-        Error::Unknown("no answer".into()),
-        Error::Deadline("waiting".into()),
-    ] {
+    for error in [Error::NoLeader, Error::Unknown("no answer".into()), Error::Deadline("waiting".into())] {
         let served = TestServer::start().await;
         let mut lock = served.lock();
         let lease = lease(&served).await;
@@ -97,9 +90,7 @@ async fn a_delayed_release_does_not_affect_the_next_call() {
     parked(&served, 1).await;
     served.registry.hold_deletions(true);
     begun.abort();
-    timeout(SOON, served.registry.deletions_held(1))
-        .await
-        .expect("a deletion is on its way");
+    timeout(SOON, served.registry.deletions_held(1)).await.expect("a deletion is on its way");
     // The client calls again immediately and gets the lock.
     let next = begin(&served, acquire(&second, 60_000));
     parked(&served, 1).await;
@@ -122,9 +113,7 @@ async fn a_call_that_gives_up_does_not_affect_one_that_holds_the_lock() {
     // A second call for the same place gives up, and its release is in progress.
     served.registry.hold_deletions(true);
     let gives_up = begin(&served, acquire(&second, 0));
-    timeout(SOON, served.registry.deletions_held(1))
-        .await
-        .expect("a deletion is on its way");
+    timeout(SOON, served.registry.deletions_held(1)).await.expect("a deletion is on its way");
     revoke(&served, &first).await;
     let held = timeout(SOON, patient).await.unwrap().unwrap().unwrap();
     assert!(held.acquired);
@@ -155,10 +144,7 @@ async fn a_release_with_a_fencing_number_only_releases_that_place() {
     let lease = lease(&served).await;
     let fence = |answer: v1::LockAcquireResponse| answer.place.unwrap().fence;
     let old = fence(lock.acquire(acquire(&lease, 0)).await.unwrap().into_inner());
-    let of_old = v1::LockReleaseRequest {
-        fence: old,
-        ..release(&lease)
-    };
+    let of_old = v1::LockReleaseRequest { fence: old, ..release(&lease) };
     assert!(lock.release(of_old.clone()).await.unwrap().into_inner().found);
     let new = fence(lock.acquire(acquire(&lease, 0)).await.unwrap().into_inner());
     assert!(new > old);
@@ -177,16 +163,8 @@ async fn a_repeated_lock_request_keeps_the_value_of_an_election() {
         ..v1::CampaignRequest::default()
     };
     served.election().campaign(campaign).await.unwrap();
-    let again = served
-        .lock()
-        .acquire(acquire(&lease, 0))
-        .await
-        .unwrap()
-        .into_inner();
+    let again = served.lock().acquire(acquire(&lease, 0)).await.unwrap().into_inner();
     assert_eq!(again.place.unwrap().value, "n1");
-    let range = v1::CountRequest {
-        range: Some(prefix("job/")),
-        consistency: 0,
-    };
+    let range = v1::CountRequest { range: Some(prefix("job/")), consistency: 0 };
     assert_eq!(served.kv().count(range).await.unwrap().into_inner().count, 1);
 }

@@ -13,9 +13,7 @@ async fn open(served: &TestServer) -> u64 {
 
 fn numbered<T>(message: T, number: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert("spine-request", number.parse().unwrap());
+    request.metadata_mut().insert("spine-request", number.parse().unwrap());
     request
 }
 
@@ -26,9 +24,7 @@ async fn a_numbered_write_is_executed_once() {
     let number = |sequence: u64, answered: u64| format!("{session}:{sequence}:{answered}");
     let mut kv = served.kv();
     let absent = || v1::PutRequest {
-        guard: Some(v1::Guard {
-            condition: Some(v1::guard::Condition::Absent(v1::Absent {})),
-        }),
+        guard: Some(v1::Guard { condition: Some(v1::guard::Condition::Absent(v1::Absent {})) }),
         ..put("k", "1")
     };
     let first = kv.put(numbered(absent(), &number(1, 0))).await.unwrap();
@@ -37,24 +33,15 @@ async fn a_numbered_write_is_executed_once() {
     let other = kv.put(numbered(absent(), &number(2, 0))).await.unwrap();
     assert_eq!(other.into_inner().outcome(), v1::PutOutcome::GuardFailed);
 
-    let range = v1::KeyRange {
-        range: Some(v1::key_range::Range::Key("k".into())),
-    };
-    let delete = v1::DeleteRequest {
-        range: Some(range),
-        guard: None,
-    };
+    let range = v1::KeyRange { range: Some(v1::key_range::Range::Key("k".into())) };
+    let delete = v1::DeleteRequest { range: Some(range), guard: None };
     let first = kv.delete(numbered(delete.clone(), &number(3, 0))).await.unwrap();
     let again = kv.delete(numbered(delete, &number(3, 0))).await.unwrap();
     assert_eq!(first.into_inner(), again.into_inner());
 
     let mut catalog = served.catalog();
     let register = photo("photo-1", "1", 1);
-    let first = catalog
-        .register(numbered(register, &number(4, 0)))
-        .await
-        .unwrap()
-        .into_inner();
+    let first = catalog.register(numbered(register, &number(4, 0))).await.unwrap().into_inner();
     let gone = v1::DeregisterRequest {
         target: Some(v1::deregister_request::Target::Instance("photo-1".into())),
         ..v1::DeregisterRequest::default()
@@ -83,22 +70,12 @@ async fn a_write_with_an_invalid_number_fails() {
         format!("{session}:-1:0"),
     ];
     for number in wrong {
-        let refused = served
-            .kv()
-            .put(numbered(put("k", "1"), &number))
-            .await
-            .unwrap_err();
+        let refused = served.kv().put(numbered(put("k", "1"), &number)).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{number}");
         assert_eq!(refused.metadata().get("spine-code").unwrap(), "unknown_session");
     }
-    let nothing = served
-        .kv()
-        .get(v1::GetRequest {
-            key: "k".into(),
-            ..v1::GetRequest::default()
-        })
-        .await
-        .unwrap();
+    let nothing =
+        served.kv().get(v1::GetRequest { key: "k".into(), ..v1::GetRequest::default() }).await.unwrap();
     assert_eq!(nothing.into_inner().kv, None);
 }
 

@@ -52,19 +52,11 @@ async fn apply(local: &Local, command: Command) {
 }
 
 fn put(name: &str, value: impl Into<Vec<u8>>, expected_version: Option<u64>) -> v1::PutSecretRequest {
-    v1::PutSecretRequest {
-        name: name.to_owned(),
-        value: value.into().into(),
-        expected_version,
-    }
+    v1::PutSecretRequest { name: name.to_owned(), value: value.into().into(), expected_version }
 }
 
 fn get(name: &str, version: Option<u64>) -> v1::GetSecretRequest {
-    v1::GetSecretRequest {
-        name: name.to_owned(),
-        version,
-        consistency: 0,
-    }
+    v1::GetSecretRequest { name: name.to_owned(), version, consistency: 0 }
 }
 
 fn code(status: &Status) -> &str {
@@ -82,30 +74,16 @@ async fn a_secret_has_versions_and_no_writer_replaces_one_that_it_does_not_know(
         ("c", Some(1), false, 2),
         ("c", Some(2), true, 3),
     ] {
-        let put = secrets
-            .put_secret(put("db", value, expected))
-            .await
-            .unwrap()
-            .into_inner();
-        assert_eq!(
-            (put.stored, put.version),
-            (stored, version),
-            "{value} {expected:?}"
-        );
+        let put = secrets.put_secret(put("db", value, expected)).await.unwrap().into_inner();
+        assert_eq!((put.stored, put.version), (stored, version), "{value} {expected:?}");
     }
     let rotated = v1::RotateSecretRequest { name: "db".into() };
-    assert_eq!(
-        secrets.rotate_secret(rotated).await.unwrap().into_inner().version,
-        4
-    );
+    assert_eq!(secrets.rotate_secret(rotated).await.unwrap().into_inner().version, 4);
     let missing = v1::RotateSecretRequest { name: "DB".into() };
     assert!(!secrets.rotate_secret(missing).await.unwrap().into_inner().stored);
     for (version, value) in [(Some(1), "a"), (Some(3), "c")] {
         let found = secrets.get_secret(get("db", version)).await.unwrap().into_inner();
-        assert_eq!(
-            (found.value, found.version.unwrap().number),
-            (value.into(), version.unwrap())
-        );
+        assert_eq!((found.value, found.version.unwrap().number), (value.into(), version.unwrap()));
     }
     let newest = secrets.get_secret(get("db", None)).await.unwrap().into_inner();
     assert!(newest.value.len() == 64 && newest.value.iter().all(u8::is_ascii_hexdigit));
@@ -135,9 +113,7 @@ async fn writers_at_the_same_time_get_versions_of_their_own() {
 #[tokio::test]
 async fn a_repeated_write_takes_effect_once() {
     let (local, mut secrets) = start(keys(&[7])).await;
-    let opened = local
-        .propose(&Context::new(Dialect::Native), Command::OpenSession)
-        .await;
+    let opened = local.propose(&Context::new(Dialect::Native), Command::OpenSession).await;
     let session = opened.unwrap().index.0;
     for _ in 0..2 {
         let mut request = Request::new(put("db", "a", None));
@@ -151,10 +127,7 @@ async fn a_repeated_write_takes_effect_once() {
 async fn a_server_without_the_sealing_key_refuses_and_says_how_to_set_it() {
     let (_, mut secrets) = start(SealKeys::none()).await;
     let refused = secrets.put_secret(put("db", "a", None)).await.unwrap_err();
-    assert_eq!(
-        (code(&refused), refused.code()),
-        ("no_seal_key", Code::FailedPrecondition)
-    );
+    assert_eq!((code(&refused), refused.code()), ("no_seal_key", Code::FailedPrecondition));
     assert!(refused.message().contains("--seal-key"), "{}", refused.message());
     let listed = secrets.list_secrets(v1::ListSecretsRequest::default()).await;
     assert!(listed.unwrap().into_inner().secrets.is_empty());
@@ -164,18 +137,8 @@ async fn a_server_without_the_sealing_key_refuses_and_says_how_to_set_it() {
 async fn a_value_has_a_bound() {
     let (_, mut secrets) = start(keys(&[7])).await;
     let longest = vec![b'x'; limits::SECRET_BYTES_MAX];
-    assert!(
-        secrets
-            .put_secret(put("db", longest.clone(), None))
-            .await
-            .unwrap()
-            .into_inner()
-            .stored
-    );
-    let refused = secrets
-        .put_secret(put("db", [longest, vec![b'x']].concat(), None))
-        .await
-        .unwrap_err();
+    assert!(secrets.put_secret(put("db", longest.clone(), None)).await.unwrap().into_inner().stored);
+    let refused = secrets.put_secret(put("db", [longest, vec![b'x']].concat(), None)).await.unwrap_err();
     assert_eq!(code(&refused), "too_large");
 }
 
@@ -188,55 +151,32 @@ async fn secrets_are_listed_in_pages_without_values() {
     let mut listed = Vec::new();
     loop {
         let request = v1::ListSecretsRequest {
-            after: listed
-                .last()
-                .map(|(name, _): &(String, u64)| name.clone())
-                .unwrap_or_default(),
+            after: listed.last().map(|(name, _): &(String, u64)| name.clone()).unwrap_or_default(),
             limit: 1,
             ..v1::ListSecretsRequest::default()
         };
         let page = secrets.list_secrets(request).await.unwrap().into_inner();
         assert_eq!(page.secrets.len(), 1);
-        listed.extend(
-            page.secrets
-                .into_iter()
-                .map(|row| (row.name, row.versions.last().unwrap().number)),
-        );
+        listed.extend(page.secrets.into_iter().map(|row| (row.name, row.versions.last().unwrap().number)));
         if !page.more {
             break;
         }
     }
     let wanted = [("app/a", 1), ("app/b", 2), ("db", 1)];
     assert_eq!(listed, wanted.map(|(name, version)| (name.to_owned(), version)));
-    let delete = |expected_version| v1::DeleteSecretRequest {
-        name: "app/b".into(),
-        expected_version,
-    };
+    let delete = |expected_version| v1::DeleteSecretRequest { name: "app/b".into(), expected_version };
     for (expected, deleted, version) in [(Some(1), false, 2), (None, true, 0), (None, false, 0)] {
-        let done = secrets
-            .delete_secret(delete(expected))
-            .await
-            .unwrap()
-            .into_inner();
+        let done = secrets.delete_secret(delete(expected)).await.unwrap().into_inner();
         assert_eq!((done.deleted, done.version), (deleted, version));
     }
 }
 
 /// Creates a token that has this access to the secrets below `app/`.
 async fn create_token(local: &Local, name: &str, access: Access) {
-    let govern = |change| {
-        apply(
-            local,
-            Command::Governance(Box::new(GovernanceUpdate::always(change))),
-        )
-    };
+    let govern = |change| apply(local, Command::Governance(Box::new(GovernanceUpdate::always(change))));
     let mut policy = Policy::default();
     (policy.id, policy.name) = (name.into(), name.into());
-    let rule = Rule {
-        resource: Resource::Secret,
-        names: NamePattern::Prefix("app/".into()),
-        access,
-    };
+    let rule = Rule { resource: Resource::Secret, names: NamePattern::Prefix("app/".into()), access };
     policy.rules = RuleSet::new([rule]).unwrap();
     govern(GovernanceChange::SetPolicy(policy)).await;
     let mut token = Token::default();
@@ -247,9 +187,7 @@ async fn create_token(local: &Local, name: &str, access: Access) {
 
 fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert("authorization", token.parse().unwrap());
+    request.metadata_mut().insert("authorization", token.parse().unwrap());
     request
 }
 
@@ -276,33 +214,17 @@ async fn only_a_right_to_its_name_reads_or_writes_a_secret() {
         let read = secrets.get_secret(with_token(get(name, None), token)).await;
         assert_eq!(read.is_ok(), allowed, "{token} reads {name}: {read:?}");
     }
-    for (token, name, allowed) in [
-        ("reader", "app/db", false),
-        ("writer", "db", false),
-        ("writer", "app/db", true),
-    ] {
-        let written = secrets
-            .put_secret(with_token(put(name, "new", None), token))
-            .await;
+    for (token, name, allowed) in
+        [("reader", "app/db", false), ("writer", "db", false), ("writer", "app/db", true)]
+    {
+        let written = secrets.put_secret(with_token(put(name, "new", None), token)).await;
         assert_eq!(written.is_ok(), allowed, "{token} writes {name}: {written:?}");
     }
-    assert!(
-        secrets.get_secret(get("app/db", None)).await.is_err(),
-        "without a credential"
-    );
+    assert!(secrets.get_secret(get("app/db", None)).await.is_err(), "without a credential");
     let listed = secrets.list_secrets(with_token(v1::ListSecretsRequest::default(), "reader"));
-    let names: Vec<_> = listed
-        .await
-        .unwrap()
-        .into_inner()
-        .secrets
-        .into_iter()
-        .map(|row| row.name)
-        .collect();
+    let names: Vec<_> = listed.await.unwrap().into_inner().secrets.into_iter().map(|row| row.name).collect();
     assert_eq!(names, ["app/db"]);
-    let rotated = secrets
-        .rotate_seal(with_token(v1::RotateSealRequest {}, "writer"))
-        .await;
+    let rotated = secrets.rotate_seal(with_token(v1::RotateSealRequest {}, "writer")).await;
     assert_eq!(rotated.unwrap_err().code(), Code::PermissionDenied);
 }
 
@@ -310,10 +232,7 @@ async fn only_a_right_to_its_name_reads_or_writes_a_secret() {
 async fn everything_is_sealed_again_once_every_server_has_the_new_key() {
     let (local, mut secrets) = start(keys(&[8, 7])).await;
     let ids = |keys: SealKeys| keys.ids().cloned().collect::<Vec<KeyId>>();
-    let member = |name: &str, keys| MemberSealKeys {
-        name: name.into(),
-        keys,
-    };
+    let member = |name: &str, keys| MemberSealKeys { name: name.into(), keys };
     // The other servers don't have the new key yet, so the data key is sealed with the old one.
     local.set_member_seal_keys(vec![member("n2", Some(ids(keys(&[7])))), member("n3", None)]);
     secrets.put_secret(put("db", "first", None)).await.unwrap();
@@ -323,20 +242,12 @@ async fn everything_is_sealed_again_once_every_server_has_the_new_key() {
 
     let refused = secrets.rotate_seal(v1::RotateSealRequest {}).await.unwrap_err();
     assert_eq!(code(&refused), "unsafe");
-    assert!(
-        refused.message().contains("n2, n3 (not known)"),
-        "{}",
-        refused.message()
-    );
+    assert!(refused.message().contains("n2, n3 (not known)"), "{}", refused.message());
     assert_eq!(sealing_key(&sealed()[0].1), Some(old));
 
     let both = Some(ids(keys(&[8, 7])));
     local.set_member_seal_keys(vec![member("n2", both.clone()), member("n3", both)]);
-    let rotated = secrets
-        .rotate_seal(v1::RotateSealRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let rotated = secrets.rotate_seal(v1::RotateSealRequest {}).await.unwrap().into_inner();
     assert_eq!((rotated.key_id.as_str(), rotated.resealed), (new.as_str(), 1));
     // The old data key opens with the new sealing key alone. New values have a new data key.
     assert_eq!(sealed().len(), 2);
@@ -345,24 +256,12 @@ async fn everything_is_sealed_again_once_every_server_has_the_new_key() {
     }
     secrets.put_secret(put("db", "second", None)).await.unwrap();
     for (version, value) in [(1, "first"), (2, "second")] {
-        let found = secrets
-            .get_secret(get("db", Some(version)))
-            .await
-            .unwrap()
-            .into_inner();
+        let found = secrets.get_secret(get("db", Some(version))).await.unwrap().into_inner();
         assert_eq!(found.value, value);
     }
-    let again = secrets
-        .rotate_seal(v1::RotateSealRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let again = secrets.rotate_seal(v1::RotateSealRequest {}).await.unwrap().into_inner();
     assert_eq!(again.resealed, 0);
-    let status = secrets
-        .seal_status(v1::SealStatusRequest {})
-        .await
-        .unwrap()
-        .into_inner();
+    let status = secrets.seal_status(v1::SealStatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.members.len(), 3);
     assert!(status.sealed.iter().all(|key| key.key_id == new.as_str()));
 }

@@ -24,13 +24,10 @@ impl TestServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let routes = services(registry.clone(), Settings::default());
-        let serving = Server::builder()
-            .add_routes(routes)
-            .serve_with_incoming(TcpListenerStream::new(listener));
+        let serving =
+            Server::builder().add_routes(routes).serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(serving);
-        let channel = Endpoint::from_shared(format!("http://{address}"))
-            .unwrap()
-            .connect_lazy();
+        let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
         Self { registry, channel }
     }
 
@@ -165,12 +162,7 @@ impl ScriptedRegistry {
 
     /// Time budget and context of the last call.
     pub(crate) fn last_call(&self) -> (Duration, Context) {
-        self.replies
-            .lock()
-            .unwrap()
-            .last
-            .clone()
-            .expect("a call was made")
+        self.replies.lock().unwrap().last.clone().expect("a call was made")
     }
 
     /// Stores a key without a connection, and returns the index.
@@ -183,12 +175,7 @@ impl ScriptedRegistry {
             guard: Guard::Always,
             repeat: Repeat::Skip,
         };
-        self.local
-            .propose(&Context::new(Dialect::Native), Command::Put(put))
-            .await
-            .unwrap()
-            .index
-            .0
+        self.local.propose(&Context::new(Dialect::Native), Command::Put(put)).await.unwrap().index.0
     }
 }
 
@@ -260,17 +247,11 @@ impl Registry for ScriptedRegistry {
 }
 
 pub(crate) fn prefix(prefix: &'static str) -> v1::KeyRange {
-    v1::KeyRange {
-        range: Some(Range::Prefix(prefix.into())),
-    }
+    v1::KeyRange { range: Some(Range::Prefix(prefix.into())) }
 }
 
 pub(crate) fn put(key: &'static str, value: &'static str) -> v1::PutRequest {
-    v1::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..v1::PutRequest::default()
-    }
+    v1::PutRequest { key: key.into(), value: value.into(), ..v1::PutRequest::default() }
 }
 
 pub(crate) fn photo(id: &str, meta_version: &str, passing: u32) -> v1::RegisterRequest {
@@ -288,8 +269,5 @@ pub(crate) fn photo(id: &str, meta_version: &str, passing: u32) -> v1::RegisterR
 }
 
 pub(crate) fn ttl_check() -> v1::CheckDefinition {
-    v1::CheckDefinition {
-        kind: Some(Kind::TtlMs(10_000)),
-        ..v1::CheckDefinition::default()
-    }
+    v1::CheckDefinition { kind: Some(Kind::TtlMs(10_000)), ..v1::CheckDefinition::default() }
 }

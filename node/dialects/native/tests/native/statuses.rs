@@ -45,10 +45,7 @@ fn errors() -> Vec<Error> {
         Error::NoLeader,
         Error::Unknown("the leader was lost".into()),
         Error::Deadline("confirming the leader".into()),
-        Error::Overloaded {
-            what: "proposals".into(),
-            limit: 10,
-        },
+        Error::Overloaded { what: "proposals".into(), limit: 10 },
         Error::ShuttingDown,
         Error::Unsupported("checkpoints".into()),
         Error::NoMember("n9".into()),
@@ -58,57 +55,25 @@ fn errors() -> Vec<Error> {
     errors.extend(
         [
             Rejection::Invalid("port is wrong".into()),
-            Rejection::Name(NameError {
-                what: "node name".into(),
-                problem: "must not be empty".into(),
-            }),
-            Rejection::TooLarge {
-                what: "value".into(),
-                size: 9,
-                limit: 8,
-            },
-            Rejection::TooMany {
-                what: "nodes".into(),
-                limit: 8,
-            },
+            Rejection::Name(NameError { what: "node name".into(), problem: "must not be empty".into() }),
+            Rejection::TooLarge { what: "value".into(), size: 9, limit: 8 },
+            Rejection::TooMany { what: "nodes".into(), limit: 8 },
             Rejection::UnknownNode(node("n9")),
             Rejection::UnknownInstance(InstanceId::parse("p9").unwrap()),
             Rejection::UnknownCheck(CheckId::parse("c9").unwrap()),
             Rejection::NotTtl(CheckId::parse("c1").unwrap()),
-            Rejection::Ambiguous {
-                id: "p1".into(),
-                nodes: vec![node("n1"), node("n2")],
-            },
-            Rejection::NodeIdTaken {
-                id: "u".into(),
-                owner: node("n1"),
-            },
+            Rejection::Ambiguous { id: "p1".into(), nodes: vec![node("n1"), node("n2")] },
+            Rejection::NodeIdTaken { id: "u".into(), owner: node("n1") },
             Rejection::StaleAssignment(CheckId::parse("c1").unwrap()),
             Rejection::UnknownLease(LeaseId(1)),
             Rejection::LeaseExists(LeaseId(1)),
-            Rejection::Compacted {
-                asked: Revision(1),
-                oldest: Revision(2),
-            },
-            Rejection::FutureRevision {
-                asked: Revision(9),
-                newest: Revision(2),
-            },
+            Rejection::Compacted { asked: Revision(1), oldest: Revision(2) },
+            Rejection::FutureRevision { asked: Revision(9), newest: Revision(2) },
             Rejection::QuotaExceeded { used: 9, limit: 8 },
             Rejection::UnknownSession(SessionId(1)),
-            Rejection::AnsweredBefore {
-                session: SessionId(1),
-                sequence: 2,
-            },
-            Rejection::RulesUnsupported {
-                asked: 9,
-                current: 1,
-                known: 1,
-            },
-            Rejection::UnknownMember {
-                name: NodeName::parse("n9").unwrap(),
-                id: 9,
-            },
+            Rejection::AnsweredBefore { session: SessionId(1), sequence: 2 },
+            Rejection::RulesUnsupported { asked: 9, current: 1, known: 1 },
+            Rejection::UnknownMember { name: NodeName::parse("n9").unwrap(), id: 9 },
             Rejection::CheckCritical(CheckId::parse("c9").unwrap()),
         ]
         .map(Error::Refused),

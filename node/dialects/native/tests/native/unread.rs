@@ -64,20 +64,8 @@ async fn requests_that_cannot_be_decoded_have_the_usual_metadata() {
         (PUT, None, cut, Code::Internal, "unreadable"),
         (PUT, None, Bytes::new(), Code::Internal, "unreadable"),
         (PUT, Some("gzip"), whole(), Code::Unimplemented, "unreadable"),
-        (
-            "/spine.v1.KV/Pat",
-            None,
-            whole(),
-            Code::Unimplemented,
-            "unknown_method",
-        ),
-        (
-            "/spine.v9.KV/Put",
-            None,
-            whole(),
-            Code::Unimplemented,
-            "unknown_method",
-        ),
+        ("/spine.v1.KV/Pat", None, whole(), Code::Unimplemented, "unknown_method"),
+        ("/spine.v9.KV/Put", None, whole(), Code::Unimplemented, "unknown_method"),
     ] {
         let status = call(&routes, method, packing, body.into()).await.unwrap();
         assert_eq!(status.code(), code, "{status}");
@@ -134,9 +122,7 @@ async fn an_incomplete_message_times_out() {
         for begins_with in [Bytes::new(), framed(&[])] {
             let body = stream::iter([Ok::<_, Infallible>(begins_with)]).chain(stream::pending());
             let began = Instant::now();
-            let status = call(&routes, method, None, Body::from_stream(body))
-                .await
-                .unwrap();
+            let status = call(&routes, method, None, Body::from_stream(body)).await.unwrap();
             assert_eq!(began.elapsed(), limits::BODY_TIME_MAX, "{method}");
             assert_eq!(said(&status)[0], "message_too_slow", "{method}: {status}");
         }
@@ -158,11 +144,8 @@ async fn a_stream_of_requests_can_be_idle() {
         tokio::time::sleep(2 * limits::BODY_TIME_MAX).await;
         request
     });
-    let mut answers = ServerReflectionClient::new(routes)
-        .server_reflection_info(asked.boxed())
-        .await
-        .unwrap()
-        .into_inner();
+    let mut answers =
+        ServerReflectionClient::new(routes).server_reflection_info(asked.boxed()).await.unwrap().into_inner();
     for _ in 0..2 {
         assert!(answers.message().await.unwrap().is_some());
     }

@@ -30,10 +30,7 @@ async fn a_wait_for_a_lock_fails_and_continues_in_the_same_place() {
     let (holder, other) = (lease(&served).await, lease(&served).await);
     served.lock().acquire(acquire(&holder, 0)).await.unwrap();
     let waiting = || {
-        let request = v1::LockAcquireRequest {
-            keep_place: true,
-            ..acquire(&other, 600_000)
-        };
+        let request = v1::LockAcquireRequest { keep_place: true, ..acquire(&other, 600_000) };
         begin(&served, request)
     };
     let cut_off = waiting();
@@ -64,9 +61,7 @@ async fn an_observer_fails_when_the_server_is_cut_off() {
 async fn a_watch_fails_when_the_server_is_cut_off() {
     let served = TestServer::start().await;
     let request = v1::WatchRequest {
-        topics: vec![v1::Topic {
-            topic: Some(Topic::Keys(prefix(""))),
-        }],
+        topics: vec![v1::Topic { topic: Some(Topic::Keys(prefix(""))) }],
         progress_interval_ms: 600_000,
         ..v1::WatchRequest::default()
     };
@@ -89,14 +84,8 @@ fn read(
 ) -> JoinHandle<Result<Index, Error>> {
     let registry = registry.clone();
     tokio::spawn(async move {
-        let cx = Context {
-            consistency,
-            ..Context::new(Dialect::Internal)
-        };
-        let blocking = Blocking {
-            floor,
-            until: Instant::now() + wait,
-        };
+        let cx = Context { consistency, ..Context::new(Dialect::Internal) };
+        let blocking = Blocking { floor, until: Instant::now() + wait };
         let answer = registry.read(&cx, &GetKey("k".into()), Some(blocking)).await;
         answer.map(|answer| answer.index)
     })

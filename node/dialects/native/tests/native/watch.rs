@@ -24,10 +24,7 @@ async fn a_watch_sends_its_start_index_events_and_progress() {
     let mut kv = served.kv();
     let before = kv.put(put("app/a", "1")).await.unwrap().into_inner().index;
     let app = || Topic::Keys(prefix("app/"));
-    let request = v1::WatchRequest {
-        with_before: true,
-        ..watch_of(app(), None)
-    };
+    let request = v1::WatchRequest { with_before: true, ..watch_of(app(), None) };
     let mut told = served.watch().watch(request).await.unwrap().into_inner();
     let opening = told.message().await.unwrap().unwrap();
     assert_eq!((opening.events.len(), opening.index), (0, before));
@@ -41,13 +38,7 @@ async fn a_watch_sends_its_start_index_events_and_progress() {
         }
     };
     assert_eq!(message.index, index);
-    let [
-        v1::Event {
-            change: Some(Change::Key(change)),
-            ..
-        },
-    ] = &message.events[..]
-    else {
+    let [v1::Event { change: Some(Change::Key(change)), .. }] = &message.events[..] else {
         panic!("{message:?}")
     };
     assert_eq!(change.before.as_ref().unwrap().value, "1");
@@ -62,17 +53,10 @@ async fn a_watch_sends_its_start_index_events_and_progress() {
         }
     }
     // A new stream from an old index repeats the events. Without `with_before`, they only contain the new rows.
-    let mut again = served
-        .watch()
-        .watch(watch_of(app(), Some(before)))
-        .await
-        .unwrap()
-        .into_inner();
+    let mut again = served.watch().watch(watch_of(app(), Some(before))).await.unwrap().into_inner();
     assert_eq!(again.message().await.unwrap().unwrap().index, before);
     let message = again.message().await.unwrap().unwrap();
-    let Some(Change::Key(change)) = &message.events[0].change else {
-        panic!("{message:?}")
-    };
+    let Some(Change::Key(change)) = &message.events[0].change else { panic!("{message:?}") };
     assert_eq!(change.before, None);
 }
 
@@ -82,17 +66,11 @@ async fn events_of_one_request_can_be_split_into_several_messages() {
     let mut kv = served.kv();
     let large = "x".repeat(400 << 10);
     for key in ["a", "b", "c", "d"] {
-        let request = v1::PutRequest {
-            key: key.into(),
-            value: large.clone().into(),
-            ..v1::PutRequest::default()
-        };
+        let request =
+            v1::PutRequest { key: key.into(), value: large.clone().into(), ..v1::PutRequest::default() };
         kv.put(request).await.unwrap();
     }
-    let request = v1::DeleteRequest {
-        range: Some(prefix("")),
-        guard: None,
-    };
+    let request = v1::DeleteRequest { range: Some(prefix("")), guard: None };
     let deleted = kv.delete(request).await.unwrap().into_inner().index;
 
     let request = v1::WatchRequest {
@@ -104,10 +82,7 @@ async fn events_of_one_request_can_be_split_into_several_messages() {
     let mut seen = Vec::new();
     while seen.last().is_none_or(|(index, _)| *index < deleted) {
         let message = told.message().await.unwrap().unwrap();
-        seen.push((
-            message.index,
-            message.events.iter().map(|event| event.index).collect::<Vec<_>>(),
-        ));
+        seen.push((message.index, message.events.iter().map(|event| event.index).collect::<Vec<_>>()));
     }
     // First the put of "d" and the first part of the deletion, then the rest. The index only increases when all events
     // of a request are sent.
@@ -118,12 +93,8 @@ async fn events_of_one_request_can_be_split_into_several_messages() {
 #[tokio::test]
 async fn a_watch_ends_when_the_server_stops() {
     let served = TestServer::start().await;
-    let mut told = served
-        .watch()
-        .watch(watch_of(Topic::Nodes(v1::Nodes {}), None))
-        .await
-        .unwrap()
-        .into_inner();
+    let mut told =
+        served.watch().watch(watch_of(Topic::Nodes(v1::Nodes {}), None)).await.unwrap().into_inner();
     told.message().await.unwrap().unwrap();
     served.registry.hub().close();
     let status = loop {
@@ -146,32 +117,18 @@ async fn a_watch_from_a_discarded_index_fails_with_the_oldest_one() {
         last = served.registry.put_here("k", number.to_string()).await;
     }
     let status = {
-        let mut told = served
-            .watch()
-            .watch(watch_of(Topic::Nodes(v1::Nodes {}), Some(0)))
-            .await
-            .unwrap()
-            .into_inner();
+        let mut told =
+            served.watch().watch(watch_of(Topic::Nodes(v1::Nodes {}), Some(0))).await.unwrap().into_inner();
         told.message().await.unwrap().unwrap();
         told.message().await.unwrap_err()
     };
     assert_eq!(status.code(), Code::OutOfRange);
     assert_eq!(status.metadata().get("spine-code").unwrap(), "compacted");
-    let oldest = status
-        .metadata()
-        .get("spine-oldest-index")
-        .unwrap()
-        .to_str()
-        .unwrap()
-        .to_owned();
+    let oldest = status.metadata().get("spine-oldest-index").unwrap().to_str().unwrap().to_owned();
     let from = oldest.parse::<u64>().unwrap() - 1;
     assert!((1..last).contains(&from));
-    let mut told = served
-        .watch()
-        .watch(watch_of(Topic::Nodes(v1::Nodes {}), Some(from)))
-        .await
-        .unwrap()
-        .into_inner();
+    let mut told =
+        served.watch().watch(watch_of(Topic::Nodes(v1::Nodes {}), Some(from))).await.unwrap().into_inner();
     told.message().await.unwrap().unwrap();
     assert_eq!(told.message().await.unwrap().unwrap().index, last);
 }
@@ -205,9 +162,7 @@ async fn an_index_from_before_a_restore_is_rejected() {
     // Its index may also have passed the client's in the meantime.
     let before = opening.cluster_id;
     assert!(opened(&served, newest, &before).await.is_ok());
-    served
-        .registry
-        .set_cluster("22222222-2222-3333-4444-555555555555");
+    served.registry.set_cluster("22222222-2222-3333-4444-555555555555");
     let ended = opened(&served, newest, &before).await.unwrap_err();
     assert_eq!(ended.metadata().get("spine-code").unwrap(), "compacted");
 }

@@ -13,9 +13,7 @@ type EventStream = Streaming<v1::WatchResponse>;
 /// Opens a watch and receives its first message.
 async fn watch(served: &TestServer, topic: &Topic, from: Option<u64>) -> (EventStream, u64) {
     let request = v1::WatchRequest {
-        topics: vec![v1::Topic {
-            topic: Some(topic.clone()),
-        }],
+        topics: vec![v1::Topic { topic: Some(topic.clone()) }],
         from_index: from,
         progress_interval_ms: 100,
         with_before: true,
@@ -88,9 +86,7 @@ fn p1(port: u32, tags: &[&str]) -> v1::RegisterRequest {
 
 /// The only change, which must be one of an instance.
 fn instance(changes: &[Change]) -> &v1::InstanceChange {
-    let [Change::Instance(change)] = changes else {
-        panic!("{changes:?}")
-    };
+    let [Change::Instance(change)] = changes else { panic!("{changes:?}") };
     change
 }
 
@@ -136,10 +132,7 @@ async fn the_topic_instances_reports_all_their_changes() {
     .await;
     let port = |row: Option<&v1::Instance>| row.unwrap().service.as_ref().unwrap().port;
     let change = instance(&changes);
-    assert_eq!(
-        (port(change.before.as_ref()), port(change.after.as_ref())),
-        (80, 81)
-    );
+    assert_eq!((port(change.before.as_ref()), port(change.after.as_ref())), (80, 81));
 
     let gone = v1::DeregisterRequest {
         node: String::new(),
@@ -149,15 +142,7 @@ async fn the_topic_instances_reports_all_their_changes() {
         &served,
         Topic::Instances(v1::Instances {}),
         async || served.registry.put_here("k", "1".into()).await,
-        async || {
-            served
-                .catalog()
-                .deregister(gone)
-                .await
-                .unwrap()
-                .into_inner()
-                .index
-        },
+        async || served.catalog().deregister(gone).await.unwrap().into_inner().index,
     )
     .await;
     let change = instance(&changes);
@@ -167,10 +152,7 @@ async fn the_topic_instances_reports_all_their_changes() {
 #[tokio::test]
 async fn the_topic_checks_reports_status_and_output() {
     let served = TestServer::start().await;
-    let request = v1::RegisterRequest {
-        checks: vec![ttl_check()],
-        ..p1(80, &[])
-    };
+    let request = v1::RegisterRequest { checks: vec![ttl_check()], ..p1(80, &[]) };
     register(&served, request).await;
     let report = async |status: v1::Status| {
         let request = v1::UpdateCheckRequest {
@@ -189,13 +171,8 @@ async fn the_topic_checks_reports_status_and_output() {
         async || report(v1::Status::Passing).await,
     )
     .await;
-    let [Change::Check(change)] = &changes[..] else {
-        panic!("{changes:?}")
-    };
-    assert_eq!(
-        (change.service.as_str(), change.id.as_str()),
-        ("photo", "service:p1")
-    );
+    let [Change::Check(change)] = &changes[..] else { panic!("{changes:?}") };
+    assert_eq!((change.service.as_str(), change.id.as_str()), ("photo", "service:p1"));
     let before = change.before.as_ref().unwrap();
     let after = change.after.as_ref().unwrap();
     assert_eq!(
@@ -231,18 +208,12 @@ async fn the_topic_servers_reports_new_and_lost_servers() {
         async || propose(up).await,
     )
     .await;
-    let [Change::Member(change)] = &changes[..] else {
-        panic!("{changes:?}")
-    };
+    let [Change::Member(change)] = &changes[..] else { panic!("{changes:?}") };
     assert_eq!((change.name.as_str(), &change.before), ("n2", &None));
     let row = change.after.as_ref().unwrap();
     assert_eq!((row.grpc_address.as_str(), row.failed), ("10.0.0.2:8502", false));
 
-    let lost = Command::MemberStatus(MemberReport {
-        name,
-        id: 2,
-        status: MemberStatus::Failed,
-    });
+    let lost = Command::MemberStatus(MemberReport { name, id: 2, status: MemberStatus::Failed });
     let changes = followed(
         &served,
         servers(),
@@ -250,8 +221,6 @@ async fn the_topic_servers_reports_new_and_lost_servers() {
         async || propose(lost).await,
     )
     .await;
-    let [Change::Member(change)] = &changes[..] else {
-        panic!("{changes:?}")
-    };
+    let [Change::Member(change)] = &changes[..] else { panic!("{changes:?}") };
     assert!(!change.before.as_ref().unwrap().failed && change.after.as_ref().unwrap().failed);
 }

@@ -31,12 +31,7 @@ pub(super) fn overview(visit: &Visit) -> PageResult {
     match visit.ask(&GovernanceTables) {
         Ok(tables) => {
             add_authorities(&mut page, visit, &tables);
-            add_grants(
-                &mut page,
-                visit,
-                &tables,
-                visit.ask(&NewestAuditRecords { before: None })?.rows,
-            );
+            add_grants(&mut page, visit, &tables, visit.ask(&NewestAuditRecords { before: None })?.rows);
             add_tokens(&mut page, visit, &tables);
             Ok(page)
         }
@@ -67,14 +62,7 @@ fn add_authorities(page: &mut Page, visit: &Visit, tables: &Governance) {
 fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: Vec<AuditRecord>) {
     let ids = |record: &AuditRecord| -> Vec<_> {
         let ids = record.author.credentials.iter();
-        ids.filter_map(|id| {
-            if let CredentialId::Grant(id) = id {
-                Some(id.clone())
-            } else {
-                None
-            }
-        })
-        .collect()
+        ids.filter_map(|id| if let CredentialId::Grant(id) = id { Some(id.clone()) } else { None }).collect()
     };
     let mut seen = BTreeSet::new();
     records.retain(|record| ids(record).pop().is_some_and(|id| seen.insert(id)));
@@ -100,19 +88,9 @@ fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: 
     );
     let revocations: Vec<_> = tables.revocations().iter().collect();
     page.heading("Revoked grants");
-    page.table(
-        visit,
-        "revocations",
-        ["Index", "Kept until", "ID"],
-        &revocations,
-        |(id, row)| {
-            cells![
-                text(row.create_index),
-                row.content.expires.map(quiet),
-                code(hex::encode(id))
-            ]
-        },
-    );
+    page.table(visit, "revocations", ["Index", "Kept until", "ID"], &revocations, |(id, row)| {
+        cells![text(row.create_index), row.content.expires.map(quiet), code(hex::encode(id))]
+    });
 }
 
 fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
@@ -134,14 +112,8 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
                 .roles
                 .into_iter()
                 .map(|role| format!("role {}", role.content.name));
-            let services = links
-                .services
-                .iter()
-                .map(|identity| format!("service {}", identity.service));
-            let nodes = links
-                .nodes
-                .iter()
-                .map(|identity| format!("node {}", identity.node));
+            let services = links.services.iter().map(|identity| format!("service {}", identity.service));
+            let nodes = links.nodes.iter().map(|identity| format!("node {}", identity.node));
             cells![
                 validity(visit, false, token.expires),
                 code(&token.accessor),
@@ -155,10 +127,7 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
 
 /// True if an authority is revoked, or one above it.
 fn is_revoked(tables: &Governance, authority: &std::sync::Arc<str>) -> bool {
-    tables
-        .authority_chain(authority)
-        .iter()
-        .any(|row| row.content.is_revoked)
+    tables.authority_chain(authority).iter().any(|row| row.content.is_revoked)
 }
 
 fn validity(visit: &Visit, is_revoked: bool, expires: Option<WallTime>) -> Piece {

@@ -6,6 +6,7 @@ use spine_core::{
     MemberStatus, MemberView, Members, NodeName, Status,
     access::{Access, Need, Resource},
 };
+use spine_registry::{AdminCommand, AdminOutcome, registry::ServersReport};
 use tokio::time::timeout;
 
 use super::{
@@ -17,21 +18,13 @@ use crate::{
     path::PagePath,
     visit::Visit,
 };
-use spine_registry::{AdminCommand, AdminOutcome, registry::ServersReport};
 
 /// Longest wait for the leader's report. The page is needed most when the leader doesn't answer.
 const REPORT_TIME: Duration = Duration::from_millis(700);
 
 /// Servers as the leader sees them. `None` if it doesn't say.
 pub(crate) async fn report(visit: &Visit) -> Option<ServersReport> {
-    match timeout(
-        REPORT_TIME,
-        visit
-            .site
-            .registry
-            .admin(&visit.context(), AdminCommand::ReportServers),
-    )
-    .await
+    match timeout(REPORT_TIME, visit.site.registry.admin(&visit.context(), AdminCommand::ReportServers)).await
     {
         Ok(Ok(AdminOutcome::Servers(report))) => Some(report),
         _ => None,
@@ -39,9 +32,7 @@ pub(crate) async fn report(visit: &Visit) -> Option<ServersReport> {
 }
 
 pub(super) fn overview(visit: &Visit, report: &ServersReport) -> PageResult {
-    visit
-        .view
-        .require(Need::unnamed(Access::Read, Resource::Operator))?;
+    visit.view.require(Need::unnamed(Access::Read, Resource::Operator))?;
     let (mut page, status) = (Page::new("Cluster"), &visit.status);
     page.facts([
         (
@@ -55,12 +46,7 @@ pub(super) fn overview(visit: &Visit, report: &ServersReport) -> PageResult {
         ("Term", text(status.term).into()),
         (
             "State",
-            text(format!(
-                "{} of at most {}",
-                size(status.state_bytes),
-                size(status.state_quota)
-            ))
-            .into(),
+            text(format!("{} of at most {}", size(status.state_bytes), size(status.state_quota))).into(),
         ),
         ("Rules", text(status.rules).into()),
         ("ID", code(&status.cluster_id).into()),
@@ -79,81 +65,46 @@ pub(super) fn overview(visit: &Visit, report: &ServersReport) -> PageResult {
             ))
             .into(),
         ),
-        (
-            "Disk",
-            disk.map(|(free, total)| text(format!("{} free of {}", size(free), size(total))))
-                .into(),
-        ),
+        ("Disk", disk.map(|(free, total)| text(format!("{} free of {}", size(free), size(total)))).into()),
     ]);
     Ok(page)
 }
 
 fn add_servers(page: &mut Page, visit: &Visit, members: &[MemberView], report: &ServersReport) {
-    let newest = report
-        .servers
-        .iter()
-        .filter_map(|server| server.last_log)
-        .max()
-        .unwrap_or(0);
-    let columns = [
-        "State",
-        "Server",
-        "Role",
-        "Address",
-        "Release",
-        "Log",
-        "Lag",
-        "Last contact",
-        "Action",
-    ];
-    page.table(
-        visit,
-        "servers",
-        columns,
-        members,
-        |MemberView { member, liveness, .. }| {
-            let reported = report.servers.iter().find(|server| server.id == member.id);
-            let (status, state) = match reported {
-                _ if liveness.status == MemberStatus::Failed => (Status::Critical, "lost"),
-                Some(server) if server.healthy => (Status::Passing, "healthy"),
-                Some(_) => (Status::Warning, "behind"),
-                None => (Status::Warning, "unknown"),
-            };
-            let role = reported.map(|server| match (server.leads, server.votes) {
-                (true, _) => "leader",
-                (false, true) => "follower",
-                (false, false) => "learner",
-            });
-            let position = reported.and_then(|server| server.last_log);
-            let contact = reported
-                .filter(|server| !server.leads)
-                .and_then(|server| server.last_contact);
-            let may_lead = role == Some("follower") && status == Status::Passing;
-            cells![
-                Piece::Health(status, state.into()),
-                node_link(&member.name),
-                role.map(text),
-                code(&member.peer_address),
-                text(&member.version),
-                position.map(text),
-                position.map(|position| text(newest - position)),
-                contact.map(|ago| quiet(format!("{} ms ago", ago.as_millis()))),
-                may_lead.then(|| link("Make leader…", PagePath::Transfer(member.name.clone()))),
-            ]
-        },
-    );
+    let newest = report.servers.iter().filter_map(|server| server.last_log).max().unwrap_or(0);
+    let columns = ["State", "Server", "Role", "Address", "Release", "Log", "Lag", "Last contact", "Action"];
+    page.table(visit, "servers", columns, members, |MemberView { member, liveness, .. }| {
+        let reported = report.servers.iter().find(|server| server.id == member.id);
+        let (status, state) = match reported {
+            _ if liveness.status == MemberStatus::Failed => (Status::Critical, "lost"),
+            Some(server) if server.healthy => (Status::Passing, "healthy"),
+            Some(_) => (Status::Warning, "behind"),
+            None => (Status::Warning, "unknown"),
+        };
+        let role = reported.map(|server| match (server.leads, server.votes) {
+            (true, _) => "leader",
+            (false, true) => "follower",
+            (false, false) => "learner",
+        });
+        let position = reported.and_then(|server| server.last_log);
+        let contact = reported.filter(|server| !server.leads).and_then(|server| server.last_contact);
+        let may_lead = role == Some("follower") && status == Status::Passing;
+        cells![
+            Piece::Health(status, state.into()),
+            node_link(&member.name),
+            role.map(text),
+            code(&member.peer_address),
+            text(&member.version),
+            position.map(text),
+            position.map(|position| text(newest - position)),
+            contact.map(|ago| quiet(format!("{} ms ago", ago.as_millis()))),
+            may_lead.then(|| link("Make leader…", PagePath::Transfer(member.name.clone()))),
+        ]
+    });
 }
 
 pub(super) fn transfer(server: &NodeName) -> Page {
     let mut page = below("Cluster", &PagePath::Cluster, format!("Make {server} the leader"));
-    page.paragraph(text(
-        "Writes wait for a moment while the leadership is transferred.",
-    ));
-    Page {
-        form: Some(Form {
-            fields: Vec::new(),
-            button: "Transfer leadership",
-        }),
-        ..page
-    }
+    page.paragraph(text("Writes wait for a moment while the leadership is transferred."));
+    Page { form: Some(Form { fields: Vec::new(), button: "Transfer leadership" }), ..page }
 }

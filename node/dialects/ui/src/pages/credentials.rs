@@ -20,13 +20,7 @@ pub(super) fn login(visit: &Visit) -> Page {
         Field::new("credential", "Token or grant", Input::Typed("password"), ""),
         Field::hidden("next", visit.field("next")),
     ];
-    Page {
-        form: Some(Form {
-            fields,
-            button: "Log in",
-        }),
-        ..Page::new("Log in")
-    }
+    Page { form: Some(Form { fields, button: "Log in" }), ..Page::new("Log in") }
 }
 
 pub(super) fn question(visit: &Visit) -> Page {
@@ -55,41 +49,25 @@ pub(super) fn question(visit: &Visit) -> Page {
         ),
         Field::new("name", "Name", Input::Typed("text"), visit.field("name")),
     ];
-    Page {
-        form: Some(Form {
-            fields,
-            button: "Check",
-        }),
-        ..page
-    }
+    Page { form: Some(Form { fields, button: "Check" }), ..page }
 }
 
 /// Answers the question, and asks the next one.
 pub(crate) fn decision(visit: &Visit) -> Page {
     let access = Access::parse(visit.field("access")).filter(|access| ACCESSES.contains(access));
     let resource = Resource::parse(visit.field("resource")).unwrap_or(Resource::Service);
-    let name = if resource.has_names() {
-        visit.field("name")
-    } else {
-        ""
-    };
+    let name = if resource.has_names() { visit.field("name") } else { "" };
     let need = Need::named(access.unwrap_or(Access::Write), resource, name);
     let credential = visit.field("credential").trim();
     let decision =
         of_accessor(visit, credential, &need).unwrap_or_else(|| visit.view_of(credential).explain(&need));
-    let (status, word) = if decision.allowed {
-        (Status::Passing, "allowed")
-    } else {
-        (Status::Critical, "refused")
-    };
+    let (status, word) =
+        if decision.allowed { (Status::Passing, "allowed") } else { (Status::Critical, "refused") };
     let mut page = question(visit);
     page.facts([
         ("Request", code(need).into()),
         ("Decision", Piece::Health(status, word.into()).into()),
-        (
-            "Reason",
-            decision.reason.row().map(|row| text(row.meaning)).into(),
-        ),
+        ("Reason", decision.reason.row().map(|row| text(row.meaning)).into()),
         ("Deciding rule", decision.rule.map(code).into()),
     ]);
     page

@@ -38,26 +38,13 @@ pub(super) fn list(visit: &Visit) -> PageResult {
         let mut records = visit.ask(&NewestAuditRecords { before })?;
         records.rows.retain(|record| {
             let names: Vec<_> = record.items.iter().map(|item| readable(&item.name)).collect();
-            search.finds(
-                names
-                    .iter()
-                    .map(String::as_str)
-                    .chain([&*record.author.principal]),
-            )
+            search.finds(names.iter().map(String::as_str).chain([&*record.author.principal]))
         });
         cut(&mut records, |record| record.index);
         page.table(
             visit,
             "changes",
-            [
-                "Index",
-                "Time",
-                "Author",
-                "Authority",
-                "From",
-                "Request",
-                "Changed",
-            ],
+            ["Index", "Time", "Author", "Authority", "From", "Request", "Changed"],
             &records.rows,
             audit_row,
         );
@@ -67,17 +54,9 @@ pub(super) fn list(visit: &Visit) -> PageResult {
             page.paragraph(quiet("Authors are recorded in the modes \"writes\" and \"all\", and shown with the right to read governance."));
         }
         let mut events = visit.ask(&NewestEvents { before })?;
-        events
-            .rows
-            .retain(|event| search.finds(event_row(event).iter().flat_map(|cell| &cell.0).map(words)));
+        events.rows.retain(|event| search.finds(event_row(event).iter().flat_map(|cell| &cell.0).map(words)));
         cut(&mut events, |event| event.index);
-        page.table(
-            visit,
-            "changes",
-            ["Index", "Kind", "Name", "Change"],
-            &events.rows,
-            event_row,
-        );
+        page.table(visit, "changes", ["Index", "Kind", "Name", "Change"], &events.rows, event_row);
         events.older_than
     };
     page.paragraph(older.map(|index| link("Older", visit.with_field("before", index))));
@@ -115,12 +94,7 @@ fn audit_row(record: &AuditRecord) -> [Line; 7] {
         author.authority.as_ref().map(text),
         author.peer.as_ref().map(code),
         text(&record.command),
-        record
-            .items
-            .iter()
-            .take(ITEMS_SHOWN)
-            .map(item)
-            .chain((more > 0).then(|| quiet(format!("+{more}")))),
+        record.items.iter().take(ITEMS_SHOWN).map(item).chain((more > 0).then(|| quiet(format!("+{more}")))),
     ]
 }
 
@@ -128,45 +102,26 @@ fn event_row(event: &Event) -> [Line; 4] {
     let either = |is_so: bool, yes: &str, no: &str| text(if is_so { yes } else { no });
     let (kind, name, change): (_, Line, _) = match &event.change {
         Change::Key(key, delta) => ("key", key_link(key).into(), verb(delta)),
-        Change::KeysDeleted(keys) => (
-            "key",
-            text(format!("{} keys", keys.len())).into(),
-            text("removed"),
-        ),
+        Change::KeysDeleted(keys) => ("key", text(format!("{} keys", keys.len())).into(), text("removed")),
         Change::Node(name, delta) => ("node", node_link(name).into(), verb(delta)),
         Change::Instance(key, delta) => {
-            let service = delta
-                .after
-                .as_ref()
-                .or(delta.before.as_ref())
-                .map(|row| service_link(&row.service.name));
+            let service =
+                delta.after.as_ref().or(delta.before.as_ref()).map(|row| service_link(&row.service.name));
             (
                 "instance",
-                service
-                    .into_iter()
-                    .chain([quiet(format!("{} on {}", key.id, key.node))])
-                    .into(),
+                service.into_iter().chain([quiet(format!("{} on {}", key.id, key.node))]).into(),
                 verb(delta),
             )
         }
         Change::Check(key, service, delta) => {
-            let of = service
-                .as_ref()
-                .map_or_else(|| node_link(&key.node), service_link);
+            let of = service.as_ref().map_or_else(|| node_link(&key.node), service_link);
             (
                 "check",
                 [of, quiet(&key.id)].into(),
-                delta
-                    .after
-                    .as_ref()
-                    .map_or_else(|| text("removed"), |check| health(check.status)),
+                delta.after.as_ref().map_or_else(|| text("removed"), |check| health(check.status)),
             )
         }
-        Change::Lease(id, begun) => (
-            "lease",
-            lease_link(*id).into(),
-            either(*begun, "created", "ended"),
-        ),
+        Change::Lease(id, begun) => ("lease", lease_link(*id).into(), either(*begun, "created", "ended")),
         Change::Member(name, delta) => ("server", node_link(name).into(), verb(delta)),
         Change::MemberStatus(member, delta) => (
             "server",
@@ -174,18 +129,14 @@ fn event_row(event: &Event) -> [Line; 4] {
             text(delta.after.as_ref().map_or("removed", |now| now.status.as_str())),
         ),
         Change::CaRoots(root) => ("CA root", code(&root.id).into(), text("changed")),
-        Change::Hold(service, begins) => (
-            "mass failure",
-            service_link(service).into(),
-            either(*begins, "held", "released"),
-        ),
+        Change::Hold(service, begins) => {
+            ("mass failure", service_link(service).into(), either(*begins, "held", "released"))
+        }
         Change::Governance(row) => ("access", text(row.table()).into(), text("changed")),
         Change::Secret(name) => ("secret", text(name).into(), text("changed")),
-        Change::Stored(item, is_there) => (
-            item.kind().as_str(),
-            text(item.name()).into(),
-            either(*is_there, "stored", "removed"),
-        ),
+        Change::Stored(item, is_there) => {
+            (item.kind().as_str(), text(item.name()).into(), either(*is_there, "stored", "removed"))
+        }
     };
     cells![quiet(event.index), text(kind), name, change]
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use spine_core::{GetKey, Key, KeyHistory, KvRow, Rejection};
+use spine_registry::Error;
 
 use super::{
     PageResult,
@@ -15,22 +16,15 @@ use crate::{
     path::PagePath,
     visit::Visit,
 };
-use spine_registry::Error;
 
 pub(super) fn create(visit: &Visit, prefix: &Key) -> Page {
-    let key = visit
-        .fields
-        .get("key")
-        .map_or_else(|| String::from_utf8_lossy(prefix), Into::into);
+    let key = visit.fields.get("key").map_or_else(|| String::from_utf8_lossy(prefix), Into::into);
     let fields = vec![
         Field::new("key", "Key", Input::Typed("text"), key),
         Field::new("value", "Value", Input::Lines, visit.field("value")),
     ];
     Page {
-        form: Some(Form {
-            fields,
-            button: "Create",
-        }),
+        form: Some(Form { fields, button: "Create" }),
         ..below("Keys", &PagePath::Folder(Key::new()), "New key")
     }
 }
@@ -45,11 +39,8 @@ pub(super) fn edit(visit: &Visit, key: &Key) -> PageResult {
     }
     match typed.map(String::as_str).or(present) {
         Some(value) => {
-            page.form = Some(form(
-                row.as_deref(),
-                vec![Field::new("value", "Value", Input::Lines, value)],
-                "Save",
-            ));
+            page.form =
+                Some(form(row.as_deref(), vec![Field::new("value", "Value", Input::Lines, value)], "Save"));
         }
         None => page.paragraph(text(
             "A browser would change its bytes or line ends. Use \"spine kv put KEY --file FILE\".",
@@ -90,11 +81,7 @@ pub(crate) fn version(visit: &Visit, key: &Key, revision: u64) -> Result<Arc<KvR
 
 /// Value of a sent form. Browsers send each line end as CR LF, which stays only if the present value has such line ends.
 pub(crate) fn typed_value(visit: &Visit, present: Option<&KvRow>) -> Bytes {
-    let line_end = if present.is_some_and(|row| row.value.contains(&b'\r')) {
-        "\r\n"
-    } else {
-        "\n"
-    };
+    let line_end = if present.is_some_and(|row| row.value.contains(&b'\r')) { "\r\n" } else { "\n" };
     visit.field("value").replace("\r\n", line_end).into()
 }
 

@@ -17,17 +17,12 @@ const FOLDERS_SHOWN: usize = 16;
 
 /// Lists the keys and folders directly under a prefix. A search looks at all keys below it.
 pub(super) fn folder(visit: &Visit, prefix: &Key) -> PageResult {
-    let mut page = if prefix.is_empty() {
-        Page::new("Keys")
-    } else {
-        within_folders(prefix)
-    };
+    let mut page = if prefix.is_empty() { Page::new("Keys") } else { within_folders(prefix) };
     let search = Search::on(&mut page, visit, "Name");
     let is_searched = !visit.field("q").trim().is_empty();
-    let listed = visit.view.ask(&KeyNames {
-        prefix: prefix.clone(),
-        separator: (!is_searched).then(|| "/".into()),
-    })?;
+    let listed = visit
+        .view
+        .ask(&KeyNames { prefix: prefix.clone(), separator: (!is_searched).then(|| "/".into()) })?;
     let mut names = listed.value;
     if is_searched {
         names.retain(|name| search.finds([&*String::from_utf8_lossy(name)]));
@@ -35,48 +30,24 @@ pub(super) fn folder(visit: &Visit, prefix: &Key) -> PageResult {
         names = readable_children(visit, prefix)?;
     }
     page.paragraph(link("New key", PagePath::NewKey(prefix.clone())));
-    page.table(
-        visit,
-        "keys",
-        ["Name", "Size", "Lock or lease", "Value"],
-        &names,
-        |name| {
-            let label = readable(if name == prefix {
-                name
-            } else {
-                &name[prefix.len()..]
-            });
-            let is_folder = name.ends_with(b"/") && name != prefix;
-            let row = visit
-                .ask(&GetKey(name.clone()))
-                .ok()
-                .flatten()
-                .filter(|_| !is_folder);
-            let row = row.as_deref();
-            cells![
-                link(
-                    label,
-                    if is_folder {
-                        PagePath::Folder(name.clone())
-                    } else {
-                        PagePath::Key(name.clone())
-                    }
-                ),
-                row.map(|row| quiet(size(row.value.len() as u64))),
-                row.and_then(|row| row.lock.or(row.lease)).map(lease_link),
-                row.map(preview),
-            ]
-        },
-    );
+    page.table(visit, "keys", ["Name", "Size", "Lock or lease", "Value"], &names, |name| {
+        let label = readable(if name == prefix { name } else { &name[prefix.len()..] });
+        let is_folder = name.ends_with(b"/") && name != prefix;
+        let row = visit.ask(&GetKey(name.clone())).ok().flatten().filter(|_| !is_folder);
+        let row = row.as_deref();
+        cells![
+            link(label, if is_folder { PagePath::Folder(name.clone()) } else { PagePath::Key(name.clone()) }),
+            row.map(|row| quiet(size(row.value.len() as u64))),
+            row.and_then(|row| row.lock.or(row.lease)).map(lease_link),
+            row.map(preview),
+        ]
+    });
     Ok(page)
 }
 
 /// Children of a prefix that lead to a key that the visitor may read. A right to `app/photo/` doesn't show `app/` by itself.
 fn readable_children(visit: &Visit, prefix: &Key) -> Result<Vec<Key>, spine_registry::Error> {
-    let mut names = visit.ask(&KeyNames {
-        prefix: prefix.clone(),
-        separator: None,
-    })?;
+    let mut names = visit.ask(&KeyNames { prefix: prefix.clone(), separator: None })?;
     for name in &mut names {
         if let Some(slash) = name[prefix.len()..].iter().position(|byte| *byte == b'/') {
             name.truncate(prefix.len() + slash + 1);
@@ -108,22 +79,16 @@ pub(super) fn one(visit: &Visit, key: &Key) -> PageResult {
         }
     }
     page.heading("History");
-    page.table(
-        visit,
-        "versions",
-        ["Revision", "Index", "Action", "Value"],
-        &history,
-        |(revision, row)| {
-            let is_present = *revision == history[0].0;
-            let restore = || link("Restore…", PagePath::KeyVersion(key.clone(), revision.0));
-            cells![
-                text(revision),
-                row.as_ref().map(|row| text(row.modify_index)),
-                row.as_ref().filter(|_| !is_present).map(|_| restore()),
-                row.as_deref().map_or_else(|| quiet("deleted"), preview),
-            ]
-        },
-    );
+    page.table(visit, "versions", ["Revision", "Index", "Action", "Value"], &history, |(revision, row)| {
+        let is_present = *revision == history[0].0;
+        let restore = || link("Restore…", PagePath::KeyVersion(key.clone(), revision.0));
+        cells![
+            text(revision),
+            row.as_ref().map(|row| text(row.modify_index)),
+            row.as_ref().filter(|_| !is_present).map(|_| restore()),
+            row.as_deref().map_or_else(|| quiet("deleted"), preview),
+        ]
+    });
     Ok(page)
 }
 
@@ -131,22 +96,12 @@ pub(super) fn one(visit: &Visit, key: &Key) -> PageResult {
 pub(super) fn within_folders(key: &Key) -> Page {
     let mut trail = vec![link("Keys", PagePath::Folder(Key::new()))];
     let mut start = 0;
-    for slash in (0..key.len().saturating_sub(1))
-        .filter(|at| key[*at] == b'/')
-        .take(FOLDERS_SHOWN)
-    {
-        let label = if start == slash {
-            "(empty)".to_owned()
-        } else {
-            readable(&key[start..slash])
-        };
+    for slash in (0..key.len().saturating_sub(1)).filter(|at| key[*at] == b'/').take(FOLDERS_SHOWN) {
+        let label = if start == slash { "(empty)".to_owned() } else { readable(&key[start..slash]) };
         trail.push(link(label, PagePath::Folder(key.slice(..=slash))));
         start = slash + 1;
     }
-    Page {
-        trail,
-        ..Page::new(readable(&key[start..]))
-    }
+    Page { trail, ..Page::new(readable(&key[start..])) }
 }
 
 /// Adds a whole value.
@@ -155,9 +110,8 @@ pub(super) fn add_value(page: &mut Page, row: &KvRow) {
     if text.is_none() {
         page.paragraph(quiet("This value isn't text. Its bytes are escaped here."));
     }
-    page.blocks.push(Block::Verbatim(
-        text.map_or_else(|| row.value.escape_ascii().to_string(), str::to_owned),
-    ));
+    page.blocks
+        .push(Block::Verbatim(text.map_or_else(|| row.value.escape_ascii().to_string(), str::to_owned)));
 }
 
 /// Value as text, if a browser keeps all of its characters.

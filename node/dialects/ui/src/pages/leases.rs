@@ -18,36 +18,18 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     let mut leases = Vec::new();
     for lease in visit.ask(&AllLeases::default())? {
         let usage = visit.ask(&usage(lease.id))?;
-        let keys: Vec<_> = usage
-            .keys
-            .iter()
-            .chain(&usage.locks)
-            .map(|key| readable(key))
-            .collect();
+        let keys: Vec<_> = usage.keys.iter().chain(&usage.locks).map(|key| readable(key)).collect();
         if search.finds(keys.iter().map(String::as_str).chain([name(&lease)])) {
             leases.push((lease, usage));
         }
     }
-    let mut locks: Vec<_> = leases
-        .iter()
-        .flat_map(|(lease, usage)| usage.locks.iter().map(move |key| (key, lease)))
-        .collect();
+    let mut locks: Vec<_> =
+        leases.iter().flat_map(|(lease, usage)| usage.locks.iter().map(move |key| (key, lease))).collect();
     locks.sort_by_key(|(key, _)| *key);
     page.heading("Locked keys");
-    page.table(
-        visit,
-        "locks",
-        ["Key", "Held by", "Name", "Node"],
-        &locks,
-        |(key, lease)| {
-            cells![
-                key_link(key),
-                lease_link(lease.id),
-                text(name(lease)),
-                node(lease)
-            ]
-        },
-    );
+    page.table(visit, "locks", ["Key", "Held by", "Name", "Node"], &locks, |(key, lease)| {
+        cells![key_link(key), lease_link(lease.id), text(name(lease)), node(lease)]
+    });
     page.heading("Leases and sessions");
     page.paragraph(quiet(
         "The holder of \"spine lock NAME\" and each one who waits have a lease with a key NAME/…",
@@ -83,24 +65,13 @@ pub(super) fn one(visit: &Visit, id: LeaseId) -> PageResult {
         ("Name", text(name(&lease)).into()),
         ("Node", node(&lease).into()),
         ("TTL", lease.ttl.map(text).into()),
-        (
-            "Ends with checks",
-            terms
-                .iter()
-                .flat_map(|terms| terms.checks())
-                .map(|check| tag(check.id))
-                .into(),
-        ),
-        (
-            "Locked keys at its end",
-            text(if deletes { "deleted" } else { "released" }).into(),
-        ),
+        ("Ends with checks", terms.iter().flat_map(|terms| terms.checks()).map(|check| tag(check.id)).into()),
+        ("Locked keys at its end", text(if deletes { "deleted" } else { "released" }).into()),
         ("Lock delay", terms.map(|terms| text(terms.lock_delay)).into()),
     ]);
-    for (heading, name, keys) in [
-        ("Locked keys", "locks", usage.locks),
-        ("Keys that end with it", "keys", usage.keys),
-    ] {
+    for (heading, name, keys) in
+        [("Locked keys", "locks", usage.locks), ("Keys that end with it", "keys", usage.keys)]
+    {
         page.heading(heading);
         page.table(visit, name, ["Key"], &keys, |key| cells![key_link(key)]);
     }
@@ -108,10 +79,7 @@ pub(super) fn one(visit: &Visit, id: LeaseId) -> PageResult {
 }
 
 fn usage(lease: LeaseId) -> LeaseUsage {
-    LeaseUsage {
-        lease,
-        limit: limits::LEASE_KEYS_MAX,
-    }
+    LeaseUsage { lease, limit: limits::LEASE_KEYS_MAX }
 }
 
 fn name(lease: &LeaseView) -> &str {

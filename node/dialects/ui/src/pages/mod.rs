@@ -13,9 +13,9 @@ mod service;
 mod services;
 
 use http::StatusCode;
+use spine_registry::{Error, registry::ServersReport};
 
 use super::{page::Page, path::PagePath, visit::Visit};
-use spine_registry::{Error, registry::ServersReport};
 
 type PageResult = Result<Page, Error>;
 

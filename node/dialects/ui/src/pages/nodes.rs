@@ -24,18 +24,13 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     for status in [Status::Warning, Status::Critical] {
         let checks = visit.ask(&AllChecks { status: Some(status) })?.into_iter();
         statuses.extend(
-            checks
-                .filter(|view| view.instance.is_none())
-                .map(|view| (view.node.name.clone(), status)),
+            checks.filter(|view| view.instance.is_none()).map(|view| (view.node.name.clone(), status)),
         );
     }
     let status = |node: &NodeName| statuses.get(node).copied().unwrap_or(Status::Passing);
     let mut instances = BTreeMap::<_, Tally>::new();
     for endpoint in visit.ask(&AllEndpoints)? {
-        instances
-            .entry(endpoint.node.name.clone())
-            .or_default()
-            .add(endpoint.status());
+        instances.entry(endpoint.node.name.clone()).or_default().add(endpoint.status());
     }
     let mut nodes = visit.ask(&Nodes)?;
     let total = nodes.len();
@@ -46,47 +41,32 @@ pub(super) fn list(visit: &Visit) -> PageResult {
     });
     nodes.sort_by_key(|node| Reverse(status(&node.name)));
     page.paragraph(quiet(format!("{} of {total}", nodes.len())));
-    page.table(
-        visit,
-        "nodes",
-        ["State", "Node", "Address", "Instances", "Metadata"],
-        &nodes,
-        |node| {
-            cells![
-                health(status(&node.name)),
-                node_link(&node.name),
-                code(&node.definition.address),
-                instances.get(&node.name).copied().unwrap_or_default().pieces(),
-                first_tags(pairs(&node.definition.meta)),
-            ]
-        },
-    );
+    page.table(visit, "nodes", ["State", "Node", "Address", "Instances", "Metadata"], &nodes, |node| {
+        cells![
+            health(status(&node.name)),
+            node_link(&node.name),
+            code(&node.definition.address),
+            instances.get(&node.name).copied().unwrap_or_default().pieces(),
+            first_tags(pairs(&node.definition.meta)),
+        ]
+    });
     Ok(page)
 }
 
 pub(super) fn one(visit: &Visit, name: &NodeName) -> PageResult {
     let mut page = below("Nodes", &PagePath::Nodes, name);
-    let Some(found) = visit.ask(&NodeServices {
-        node: name.as_str().into(),
-    })?
-    else {
+    let Some(found) = visit.ask(&NodeServices { node: name.as_str().into() })? else {
         return Ok(missing(page, "node"));
     };
     let (definition, locality) = (&found.node.definition, &found.node.details.locality);
     page.facts([
         ("Address", code(&definition.address).into()),
-        (
-            "Other addresses",
-            pairs(&definition.tagged_addresses).map(tag).into(),
-        ),
+        ("Other addresses", pairs(&definition.tagged_addresses).map(tag).into()),
         ("ID", code(&definition.id).into()),
         ("Locality", [text(&locality.region), text(&locality.zone)].into()),
         ("Metadata", pairs(&definition.meta).map(tag).into()),
     ]);
-    let endpoints = found
-        .instances
-        .iter()
-        .map(|instance| visit.ask(&InstanceHealth(instance.key())));
+    let endpoints = found.instances.iter().map(|instance| visit.ask(&InstanceHealth(instance.key())));
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
     parts::instances(&mut page, visit, endpoints.iter().flatten().collect());
     let checks = visit.ask(&NodeChecks(found.node.name.clone()))?;

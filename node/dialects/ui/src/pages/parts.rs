@@ -29,17 +29,9 @@ impl Search {
     /// Reads the search of a visit, and adds its form to the page.
     pub(super) fn on(page: &mut Page, visit: &Visit, label: &'static str) -> Self {
         let field = Field::new("q", label, Input::Typed("search"), visit.field("q"));
-        page.search = Some(Form {
-            fields: vec![field],
-            button: "Search",
-        });
+        page.search = Some(Form { fields: vec![field], button: "Search" });
         Self {
-            words: visit
-                .field("q")
-                .split_whitespace()
-                .take(WORDS_MAX)
-                .map(str::to_lowercase)
-                .collect(),
+            words: visit.field("q").split_whitespace().take(WORDS_MAX).map(str::to_lowercase).collect(),
             status: Status::parse(visit.field("state")),
         }
     }
@@ -49,8 +41,7 @@ impl Search {
         let search = Self::on(page, visit, label);
         let choice = Input::Choice(["any"].into_iter().chain(STATUSES.map(Status::as_str)).collect());
         if let Some(form) = &mut page.search {
-            form.fields
-                .push(Field::new("state", "State", choice, visit.field("state")));
+            form.fields.push(Field::new("state", "State", choice, visit.field("state")));
         }
         search
     }
@@ -119,16 +110,9 @@ pub(super) fn instances(page: &mut Page, visit: &Visit, mut endpoints: Vec<&Endp
     page.table(visit, "instances", columns, &endpoints, |endpoint| {
         let service = &endpoint.instance.service;
         cells![
-            [
-                health(endpoint.status()),
-                quiet(if endpoint.held { "held" } else { "" })
-            ],
+            [health(endpoint.status()), quiet(if endpoint.held { "held" } else { "" })],
             instance_link(endpoint),
-            if is_of_node {
-                service_link(&service.name)
-            } else {
-                node_link(&endpoint.node.name)
-            },
+            if is_of_node { service_link(&service.name) } else { node_link(&endpoint.node.name) },
             code(address(endpoint.address(), service.port)),
             version(endpoint).map(text),
             text(endpoint.weight()),
@@ -143,11 +127,7 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
     checks.dedup_by_key(|check| check.key());
     let is_complete = matches!(visit.path, PagePath::Instance(..));
     let shown = |text: &str| {
-        if is_complete {
-            wrapped(text)
-        } else {
-            wrapped(excerpt(text.trim()))
-        }
+        if is_complete { wrapped(text) } else { wrapped(excerpt(text.trim())) }
     };
     page.heading("Checks");
     page.table(
@@ -159,11 +139,7 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
             let definition = &check.definition;
             cells![
                 health(check.status),
-                text(if definition.name.is_empty() {
-                    definition.id.as_str()
-                } else {
-                    &definition.name
-                }),
+                text(if definition.name.is_empty() { definition.id.as_str() } else { &definition.name }),
                 definition.service.as_ref().map_or_else(|| quiet("all"), text),
                 text(&check.node),
                 quiet(definition.kind.as_str()),
@@ -176,33 +152,20 @@ pub(super) fn checks(page: &mut Page, visit: &Visit, mut checks: Vec<&Arc<Check>
 
 /// Page for something that doesn't exist, or that the visitor may not see.
 pub(super) fn missing(page: Page, what: &str) -> Page {
-    page.with_notice(
-        StatusCode::NOT_FOUND,
-        format!("There is no such {what}, or you may not read it."),
-    )
+    page.with_notice(StatusCode::NOT_FOUND, format!("There is no such {what}, or you may not read it."))
 }
 
 /// Page with a link to the one above it.
 pub(super) fn below(label: &str, above: &PagePath, title: impl Display) -> Page {
-    Page {
-        trail: vec![link(label, above)],
-        ..Page::new(title)
-    }
+    Page { trail: vec![link(label, above)], ..Page::new(title) }
 }
 
 /// First items as tags, and the number of the others.
 pub(super) fn first_tags<T: Display>(all: impl IntoIterator<Item = T>) -> Line {
     let mut all = all.into_iter();
-    let mut tags: Vec<_> = all
-        .by_ref()
-        .take(TAGS_SHOWN)
-        .map(|item| tag(excerpt(&item.to_string())))
-        .collect();
-    tags.extend(
-        Some(all.count())
-            .filter(|more| *more > 0)
-            .map(|more| quiet(format!("+{more}"))),
-    );
+    let mut tags: Vec<_> =
+        all.by_ref().take(TAGS_SHOWN).map(|item| tag(excerpt(&item.to_string()))).collect();
+    tags.extend(Some(all.count()).filter(|more| *more > 0).map(|more| quiet(format!("+{more}"))));
     tags.into()
 }
 
@@ -249,10 +212,7 @@ pub(super) fn service_link(name: &ServiceName) -> Piece {
 }
 
 pub(super) fn instance_link(Endpoint { instance, .. }: &Endpoint) -> Piece {
-    link(
-        &instance.service.id,
-        PagePath::Instance(instance.service.name.clone(), instance.key()),
-    )
+    link(&instance.service.id, PagePath::Instance(instance.service.name.clone(), instance.key()))
 }
 
 pub(super) fn node_link(name: &NodeName) -> Piece {

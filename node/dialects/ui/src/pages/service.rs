@@ -24,58 +24,32 @@ pub(super) fn one(visit: &Visit, name: &ServiceName) -> PageResult {
         return Ok(missing(page, "service"));
     }
     page.facts([
-        (
-            "Instances",
-            Tally::of(endpoints.iter().map(Endpoint::status)).pieces().into(),
-        ),
+        ("Instances", Tally::of(endpoints.iter().map(Endpoint::status)).pieces().into()),
         ("Versions by weight", versions(&endpoints)),
     ]);
     parts::instances(&mut page, visit, endpoints.iter().collect());
-    parts::checks(
-        &mut page,
-        visit,
-        endpoints.iter().flat_map(|endpoint| &endpoint.checks).collect(),
-    );
+    parts::checks(&mut page, visit, endpoints.iter().flat_map(|endpoint| &endpoint.checks).collect());
 
-    let described: Vec<_> = endpoints
-        .iter()
-        .filter(|endpoint| !endpoint.instance.service.meta.is_empty())
-        .collect();
+    let described: Vec<_> =
+        endpoints.iter().filter(|endpoint| !endpoint.instance.service.meta.is_empty()).collect();
     page.heading("Metadata");
-    page.table(
-        visit,
-        "metadata",
-        ["Instance", "Node", "Metadata"],
-        &described,
-        |endpoint| {
-            cells![
-                instance_link(endpoint),
-                text(&endpoint.node.name),
-                pairs(&endpoint.instance.service.meta).map(wrapped)
-            ]
-        },
-    );
+    page.table(visit, "metadata", ["Instance", "Node", "Metadata"], &described, |endpoint| {
+        cells![
+            instance_link(endpoint),
+            text(&endpoint.node.name),
+            pairs(&endpoint.instance.service.meta).map(wrapped)
+        ]
+    });
 
-    let splitter = visit.ask(&OneConfigEntry(ConfigKey::new(
-        ConfigKind::ServiceSplitter,
-        name.as_str(),
-    )))?;
+    let splitter = visit.ask(&OneConfigEntry(ConfigKey::new(ConfigKind::ServiceSplitter, name.as_str())))?;
     let splits = match splitter.as_ref().map(|row| &row.content.part) {
         Some(ChainPart::Splitter(splits)) => &splits[..],
         _ => &[],
     };
     page.heading("Split of the traffic in the mesh");
     page.table(visit, "splits", ["Share", "Service", "Subset"], splits, |split| {
-        let service = if split.to.service.is_empty() {
-            name.as_str()
-        } else {
-            &split.to.service
-        };
-        cells![
-            text(format!("{}%", f64::from(split.weight) / 100.0)),
-            text(service),
-            text(&split.to.subset)
-        ]
+        let service = if split.to.service.is_empty() { name.as_str() } else { &split.to.service };
+        cells![text(format!("{}%", f64::from(split.weight) / 100.0)), text(service), text(&split.to.subset)]
     });
     add_callers(&mut page, visit, name);
     Ok(page)
@@ -86,33 +60,14 @@ fn add_callers(page: &mut Page, visit: &Visit, name: &ServiceName) {
     let Ok(callers) = visit.ask(&IntentionsFor(name.as_str().into())) else {
         return page.paragraph(quiet("You may not read its intentions."));
     };
-    let named = callers
-        .named
-        .iter()
-        .map(|(caller, allowed)| (Some(caller), *allowed));
+    let named = callers.named.iter().map(|(caller, allowed)| (Some(caller), *allowed));
     let rows: Vec<_> = named.chain([(None, callers.others)]).collect();
-    let others = if rows.len() > 1 {
-        "all other services"
-    } else {
-        "all services"
-    };
-    page.table(
-        visit,
-        "callers",
-        ["Decision", "Caller"],
-        &rows,
-        |(caller, allowed)| {
-            let (status, word) = if *allowed {
-                (Status::Passing, "allowed")
-            } else {
-                (Status::Critical, "denied")
-            };
-            cells![
-                Piece::Health(status, word.into()),
-                caller.map_or_else(|| quiet(others), text)
-            ]
-        },
-    );
+    let others = if rows.len() > 1 { "all other services" } else { "all services" };
+    page.table(visit, "callers", ["Decision", "Caller"], &rows, |(caller, allowed)| {
+        let (status, word) =
+            if *allowed { (Status::Passing, "allowed") } else { (Status::Critical, "denied") };
+        cells![Piece::Health(status, word.into()), caller.map_or_else(|| quiet(others), text)]
+    });
 }
 
 /// Shows everything about an instance, or asks whether it is to be deregistered.
@@ -123,36 +78,17 @@ pub(super) fn instance(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> 
         return Ok(missing(page, "instance"));
     };
     let (service, details) = (&endpoint.instance.service, &endpoint.instance.details);
-    let addresses = service
-        .tagged_addresses
-        .iter()
-        .map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
+    let addresses =
+        service.tagged_addresses.iter().map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
     page.facts([
         ("State", health(endpoint.status()).into()),
         ("Service", service_link(&service.name).into()),
         ("Kind", text(&service.kind).into()),
         ("Node", node_link(&endpoint.node.name).into()),
-        (
-            "Address",
-            [
-                code(address(endpoint.address(), service.port)),
-                code(&service.socket_path),
-            ]
-            .into(),
-        ),
+        ("Address", [code(address(endpoint.address(), service.port)), code(&service.socket_path)].into()),
         ("Other addresses", addresses.map(tag).into()),
-        (
-            "Named ports",
-            details
-                .ports
-                .iter()
-                .map(|port| tag(format!("{}={}", port.name, port.port)))
-                .into(),
-        ),
-        (
-            "Locality",
-            [text(&details.locality.region), text(&details.locality.zone)].into(),
-        ),
+        ("Named ports", details.ports.iter().map(|port| tag(format!("{}={}", port.name, port.port))).into()),
+        ("Locality", [text(&details.locality.region), text(&details.locality.zone)].into()),
         (
             "Weight",
             text(format!(
@@ -169,15 +105,9 @@ pub(super) fn instance(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> 
         page.paragraph(text(
             "Clients will no longer find this instance. A program that still runs may register it again.",
         ));
-        page.form = Some(Form {
-            fields: Vec::new(),
-            button: "Deregister",
-        });
+        page.form = Some(Form { fields: Vec::new(), button: "Deregister" });
     } else {
-        page.paragraph(link(
-            "Deregister…",
-            PagePath::Deregister(name.clone(), key.clone()),
-        ));
+        page.paragraph(link("Deregister…", PagePath::Deregister(name.clone(), key.clone())));
         parts::checks(&mut page, visit, endpoint.checks.iter().collect());
     }
     Ok(page)

@@ -27,9 +27,7 @@ pub(super) fn for_envoy(name: &str, settings: &UpstreamSettings, protocol: &str,
     Cluster {
         lb_policy: policy.unwrap_or(LbPolicy::RoundRobin).into(),
         // By default Envoy ignores ejections once they concern half of the instances.
-        common_lb_config: Some(CommonLbConfig {
-            healthy_panic_threshold: Some(Percent { value: 0.0 }),
-        }),
+        common_lb_config: Some(CommonLbConfig { healthy_panic_threshold: Some(Percent { value: 0.0 }) }),
         outlier_detection: Some(OutlierDetection {
             consecutive_5xx: Some(check.max_failures.unwrap_or(FAILURES)),
             enforcing_consecutive_5xx: check.enforcing_consecutive_5xx,
@@ -66,9 +64,7 @@ pub(super) fn fixed(name: &str, address: Address, protocol: &str) -> Cluster {
         name: name.into(),
         r#type: Some(DiscoveryType::Static.into()),
         load_assignment: Some(endpoints(name, [(address, 1)])),
-        circuit_breakers: Some(CircuitBreakers {
-            thresholds: vec![unlimited],
-        }),
+        circuit_breakers: Some(CircuitBreakers { thresholds: vec![unlimited] }),
         typed_extension_protocol_options: protocol_options(protocol),
         ..Default::default()
     }
@@ -80,9 +76,7 @@ pub(super) fn endpoints(
     addresses: impl IntoIterator<Item = (Address, u16)>,
 ) -> ClusterLoadAssignment {
     let endpoints = addresses.into_iter().map(|(address, weight)| LbEndpoint {
-        endpoint: Some(Endpoint {
-            address: Some(address),
-        }),
+        endpoint: Some(Endpoint { address: Some(address) }),
         load_balancing_weight: Some(weight.into()),
     });
     // A gRPC client ignores endpoints without a locality that has a weight.
@@ -91,10 +85,7 @@ pub(super) fn endpoints(
         load_balancing_weight: Some(1),
         lb_endpoints: endpoints.collect(),
     };
-    ClusterLoadAssignment {
-        cluster_name: name.into(),
-        endpoints: vec![locality],
-    }
+    ClusterLoadAssignment { cluster_name: name.into(), endpoints: vec![locality] }
 }
 
 fn discovered(name: &str, UpstreamSettings { limits, .. }: &UpstreamSettings) -> Cluster {
@@ -107,12 +98,8 @@ fn discovered(name: &str, UpstreamSettings { limits, .. }: &UpstreamSettings) ->
     Cluster {
         name: name.into(),
         r#type: Some(DiscoveryType::Eds.into()),
-        eds_cluster_config: Some(EdsClusterConfig {
-            eds_config: Some(same_stream()),
-        }),
-        circuit_breakers: Some(CircuitBreakers {
-            thresholds: vec![thresholds],
-        }),
+        eds_cluster_config: Some(EdsClusterConfig { eds_config: Some(same_stream()) }),
+        circuit_breakers: Some(CircuitBreakers { thresholds: vec![thresholds] }),
         ..Default::default()
     }
 }
@@ -134,11 +121,7 @@ fn protocol_options(protocol: &str) -> BTreeMap<String, Any> {
     if !is_http2(protocol) {
         return BTreeMap::new();
     }
-    let http2 = ExplicitHttpConfig {
-        http2_protocol_options: Some(Http2ProtocolOptions {}),
-    };
-    let options = HttpProtocolOptions {
-        explicit_http_config: Some(http2),
-    };
+    let http2 = ExplicitHttpConfig { http2_protocol_options: Some(Http2ProtocolOptions {}) };
+    let options = HttpProtocolOptions { explicit_http_config: Some(http2) };
     [(HttpProtocolOptions::NAME.into(), options.pack())].into()
 }

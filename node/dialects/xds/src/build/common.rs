@@ -23,11 +23,7 @@ pub(super) fn resource_name(service: &str, subset: &str, port: &str) -> String {
 
 /// Appends a part to a name, unless it is empty.
 pub(super) fn with_part(name: &str, separator: char, part: &str) -> String {
-    if part.is_empty() {
-        name.to_owned()
-    } else {
-        format!("{name}{separator}{}", escaped(part))
-    }
+    if part.is_empty() { name.to_owned() } else { format!("{name}{separator}{}", escaped(part)) }
 }
 
 pub(super) fn escaped(name: &str) -> String {
@@ -45,28 +41,18 @@ pub(super) fn is_http2(protocol: &str) -> bool {
 
 /// IP address of a registered host. `None` for a name, which Envoy doesn't resolve in endpoints.
 pub(super) fn ip_of(host: &str) -> Option<IpAddr> {
-    if host == "localhost" {
-        Some(Ipv4Addr::LOCALHOST.into())
-    } else {
-        host.parse().ok()
-    }
+    if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() }
 }
 
 pub(super) fn address(host: &impl ToString, port: u16) -> Address {
     Address {
-        socket_address: Some(SocketAddress {
-            address: host.to_string(),
-            port_value: Some(port.into()),
-        }),
+        socket_address: Some(SocketAddress { address: host.to_string(), port_value: Some(port.into()) }),
     }
 }
 
 /// Source of resources that come on the same stream.
 pub(super) fn same_stream() -> ConfigSource {
-    ConfigSource {
-        ads: Some(AggregatedConfigSource {}),
-        resource_api_version: ApiVersion::V3.into(),
-    }
+    ConfigSource { ads: Some(AggregatedConfigSource {}), resource_api_version: ApiVersion::V3.into() }
 }
 
 /// Converts a duration. Envoy rejects very long ones, so it is 68 years at most.
@@ -82,47 +68,28 @@ pub(super) fn millis(count: impl Into<u64>) -> prost_types::Duration {
 }
 
 pub(super) fn inline(text: &str) -> DataSource {
-    DataSource {
-        inline_string: Some(text.into()),
-        filename: None,
-    }
+    DataSource { inline_string: Some(text.into()), filename: None }
 }
 
 pub(super) fn file(path: &str) -> DataSource {
-    DataSource {
-        inline_string: None,
-        filename: Some(path.into()),
-    }
+    DataSource { inline_string: None, filename: Some(path.into()) }
 }
 
 pub(super) fn exact(text: impl Into<String>) -> StringMatcher {
-    StringMatcher {
-        exact: Some(text.into()),
-        ..Default::default()
-    }
+    StringMatcher { exact: Some(text.into()), ..Default::default() }
 }
 
 /// Condition that a regular expression matches the whole value of a header.
 pub(super) fn header_matching(name: &str, regex: String) -> HeaderMatcher {
-    let matcher = StringMatcher {
-        safe_regex: Some(RegexMatcher { regex }),
-        ..Default::default()
-    };
-    HeaderMatcher {
-        name: name.into(),
-        string_match: Some(matcher),
-        ..Default::default()
-    }
+    let matcher = StringMatcher { safe_regex: Some(RegexMatcher { regex }), ..Default::default() };
+    HeaderMatcher { name: name.into(), string_match: Some(matcher), ..Default::default() }
 }
 
 /// Header that a proxy adds. The value is literal: in Envoy's `%…%` the author of a route could read the environment of
 /// each caller's proxy, and so its credential.
 pub(super) fn added_header(name: &str, value: &str, action: HeaderAppendAction) -> HeaderValueOption {
     HeaderValueOption {
-        header: Some(HeaderValue {
-            key: name.into(),
-            value: value.replace('%', "%%"),
-        }),
+        header: Some(HeaderValue { key: name.into(), value: value.replace('%', "%%") }),
         append_action: action.into(),
     }
 }

@@ -64,27 +64,17 @@ impl GatewayConfig<'_> {
         let ((filter, clusters), protocols) = match &config.services[..] {
             [route] if config.is_tcp() => {
                 let cluster = self.destination(route)?.main_cluster();
-                (
-                    (listener::tcp(GATEWAY, cluster), [cluster.into()].into()),
-                    &[][..],
-                )
+                ((listener::tcp(GATEWAY, cluster), [cluster.into()].into()), &[][..])
             }
             routes => (self.http(&name, routes, snapshot), &["h2", "http/1.1"][..]),
         };
-        let mut chain = FilterChain {
-            filters: vec![filter],
-            ..Default::default()
-        };
+        let mut chain = FilterChain { filters: vec![filter], ..Default::default() };
         if !tls.cert_file.is_empty() {
             // Envoy reads the files of a secret again when they are replaced.
             snapshot.add(tls::certificate(&name, file(&tls.cert_file), file(&tls.key_file)));
             chain.transport_socket = Some(tls::from_outside(&name, protocols));
         }
-        snapshot.add(listener::resource(
-            (self.address, config.port).into(),
-            vec![chain],
-            clusters,
-        ));
+        snapshot.add(listener::resource((self.address, config.port).into(), vec![chain], clusters));
         Ok(())
     }
 
@@ -94,25 +84,21 @@ impl GatewayConfig<'_> {
         routes.sort_by_key(|route| Reverse(route.path().len()));
         let (mut guards, mut hosts) = (Guards::default(), BTreeMap::<_, Vec<Route>>::new());
         for route in routes {
-            let built = self
-                .routes(route, &mut guards, snapshot)
-                .unwrap_or_else(|problem| {
-                    snapshot.warn(format!(
-                        "the route {}/ to {} answers 503: {problem}",
-                        route.path(),
-                        route.name
-                    ));
-                    unavailable(route.path())
-                });
+            let built = self.routes(route, &mut guards, snapshot).unwrap_or_else(|problem| {
+                snapshot.warn(format!(
+                    "the route {}/ to {} answers 503: {problem}",
+                    route.path(),
+                    route.name
+                ));
+                unavailable(route.path())
+            });
             for host in route.hosts() {
                 hosts.entry(host).or_default().extend_from_slice(&built);
             }
         }
         // A replaced listener keeps its filters while it drains. It must not get routes that rely on other filters.
         let name = format!("{name}-{}", guards.version());
-        let hosts = hosts
-            .into_iter()
-            .map(|(host, routes)| route::virtual_host(&host, routes));
+        let hosts = hosts.into_iter().map(|(host, routes)| route::virtual_host(&host, routes));
         snapshot.add(route::resource(&RouteConfiguration {
             internal_only_headers: guards::IDENTITY_HEADERS.map(String::from).into(),
             ..route::outbound(&name, hosts.collect())
@@ -138,20 +124,12 @@ impl GatewayConfig<'_> {
         guards: &mut Guards,
         snapshot: &mut Snapshot,
     ) -> Result<Vec<Route>, String> {
-        let mount = Mount {
-            outer: route.path(),
-            inner: route.rewritten_path(),
-        };
+        let mount = Mount { outer: route.path(), inner: route.rewritten_path() };
         let own = &self.destination(route)?.routes;
         mount.check(own)?;
         let enabled = guards.add(route, self, snapshot)?;
         let mounted = own.iter().flat_map(|route| mount.apply(route));
-        Ok(mounted
-            .map(|route| Route {
-                typed_per_filter_config: enabled.clone(),
-                ..route
-            })
-            .collect())
+        Ok(mounted.map(|route| Route { typed_per_filter_config: enabled.clone(), ..route }).collect())
     }
 
     fn destination<'s>(&'s self, route: &'s GatewayRoute) -> Result<&'s Upstream, String> {
@@ -161,9 +139,7 @@ impl GatewayConfig<'_> {
 
     fn upstream<'s>(&'s self, service: &'s str, port: &'s str) -> Result<&'s Upstream, String> {
         let upstream = self.upstreams.get(&(service, port));
-        upstream
-            .map(Arc::as_ref)
-            .ok_or_else(|| format!("{service} can't be called"))
+        upstream.map(Arc::as_ref).ok_or_else(|| format!("{service} can't be called"))
     }
 }
 
@@ -174,9 +150,5 @@ fn unavailable(path: &str) -> Vec<Route> {
         direct_response: Some(DirectResponseAction { status: 503 }),
         ..Default::default()
     };
-    Mount {
-        outer: path,
-        inner: path,
-    }
-    .apply(&route)
+    Mount { outer: path, inner: path }.apply(&route)
 }

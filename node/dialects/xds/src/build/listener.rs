@@ -21,13 +21,9 @@ pub(super) fn resource(
     filter_chains: Vec<FilterChain>,
     clusters: BTreeSet<Name>,
 ) -> Resource {
-    let reads_server_name = filter_chains
-        .iter()
-        .any(|chain| chain.filter_chain_match.is_some());
-    let inspector = reads_server_name.then(|| ListenerFilter {
-        name: "tls_inspector".into(),
-        typed_config: Some(TlsInspector {}.pack()),
-    });
+    let reads_server_name = filter_chains.iter().any(|chain| chain.filter_chain_match.is_some());
+    let inspector = reads_server_name
+        .then(|| ListenerFilter { name: "tls_inspector".into(), typed_config: Some(TlsInspector {}.pack()) });
     let listener = Listener {
         name: bind.to_string(),
         address: Some(address(&bind.ip(), bind.port())),
@@ -37,25 +33,15 @@ pub(super) fn resource(
         filter_chains,
         api_listener: None,
     };
-    Resource {
-        clusters,
-        ..Resource::new(&listener.name, &listener)
-    }
+    Resource { clusters, ..Resource::new(&listener.name, &listener) }
 }
 
 pub(super) fn filter(name: &str, config: &impl Packed) -> Filter {
-    Filter {
-        name: name.into(),
-        typed_config: Some(config.pack()),
-    }
+    Filter { name: name.into(), typed_config: Some(config.pack()) }
 }
 
 pub(super) fn http_filter(name: &str, config: &impl Packed) -> HttpFilter {
-    HttpFilter {
-        name: name.into(),
-        typed_config: Some(config.pack()),
-        disabled: false,
-    }
+    HttpFilter { name: name.into(), typed_config: Some(config.pack()), disabled: false }
 }
 
 /// Filter that passes connections to a cluster.
@@ -77,14 +63,9 @@ pub(super) fn http(
     http_filters.push(http_filter("router", &Router {}));
     HttpConnectionManager {
         stat_prefix: stat_prefix.into(),
-        rds: Some(Rds {
-            config_source: Some(same_stream()),
-            route_config_name: routes.into(),
-        }),
+        rds: Some(Rds { config_source: Some(same_stream()), route_config_name: routes.into() }),
         http_filters,
-        upgrade_configs: vec![UpgradeConfig {
-            upgrade_type: "websocket".into(),
-        }],
+        upgrade_configs: vec![UpgradeConfig { upgrade_type: "websocket".into() }],
         ..Default::default()
     }
 }

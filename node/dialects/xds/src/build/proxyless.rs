@@ -12,9 +12,7 @@ pub(crate) fn add_listener(snapshot: &mut Snapshot, name: &str, upstream: &Upstr
     let manager = listener::http(&routes.name, &routes.name, Vec::new());
     let listener = Listener {
         name: name.into(),
-        api_listener: Some(ApiListener {
-            api_listener: Some(manager.pack()),
-        }),
+        api_listener: Some(ApiListener { api_listener: Some(manager.pack()) }),
         ..Default::default()
     };
     snapshot.add(Resource::new(name, &listener));

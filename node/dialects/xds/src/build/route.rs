@@ -21,12 +21,8 @@ pub(super) const NOT_DELIVERED: &str = "x-spine-not-delivered";
 /// Default number of retries.
 pub(super) const RETRIES: u32 = 2;
 /// Failures after which no instance has seen the request.
-const SAFE_TO_RETRY: [&str; 4] = [
-    "connect-failure",
-    "refused-stream",
-    "reset-before-request",
-    "retriable-headers",
-];
+const SAFE_TO_RETRY: [&str; 4] =
+    ["connect-failure", "refused-stream", "reset-before-request", "retriable-headers"];
 
 /// Resource of routes, which knows the clusters that they use.
 pub(super) fn resource(routes: &RouteConfiguration) -> Resource {
@@ -56,12 +52,7 @@ pub(super) fn outbound(name: &str, virtual_hosts: Vec<VirtualHost>) -> RouteConf
 }
 
 pub(super) fn virtual_host(domain: &str, routes: Vec<Route>) -> VirtualHost {
-    VirtualHost {
-        name: domain.into(),
-        domains: vec![domain.into()],
-        routes,
-        ..Default::default()
-    }
+    VirtualHost { name: domain.into(), domains: vec![domain.into()], routes, ..Default::default() }
 }
 
 /// Condition that all requests meet.
@@ -81,11 +72,8 @@ pub(super) fn condition(http: &HttpMatch) -> RouteMatch {
         present_match: parameter.present.then_some(true),
         string_match: value_matcher(parameter),
     });
-    let methods: Vec<_> = http
-        .methods
-        .iter()
-        .map(|method| regex::escape(&method.to_ascii_uppercase()))
-        .collect();
+    let methods: Vec<_> =
+        http.methods.iter().map(|method| regex::escape(&method.to_ascii_uppercase())).collect();
     let methods = (!methods.is_empty()).then(|| header_matching(":method", methods.join("|")));
     let has_no_path = http.path_exact.is_empty() && http.path_regex.is_empty();
     RouteMatch {
@@ -124,18 +112,9 @@ pub(super) fn retries(destination: &Destination) -> RetryPolicy {
 }
 
 pub(super) fn added_headers(changes: &HeaderChanges) -> Vec<HeaderValueOption> {
-    let added = changes
-        .add
-        .iter()
-        .map(|header| (header, HeaderAppendAction::AppendIfExistsOrAdd));
-    let set = changes
-        .set
-        .iter()
-        .map(|header| (header, HeaderAppendAction::OverwriteIfExistsOrAdd));
-    added
-        .chain(set)
-        .map(|((name, value), action)| added_header(name, value, action))
-        .collect()
+    let added = changes.add.iter().map(|header| (header, HeaderAppendAction::AppendIfExistsOrAdd));
+    let set = changes.set.iter().map(|header| (header, HeaderAppendAction::OverwriteIfExistsOrAdd));
+    added.chain(set).map(|((name, value), action)| added_header(name, value, action)).collect()
 }
 
 pub(super) fn hash_policy(policy: &settings::HashPolicy) -> HashPolicy {
@@ -144,9 +123,7 @@ pub(super) fn hash_policy(policy: &settings::HashPolicy) -> HashPolicy {
         header: name_if("header").map(|header_name| HashedHeader { header_name }),
         cookie: name_if("cookie").map(|name| HashedCookie { name }),
         query_parameter: name_if("query_parameter").map(|name| HashedParameter { name }),
-        connection_properties: policy
-            .source_ip
-            .then_some(ConnectionProperties { source_ip: true }),
+        connection_properties: policy.source_ip.then_some(ConnectionProperties { source_ip: true }),
         terminal: policy.terminal,
     }
 }

@@ -44,21 +44,12 @@ pub(crate) fn add_outbound(snapshot: &mut Snapshot, registered: &mesh::Upstream,
     let stat_prefix = format!("to_{}", routes.name);
     let (filter, clusters) = if is_http(&upstream.protocol) {
         snapshot.add(routes.clone());
-        (
-            listener::filter("http", &listener::http(&stat_prefix, &routes.name, Vec::new())),
-            BTreeSet::new(),
-        )
+        (listener::filter("http", &listener::http(&stat_prefix, &routes.name, Vec::new())), BTreeSet::new())
     } else {
-        (
-            listener::tcp(&stat_prefix, upstream.main_cluster()),
-            routes.clusters.clone(),
-        )
+        (listener::tcp(&stat_prefix, upstream.main_cluster()), routes.clusters.clone())
     };
     let bind = (local_ip(&registered.bind_address), registered.bind_port);
-    let chain = FilterChain {
-        filters: vec![filter],
-        ..Default::default()
-    };
+    let chain = FilterChain { filters: vec![filter], ..Default::default() };
     snapshot.add(listener::resource(bind.into(), vec![chain], clusters));
 }
 
@@ -76,11 +67,7 @@ pub(crate) struct Inbound<'a> {
 impl Inbound<'_> {
     /// Adds the listener, with a filter chain and a cluster for each port of the instance.
     pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
-        let named = self
-            .proxy
-            .local_ports
-            .iter()
-            .map(|port| (port.name.to_ascii_lowercase(), port.port));
+        let named = self.proxy.local_ports.iter().map(|port| (port.name.to_ascii_lowercase(), port.port));
         let ports: BTreeMap<_, _> = named.chain([(String::new(), self.proxy.local_port)]).collect();
         let (mut chains, mut clusters) = (Vec::new(), BTreeSet::new());
         for (port_name, port) in ports {
@@ -117,26 +104,17 @@ impl Inbound<'_> {
 
     /// Filters that lead to the cluster `name`. Adds the routes that they need.
     fn filters(&self, name: &str, snapshot: &mut Snapshot) -> Vec<Filter> {
-        let limit = self
-            .defaults
-            .max_inbound_connections
-            .map(|limit| ConnectionLimit {
-                stat_prefix: INBOUND.into(),
-                max_connections: Some(limit.into()),
-            });
+        let limit = self.defaults.max_inbound_connections.map(|limit| ConnectionLimit {
+            stat_prefix: INBOUND.into(),
+            max_connections: Some(limit.into()),
+        });
         let mut filters = Vec::from_iter(limit.map(|limit| listener::filter("connection_limit", &limit)));
         let rules = Some(intentions::rules(self.callers, self.domain));
         if is_http(self.protocol) {
             snapshot.add(self.routes(name, HttpRbac { rules }));
             filters.push(listener::filter("http", &connection_manager(name)));
         } else {
-            filters.push(listener::filter(
-                INTENTIONS,
-                &NetworkRbac {
-                    rules,
-                    stat_prefix: INBOUND.into(),
-                },
-            ));
+            filters.push(listener::filter(INTENTIONS, &NetworkRbac { rules, stat_prefix: INBOUND.into() }));
             filters.push(listener::tcp(INBOUND, name));
         }
         filters
@@ -157,19 +135,10 @@ impl Inbound<'_> {
             retry_policy: Some(retries),
             ..Default::default()
         };
-        let route = Route {
-            r#match: Some(route::any_request()),
-            route: Some(action),
-            ..Default::default()
-        };
+        let route = Route { r#match: Some(route::any_request()), route: Some(action), ..Default::default() };
         let mut host = route::virtual_host("*", vec![route]);
-        host.typed_per_filter_config.insert(
-            INTENTIONS.into(),
-            RbacPerRoute {
-                rbac: Some(intentions),
-            }
-            .pack(),
-        );
+        host.typed_per_filter_config
+            .insert(INTENTIONS.into(), RbacPerRoute { rbac: Some(intentions) }.pack());
         route::resource(&RouteConfiguration {
             name: name.into(),
             virtual_hosts: vec![host],
@@ -181,23 +150,18 @@ impl Inbound<'_> {
 /// Filter chain for a server name, or for all others if that is empty. Without filters it closes connections.
 fn chain(server_name: String, filters: Vec<Filter>) -> FilterChain {
     FilterChain {
-        filter_chain_match: (!server_name.is_empty()).then(|| FilterChainMatch {
-            server_names: vec![server_name],
-        }),
+        filter_chain_match: (!server_name.is_empty())
+            .then(|| FilterChainMatch { server_names: vec![server_name] }),
         transport_socket: Some(tls::from_mesh()),
         filters,
     }
 }
 
 fn connection_manager(routes: &str) -> HttpConnectionManager {
-    let nobody = HttpRbac {
-        rules: Some(RbacRules::default()),
-    };
+    let nobody = HttpRbac { rules: Some(RbacRules::default()) };
     let not_delivered = ResponseMapper {
         filter: Some(AccessLogFilter {
-            response_flag_filter: Some(ResponseFlagFilter {
-                flags: vec![CONNECTION_FAILED.into()],
-            }),
+            response_flag_filter: Some(ResponseFlagFilter { flags: vec![CONNECTION_FAILED.into()] }),
         }),
         headers_to_add: vec![added_header(
             route::NOT_DELIVERED,
@@ -208,9 +172,7 @@ fn connection_manager(routes: &str) -> HttpConnectionManager {
     HttpConnectionManager {
         forward_client_cert_details: ForwardClientCertDetails::SanitizeSet.into(),
         set_current_client_cert_details: Some(SetCurrentClientCertDetails { uri: true }),
-        local_reply_config: Some(LocalReplyConfig {
-            mappers: vec![not_delivered],
-        }),
+        local_reply_config: Some(LocalReplyConfig { mappers: vec![not_delivered] }),
         ..listener::http(INBOUND, routes, vec![listener::http_filter(INTENTIONS, &nobody)])
     }
 }

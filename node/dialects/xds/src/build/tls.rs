@@ -55,10 +55,7 @@ pub(crate) fn secrets(leaf: &Leaf, roots_pem: &str) -> [Resource; 2] {
 pub(super) fn certificate(name: &str, chain: DataSource, key: DataSource) -> Resource {
     let secret = Secret {
         name: name.into(),
-        tls_certificate: Some(TlsCertificate {
-            certificate_chain: Some(chain),
-            private_key: Some(key),
-        }),
+        tls_certificate: Some(TlsCertificate { certificate_chain: Some(chain), private_key: Some(key) }),
         validation_context: None,
     };
     Resource::new(name, &secret)
@@ -97,10 +94,7 @@ pub(super) fn from_outside(secret_name: &str, protocols: &[&str]) -> TransportSo
         alpn_protocols: protocols.iter().map(ToString::to_string).collect(),
         ..Default::default()
     };
-    socket(&DownstreamTlsContext {
-        common_tls_context: Some(context),
-        require_client_certificate: None,
-    })
+    socket(&DownstreamTlsContext { common_tls_context: Some(context), require_client_certificate: None })
 }
 
 /// TLS with a host outside of the mesh.
@@ -114,14 +108,8 @@ pub(super) fn to_outside(host: &str, ca_file: &str) -> TransportSocket {
         trusted_ca: Some(file(ca_file)),
         match_typed_subject_alt_names: vec![subject_name(kind, host.into())],
     };
-    let context = CommonTlsContext {
-        validation_context: Some(validation),
-        ..Default::default()
-    };
-    socket(&UpstreamTlsContext {
-        common_tls_context: Some(context),
-        sni: sni.into(),
-    })
+    let context = CommonTlsContext { validation_context: Some(validation), ..Default::default() };
+    socket(&UpstreamTlsContext { common_tls_context: Some(context), sni: sni.into() })
 }
 
 fn mutual(names: Vec<SubjectAltNameMatcher>) -> CommonTlsContext {
@@ -139,22 +127,13 @@ fn mutual(names: Vec<SubjectAltNameMatcher>) -> CommonTlsContext {
 }
 
 fn subject_name(kind: SanType, name: String) -> SubjectAltNameMatcher {
-    SubjectAltNameMatcher {
-        san_type: kind.into(),
-        matcher: Some(exact(name)),
-    }
+    SubjectAltNameMatcher { san_type: kind.into(), matcher: Some(exact(name)) }
 }
 
 fn secret(name: &str) -> SdsSecretConfig {
-    SdsSecretConfig {
-        name: name.into(),
-        sds_config: Some(same_stream()),
-    }
+    SdsSecretConfig { name: name.into(), sds_config: Some(same_stream()) }
 }
 
 fn socket(context: &impl Packed) -> TransportSocket {
-    TransportSocket {
-        name: "tls".into(),
-        typed_config: Some(context.pack()),
-    }
+    TransportSocket { name: "tls".into(), typed_config: Some(context.pack()) }
 }

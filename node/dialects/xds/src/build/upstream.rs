@@ -65,13 +65,8 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     pub(crate) fn build(key: &UpstreamKey, config: &UpstreamConfig, instances: &Instances) -> Self {
-        let mut builder = Builder {
-            key,
-            config,
-            instances,
-            destinations: BTreeMap::new(),
-            output: Snapshot::default(),
-        };
+        let mut builder =
+            Builder { key, config, instances, destinations: BTreeMap::new(), output: Snapshot::default() };
         for (id, node) in &config.chain.nodes {
             if let ChainNode::Resolver(resolver) = node {
                 let destination = builder.resolve(resolver);
@@ -80,10 +75,8 @@ impl Upstream {
         }
         let routes = builder.routes();
         let name = resource_name(&key.service, "", &key.port);
-        let resource = route::resource(&route::outbound(
-            &name,
-            vec![route::virtual_host("*", routes.clone())],
-        ));
+        let resource =
+            route::resource(&route::outbound(&name, vec![route::virtual_host("*", routes.clone())]));
         Self {
             protocol: config.chain.protocol.clone(),
             clusters: builder.into_clusters(&resource.clusters),
@@ -95,10 +88,7 @@ impl Upstream {
     /// Cluster for traffic that can't be routed or split: the one with the largest share of the last route.
     pub(super) fn main_cluster(&self) -> &str {
         let action = self.routes.last().and_then(|route| route.route.as_ref());
-        let largest = action
-            .into_iter()
-            .flat_map(route::clusters_of)
-            .max_by_key(|(_, weight)| *weight);
+        let largest = action.into_iter().flat_map(route::clusters_of).max_by_key(|(_, weight)| *weight);
         largest.map_or("", |(name, _)| name)
     }
 
@@ -134,28 +124,19 @@ impl<'a> Builder<'a> {
     /// Target of a resolver, and then those of its failover.
     fn targets(&self, resolver: &'a ChainResolver) -> impl Iterator<Item = &'a ChainTarget> + use<'a> {
         let targets = &self.config.chain.targets;
-        [&resolver.target]
-            .into_iter()
-            .chain(&resolver.failover)
-            .map(|id| &targets[id])
+        [&resolver.target].into_iter().chain(&resolver.failover).map(|id| &targets[id])
     }
 
     /// Other data centre or peer of a target. Empty if it is in this cluster.
     fn remote_place(&self, ChainTarget { target, .. }: &'a ChainTarget) -> &'a str {
-        if target.datacenter == self.config.domain.datacenter {
-            &target.peer
-        } else {
-            &target.datacenter
-        }
+        if target.datacenter == self.config.domain.datacenter { &target.peer } else { &target.datacenter }
     }
 
     fn resolve(&mut self, resolver: &'a ChainResolver) -> Destination<'a> {
         let first = &self.config.chain.targets[&resolver.target];
         let to = &first.target.to;
-        let weights = self
-            .targets(resolver)
-            .map(|target| self.weights(target))
-            .find(|weights| !weights.is_empty());
+        let weights =
+            self.targets(resolver).map(|target| self.weights(target)).find(|weights| !weights.is_empty());
         Destination {
             cluster: with_part(
                 &resource_name(&to.service, &to.subset, &self.key.port),
@@ -173,11 +154,8 @@ impl<'a> Builder<'a> {
     /// Addresses of a target's healthy instances. A critical one is left out, and not marked: a proxy then forgets that it had
     /// ejected it, and uses it as soon as it passes.
     fn weights(&mut self, target: &'a ChainTarget) -> BTreeMap<SocketAddr, u16> {
-        let (service, place, mut weights) = (
-            &target.target.to.service,
-            self.remote_place(target),
-            BTreeMap::new(),
-        );
+        let (service, place, mut weights) =
+            (&target.target.to.service, self.remote_place(target), BTreeMap::new());
         let filter = match SubsetFilter::compile(&target.subset.filter) {
             Ok(filter) if place.is_empty() => filter,
             other => {
@@ -196,10 +174,9 @@ impl<'a> Builder<'a> {
             }
             match socket_address(endpoint, &self.key.port) {
                 Ok(address) => _ = weights.insert(address, endpoint.weight()),
-                Err(problem) => self.output.warn(format!(
-                    "{} gets no traffic: {problem}",
-                    endpoint.instance.service.id
-                )),
+                Err(problem) => {
+                    self.output.warn(format!("{} gets no traffic: {problem}", endpoint.instance.service.id))
+                }
             }
         }
         weights
@@ -212,9 +189,7 @@ impl<'a> Builder<'a> {
         };
         let router = self.settings(ConfigKind::ServiceRouter, service, settings::Router::of);
         let routes = routes.iter().filter_map(|route| {
-            let definition = route
-                .definition
-                .map_or(Some(&plain), |position| router.routes.get(position))?;
+            let definition = route.definition.map_or(Some(&plain), |position| router.routes.get(position))?;
             let can_match =
                 self.key.client == ClientKind::Envoy || definition.condition.http.query_param.is_empty();
             can_match.then(|| self.route(definition, &route.next))
@@ -225,10 +200,7 @@ impl<'a> Builder<'a> {
     /// Route to a node of the chain.
     fn route(
         &mut self,
-        settings::Route {
-            condition,
-            destination,
-        }: &settings::Route,
+        settings::Route { condition, destination }: &settings::Route,
         node: &'a str,
     ) -> Route {
         let (first, shares) = match &self.config.chain.nodes[node] {
@@ -245,12 +217,7 @@ impl<'a> Builder<'a> {
             timeout: Some(destination.request_timeout.map_or(timeout, duration)),
             idle_timeout: destination.idle_timeout.map(duration),
             retry_policy: Some(route::retries(destination)),
-            hash_policy: first
-                .balancer
-                .hash_policies
-                .iter()
-                .map(route::hash_policy)
-                .collect(),
+            hash_policy: first.balancer.hash_policies.iter().map(route::hash_policy).collect(),
         };
         Route {
             r#match: Some(route::condition(&condition.http)),
@@ -265,34 +232,25 @@ impl<'a> Builder<'a> {
 
     /// Shares of a splitter. The share of a subset without healthy instances goes to the others that have a share.
     fn shares(&mut self, service: &str, splits: &[ChainSplit]) -> WeightedCluster {
-        let mut definitions = self
-            .settings(ConfigKind::ServiceSplitter, service, settings::Splitter::of)
-            .splits;
+        let mut definitions =
+            self.settings(ConfigKind::ServiceSplitter, service, settings::Splitter::of).splits;
         if definitions.len() != splits.len() {
             let none = HeaderChanges::default();
-            if definitions
-                .iter()
-                .any(|split| split.request_headers != none || split.response_headers != none)
+            if definitions.iter().any(|split| split.request_headers != none || split.response_headers != none)
             {
-                self.output.warn(format!(
-                    "{service}: changes of headers in nested splitters are not supported"
-                ));
+                self.output
+                    .warn(format!("{service}: changes of headers in nested splitters are not supported"));
             }
             definitions = vec![Split::default(); splits.len()];
         }
         let is_healthy = |split: &ChainSplit| !self.destinations[&*split.next].weights.is_empty();
         let has_healthy = splits.iter().any(|split| split.weight > 0 && is_healthy(split));
         let mut clusters = Vec::new();
-        for (split, definition) in splits
-            .iter()
-            .zip(definitions)
-            .filter(|(split, _)| split.weight > 0)
-        {
+        for (split, definition) in splits.iter().zip(definitions).filter(|(split, _)| split.weight > 0) {
             let name = self.destinations[&*split.next].cluster.clone();
             if has_healthy && !is_healthy(split) {
-                self.output.warn(format!(
-                    "{name} has no healthy instance, so the other subsets get its share"
-                ));
+                self.output
+                    .warn(format!("{name} has no healthy instance, so the other subsets get its share"));
                 continue;
             }
             clusters.push(ClusterWeight {
@@ -316,42 +274,22 @@ impl<'a> Builder<'a> {
                 ClientKind::Grpc if used.contains(name) => cluster::for_grpc(name, &self.key.settings),
                 ClientKind::Grpc => continue,
             };
-            let addresses = destination
-                .weights
-                .iter()
-                .map(|(at, weight)| (address(&at.ip(), at.port()), *weight));
+            let addresses =
+                destination.weights.iter().map(|(at, weight)| (address(&at.ip(), at.port()), *weight));
             let endpoints = Resource::new(name, &cluster::endpoints(name, addresses));
             self.output.add(Resource::new(name, &cluster));
-            self.output.add(Resource {
-                is_empty: destination.weights.is_empty(),
-                ..endpoints
-            });
+            self.output.add(Resource { is_empty: destination.weights.is_empty(), ..endpoints });
         }
         self.output
     }
 
-    fn mesh_cluster(
-        &self,
-        Destination {
-            cluster,
-            resolver,
-            balancer,
-            ..
-        }: &Destination<'a>,
-    ) -> Cluster {
+    fn mesh_cluster(&self, Destination { cluster, resolver, balancer, .. }: &Destination<'a>) -> Cluster {
         let services = self.targets(resolver).map(|target| &target.target.to.service);
-        let ids: BTreeSet<_> = services
-            .map(|service| self.config.domain.id_of(service))
-            .collect();
+        let ids: BTreeSet<_> = services.map(|service| self.config.domain.id_of(service)).collect();
         Cluster {
             connect_timeout: Some(millis(resolver.connect_timeout.0)),
             transport_socket: Some(tls::to_mesh(ids, &self.key.port)),
-            ..cluster::for_envoy(
-                cluster,
-                &self.key.settings,
-                &self.config.chain.protocol,
-                &balancer.policy,
-            )
+            ..cluster::for_envoy(cluster, &self.key.settings, &self.config.chain.protocol, &balancer.policy)
         }
     }
 }
@@ -359,16 +297,12 @@ impl<'a> Builder<'a> {
 /// Address for calls to a named port of an instance. A proxy takes those for all ports at its own one.
 fn socket_address(endpoint: &Endpoint, port_name: &str) -> Result<SocketAddr, &'static str> {
     let (own, details) = (endpoint.instance.service.port, &endpoint.instance.details);
-    let (unnamed, ports) = details.proxy.as_ref().map_or((own, &details.ports), |proxy| {
-        (proxy.local_port, &proxy.local_ports)
-    });
+    let (unnamed, ports) =
+        details.proxy.as_ref().map_or((own, &details.ports), |proxy| (proxy.local_port, &proxy.local_ports));
     let port = match port_name {
         "" if unnamed != 0 => Some(unnamed),
         "" => ports.iter().find(|port| port.is_default).map(|port| port.port),
-        name => ports
-            .iter()
-            .find(|port| port.name.eq_ignore_ascii_case(name))
-            .map(|port| port.port),
+        name => ports.iter().find(|port| port.name.eq_ignore_ascii_case(name)).map(|port| port.port),
     };
     let port = port.ok_or("it doesn't have the port")?;
     let ip = ip_of(endpoint.address()).ok_or("host names are not supported; register an IP address")?;

@@ -57,9 +57,7 @@ impl OwnPart {
 
     /// Brings the upstreams up to a view. Returns false if the part itself has to be built again.
     pub(super) fn refresh(&mut self, source: &Source, view: &View) -> Result<bool, Error> {
-        let is_quiet = self
-            .index
-            .is_some_and(|index| view.is_quiet(&self.interest, index));
+        let is_quiet = self.index.is_some_and(|index| view.is_quiet(&self.interest, index));
         if !is_quiet || self.renew_at.is_some_and(|time| time <= view.wall()) {
             return Ok(false);
         }
@@ -90,9 +88,7 @@ impl OwnPart {
         Configuration {
             snapshot,
             interest,
-            valid_for: self
-                .renew_at
-                .map(|time| Duration::from_millis(time.0.saturating_sub(now.0))),
+            valid_for: self.renew_at.map(|time| Duration::from_millis(time.0.saturating_sub(now.0))),
         }
     }
 }
@@ -116,12 +112,7 @@ impl<'a> OwnReader<'a> {
             index: Some(client.index()),
             renew_at: None,
         };
-        Self {
-            source,
-            client,
-            full,
-            part,
-        }
+        Self { source, client, full, part }
     }
 
     pub(super) fn finish(self) -> OwnPart {
@@ -158,9 +149,7 @@ impl<'a> OwnReader<'a> {
             let name = &registered.service;
             let settings = UpstreamSettings::of(registered).or(defaults.upstream(name));
             if !registered.datacenter.is_empty() && registered.datacenter != domain.datacenter {
-                self.warn(&format!(
-                    "{name} is left out: calls to other data centres are not supported"
-                ));
+                self.warn(&format!("{name} is left out: calls to other data centres are not supported"));
             } else if let Some(upstream) =
                 self.upstream(name, &registered.port_name, ClientKind::Envoy, settings)?
             {
@@ -171,36 +160,21 @@ impl<'a> OwnReader<'a> {
     }
 
     pub(super) fn gateway(&mut self, name: &str, address: IpAddr) -> Result<(), Error> {
-        self.client
-            .require(Need::named(Access::Write, Resource::Service, name))?;
-        let entry = self.entry(ConfigKind::IngressGateway, name, |entry| {
-            serde_json::from_str::<Gateway>(&entry.text)
-        })?;
+        self.client.require(Need::named(Access::Write, Resource::Service, name))?;
+        let entry = self
+            .entry(ConfigKind::IngressGateway, name, |entry| serde_json::from_str::<Gateway>(&entry.text))?;
         let Some(Ok(entry)) = entry else {
             self.warn("it has no valid ingress-gateway config entry, so its ports are closed");
             return Ok(());
         };
-        let mut config = GatewayConfig {
-            entry: &entry,
-            address,
-            upstreams: BTreeMap::new(),
-            providers: BTreeMap::new(),
-        };
+        let mut config =
+            GatewayConfig { entry: &entry, address, upstreams: BTreeMap::new(), providers: BTreeMap::new() };
         let (mut called, mut providers) = (BTreeSet::new(), BTreeSet::new());
         for route in entry.listeners.iter().flat_map(|listener| &listener.services) {
             called.insert((route.name.as_str(), route.port_name.as_str()));
-            called.extend(
-                route
-                    .ext_authz
-                    .iter()
-                    .map(|authorizer| (authorizer.service.as_str(), "")),
-            );
+            called.extend(route.ext_authz.iter().map(|authorizer| (authorizer.service.as_str(), "")));
             providers.extend(
-                route
-                    .jwt
-                    .iter()
-                    .flat_map(|jwt| &jwt.providers)
-                    .map(|provider| provider.name.as_str()),
+                route.jwt.iter().flat_map(|jwt| &jwt.providers).map(|provider| provider.name.as_str()),
             );
         }
         let defaults = self.defaults(name)?;
@@ -212,9 +186,9 @@ impl<'a> OwnReader<'a> {
             }
         }
         for name in providers {
-            if let Some(Ok(provider)) = self.entry(ConfigKind::JwtProvider, name, |entry| {
-                serde_json::from_str(&entry.text)
-            })? {
+            if let Some(Ok(provider)) =
+                self.entry(ConfigKind::JwtProvider, name, |entry| serde_json::from_str(&entry.text))?
+            {
                 config.providers.insert(name, provider);
             }
         }
@@ -230,8 +204,7 @@ impl<'a> OwnReader<'a> {
         for name in listeners {
             let (service, port) = name.split_once(':').unwrap_or((name, ""));
             // The client asked for this service itself, so it is told why it doesn't get it.
-            self.client
-                .require(Need::named(Access::Read, Resource::Service, service))?;
+            self.client.require(Need::named(Access::Read, Resource::Service, service))?;
             if let Some(upstream) =
                 self.upstream(service, port, ClientKind::Grpc, UpstreamSettings::default())?
             {
@@ -243,19 +216,13 @@ impl<'a> OwnReader<'a> {
 
     /// Adds the certificate of a service, which needs the right to write the service, and the roots.
     fn add_secrets(&mut self, service: &str) -> Result<TrustDomain, Error> {
-        let leaf = self
-            .source
-            .leaves
-            .get(&*self.source.registry, self.client, service)?;
+        let leaf = self.source.leaves.get(&*self.source.registry, self.client, service)?;
         let ca = self.client.ask(&MeshCa)?.value;
         for secret in tls::secrets(&leaf, &ca.trusted_pem()) {
             self.part.snapshot.add(secret);
         }
         self.part.renew_at = Some(leaf.term.renew_at);
-        Ok(TrustDomain {
-            name: ca.trust_domain().into(),
-            datacenter: self.source.datacenter.clone(),
-        })
+        Ok(TrustDomain { name: ca.trust_domain().into(), datacenter: self.source.datacenter.clone() })
     }
 
     /// Adds an upstream. If it can't be called, adds a warning and returns `None`.
@@ -304,9 +271,7 @@ impl<'a> OwnReader<'a> {
     }
 
     fn defaults(&mut self, service: &str) -> Result<ServiceDefaults, Error> {
-        Ok(self
-            .entry(ConfigKind::ServiceDefaults, service, ServiceDefaults::of)?
-            .unwrap_or_default())
+        Ok(self.entry(ConfigKind::ServiceDefaults, service, ServiceDefaults::of)?.unwrap_or_default())
     }
 
     fn entry<T>(

@@ -49,11 +49,8 @@ impl UpstreamCache {
         if let Some(shared) = entries.get(&key).and_then(Weak::upgrade) {
             return shared;
         }
-        let shared = Arc::new(SharedUpstream {
-            key: key.clone(),
-            cache: self.clone(),
-            newest: Mutex::default(),
-        });
+        let shared =
+            Arc::new(SharedUpstream { key: key.clone(), cache: self.clone(), newest: Mutex::default() });
         entries.insert(key, Arc::downgrade(&shared));
         shared
     }
@@ -63,10 +60,7 @@ impl Drop for SharedUpstream {
     fn drop(&mut self) {
         let mut entries = self.cache.0.lock();
         // Another stream may have put a new entry in its place already.
-        if entries
-            .get(&self.key)
-            .is_some_and(|entry| entry.strong_count() == 0)
-        {
+        if entries.get(&self.key).is_some_and(|entry| entry.strong_count() == 0) {
             entries.remove(&self.key);
         }
     }
@@ -104,52 +98,30 @@ impl SharedUpstream {
     }
 
     fn config(&self, view: &View, datacenter: &Arc<str>) -> Result<Result<UpstreamConfig, String>, Error> {
-        let UpstreamKey {
-            service, settings, ..
-        } = &self.key;
+        let UpstreamKey { service, settings, .. } = &self.key;
         let options = ChainOptions {
             service: service.clone(),
             datacenter: datacenter.clone(),
             protocol: (!settings.protocol.is_empty()).then(|| settings.protocol.as_str().into()),
             connect_timeout: settings.connect_timeout_ms.map(|millis| Ttl(millis.into())),
         };
-        let Answer {
-            value: mut found,
-            interest,
-            ..
-        } = view.ask(&ChainOf(options))?;
+        let Answer { value: mut found, interest, .. } = view.ask(&ChainOf(options))?;
         for node in found.chain.iter().flat_map(|chain| chain.nodes.values()) {
             if let ChainNode::Splitter { service, .. } = node {
                 let key = ConfigKey::new(ConfigKind::ServiceSplitter, service);
                 found.entries.extend(view.ask(&OneConfigEntry(key))?.value);
             }
         }
-        let entries: BTreeMap<_, _> = found
-            .entries
-            .into_iter()
-            .map(|row| (row.content.key(), row))
-            .collect();
-        let domain = TrustDomain {
-            name: found.trust_domain,
-            datacenter: datacenter.clone(),
-        };
-        Ok(found.chain.map(|chain| UpstreamConfig {
-            chain,
-            entries,
-            domain,
-            interest,
-        }))
+        let entries: BTreeMap<_, _> = found.entries.into_iter().map(|row| (row.content.key(), row)).collect();
+        let domain = TrustDomain { name: found.trust_domain, datacenter: datacenter.clone() };
+        Ok(found.chain.map(|chain| UpstreamConfig { chain, entries, domain, interest }))
     }
 
     fn instances_changed(&self, view: &View, built: &BuiltUpstream, since: Index) -> Result<bool, Error> {
         if view.is_quiet(&built.interest, since) {
             return Ok(false);
         }
-        for name in built
-            .services
-            .iter()
-            .filter_map(|name| ServiceName::parse(name).ok())
-        {
+        for name in built.services.iter().filter_map(|name| ServiceName::parse(name).ok()) {
             let head = match self.key.client {
                 ClientKind::Envoy => view.head(&MeshEndpoints(name))?,
                 ClientKind::Grpc => view.head(&ServiceHealth(name))?,
@@ -178,11 +150,6 @@ impl SharedUpstream {
             interest.extend(answer.interest);
         }
         let upstream = Upstream::build(&self.key, &config, &instances).into();
-        Ok(BuiltUpstream {
-            upstream,
-            services,
-            interest,
-            config,
-        })
+        Ok(BuiltUpstream { upstream, services, interest, config })
     }
 }

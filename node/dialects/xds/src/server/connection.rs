@@ -50,16 +50,12 @@ impl<R: WireRequest> Connection<R> {
         row: ProxyRow,
         mut requests: Streaming<R>,
     ) -> Result<Self, Status> {
-        let first = timeout(limits::XDS_SILENCE_MAX, requests.message())
-            .await
-            .map_err(|_| StreamError::Silent)??;
+        let first =
+            timeout(limits::XDS_SILENCE_MAX, requests.message()).await.map_err(|_| StreamError::Silent)??;
         let first = first.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
         let identity =
             Identity::from_node(first.node()).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let view = source
-            .registry
-            .consistent_view(&cx.with_default_deadline())
-            .await?;
+        let view = source.registry.consistent_view(&cx.with_default_deadline()).await?;
         let (reader, opened) = (ClientReader::new(identity), Instant::now());
         let mut connection = Self {
             stream: Stream::new(R::PROTOCOL, reader.client_kind()),
@@ -136,12 +132,7 @@ impl<R: WireRequest> Connection<R> {
                 status.address = self.cx.peer.as_deref().unwrap_or_default().into();
                 status.delta = R::PROTOCOL == Protocol::Delta;
             }
-            status.warnings = configuration
-                .snapshot
-                .warnings
-                .iter()
-                .map(ToString::to_string)
-                .collect();
+            status.warnings = configuration.snapshot.warnings.iter().map(ToString::to_string).collect();
         });
         Ok(self.stream.set_target(configuration.snapshot)?)
     }
@@ -150,9 +141,7 @@ impl<R: WireRequest> Connection<R> {
     fn check_again(&mut self) -> Result<(), Status> {
         if !*self.source.registry.ready().borrow() {
             // Another server may know more. If none does, the client loses nothing: each accepts its next stream.
-            return Err(Status::unavailable(
-                "this server has no contact with a leader; try another one",
-            ));
+            return Err(Status::unavailable("this server has no contact with a leader; try another one"));
         }
         self.recheck = Instant::now() + limits::XDS_RECHECK_INTERVAL;
         self.reader.invalidate();
@@ -165,16 +154,8 @@ impl<R: WireRequest> Connection<R> {
         };
         match self.stream.receive(request, self.opened.elapsed())? {
             None => {}
-            Some(Reply {
-                kind,
-                took,
-                error: None,
-            }) => self.source.observer.acknowledged(kind, took),
-            Some(Reply {
-                kind,
-                error: Some(error),
-                ..
-            }) => self.rejected(kind, &error),
+            Some(Reply { kind, took, error: None }) => self.source.observer.acknowledged(kind, took),
+            Some(Reply { kind, error: Some(error), .. }) => self.rejected(kind, &error),
         }
         if self.reader.set_listeners(self.stream.listeners())? {
             self.read(&self.view())?;
@@ -204,9 +185,7 @@ impl<R: WireRequest> Connection<R> {
             let bytes = resources.iter().map(|resource| resource.body.len()).sum();
             self.source.observer.sent(*kind, resources.len(), bytes);
         }
-        let pending = ResourceType::ALL
-            .into_iter()
-            .filter(|kind| !self.stream.is_acknowledged(*kind));
+        let pending = ResourceType::ALL.into_iter().filter(|kind| !self.stream.is_acknowledged(*kind));
         let pending: Vec<_> = pending.map(|kind| kind.as_str().to_owned()).collect();
         self.row.update(|status| {
             status.resources_sent += response.map_or(0, |response| response.resources.len() as u64);

@@ -34,10 +34,7 @@ pub(super) struct ProxyRow {
 
 impl ConnectedProxies {
     pub(super) fn new(observer: Arc<dyn Observer>) -> Self {
-        Self {
-            rows: Mutex::default(),
-            observer,
-        }
+        Self { rows: Mutex::default(), observer }
     }
 
     pub(super) fn add(self: &Arc<Self>) -> Result<ProxyRow, Error> {
@@ -51,11 +48,7 @@ impl ConnectedProxies {
         let number = rows.last_key_value().map_or(0, |(last, _)| last + 1);
         let outdated = rows.entry(number).or_default().outdated.clone();
         self.observer.streams(rows.len());
-        Ok(ProxyRow {
-            list: self.clone(),
-            number,
-            outdated,
-        })
+        Ok(ProxyRow { list: self.clone(), number, outdated })
     }
 
     /// Lists streams. `configured` is the index of the last change of a config entry.
@@ -74,22 +67,14 @@ impl ConnectedProxies {
             }
             proxies.push(status.clone());
         }
-        ListProxiesResponse {
-            proxies,
-            next: listed.next().map(|(number, ..)| *number),
-        }
+        ListProxiesResponse { proxies, next: listed.next().map(|(number, ..)| *number) }
     }
 }
 
 impl ProxyRow {
     pub(super) fn update(&self, change: impl FnOnce(&mut ProxyStatus)) {
         let mut rows = self.list.rows.lock();
-        change(
-            rows.entry(self.number)
-                .or_default()
-                .status
-                .get_or_insert_default(),
-        );
+        change(rows.entry(self.number).or_default().status.get_or_insert_default());
     }
 }
 

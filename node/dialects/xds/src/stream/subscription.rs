@@ -105,11 +105,7 @@ impl Subscription {
     fn open(&mut self, kind: ResourceType, names: &[String]) {
         if self.scope == Scope::Closed {
             let is_implicit = names.is_empty() && kind.has_wildcard();
-            self.scope = if is_implicit {
-                Scope::Implicit
-            } else {
-                Scope::Named
-            };
+            self.scope = if is_implicit { Scope::Implicit } else { Scope::Named };
             // Envoy doesn't start before it has lists of clusters and listeners, even if they are empty.
             self.needs_response = kind.has_wildcard();
         }
@@ -126,14 +122,8 @@ impl Subscription {
     pub(super) fn resume(&mut self, versions: impl Iterator<Item = (Name, Version)>) {
         for (name, version) in versions {
             self.unanswered.remove(&name);
-            self.held.insert(
-                name,
-                Delivery {
-                    sent: version,
-                    acknowledged: Some(version),
-                    is_suspect: false,
-                },
-            );
+            self.held
+                .insert(name, Delivery { sent: version, acknowledged: Some(version), is_suspect: false });
             self.needs_response = false;
         }
         self.forget_unwanted();
@@ -141,17 +131,10 @@ impl Subscription {
 
     /// Records that the client has all that it wants of `resources`, if that set has this version. Returns true then.
     pub(super) fn resume_set(&mut self, version: Version, resources: &Resources) -> bool {
-        let wanted: Vec<_> = resources
-            .values()
-            .filter(|resource| self.wants(&resource.name))
-            .collect();
+        let wanted: Vec<_> = resources.values().filter(|resource| self.wants(&resource.name)).collect();
         let is_current = Version::of_set(wanted.iter().map(|resource| resource.version)) == version;
         if is_current {
-            self.resume(
-                wanted
-                    .iter()
-                    .map(|resource| (resource.name.clone(), resource.version)),
-            );
+            self.resume(wanted.iter().map(|resource| (resource.name.clone(), resource.version)));
         }
         is_current
     }
@@ -180,11 +163,7 @@ impl Subscription {
         self.needs_response = false;
         self.in_flight = Some(InFlight {
             nonce: response.nonce,
-            names: response
-                .resources
-                .iter()
-                .map(|resource| resource.name.clone())
-                .collect(),
+            names: response.resources.iter().map(|resource| resource.name.clone()).collect(),
             since: now,
         });
         Version::of_set(self.held.values().map(|delivery| delivery.sent))
@@ -255,9 +234,7 @@ impl Subscription {
 
     /// Names for which the client waits, and has nothing.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = &Name> {
-        self.unanswered
-            .iter()
-            .filter(|name| !self.held.contains_key(*name))
+        self.unanswered.iter().filter(|name| !self.held.contains_key(*name))
     }
 
     pub(super) fn wants(&self, name: &str) -> bool {
@@ -280,9 +257,7 @@ impl Subscription {
     }
 
     pub(super) fn has_any_version(&self, name: &str) -> bool {
-        self.held
-            .get(name)
-            .is_some_and(|delivery| delivery.acknowledged.is_some())
+        self.held.get(name).is_some_and(|delivery| delivery.acknowledged.is_some())
     }
 
     /// True if the client has rejected each version of a resource that it was sent.

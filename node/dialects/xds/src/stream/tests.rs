@@ -7,13 +7,7 @@ use crate::envoy;
 fn with_listeners(protocol: Protocol, names: &[&str]) -> Stream {
     let (mut stream, mut target) = (Stream::new(protocol, ClientKind::Grpc), Snapshot::default());
     for name in names {
-        target.add(Resource::new(
-            name,
-            &envoy::Listener {
-                name: (*name).into(),
-                ..Default::default()
-            },
-        ));
+        target.add(Resource::new(name, &envoy::Listener { name: (*name).into(), ..Default::default() }));
     }
     stream.set_target(target).unwrap();
     stream
@@ -24,40 +18,21 @@ fn texts(names: &[&str]) -> Vec<String> {
 }
 
 fn changed(added: &[&str], removed: &[&str]) -> RequestedNames {
-    RequestedNames::Changed {
-        added: texts(added),
-        removed: texts(removed),
-        versions: BTreeMap::new(),
-    }
+    RequestedNames::Changed { added: texts(added), removed: texts(removed), versions: BTreeMap::new() }
 }
 
 fn all(names: &[&str]) -> RequestedNames {
-    RequestedNames::All {
-        names: texts(names),
-        version: Version::default(),
-    }
+    RequestedNames::All { names: texts(names), version: Version::default() }
 }
 
 /// Sends a request for listeners, and describes the response.
 fn ask(stream: &mut Stream, nonce: u64, names: RequestedNames) -> String {
-    let request = Request {
-        kind: Listener,
-        names,
-        nonce: Some(nonce),
-        error: None,
-    };
+    let request = Request { kind: Listener, names, nonce: Some(nonce), error: None };
     stream.receive(request, Duration::ZERO).unwrap();
-    stream
-        .next(Duration::ZERO)
-        .unwrap()
-        .map_or("nothing".into(), |response| {
-            let sent = response
-                .resources
-                .iter()
-                .map(|resource| format!("+{}", resource.name));
-            sent.chain(response.removed.iter().map(|name| format!("-{name}")))
-                .collect()
-        })
+    stream.next(Duration::ZERO).unwrap().map_or("nothing".into(), |response| {
+        let sent = response.resources.iter().map(|resource| format!("+{}", resource.name));
+        sent.chain(response.removed.iter().map(|name| format!("-{name}"))).collect()
+    })
 }
 
 #[test]
@@ -97,14 +72,8 @@ fn an_old_nonce_acknowledges_nothing() {
 
 #[test]
 fn an_empty_list_is_sent_too() {
-    assert_eq!(
-        ask(&mut with_listeners(Protocol::Delta, &[]), 0, changed(&[], &[])),
-        ""
-    );
-    assert_eq!(
-        ask(&mut with_listeners(Protocol::StateOfTheWorld, &[]), 0, all(&[])),
-        ""
-    );
+    assert_eq!(ask(&mut with_listeners(Protocol::Delta, &[]), 0, changed(&[], &[])), "");
+    assert_eq!(ask(&mut with_listeners(Protocol::StateOfTheWorld, &[]), 0, all(&[])), "");
 }
 
 #[test]

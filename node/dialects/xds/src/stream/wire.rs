@@ -82,11 +82,7 @@ impl From<Response> for envoy::DiscoveryResponse {
             type_url: response.kind.url().into(),
             nonce: response.nonce.to_string(),
             version_info: response.version.to_string(),
-            resources: response
-                .resources
-                .iter()
-                .map(|resource| resource.pack())
-                .collect(),
+            resources: response.resources.iter().map(|resource| resource.pack()).collect(),
         }
     }
 }

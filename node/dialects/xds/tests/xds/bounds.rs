@@ -22,9 +22,7 @@ fn numbers(count: usize) -> impl Iterator<Item = String> {
 }
 
 fn code(server: &TestServer, stream: &mut Transport) -> Code {
-    stream
-        .receive(server)
-        .map_or_else(|status| status.code(), |_| Code::Ok)
+    stream.receive(server).map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
 /// Opens a stream with one request.
@@ -39,33 +37,18 @@ fn requests_are_limited() {
     let server = TestServer::new();
     let code = |request| open(&server, request).0;
     for (more, expected) in [(0, Code::Ok), (1, Code::ResourceExhausted)] {
+        assert_eq!(code(first(ResourceType::Routes, numbers(limits::SUBSCRIPTIONS_MAX + more))), expected);
         assert_eq!(
-            code(first(
-                ResourceType::Routes,
-                numbers(limits::SUBSCRIPTIONS_MAX + more)
-            )),
+            code(first(ResourceType::Listener, numbers(limits::PROXYLESS_SERVICES_MAX + more))),
             expected
         );
         assert_eq!(
-            code(first(
-                ResourceType::Listener,
-                numbers(limits::PROXYLESS_SERVICES_MAX + more)
-            )),
-            expected
-        );
-        assert_eq!(
-            code(first(
-                ResourceType::Listener,
-                ["x".repeat(limits::XDS_NAME_BYTES_MAX + more)]
-            )),
+            code(first(ResourceType::Listener, ["x".repeat(limits::XDS_NAME_BYTES_MAX + more)])),
             expected
         );
     }
     assert_eq!(
-        code(first(
-            ResourceType::Routes,
-            ["x".repeat(limits::XDS_REQUEST_BYTES_MAX)]
-        )),
+        code(first(ResourceType::Routes, ["x".repeat(limits::XDS_REQUEST_BYTES_MAX)])),
         Code::OutOfRange
     );
     assert_eq!(code(Request::default()), Code::InvalidArgument);
@@ -74,13 +57,7 @@ fn requests_are_limited() {
 #[test]
 fn an_unknown_type_gets_no_answer_and_does_no_harm() {
     let server = TestServer::new();
-    let (_, mut stream) = open(
-        &server,
-        Request {
-            type_url: "unknown",
-            ..first(ResourceType::Listener, [])
-        },
-    );
+    let (_, mut stream) = open(&server, Request { type_url: "unknown", ..first(ResourceType::Listener, []) });
     stream.send(first(ResourceType::Listener, numbers(1)));
     assert_eq!(stream.receive(&server).unwrap().unwrap().nonce, "1");
 }
@@ -91,16 +68,9 @@ fn streams_are_limited_and_silent_ones_end() {
     let mut streams = vec![open(&server, first(ResourceType::Listener, numbers(1))).1];
     streams.resize_with(limits::XDS_STREAMS_MAX, || Transport::open(&server, false, ""));
     assert!(streams.iter_mut().all(|stream| code(&server, stream) == Code::Ok));
-    assert_eq!(
-        open(&server, first(ResourceType::Listener, [])).0,
-        Code::ResourceExhausted
-    );
+    assert_eq!(open(&server, first(ResourceType::Listener, [])).0, Code::ResourceExhausted);
     server.advance(limits::XDS_SILENCE_MAX);
-    assert!(
-        streams
-            .iter_mut()
-            .all(|stream| code(&server, stream) == Code::DeadlineExceeded)
-    );
+    assert!(streams.iter_mut().all(|stream| code(&server, stream) == Code::DeadlineExceeded));
     assert_eq!(open(&server, first(ResourceType::Listener, [])).0, Code::Ok);
 }
 
@@ -117,10 +87,7 @@ fn the_status_of_a_proxy_is_limited() {
     assert_eq!(code(&server, &mut stream), Code::Ok);
     let status = server.proxies(0, "").unwrap().proxies.remove(0);
     assert_eq!(status.warnings.len(), limits::PROXY_WARNINGS_MAX);
-    assert_eq!(
-        status.last_rejection,
-        format!("listener: {}", "€".repeat(limits::REJECTION_BYTES_MAX / 3))
-    );
+    assert_eq!(status.last_rejection, format!("listener: {}", "€".repeat(limits::REJECTION_BYTES_MAX / 3)));
 }
 
 #[test]
@@ -130,10 +97,7 @@ fn proxies_are_listed_in_pages_while_they_are_connected() {
     let streams: Vec<_> = (0..=limits::PROXIES_PAGE_MAX).map(connect).collect();
     let page = server.proxies(0, "").unwrap();
     let last = server.proxies(page.next.unwrap(), "").unwrap();
-    assert_eq!(
-        (page.proxies.len(), last.proxies.len(), last.next),
-        (limits::PROXIES_PAGE_MAX, 1, None)
-    );
+    assert_eq!((page.proxies.len(), last.proxies.len(), last.next), (limits::PROXIES_PAGE_MAX, 1, None));
     assert_eq!(server.take_builds(), 1, "they share the service");
     drop(streams);
     assert_eq!(server.proxies(0, "").unwrap().proxies, []);

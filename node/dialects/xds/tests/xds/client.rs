@@ -55,13 +55,7 @@ struct TypeState {
 
 impl ClientSettings {
     pub(crate) fn new(identity: Identity, is_delta: bool) -> Self {
-        Self {
-            identity,
-            is_delta,
-            token: String::new(),
-            targets: BTreeSet::new(),
-            rejected_text: None,
-        }
+        Self { identity, is_delta, token: String::new(), targets: BTreeSet::new(), rejected_text: None }
     }
 }
 
@@ -96,9 +90,7 @@ impl FakeClient {
         match self.transport.receive(server) {
             Ok(Some(response)) => self.apply(response),
             Ok(None) => return false,
-            Err(status) => self
-                .log
-                .push(format!("{:?}: {}", status.code(), status.message())),
+            Err(status) => self.log.push(format!("{:?}: {}", status.code(), status.message())),
         }
         true
     }
@@ -108,21 +100,12 @@ impl FakeClient {
         while self.step(server) {}
         self.warming.retain(|name| !self.orphans.remove(name));
         while self.step(server) {}
-        assert_eq!(
-            self.warming,
-            BTreeSet::new(),
-            "clusters got no endpoints: {:#?}",
-            self.log
-        );
+        assert_eq!(self.warming, BTreeSet::new(), "clusters got no endpoints: {:#?}", self.log);
         self.may_lack_clusters = false;
     }
 
     pub(crate) fn resources(&self, kind: ResourceType) -> BTreeMap<&str, &Value> {
-        self.types[&kind]
-            .resources
-            .iter()
-            .map(|(name, it)| (name.as_str(), &it.content))
-            .collect()
+        self.types[&kind].resources.iter().map(|(name, it)| (name.as_str(), &it.content)).collect()
     }
 
     fn is_envoy(&self) -> bool {
@@ -131,9 +114,7 @@ impl FakeClient {
 
     fn references(&self, kinds: &[ResourceType], paths: &[&[&str]]) -> BTreeSet<String> {
         let resources = kinds.iter().flat_map(|kind| self.types[kind].resources.values());
-        resources
-            .flat_map(|resource| texts(&resource.content, paths))
-            .collect()
+        resources.flat_map(|resource| texts(&resource.content, paths)).collect()
     }
 
     fn used_clusters(&self) -> BTreeSet<String> {
@@ -156,10 +137,7 @@ impl FakeClient {
             ),
             Endpoints => {
                 let clusters = self.resources(Cluster).into_iter();
-                clusters
-                    .filter(|(_, it)| it["type"] == "EDS")
-                    .map(|(name, _)| name.into())
-                    .collect()
+                clusters.filter(|(_, it)| it["type"] == "EDS").map(|(name, _)| name.into()).collect()
             }
         })
     }
@@ -180,9 +158,7 @@ impl FakeClient {
             node: is_first.then(|| self.settings.identity.to_node()),
             type_url: kind.url(),
             version: state.version.clone(),
-            versions: known
-                .map(|(name, it)| (name.clone(), it.version.clone()))
-                .collect(),
+            versions: known.map(|(name, it)| (name.clone(), it.version.clone())).collect(),
             names_before: state.requested.replace(names.clone()).unwrap_or_default(),
             names,
             nonce,
@@ -190,21 +166,9 @@ impl FakeClient {
         });
     }
 
-    fn apply(
-        &mut self,
-        Response {
-            kind,
-            nonce,
-            version,
-            resources,
-            removed,
-        }: Response,
-    ) {
-        let is_in_response = |text: &&String| {
-            resources
-                .values()
-                .any(|it| it.content.to_string().contains(*text))
-        };
+    fn apply(&mut self, Response { kind, nonce, version, resources, removed }: Response) {
+        let is_in_response =
+            |text: &&String| resources.values().any(|it| it.content.to_string().contains(*text));
         let error = self
             .settings
             .rejected_text
@@ -227,10 +191,7 @@ impl FakeClient {
             .resources
             .retain(|name, _| !removed.contains(name) && (!is_complete || resources.contains_key(name)));
         for (name, resource) in resources {
-            let is_changed = state
-                .resources
-                .get(&name)
-                .is_none_or(|old| old.content != resource.content);
+            let is_changed = state.resources.get(&name).is_none_or(|old| old.content != resource.content);
             if kind == Endpoints {
                 self.warming.remove(&name);
                 self.orphans.remove(&name);
@@ -248,11 +209,7 @@ impl FakeClient {
     fn drop_unwanted(&mut self) {
         for kind in [Routes, Cluster, Endpoints, Secret] {
             if let Some(wanted) = self.wanted(kind) {
-                self.types
-                    .get_mut(&kind)
-                    .unwrap()
-                    .resources
-                    .retain(|name, _| wanted.contains(name));
+                self.types.get_mut(&kind).unwrap().resources.retain(|name, _| wanted.contains(name));
             }
         }
     }
@@ -262,11 +219,7 @@ impl FakeClient {
             let cluster = self.types[&Cluster].resources.get(&name);
             let is_new =
                 self.warming.contains(&name) && !self.types[&Endpoints].resources.contains_key(&name);
-            assert!(
-                cluster.is_some() && !is_new,
-                "requests to {name} fail: {:#?}",
-                self.log
-            );
+            assert!(cluster.is_some() && !is_new, "requests to {name} fail: {:#?}", self.log);
         }
     }
 }

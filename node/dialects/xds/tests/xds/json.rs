@@ -18,14 +18,8 @@ const LINE_BYTES: usize = 110;
 static MESSAGES: LazyLock<BTreeMap<String, MessageDescriptor>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let named = pool.all_messages().filter_map(|message| {
-        let locations = &message
-            .parent_file_descriptor_proto()
-            .source_code_info
-            .as_ref()?
-            .location;
-        let location = locations
-            .iter()
-            .find(|location| location.path == message.path())?;
+        let locations = &message.parent_file_descriptor_proto().source_code_info.as_ref()?.location;
+        let location = locations.iter().find(|location| location.path == message.path())?;
         Some((location.leading_comments().trim().to_owned(), message.clone()))
     });
     named.collect()
@@ -46,20 +40,13 @@ fn message(message: &DynamicMessage) -> Value {
         return unpack(&message.transcode_to().unwrap());
     }
     if descriptor.name() == "Duration" {
-        return message
-            .transcode_to::<prost_types::Duration>()
-            .unwrap()
-            .to_string()
-            .into();
+        return message.transcode_to::<prost_types::Duration>().unwrap().to_string().into();
     }
     if descriptor.package_name() == "google.protobuf" {
         let wrapped = descriptor.get_field(1).unwrap();
         return field(&message.get_field(&wrapped), &wrapped.kind());
     }
-    message
-        .fields()
-        .map(|(it, value)| (it.name().to_owned(), field(value, &it.kind())))
-        .collect()
+    message.fields().map(|(it, value)| (it.name().to_owned(), field(value, &it.kind()))).collect()
 }
 
 fn field(value: &Field, kind: &Kind) -> Value {
@@ -69,18 +56,16 @@ fn field(value: &Field, kind: &Kind) -> Value {
         Field::U64(value) => (*value).into(),
         Field::I64(value) => (*value).into(),
         // Keys are random, so only the labels of their blocks are shown.
-        Field::String(pem) if pem.starts_with("-----") => pem
-            .lines()
-            .filter_map(|line| line.trim_matches('-').strip_prefix("BEGIN "))
-            .collect(),
+        Field::String(pem) if pem.starts_with("-----") => {
+            pem.lines().filter_map(|line| line.trim_matches('-').strip_prefix("BEGIN ")).collect()
+        }
         Field::String(text) => text.as_str().into(),
         Field::EnumNumber(number) => kind.as_enum().unwrap().get_value(*number).unwrap().name().into(),
         Field::Message(value) => message(value),
         Field::List(values) => values.iter().map(|value| field(value, kind)).collect(),
-        Field::Map(values) => values
-            .iter()
-            .map(|(key, value)| (key.as_str().unwrap(), field(value, kind)))
-            .collect(),
+        Field::Map(values) => {
+            values.iter().map(|(key, value)| (key.as_str().unwrap(), field(value, kind))).collect()
+        }
         other => panic!("no resource has {other:?}"),
     }
 }
@@ -111,14 +96,12 @@ pub(crate) fn print(value: &Value) -> String {
     let line = value.to_string();
     let nested = |value| print(value).replace('\n', "\n  ");
     let lines: Vec<_> = match &value {
-        Value::Array(values) if line.len() > LINE_BYTES => values
-            .iter()
-            .map(|value| format!("\n- {}", nested(value).trim_start()))
-            .collect(),
-        Value::Object(fields) if line.len() > LINE_BYTES => fields
-            .iter()
-            .map(|(name, value)| format!("\n{name}:{}", nested(value)))
-            .collect(),
+        Value::Array(values) if line.len() > LINE_BYTES => {
+            values.iter().map(|value| format!("\n- {}", nested(value).trim_start())).collect()
+        }
+        Value::Object(fields) if line.len() > LINE_BYTES => {
+            fields.iter().map(|(name, value)| format!("\n{name}:{}", nested(value))).collect()
+        }
         _ => return format!(" {line}"),
     };
     lines.concat()

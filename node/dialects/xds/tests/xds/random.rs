@@ -102,36 +102,21 @@ fn play_with_idle_streams(mut steps: Vec<Step>) {
     let last = steps.len() - 1;
     steps.splice(last..last, [Step::Wait, Step::Wait, Step::Wait]);
     let instances = ["api-1", "db-2", "cache-3"].map(|id| Step::Register(id.into()));
-    play(
-        instances
-            .into_iter()
-            .chain(steps)
-            .map(|step| (step, 50))
-            .collect(),
-    );
+    play(instances.into_iter().chain(steps).map(|step| (step, 50)).collect());
 }
 
 /// Plays steps. After each, the clients take the given number of responses.
 fn play(steps: Vec<(Step, usize)>) {
     let mut server = TestServer::new();
-    server
-        .configure(&json!({"Kind": "proxy-defaults", "Config": {"protocol": "http"}}))
-        .unwrap();
+    server.configure(&json!({"Kind": "proxy-defaults", "Config": {"protocol": "http"}})).unwrap();
     server.register("web-1", SERVICES);
     let mut clients = Vec::new();
-    for identity in [
-        sidecar_of("web-1"),
-        gateway("front"),
-        Identity::Proxyless("grpc".into()),
-    ] {
+    for identity in [sidecar_of("web-1"), gateway("front"), Identity::Proxyless("grpc".into())] {
         for is_delta in [true, false] {
             let targets = SERVICES.iter().map(ToString::to_string).collect();
             clients.push(FakeClient::connect(
                 &server,
-                ClientSettings {
-                    targets,
-                    ..ClientSettings::new(identity.clone(), is_delta)
-                },
+                ClientSettings { targets, ..ClientSettings::new(identity.clone(), is_delta) },
             ));
         }
     }
@@ -214,18 +199,8 @@ fn endpoints_in_use_are_not_removed() {
 /// The chain of `api` stays the same when it begins to pass `cache`, but depends on that service from then on.
 #[test]
 fn a_service_between_two_redirects_is_watched() {
-    let redirects = [
-        ("hop", "db"),
-        ("cache", "db"),
-        ("api", "hop"),
-        ("hop", "cache"),
-        ("cache", "other"),
-    ];
-    play_with_idle_streams(
-        redirects
-            .map(|(name, to)| Step::Configure(redirect(name, to)))
-            .into(),
-    );
+    let redirects = [("hop", "db"), ("cache", "db"), ("api", "hop"), ("hop", "cache"), ("cache", "other")];
+    play_with_idle_streams(redirects.map(|(name, to)| Step::Configure(redirect(name, to))).into());
 }
 
 #[test]

@@ -23,11 +23,8 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 #[test]
 fn scripts_match_their_output() {
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts")).unwrap() {
-        let mut script = Script {
-            clients: BTreeMap::new(),
-            tokens: BTreeMap::new(),
-            server: TestServer::new(),
-        };
+        let mut script =
+            Script { clients: BTreeMap::new(), tokens: BTreeMap::new(), server: TestServer::new() };
         goldenscript::run(&mut script, entry.unwrap().path()).unwrap();
     }
 }
@@ -90,16 +87,10 @@ impl Script {
                 server.token = token["SecretID"].as_str().unwrap().into();
             }
             ["token", client, rules] => {
-                server.http(
-                    "PUT",
-                    "/v1/acl/policy",
-                    &json!({"Name": client, "Rules": rules}).to_string(),
-                )?;
+                server.http("PUT", "/v1/acl/policy", &json!({"Name": client, "Rules": rules}).to_string())?;
                 let token = json!({"Policies": [{"Name": client}], "ExpirationTTL": "1h"});
-                self.tokens.insert(
-                    client.into(),
-                    server.http("PUT", "/v1/acl/token", &token.to_string())?.parse()?,
-                );
+                self.tokens
+                    .insert(client.into(), server.http("PUT", "/v1/acl/token", &token.to_string())?.parse()?);
             }
             ["revoke", client] => {
                 let accessor = self.tokens[client]["AccessorID"].as_str().unwrap();
@@ -117,9 +108,7 @@ impl Script {
             }
             ["reconnect"] => {
                 server.replace();
-                self.clients
-                    .values_mut()
-                    .for_each(|client| client.reconnect(server));
+                self.clients.values_mut().for_each(|client| client.reconnect(server));
             }
             _ => return Err(format!("unknown command {words:?}").into()),
         }
@@ -127,10 +116,7 @@ impl Script {
     }
 
     fn secret(&self, client: &str) -> &str {
-        self.tokens
-            .get(client)
-            .and_then(|token| token["SecretID"].as_str())
-            .unwrap_or_default()
+        self.tokens.get(client).and_then(|token| token["SecretID"].as_str()).unwrap_or_default()
     }
 
     /// Connects a client. gRPC clients and the one named `sotw` use state of the world.
@@ -140,16 +126,12 @@ impl Script {
             targets: targets.iter().map(ToString::to_string).collect(),
             ..ClientSettings::new(identity, name != "sotw" && targets.is_empty())
         };
-        self.clients
-            .insert(name.into(), FakeClient::connect(&self.server, settings));
+        self.clients.insert(name.into(), FakeClient::connect(&self.server, settings));
     }
 
     /// Shows a client's resources of one type, or the fields at a path in them.
     fn show(&self, client: &str, kind: &str, path: &[&str]) -> Outcome<String> {
-        let kind = ResourceType::ALL
-            .into_iter()
-            .find(|it| it.as_str() == kind)
-            .ok_or("unknown type")?;
+        let kind = ResourceType::ALL.into_iter().find(|it| it.as_str() == kind).ok_or("unknown type")?;
         let mut output = String::new();
         for (name, resource) in self.clients[client].resources(kind) {
             for value in find(resource, path) {
@@ -161,23 +143,13 @@ impl Script {
 
     fn status(&self, token: &str) -> Outcome<String> {
         let mut output = String::new();
-        for proxy in self
-            .server
-            .proxies(0, token)
-            .map_err(|status| status.message().to_owned())?
-            .proxies
-        {
+        for proxy in self.server.proxies(0, token).map_err(|status| status.message().to_owned())?.proxies {
             writeln!(
                 output,
                 "{} acknowledged={} pending={:?}",
                 proxy.id, proxy.acknowledged_index, proxy.pending
             )?;
-            for line in proxy
-                .warnings
-                .iter()
-                .chain([&proxy.last_rejection])
-                .filter(|line| !line.is_empty())
-            {
+            for line in proxy.warnings.iter().chain([&proxy.last_rejection]).filter(|line| !line.is_empty()) {
                 writeln!(output, "  {line}")?;
             }
         }
@@ -196,10 +168,7 @@ fn bootstraps() -> String {
         identity: sidecar_of("web-1"),
         servers: Servers {
             addresses: ["a.example", "fd00::2"]
-                .map(|host| ServerAddress {
-                    host: host.into(),
-                    port: 8502,
-                })
+                .map(|host| ServerAddress { host: host.into(), port: 8502 })
                 .into(),
             tls: Some(tls),
         },

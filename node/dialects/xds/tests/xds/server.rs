@@ -46,10 +46,8 @@ pub(crate) struct TestServer {
 
 impl TestServer {
     pub(crate) fn new() -> Self {
-        let (local, process) = (
-            Arc::new(Local::new(node()).with_seal_keys(seal_keys())),
-            Arc::<TestProcess>::default(),
-        );
+        let (local, process) =
+            (Arc::new(Local::new(node()).with_seal_keys(seal_keys())), Arc::<TestProcess>::default());
         let settings = spine_consul::Settings {
             datacenter: "dc1".into(),
             node: node(),
@@ -59,11 +57,7 @@ impl TestServer {
         };
         let mut server = Self {
             consul: spine_consul::router(local.clone(), settings),
-            runtime: runtime::Builder::new_current_thread()
-                .enable_time()
-                .start_paused(true)
-                .build()
-                .unwrap(),
+            runtime: runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap(),
             routes: Routes::default(),
             token: String::new(),
             local,
@@ -114,17 +108,12 @@ impl TestServer {
     }
 
     pub(crate) fn rotate_root(&self) {
-        self.runtime
-            .block_on(ca::rotate(&*self.local, &Context::new(Dialect::Internal)))
-            .unwrap();
+        self.runtime.block_on(ca::rotate(&*self.local, &Context::new(Dialect::Internal))).unwrap();
     }
 
     /// Sends a request to Consul's API. Returns the body of the response.
     pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header("x-consul-token", &self.token);
+        let request = Request::builder().method(method).uri(path).header("x-consul-token", &self.token);
         self.runtime.block_on(async {
             let response = self
                 .consul
@@ -135,11 +124,7 @@ impl TestServer {
             let status = response.status();
             let text =
                 String::from_utf8(to_bytes(response.into_body(), usize::MAX).await.unwrap().into()).unwrap();
-            if status.is_success() {
-                Ok(text)
-            } else {
-                Err(format!("{} {text}", status.as_u16()))
-            }
+            if status.is_success() { Ok(text) } else { Err(format!("{} {text}", status.as_u16())) }
         })
     }
 
@@ -159,18 +144,13 @@ impl TestServer {
             "ID": id, "Name": service, "Address": format!("10.0.0.{number}"), "Port": 80, "Tags": [format!("v{number}")],
             "Check": {"CheckID": id, "TTL": "1000h", "Status": "passing"}, "Connect": {"SidecarService": sidecar},
         });
-        self.http("PUT", "/v1/agent/service/register", &body.to_string())
-            .unwrap();
+        self.http("PUT", "/v1/agent/service/register", &body.to_string()).unwrap();
     }
 
     /// Splits a service between the versions `v1`, `v2` and so on.
     pub(crate) fn split(&self, service: &str, percents: &[u8]) -> Result<String, String> {
-        let subsets = (1..=3).map(|number| {
-            (
-                format!("v{number}"),
-                json!({"Filter": format!("v{number} in Service.Tags")}),
-            )
-        });
+        let subsets = (1..=3)
+            .map(|number| (format!("v{number}"), json!({"Filter": format!("v{number} in Service.Tags")})));
         self.configure(
             &json!({"Kind": "service-resolver", "Name": service, "Subsets": subsets.collect::<Value>()}),
         )?;
@@ -196,9 +176,7 @@ impl TestServer {
     }
 
     fn propose(&self, command: Command) {
-        let applied = self
-            .runtime
-            .block_on(self.local.propose(&Context::new(Dialect::Internal), command));
+        let applied = self.runtime.block_on(self.local.propose(&Context::new(Dialect::Internal), command));
         applied.unwrap().result.unwrap();
     }
 }
@@ -211,17 +189,12 @@ pub(crate) fn sidecar_of(instance: &str) -> Identity {
 }
 
 pub(crate) fn gateway(name: &str) -> Identity {
-    Identity::Gateway {
-        name: spine_core::ServiceName::parse(name).unwrap(),
-        address: [0; 4].into(),
-    }
+    Identity::Gateway { name: spine_core::ServiceName::parse(name).unwrap(), address: [0; 4].into() }
 }
 
 fn seal_keys() -> SealKeys {
     let drawn = AtomicU64::new(1);
-    SealKeys::new(vec![[7; KEY_BYTES].into()], move || {
-        drawn.fetch_add(1, Ordering::Relaxed)
-    })
+    SealKeys::new(vec![[7; KEY_BYTES].into()], move || drawn.fetch_add(1, Ordering::Relaxed))
 }
 
 fn node() -> NodeName {

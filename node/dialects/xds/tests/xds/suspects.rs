@@ -15,29 +15,20 @@ use crate::{
 #[test]
 fn suspects_go_on_being_served() {
     let server = TestServer::new();
-    let ids: Vec<_> = (1..=2 * MASS_FAILURE_MIN)
-        .map(|number| format!("api-{number}"))
-        .collect();
+    let ids: Vec<_> = (1..=2 * MASS_FAILURE_MIN).map(|number| format!("api-{number}")).collect();
     for id in &ids {
         server.register(id, &["api"]);
     }
     let mut clients = [sidecar_of("api-1"), Identity::Proxyless("grpc".into())].map(|identity| {
         FakeClient::connect(
             &server,
-            ClientSettings {
-                targets: ["api".into()].into(),
-                ..ClientSettings::new(identity, false)
-            },
+            ClientSettings { targets: ["api".into()].into(), ..ClientSettings::new(identity, false) },
         )
     });
     let mut served = || {
         clients.each_mut().map(|client| {
             client.catch_up(&server);
-            find(
-                client.resources(ResourceType::Endpoints)["api"],
-                &["socket_address"],
-            )
-            .len()
+            find(client.resources(ResourceType::Endpoints)["api"], &["socket_address"]).len()
         })
     };
     // An instance that reports its own failure is no suspect.

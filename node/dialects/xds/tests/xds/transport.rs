@@ -57,21 +57,16 @@ impl Transport {
         let call = with_token(sent, token);
         let responses = async move {
             Ok(if is_delta {
-                let responses = client
-                    .delta_aggregated_resources(call.map(|sent| sent.map(Request::delta)))
-                    .await?;
+                let responses =
+                    client.delta_aggregated_resources(call.map(|sent| sent.map(Request::delta))).await?;
                 responses.into_inner().map_ok(Response::delta).boxed()
             } else {
-                let responses = client
-                    .stream_aggregated_resources(call.map(|sent| sent.map(Request::sotw)))
-                    .await?;
+                let responses =
+                    client.stream_aggregated_resources(call.map(|sent| sent.map(Request::sotw))).await?;
                 responses.into_inner().map_ok(Response::sotw).boxed()
             })
         };
-        Self {
-            requests,
-            responses: responses.try_flatten_stream().fuse().boxed_local(),
-        }
+        Self { requests, responses: responses.try_flatten_stream().fuse().boxed_local() }
     }
 
     /// Sends a request. If the stream has ended, [`Self::receive`] says why.
@@ -87,9 +82,7 @@ impl Transport {
 
 pub(crate) fn with_token<T>(message: T, token: &str) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request
-        .metadata_mut()
-        .insert("authorization", token.parse().unwrap());
+    request.metadata_mut().insert("authorization", token.parse().unwrap());
     request
 }
 
@@ -120,15 +113,10 @@ impl Request {
 
 impl Response {
     fn delta(response: DeltaDiscoveryResponse) -> Self {
-        let resources = response.resources.into_iter().map(|it| {
-            (
-                it.name,
-                Resource {
-                    version: it.version,
-                    content: unpack(&it.resource.unwrap()),
-                },
-            )
-        });
+        let resources = response
+            .resources
+            .into_iter()
+            .map(|it| (it.name, Resource { version: it.version, content: unpack(&it.resource.unwrap()) }));
         Self {
             kind: ResourceType::from_url(&response.type_url).unwrap(),
             nonce: response.nonce,
@@ -140,17 +128,8 @@ impl Response {
 
     fn sotw(response: DiscoveryResponse) -> Self {
         let resources = response.resources.iter().map(unpack).map(|content| {
-            let name = content["name"]
-                .as_str()
-                .or(content["cluster_name"].as_str())
-                .unwrap();
-            (
-                name.to_owned(),
-                Resource {
-                    version: String::new(),
-                    content,
-                },
-            )
+            let name = content["name"].as_str().or(content["cluster_name"].as_str()).unwrap();
+            (name.to_owned(), Resource { version: String::new(), content })
         });
         Self {
             kind: ResourceType::from_url(&response.type_url).unwrap(),

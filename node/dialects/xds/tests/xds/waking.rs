@@ -10,10 +10,8 @@ use crate::{
 };
 
 fn connect(server: &TestServer, identity: Identity, targets: impl IntoIterator<Item = String>) -> FakeClient {
-    let settings = ClientSettings {
-        targets: targets.into_iter().collect(),
-        ..ClientSettings::new(identity, true)
-    };
+    let settings =
+        ClientSettings { targets: targets.into_iter().collect(), ..ClientSettings::new(identity, true) };
     let mut client = FakeClient::connect(server, settings);
     client.catch_up(server);
     client
@@ -26,10 +24,7 @@ fn are_current(server: &TestServer, clients: &mut [FakeClient]) -> Vec<bool> {
     }
     let newest = server.local.hub().newest().index().0;
     let listed = server.proxies(0, "").unwrap().proxies;
-    listed
-        .iter()
-        .map(|proxy| proxy.acknowledged_index == newest)
-        .collect()
+    listed.iter().map(|proxy| proxy.acknowledged_index == newest).collect()
 }
 
 #[test]
@@ -38,26 +33,13 @@ fn other_entries_wake_no_stream_until_it_is_listed() {
     server.register("web-1", &["api"]);
     let front = json!({"Kind": "ingress-gateway", "Name": "front", "Listeners": [{"Port": 80, "Services": [{"Name": "api"}]}]});
     server.configure(&front).unwrap();
-    let mut clients = [
-        sidecar_of("web-1"),
-        gateway("front"),
-        Identity::Proxyless("grpc".into()),
-    ]
-    .map(|identity| connect(&server, identity, ["api".into()]));
+    let mut clients = [sidecar_of("web-1"), gateway("front"), Identity::Proxyless("grpc".into())]
+        .map(|identity| connect(&server, identity, ["api".into()]));
     server.take_builds();
     for (entry, woken) in [
-        (
-            json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"}),
-            [false; 3],
-        ),
-        (
-            json!({"Kind": "service-resolver", "Name": "db", "ConnectTimeout": "1s"}),
-            [false; 3],
-        ),
-        (
-            json!({"Kind": "ingress-gateway", "Name": "back", "Listeners": []}),
-            [false; 3],
-        ),
+        (json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"}), [false; 3]),
+        (json!({"Kind": "service-resolver", "Name": "db", "ConnectTimeout": "1s"}), [false; 3]),
+        (json!({"Kind": "ingress-gateway", "Name": "back", "Listeners": []}), [false; 3]),
         (
             json!({"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "deny"}]}),
             [false; 3],
@@ -80,8 +62,6 @@ fn a_stream_with_many_upstreams_waits_for_any_entry() {
     let server = TestServer::new();
     let targets = (0..limits::PROXYLESS_SERVICES_MAX).map(|number| format!("api{number}"));
     let mut clients = [connect(&server, Identity::Proxyless("grpc".into()), targets)];
-    server
-        .configure(&json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"}))
-        .unwrap();
+    server.configure(&json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"})).unwrap();
     assert_eq!(are_current(&server, &mut clients), [true]);
 }

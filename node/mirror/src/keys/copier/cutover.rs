@@ -70,10 +70,7 @@ impl KeyCopier<'_> {
                     notes.push(self.export().await?);
                 }
                 let locked: Vec<_> = self.locked.iter().filter(|key| key.starts_with(prefix)).collect();
-                notes.push(format!(
-                    "equal on both sides: {} keys",
-                    pass.compared - locked.len()
-                ));
+                notes.push(format!("equal on both sides: {} keys", pass.compared - locked.len()));
                 notes.extend(
                     locked
                         .iter()
@@ -82,9 +79,7 @@ impl KeyCopier<'_> {
                 return Ok(());
             }
         }
-        Err(Error::Conflict(
-            "clients keep changing keys in the old registry: stop them first".into(),
-        ))
+        Err(Error::Conflict("clients keep changing keys in the old registry: stop them first".into()))
     }
 
     fn check_nothing_is_missing(&self, prefix: &Key) -> Result<()> {

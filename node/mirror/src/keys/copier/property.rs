@@ -101,10 +101,7 @@ impl World {
     fn set(&mut self, side: Side, key: &Key, entry: Option<Entry>) {
         self.positions[side] += 1;
         if side == Side::Spine && entry.is_some() != self.keys.spine.contains_key(key) {
-            self.history
-                .entry(key.clone())
-                .or_default()
-                .push(self.positions.spine);
+            self.history.entry(key.clone()).or_default().push(self.positions.spine);
         }
         match entry {
             Some(entry) => self.keys[side].insert(key.clone(), entry),
@@ -114,39 +111,24 @@ impl World {
 
     /// Side at which a client can write a key now.
     fn writable(&self, key: &Key) -> Option<Side> {
-        SIDES
-            .into_iter()
-            .find(|side| self.record.ownership.is_writable(*side, key))
+        SIDES.into_iter().find(|side| self.record.ownership.is_writable(*side, key))
     }
 
     fn create(&mut self, prefix: usize, kind: Kind, is_late: bool) {
         self.created += 1;
         let name = format!("{}{}", PREFIXES[prefix], self.created);
-        let Some(side) = is_late
-            .then_some(Side::Old)
-            .or(self.writable(&name.clone().into()))
-        else {
+        let Some(side) = is_late.then_some(Side::Old).or(self.writable(&name.clone().into())) else {
             return;
         };
-        let key = Key::from(if kind == Kind::Unfit {
-            format!("{name} only in {side:?}")
-        } else {
-            name
-        });
+        let key = Key::from(if kind == Kind::Unfit { format!("{name} only in {side:?}") } else { name });
         self.set(side, &key, Some(Entry::new(key.clone(), 0, kind == Kind::Locked)));
         self.protected.insert(key);
     }
 
     fn delete(&mut self, prefix: usize, count: usize) {
-        let keys = self
-            .protected
-            .iter()
-            .filter(|key| key.starts_with(PREFIXES[prefix].as_bytes()));
+        let keys = self.protected.iter().filter(|key| key.starts_with(PREFIXES[prefix].as_bytes()));
         for key in keys.take(count).cloned().collect::<Vec<_>>() {
-            if let Some(side) = self
-                .writable(&key)
-                .filter(|side| self.keys[*side].contains_key(&key))
-            {
+            if let Some(side) = self.writable(&key).filter(|side| self.keys[*side].contains_key(&key)) {
                 self.set(side, &key, None);
                 self.protected.remove(&key);
             }
@@ -155,11 +137,7 @@ impl World {
 
     fn release_locks(&mut self) {
         for side in SIDES {
-            for (key, _) in self.keys[side]
-                .clone()
-                .iter()
-                .filter(|(_, entry)| **entry == Entry::Held)
-            {
+            for (key, _) in self.keys[side].clone().iter().filter(|(_, entry)| **entry == Entry::Held) {
                 self.set(side, key, Some(Entry::new(key.clone(), 0, false)));
             }
         }
@@ -170,10 +148,7 @@ impl World {
         if ownership.cutover.is_none() {
             let owner = ownership.owner(&prefix).unwrap();
             ownership.owners.insert(prefix.clone(), owner);
-            ownership.cutover = Some(Cutover {
-                prefix,
-                to: owner.other(),
-            });
+            ownership.cutover = Some(Cutover { prefix, to: owner.other() });
             self.record.safeguards.is_cutover_forced = is_forced && self.keeps_safeguards;
         }
     }
@@ -199,11 +174,7 @@ impl World {
 }
 
 fn refuse_if(is_refused: bool) -> Result<()> {
-    if is_refused {
-        Err(Error::Unusable("refused".into()))
-    } else {
-        Ok(())
-    }
+    if is_refused { Err(Error::Unusable("refused".into())) } else { Ok(()) }
 }
 
 struct Registry<'a>(Side, &'a Mutex<World>);
@@ -237,8 +208,7 @@ impl KeyStore for Registry<'_> {
     }
 
     fn objection(&self, key: &Key, _: &Content) -> Option<&'static str> {
-        key.ends_with(format!("only in {:?}", self.0.other()).as_bytes())
-            .then_some("unfit")
+        key.ends_with(format!("only in {:?}", self.0.other()).as_bytes()).then_some("unfit")
     }
 
     async fn write(&self, batch: &[Write]) -> Result<()> {
@@ -246,15 +216,9 @@ impl KeyStore for Registry<'_> {
         for (key, content) in batch {
             let entry = content.clone().map(Entry::Plain);
             assert_eq!(world.record.ownership.owner(key), Some(self.0.other()));
-            assert!(
-                self.0 == Side::Spine || world.has_export,
-                "{key:?} changes without an export"
-            );
+            assert!(self.0 == Side::Spine || world.has_export, "{key:?} changes without an export");
             let is_misled = world.fault == Fault::OtherCluster;
-            assert!(
-                !is_misled || !world.keeps_safeguards,
-                "{key:?} is written for another cluster"
-            );
+            assert!(!is_misled || !world.keeps_safeguards, "{key:?} is written for another cluster");
             let is_wanted = world.protected.contains(key) && world.keys[self.0.other()].contains_key(key);
             assert!(
                 entry.is_some() || !is_wanted || world.fault == Fault::Empty,
@@ -277,19 +241,12 @@ impl KeyStore for Registry<'_> {
 impl OldKeyStore for Registry<'_> {
     async fn identity(&self) -> Result<Identity> {
         let is_other = self.1.lock().fault == Fault::OtherCluster;
-        Ok(Identity {
-            id: [is_other.to_string()].into(),
-            ..Identity::default()
-        })
+        Ok(Identity { id: [is_other.to_string()].into(), ..Identity::default() })
     }
 
     async fn position(&self, _: &Key) -> Result<u64> {
         let world = self.1.lock();
-        Ok(if world.fault == Fault::Older {
-            world.backup.1
-        } else {
-            world.positions.old
-        })
+        Ok(if world.fault == Fault::Older { world.backup.1 } else { world.positions.old })
     }
 
     async fn allow_writes(&self, _: &Key, _: bool) -> Result<bool> {
@@ -313,15 +270,7 @@ impl SpineKeyStore for Registry<'_> {
 
     async fn had(&self, key: &Key, revision: u64) -> Result<bool> {
         let world = self.1.lock();
-        Ok(world
-            .history
-            .get(key)
-            .into_iter()
-            .flatten()
-            .filter(|at| **at <= revision)
-            .count()
-            % 2
-            == 1)
+        Ok(world.history.get(key).into_iter().flatten().filter(|at| **at <= revision).count() % 2 == 1)
     }
 
     async fn finish_cutover(&self, cutover: &Cutover, completes: bool, _: Vec<String>) -> Result<()> {
@@ -396,28 +345,16 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
     let (old, spine) = (&Registry(Side::Old, shared), &Registry(Side::Spine, shared));
     let (root, record) = (Key::new(), shared.lock().record.clone());
     let inspector = &Inspector::new(old, spine, &record, None);
-    let mut copier = KeyCopier::new(
-        &root,
-        Stores {
-            old,
-            spine,
-            inspector,
-            exports: old,
-        },
-        &record,
-        !is_first,
-    );
+    let mut copier =
+        KeyCopier::new(&root, Stores { old, spine, inspector, exports: old }, &record, !is_first);
     let mut is_following = false;
     for step in steps {
         let mut world = shared.lock();
         world.now += 1_000;
         match *step {
-            Step::Create {
-                prefix,
-                count,
-                kind,
-                is_late,
-            } => (0..count).for_each(|_| world.create(prefix, kind, is_late)),
+            Step::Create { prefix, count, kind, is_late } => {
+                (0..count).for_each(|_| world.create(prefix, kind, is_late))
+            }
             Step::Delete { prefix, count } => world.delete(prefix, count),
             Step::ReleaseLocks => world.release_locks(),
             Step::Backup if world.fault != Fault::Older => {
@@ -433,17 +370,9 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
                     .by_subject
                     .get(&copier.slot.subject)
                     .and_then(|held| held.plan.clone());
-                if let Some(plan) = copier
-                    .guard
-                    .plan()
-                    .filter(|plan| stored.as_deref() == Some(&plan.id))
-                {
+                if let Some(plan) = copier.guard.plan().filter(|plan| stored.as_deref() == Some(&plan.id)) {
                     world.protected.retain(|key| !plan.keys.contains(key));
-                    world
-                        .record
-                        .safeguards
-                        .confirmed
-                        .insert(copier.slot.subject.clone());
+                    world.record.safeguards.confirmed.insert(copier.slot.subject.clone());
                 }
             }
             Step::Wait => world.now += 11 * 60_000,
@@ -457,19 +386,13 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
         }
         let world = shared.lock();
         for key in &world.protected {
-            assert!(
-                SIDES.iter().any(|side| world.keys[*side].contains_key(key)),
-                "{key:?} has vanished"
-            );
+            assert!(SIDES.iter().any(|side| world.keys[*side].contains_key(key)), "{key:?} has vanished");
         }
     }
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (prefix, count) = (
-        || 0..PREFIXES.len(),
-        || prop_oneof![3 => 1..4_usize, 1 => 8..20_usize],
-    );
+    let (prefix, count) = (|| 0..PREFIXES.len(), || prop_oneof![3 => 1..4_usize, 1 => 8..20_usize]);
     let kind = prop_oneof![6 => Just(Kind::Plain), 1 => Just(Kind::Locked), 1 => Just(Kind::Unfit)];
     let side = prop_oneof![3 => Just(Side::Old), 1 => Just(Side::Spine)];
     let fault = prop_oneof![

@@ -33,15 +33,9 @@ impl Signer {
         key: &[u8],
     ) -> Result<Self, rcgen::Error> {
         let key = KeyPair::try_from(key)?;
-        let name = rotated.map_or_else(
-            || first_name(&root.trust_domain),
-            |rotated| rotated.name.to_string(),
-        );
+        let name = rotated.map_or_else(|| first_name(&root.trust_domain), |rotated| rotated.name.to_string());
         let params = root_params(&root.trust_domain, &name, &key, root.not_before)?;
-        Ok(Self {
-            root,
-            issuer: Issuer::new(params, key),
-        })
+        Ok(Self { root, issuer: Issuer::new(params, key) })
     }
 
     /// Makes a key and a certificate for a service. Its only name is the SPIFFE id `uri`.
@@ -57,10 +51,8 @@ impl Signer {
         params.not_after = moment(WallTime(now.0.saturating_add(ttl.0)));
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         Ok(Leaf {
             chain_pem: params.signed_by(&key, &self.issuer)?.pem(),
@@ -141,11 +133,8 @@ fn root_params(
     let mut params = params(&format!("spiffe://{trust_domain}"), key, now)?;
     params.not_after = moment(now) + ROOT_LIFETIME;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![
-        KeyUsagePurpose::KeyCertSign,
-        KeyUsagePurpose::CrlSign,
-        KeyUsagePurpose::DigitalSignature,
-    ];
+    params.key_usages =
+        vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
     params.distinguished_name.push(DnType::CommonName, name);
     Ok(params)
 }
@@ -178,9 +167,5 @@ fn wall(moment: OffsetDateTime) -> WallTime {
 
 /// Formats bytes as `ab:cd:…`, the usual form of key ids.
 fn colons(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect::<Vec<_>>()
-        .join(":")
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
 }

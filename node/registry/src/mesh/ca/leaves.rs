@@ -37,10 +37,7 @@ pub struct Leaf {
 
 impl fmt::Debug for Leaf {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Leaf")
-            .field("uri", &self.uri)
-            .field("serial", &self.serial)
-            .finish_non_exhaustive()
+        f.debug_struct("Leaf").field("uri", &self.uri).field("serial", &self.serial).finish_non_exhaustive()
     }
 }
 

@@ -11,28 +11,15 @@ fn election_timeout() -> Duration {
 }
 
 fn peer(name: &str) -> Peer {
-    Peer {
-        name: name.to_owned(),
-        address: format!("{name}:8300"),
-    }
+    Peer { name: name.to_owned(), address: format!("{name}:8300") }
 }
 
 fn voter(name: &str, heard: Option<Duration>) -> MemberState {
-    MemberState {
-        peer: peer(name),
-        reported_address: None,
-        votes: true,
-        matched: Some(100),
-        heard,
-    }
+    MemberState { peer: peer(name), reported_address: None, votes: true, matched: Some(100), heard }
 }
 
 fn learner(name: &str, matched: u64) -> MemberState {
-    MemberState {
-        votes: false,
-        matched: Some(matched),
-        ..voter(name, NOW)
-    }
+    MemberState { votes: false, matched: Some(matched), ..voter(name, NOW) }
 }
 
 /// Members of a cluster in which node 1 leads and 100 entries are committed.
@@ -48,11 +35,7 @@ fn seen(members: impl IntoIterator<Item = (u64, MemberState)>) -> MembersView {
 }
 
 fn three(second: Option<Duration>, third: Option<Duration>) -> MembersView {
-    seen([
-        (1, voter("a", NOW)),
-        (2, voter("b", second)),
-        (3, voter("c", third)),
-    ])
+    seen([(1, voter("a", NOW)), (2, voter("b", second)), (3, voter("c", third))])
 }
 
 /// Next change by the default settings.
@@ -62,11 +45,7 @@ fn next(steward: &mut Steward, seen: &MembersView) -> Option<Change> {
 
 /// Request to remove these nodes of the name. Without nodes: whichever servers have it.
 fn wish(name: &str, nodes: &[u64]) -> RemovalRequest {
-    RemovalRequest {
-        name: name.to_owned(),
-        nodes: nodes.iter().copied().collect(),
-        forced: false,
-    }
+    RemovalRequest { name: name.to_owned(), nodes: nodes.iter().copied().collect(), forced: false }
 }
 
 /// Decision about a server that asked an election timeout ago.
@@ -76,21 +55,14 @@ fn join(seen: &MembersView, node: u64, peer: &Peer) -> JoinDecision {
 
 /// Decision about a request that is an election timeout old.
 fn removal(seen: &MembersView, name: &str, forced: bool) -> RemovalDecision {
-    let wish = RemovalRequest {
-        forced,
-        ..wish(name, &[])
-    };
+    let wish = RemovalRequest { forced, ..wish(name, &[]) };
     super::removal(seen, &wish, election_timeout())
 }
 
 #[test]
 fn a_new_server_joins_once_and_as_a_learner() {
     let cluster = three(NOW, NOW);
-    let add = Change::Add {
-        node: 4,
-        peer: peer("d"),
-        instead_of: BTreeSet::new(),
-    };
+    let add = Change::Add { node: 4, peer: peer("d"), instead_of: BTreeSet::new() };
     assert_eq!(join(&cluster, 4, &peer("d")), JoinDecision::Admit(add));
     let mut with = cluster;
     with.members.insert(4, learner("d", 0));
@@ -101,10 +73,7 @@ fn a_new_server_joins_once_and_as_a_learner() {
 #[test]
 fn a_name_is_in_use_while_its_server_answers() {
     let taken = join(&three(NOW, NOW), 9, &peer("c"));
-    assert!(
-        matches!(&taken, JoinDecision::NameInUse(why) if why.contains("c:8300")),
-        "{taken:?}"
-    );
+    assert!(matches!(&taken, JoinDecision::NameInUse(why) if why.contains("c:8300")), "{taken:?}");
     // The leader itself always counts as answering.
     let own = join(&three(NOW, NOW), 9, &peer("a"));
     assert!(matches!(own, JoinDecision::NameInUse(_)));
@@ -112,19 +81,13 @@ fn a_name_is_in_use_while_its_server_answers() {
     let silent = super::join(&three(NOW, None), 9, &peer("c"), Duration::ZERO);
     assert_eq!(silent, JoinDecision::Recheck);
     // Its address is protected as well, against servers of other names.
-    let elsewhere = Peer {
-        name: "d".to_owned(),
-        ..peer("c")
-    };
+    let elsewhere = Peer { name: "d".to_owned(), ..peer("c") };
     let refused = join(&three(NOW, NOW), 9, &elsewhere);
     assert!(
         matches!(&refused, JoinDecision::Refused(why) if why.contains("the address of \"c\"")),
         "{refused:?}"
     );
-    assert!(matches!(
-        join(&three(NOW, LONG_AGO), 9, &elsewhere),
-        JoinDecision::Admit(_)
-    ));
+    assert!(matches!(join(&three(NOW, LONG_AGO), 9, &elsewhere), JoinDecision::Admit(_)));
 }
 
 #[test]
@@ -142,14 +105,8 @@ fn a_wiped_server_replaces_its_former_member() {
     };
     assert_eq!(instead_of, BTreeSet::from([9]));
     cluster.members.insert(9, learner("c", 100));
-    let mut steward = Steward {
-        committed: Some(100),
-        ..Steward::default()
-    };
-    let promote = Change::Promote {
-        node: 9,
-        instead_of: BTreeSet::from([3]),
-    };
+    let mut steward = Steward { committed: Some(100), ..Steward::default() };
+    let promote = Change::Promote { node: 9, instead_of: BTreeSet::from([3]) };
     assert_eq!(next(&mut steward, &cluster), Some(promote));
     // If the old server has returned meanwhile, it keeps its vote.
     cluster.members.insert(3, voter("c", NOW));
@@ -189,16 +146,10 @@ fn no_more_servers_are_admitted_than_may_vote() {
     // An earlier release admitted more. They don't become voters, except for the one that replaces a voter.
     cluster.members.insert(77, voter("x", NOW));
     cluster.members.insert(78, learner("y", 100));
-    let mut steward = Steward {
-        committed: Some(100),
-        ..Steward::default()
-    };
+    let mut steward = Steward { committed: Some(100), ..Steward::default() };
     assert_eq!(next(&mut steward, &cluster), None);
     cluster.members.insert(79, learner("n2", 100));
-    let promote = Change::Promote {
-        node: 79,
-        instead_of: BTreeSet::from([2]),
-    };
+    let promote = Change::Promote { node: 79, instead_of: BTreeSet::from([2]) };
     assert_eq!(next(&mut steward, &cluster), Some(promote));
 }
 
@@ -215,10 +166,7 @@ fn a_learner_is_promoted_once_it_has_all_that_was_committed_at_the_last_check() 
     assert_eq!(next(&mut steward, &cluster), None);
     cluster.members.insert(4, learner("d", 151));
     cluster.committed = 200;
-    let promote = Change::Promote {
-        node: 4,
-        instead_of: BTreeSet::new(),
-    };
+    let promote = Change::Promote { node: 4, instead_of: BTreeSet::new() };
     assert_eq!(next(&mut steward, &cluster), Some(promote.clone()));
     // A server that fell silent is not promoted, whatever it has.
     cluster.members.get_mut(&4).unwrap().heard = Some(election_timeout() + Duration::from_millis(1));
@@ -231,33 +179,18 @@ fn changes_are_made_one_at_a_time_and_an_unfinished_one_first() {
     let mut cluster = three(NOW, NOW);
     cluster.members.insert(4, learner("d", 100));
     cluster.members.get_mut(&2).unwrap().reported_address = Some("b:9300".to_owned());
-    let mut steward = Steward {
-        committed: Some(100),
-        ..Steward::default()
-    };
+    let mut steward = Steward { committed: Some(100), ..Steward::default() };
     cluster.phase = Phase::Uncommitted;
     assert_eq!(next(&mut steward, &cluster), None);
     assert!(matches!(join(&cluster, 9, &peer("e")), JoinDecision::NotNow(_)));
-    assert!(matches!(
-        removal(&cluster, "b", false),
-        RemovalDecision::NotNow(_)
-    ));
+    assert!(matches!(removal(&cluster, "b", false), RemovalDecision::NotNow(_)));
     cluster.phase = Phase::Halfway;
     assert_eq!(next(&mut steward, &cluster), Some(Change::Finish));
     cluster.phase = Phase::Settled;
-    let moved = Change::Move {
-        node: 2,
-        peer: Peer {
-            address: "b:9300".to_owned(),
-            ..peer("b")
-        },
-    };
+    let moved = Change::Move { node: 2, peer: Peer { address: "b:9300".to_owned(), ..peer("b") } };
     assert_eq!(next(&mut steward, &cluster), Some(moved));
     cluster.members.get_mut(&2).unwrap().peer.address = "b:9300".to_owned();
-    assert!(matches!(
-        next(&mut steward, &cluster),
-        Some(Change::Promote { node: 4, .. })
-    ));
+    assert!(matches!(next(&mut steward, &cluster), Some(Change::Promote { node: 4, .. })));
 }
 
 #[test]
@@ -298,20 +231,14 @@ fn answers_from_before_the_request_to_remove_do_not_count() {
 
 #[test]
 fn a_learner_that_has_just_fallen_silent_is_not_promoted() {
-    let mut steward = Steward {
-        committed: Some(100),
-        ..Steward::default()
-    };
+    let mut steward = Steward { committed: Some(100), ..Steward::default() };
     let mut cluster = three(NOW, NOW);
     let mut silent = learner("d", 100);
     silent.heard = Some(Duration::from_millis(400));
     cluster.members.insert(4, silent);
     assert_eq!(next(&mut steward, &cluster), None);
     cluster.members.insert(4, learner("d", 100));
-    assert!(matches!(
-        next(&mut steward, &cluster),
-        Some(Change::Promote { node: 4, .. })
-    ));
+    assert!(matches!(next(&mut steward, &cluster), Some(Change::Promote { node: 4, .. })));
 }
 
 #[test]
@@ -319,18 +246,9 @@ fn a_learner_is_removed_without_a_quorum_and_with_the_voter_of_its_name() {
     let mut cluster = three(NOW, LONG_AGO);
     cluster.members.insert(4, learner("d", 0));
     cluster.members.insert(9, learner("c", 0));
-    let learner_alone = Change::Remove {
-        voters: BTreeSet::new(),
-        learners: BTreeSet::from([4]),
-    };
-    assert_eq!(
-        removal(&cluster, "d", false),
-        RemovalDecision::Remove(learner_alone, 4)
-    );
-    let both = Change::Remove {
-        voters: BTreeSet::from([3]),
-        learners: BTreeSet::from([9]),
-    };
+    let learner_alone = Change::Remove { voters: BTreeSet::new(), learners: BTreeSet::from([4]) };
+    assert_eq!(removal(&cluster, "d", false), RemovalDecision::Remove(learner_alone, 4));
+    let both = Change::Remove { voters: BTreeSet::from([3]), learners: BTreeSet::from([9]) };
     assert_eq!(removal(&cluster, "c", false), RemovalDecision::Remove(both, 3));
 }
 
@@ -338,10 +256,7 @@ fn a_learner_is_removed_without_a_quorum_and_with_the_voter_of_its_name() {
 fn a_repeated_request_spares_a_later_server_of_the_same_name() {
     let wished =
         |seen: &MembersView, nodes: &[u64]| super::removal(seen, &wish("c", nodes), election_timeout());
-    let voter_alone = Change::Remove {
-        voters: BTreeSet::from([3]),
-        learners: BTreeSet::new(),
-    };
+    let voter_alone = Change::Remove { voters: BTreeSet::from([3]), learners: BTreeSet::new() };
     // The new server joins before the old one is removed.
     let mut cluster = three(NOW, LONG_AGO);
     cluster.members.insert(9, learner("c", 0));
@@ -353,27 +268,18 @@ fn a_repeated_request_spares_a_later_server_of_the_same_name() {
     assert_eq!(wished(&cluster, &[3]), RemovalDecision::Unknown);
     assert!(matches!(wished(&cluster, &[3, 9]), RemovalDecision::Remove(_, 9)));
     // A node id with another name matches no server.
-    assert_eq!(
-        super::removal(&cluster, &wish("b", &[9]), election_timeout()),
-        RemovalDecision::Unknown
-    );
+    assert_eq!(super::removal(&cluster, &wish("b", &[9]), election_timeout()), RemovalDecision::Unknown);
 }
 
 /// Moment at this many seconds.
 fn at(seconds: u64) -> Moment {
     let monotonic = Duration::from_secs(seconds);
-    Moment {
-        monotonic,
-        ..Moment::default()
-    }
+    Moment { monotonic, ..Moment::default() }
 }
 
 #[test]
 fn a_new_server_gets_its_vote_once_it_was_healthy_for_long_enough() {
-    let settings = Autopilot {
-        stable_before_vote: spine_core::Ttl::seconds(10),
-        ..Autopilot::default()
-    };
+    let settings = Autopilot { stable_before_vote: spine_core::Ttl::seconds(10), ..Autopilot::default() };
     let mut cluster = three(NOW, NOW);
     cluster.members.insert(4, learner("d", 100));
     let (mut steward, mut silent) = (Steward::default(), cluster.clone());
@@ -384,19 +290,12 @@ fn a_new_server_gets_its_vote_once_it_was_healthy_for_long_enough() {
     assert_eq!(steward.next(&cluster, &settings, at(6)), None);
     assert_eq!(steward.next(&cluster, &settings, at(15)), None);
     let promoted = steward.next(&cluster, &settings, at(16));
-    assert!(
-        matches!(promoted, Some(Change::Promote { node: 4, .. })),
-        "{promoted:?}"
-    );
+    assert!(matches!(promoted, Some(Change::Promote { node: 4, .. })), "{promoted:?}");
 }
 
 #[test]
 fn a_new_server_takes_the_place_of_a_lost_one_if_the_settings_say_so() {
-    let settings = |voters_min| Autopilot {
-        replaces_lost: true,
-        voters_min,
-        ..Autopilot::default()
-    };
+    let settings = |voters_min| Autopilot { replaces_lost: true, voters_min, ..Autopilot::default() };
     let mut cluster = three(NOW, LONG_AGO);
     cluster.members.insert(4, learner("d", 100));
     let instead_of = |settings: &Autopilot| {

@@ -39,22 +39,13 @@ impl Certificates {
         let key = PemFile::new("--peer-tls-key", &settings.key);
         let chain = certificate.certificates()?;
         let secret = key.guarded_key()?;
-        let revocations = settings
-            .crl
-            .as_ref()
-            .map(|path| PemFile::new("--peer-tls-crl", path));
+        let revocations = settings.crl.as_ref().map(|path| PemFile::new("--peer-tls-crl", path));
         let trust = Trust::read(&PemFile::new("--peer-tls-ca", &settings.ca), revocations)?;
-        let refused = |problem| TlsError::NoServer {
-            option: CERTIFICATE,
-            path: settings.certificate.clone(),
-            problem,
-        };
+        let refused =
+            |problem| TlsError::NoServer { option: CERTIFICATE, path: settings.certificate.clone(), problem };
         let name = ServerName::try_from(settings.name.clone());
         let name = name.map_err(|_| {
-            refused(format!(
-                "{:?} is not a DNS name; choose another one (--peer-tls-name)",
-                settings.name
-            ))
+            refused(format!("{:?} is not a DNS name; choose another one (--peer-tls-name)", settings.name))
         })?;
         let clients = trust.clients().build();
         let clients = clients.map_err(|error| refused(error.to_string()))?;
@@ -94,9 +85,7 @@ impl Certificates {
     /// but clients may have such a certificate, too.
     pub(super) fn check_is_server(&self, stream: &TlsStream<Box<dyn Stream>>) -> Result<(), Error> {
         let chain = stream.get_ref().1.peer_certificates();
-        let certificate = chain
-            .and_then(<[_]>::first)
-            .ok_or(Error::NoCertificatesPresented)?;
+        let certificate = chain.and_then(<[_]>::first).ok_or(Error::NoCertificatesPresented)?;
         verify_server_name(&ParsedCertificate::try_from(certificate)?, &self.name)
     }
 }
@@ -171,10 +160,7 @@ pub(super) fn describe_failure(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match inner {
         Some(Error::InvalidCertificate(problem)) => {
-            format!(
-                "its certificate is refused here: {}",
-                describe_certificate(problem)
-            )
+            format!("its certificate is refused here: {}", describe_certificate(problem))
         }
         Some(Error::InvalidMessage(_)) => {
             "it speaks no TLS on its port for servers; start it with --peer-tls prefer".to_owned()

@@ -2,9 +2,10 @@
 
 use std::{io, path::Path, sync::Arc};
 
+use spine_storage::{atomic_file::AtomicFile, files::Files};
+
 use super::PeerTls;
 use crate::tls::TlsMode;
-use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 const FILE: &str = "peer-tls";
 

@@ -150,13 +150,12 @@ fn check_is_voter(me: &Survivor) -> Result<(), UnsafeRecovery> {
     };
     match me.own() {
         None => Err(UnsafeRecovery::Removed { members: list(false) }),
-        Some(own) if !own.votes => Err(UnsafeRecovery::Learner {
-            server: me.server.clone(),
-            voters: list(true),
-        }),
-        Some(_) if me.other_voters().next().is_none() => Err(UnsafeRecovery::OnlyVoter {
-            server: me.server.clone(),
-        }),
+        Some(own) if !own.votes => {
+            Err(UnsafeRecovery::Learner { server: me.server.clone(), voters: list(true) })
+        }
+        Some(_) if me.other_voters().next().is_none() => {
+            Err(UnsafeRecovery::OnlyVoter { server: me.server.clone() })
+        }
         Some(_) => Ok(()),
     }
 }
@@ -170,25 +169,16 @@ fn check_is_current(me: &Survivor, last: LogEnd, other: &Survivor) -> Result<(),
     let what = match said.committed {
         _ if said.starts > me.starts => format!("start {} of it, and here are {}", said.starts, me.starts),
         Some(committed) if committed > last.index => {
-            format!(
-                "entries of it up to {committed}, and here they end at {}",
-                last.index
-            )
+            format!("entries of it up to {committed}, and here they end at {}", last.index)
         }
         Some(_) | None => return Ok(()),
     };
-    Err(UnsafeRecovery::OldCopy {
-        server: me.server.clone(),
-        other: other.server.clone(),
-        what,
-    })
+    Err(UnsafeRecovery::OldCopy { server: me.server.clone(), other: other.server.clone(), what })
 }
 
 /// Returns the voter that reported the greatest commit index, and the number of its entries that are missing here.
 fn missing(me: &Survivor, last: LogEnd) -> Option<(String, u64)> {
-    let said = me
-        .other_voters()
-        .filter_map(|voter| Some((voter, voter.said?.committed?)));
+    let said = me.other_voters().filter_map(|voter| Some((voter, voter.said?.committed?)));
     let (voter, committed) = said.max_by_key(|(_, committed)| *committed)?;
     let missing = committed.checked_sub(last.index).filter(|missing| *missing > 0)?;
     Some((voter.server.clone(), missing))
@@ -210,13 +200,7 @@ mod tests {
     }
 
     fn member(node: u64, votes: bool) -> Member {
-        Member {
-            server: format!("n{node}"),
-            node,
-            peer_address: format!("n{node}:8300"),
-            votes,
-            said: None,
-        }
+        Member { server: format!("n{node}"), node, peer_address: format!("n{node}:8300"), votes, said: None }
     }
 
     /// One of three voters, whose log ends at `last`.
@@ -247,19 +231,10 @@ mod tests {
     fn the_survivor_with_the_latest_log_is_accepted() {
         let others = [survivor(2, at(3, 90)), survivor(3, at(2, 100))];
         let loss = assess(&survivor(1, at(3, 90)), &others).unwrap();
-        assert_eq!(
-            loss,
-            ExpectedLoss {
-                unconfirmed: 2,
-                ..ExpectedLoss::default()
-            }
-        );
+        assert_eq!(loss, ExpectedLoss { unconfirmed: 2, ..ExpectedLoss::default() });
         // A later term outweighs a longer log.
         let behind = assess(&others[1], &[survivor(1, at(3, 90))]).unwrap_err();
-        assert!(
-            matches!(&behind, UnsafeRecovery::Behind { other, .. } if other == "n1"),
-            "{behind}"
-        );
+        assert!(matches!(&behind, UnsafeRecovery::Behind { other, .. } if other == "n1"), "{behind}");
         assert!(behind.to_string().contains("position 90 of term 3"), "{behind}");
         assert!(assess(&survivor(2, at(3, 89)), &[survivor(1, at(3, 90))]).is_err());
     }
@@ -280,16 +255,7 @@ mod tests {
     #[test]
     fn non_voters_and_single_voters_are_refused() {
         let me = survivor(1, at(3, 90));
-        let with = |members: Vec<Member>| {
-            assess(
-                &Survivor {
-                    members,
-                    ..me.clone()
-                },
-                &[],
-            )
-            .unwrap_err()
-        };
+        let with = |members: Vec<Member>| assess(&Survivor { members, ..me.clone() }, &[]).unwrap_err();
         let removed = with(vec![member(2, true), member(3, true)]);
         assert!(matches!(removed, UnsafeRecovery::Removed { .. }), "{removed}");
         let learner = with(vec![member(1, false), member(2, true)]);
@@ -315,14 +281,8 @@ mod tests {
         let mut other = survivor(2, at(3, 80));
         said(&mut other, 1, 3, 90);
         assert!(assess(&me, &[other]).is_ok());
-        let stranger = Survivor {
-            cluster: ClusterId(8),
-            ..survivor(2, at(1, 1))
-        };
-        assert!(matches!(
-            assess(&me, &[stranger]),
-            Err(UnsafeRecovery::OtherCluster { .. })
-        ));
+        let stranger = Survivor { cluster: ClusterId(8), ..survivor(2, at(1, 1)) };
+        assert!(matches!(assess(&me, &[stranger]), Err(UnsafeRecovery::OtherCluster { .. })));
         // A copy of its own directory.
         assert!(assess(&me, std::slice::from_ref(&me)).is_ok());
     }

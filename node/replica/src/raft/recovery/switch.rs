@@ -14,24 +14,16 @@
 use std::{io, path::Path, sync::Arc};
 
 use prost::Message;
+use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 use crate::startup::lineage;
-use spine_storage::{atomic_file::AtomicFile, files::Files};
 
 const FILE: &str = "recovery";
 /// Subdirectory in which the new data is prepared.
 pub(super) const DRAFT: &str = "recovering";
 /// Files and directories with a server's data, without the lock file.
-const PARTS: [&str; 8] = [
-    "log",
-    "log-sled",
-    "checkpoint",
-    "founding",
-    "boot",
-    "starts",
-    "peers",
-    lineage::FILE,
-];
+const PARTS: [&str; 8] =
+    ["log", "log-sled", "checkpoint", "founding", "boot", "starts", "peers", lineage::FILE];
 
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Switch {
@@ -48,10 +40,7 @@ struct Switch {
 /// # Errors
 /// Errors of the disk. The switch may be committed or not. The next [`finish`] completes it if it is.
 pub(super) fn make(files: &Arc<dyn Files>, directory: &Path, aside: String) -> io::Result<()> {
-    let switch = Switch {
-        aside,
-        is_aside: false,
-    };
+    let switch = Switch { aside, is_aside: false };
     AtomicFile::new(files.clone(), directory, FILE).write(&switch.encode_to_vec())?;
     finish(files, directory)
 }
@@ -104,9 +93,7 @@ mod tests {
                 names(&path, found);
             } else {
                 let text = fs::read_to_string(&path).unwrap();
-                let constants = text
-                    .lines()
-                    .filter_map(|line| line.trim().split_once("FILE: &str = \""));
+                let constants = text.lines().filter_map(|line| line.trim().split_once("FILE: &str = \""));
                 found.extend(constants.map(|(_, name)| name.trim_end_matches("\";").to_owned()));
             }
         }
@@ -119,10 +106,7 @@ mod tests {
         for folder in ["startup", "raft"] {
             names(&sources.join(folder), &mut found);
         }
-        let other: Vec<_> = found
-            .iter()
-            .filter(|name| !PARTS.contains(&name.as_str()))
-            .collect();
+        let other: Vec<_> = found.iter().filter(|name| !PARTS.contains(&name.as_str())).collect();
         assert_eq!(other, [FILE], "only what decides the switch stays where it is");
         assert!(found.len() > 5, "{found:?}");
     }

@@ -66,10 +66,7 @@ impl RaftSnapshotBuilder<Types> for ExistingSnapshot {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, SnapshotData>> {
-        Ok(openraft::Snapshot {
-            meta: self.meta.clone(),
-            snapshot: self.data.clone(),
-        })
+        Ok(openraft::Snapshot { meta: self.meta.clone(), snapshot: self.data.clone() })
     }
 }
 
@@ -100,10 +97,7 @@ impl SnapshotOffers {
             Some(offer) => offer.applied,
             None => newest.clone(),
         };
-        *offer = Some(OfferedState {
-            applied: applied.clone(),
-            used: Instant::now(),
-        });
+        *offer = Some(OfferedState { applied: applied.clone(), used: Instant::now() });
         applied
     }
 
@@ -117,10 +111,7 @@ impl SnapshotOffers {
     /// Returns the log index of the offered state. The log after it must be kept. Drops an expired offer.
     pub(super) fn held(&self) -> Option<u64> {
         let mut offer = self.0.lock();
-        if offer
-            .as_ref()
-            .is_some_and(|offer| offer.used.elapsed() > OFFER_TIMEOUT)
-        {
+        if offer.as_ref().is_some_and(|offer| offer.used.elapsed() > OFFER_TIMEOUT) {
             *offer = None;
         }
         let offer = offer.as_ref()?;
@@ -132,17 +123,14 @@ impl SnapshotOffers {
 mod tests {
     use std::sync::Arc;
 
+    use spine_storage::log::Position;
+
     use super::*;
     use crate::raft::wire;
-    use spine_storage::log::Position;
 
     fn applied(index: u64) -> Applied {
         Applied {
-            position: Some(wire::log_id(Position {
-                term: 1,
-                leader: 0,
-                index,
-            })),
+            position: Some(wire::log_id(Position { term: 1, leader: 0, index })),
             membership: Arc::default(),
             state: State::new(),
         }

@@ -70,11 +70,7 @@ type SnapshotAnswers = mpsc::Sender<Result<proto::SnapshotAnswer, Status>>;
 
 impl SnapshotReceiver {
     pub(in crate::raft) fn new(writer: mpsc::Sender<ReceivedState>, metrics: Arc<dyn NodeMetrics>) -> Self {
-        Self {
-            partial: Mutex::new(None),
-            writer,
-            metrics,
-        }
+        Self { partial: Mutex::new(None), writer, metrics }
     }
 
     /// Receives and installs a snapshot, and reports the progress to the sender.
@@ -118,10 +114,7 @@ impl SnapshotReceiver {
         let Announced { vote, meta, .. } = announced;
         self.write(&meta, &state, answers).await?;
         tracing::info!(index = %state.index(), bytes, "a snapshot has come and is durable");
-        let snapshot = openraft::Snapshot {
-            meta,
-            snapshot: SnapshotData(state),
-        };
+        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData(state) };
         let install = Box::pin(server.raft().install_full_snapshot(vote, snapshot));
         let installed = server.scoped(install).await;
         let response = installed.map_err(ended)?;
@@ -200,10 +193,7 @@ async fn prepare(server: &RaftHandler, announced: &Announced) -> Result<Option<p
         entries: Vec::new(),
         leader_commit: None,
     };
-    let answer = server
-        .scoped(server.raft().append_entries(request))
-        .await
-        .map_err(ended)?;
+    let answer = server.scoped(server.raft().append_entries(request)).await.map_err(ended)?;
     Ok(match answer {
         R::Conflict | R::PartialSuccess(_) => None,
         R::Success => Some(crate::raft::wire::vote_message(&announced.vote)),
@@ -274,9 +264,7 @@ impl PartialSnapshot {
 
 async fn next(parts: &mut Streaming<proto::SnapshotPart>) -> Result<Part, Status> {
     let part = timeout(SENDER_TIMEOUT, parts.message());
-    let part = part
-        .await
-        .map_err(|_| Status::deadline_exceeded("the sender of a snapshot timed out"))??;
+    let part = part.await.map_err(|_| Status::deadline_exceeded("the sender of a snapshot timed out"))??;
     part.and_then(|part| part.part)
         .ok_or_else(|| Status::data_loss("the transfer of a snapshot was interrupted"))
 }

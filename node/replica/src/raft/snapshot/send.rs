@@ -3,8 +3,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures::SinkExt;
-use futures::channel::mpsc;
+use futures::{SinkExt, channel::mpsc};
 use spine_core::{State, snapshot};
 use spine_proto::internal::v1::{self as proto, snapshot_answer::Answer, snapshot_part::Part};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -134,7 +133,5 @@ fn part(part: Part) -> proto::SnapshotPart {
 fn answer(message: Option<proto::SnapshotAnswer>) -> Result<Answer, PeerCallError> {
     message
         .and_then(|message| message.answer)
-        .ok_or(PeerCallError::Malformed(crate::raft::wire::Malformed(
-            "answer to a snapshot",
-        )))
+        .ok_or(PeerCallError::Malformed(crate::raft::wire::Malformed("answer to a snapshot")))
 }

@@ -32,9 +32,7 @@ impl Call {
 
     /// Answers each request with the same result.
     fn reply(self, result: impl Fn() -> Answered) {
-        let answers = self.requests.iter().map(|_| proto::Answer {
-            result: Some(result()),
-        });
+        let answers = self.requests.iter().map(|_| proto::Answer { result: Some(result()) });
         let _ = self.answer.send(Ok(answers.collect()));
     }
 }
@@ -76,12 +74,7 @@ struct Node {
 }
 
 fn leader(id: u64) -> Leader {
-    Leader {
-        id,
-        name: format!("n{id}"),
-        peer_address: String::new(),
-        term: id,
-    }
+    Leader { id, name: format!("n{id}"), peer_address: String::new(), term: id }
 }
 
 fn requester() -> Requester {
@@ -102,18 +95,11 @@ fn at(index: u64) -> raft::Applied {
             requests: vec![Request::internal(Command::OpenSession)],
         });
     }
-    raft::Applied {
-        position: None,
-        membership: Arc::default(),
-        state,
-    }
+    raft::Applied { position: None, membership: Arc::default(), state }
 }
 
 fn applied(index: u64, result: Result<Outcome, Rejection>) -> Answered {
-    let applied = Applied {
-        index: Index(index),
-        result,
-    };
+    let applied = Applied { index: Index(index), result };
     Answered::Applied(codec::encode_row(&applied).into())
 }
 
@@ -220,14 +206,7 @@ async fn requests_that_arrive_during_calls_share_the_next_call() {
     calls.remove(0).reply(|| applied(2, Ok(Outcome::MemberUp)));
     let next = node.call().await;
     assert_eq!(next.requests.len(), 10);
-    assert_eq!(
-        next.ids()[0],
-        RequestId {
-            session: session(7),
-            sequence: 6,
-            answered_up_to: 2
-        }
-    );
+    assert_eq!(next.ids()[0], RequestId { session: session(7), sequence: 6, answered_up_to: 2 });
     calls.push(next);
     node.applied.send_replace(at(2));
     for call in calls {
@@ -254,17 +233,9 @@ async fn a_client_is_answered_once_its_request_is_applied_here() {
     let asked = node.ask(WITHIN, false);
     node.call().await.reply(|| applied(5, Ok(Outcome::MemberUp)));
     let mut answer = Box::pin(asked.answer());
-    assert!(
-        tokio::time::timeout(Duration::from_secs(1), &mut answer)
-            .await
-            .is_err()
-    );
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut answer).await.is_err());
     node.applied.send_replace(at(4));
-    assert!(
-        tokio::time::timeout(Duration::from_secs(1), &mut answer)
-            .await
-            .is_err()
-    );
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut answer).await.is_err());
     node.applied.send_replace(at(5));
     assert_eq!(answer.await.unwrap().index, Index(5));
 }
@@ -291,11 +262,7 @@ async fn a_request_with_an_unknown_outcome_is_sent_again_until_its_deadline() {
     let asked = node.ask(WITHIN, false);
     let first = node.call().await;
     let ids = first.ids();
-    first.reply(|| {
-        Answered::Unknown(proto::Unknown {
-            reason: "leadership changed".into(),
-        })
-    });
+    first.reply(|| Answered::Unknown(proto::Unknown { reason: "leadership changed".into() }));
     let second = node.call().await;
     assert_eq!(second.ids(), ids);
     let began = Instant::now();
@@ -308,21 +275,14 @@ async fn a_request_with_an_unknown_outcome_is_sent_again_until_its_deadline() {
 async fn a_request_that_was_not_proposed_has_no_unknown_outcome() {
     let mut node = Node::with_session(7).await;
     let asked = node.ask(Duration::from_secs(1), false);
-    node.call()
-        .await
-        .reply(|| Answered::NotLeader(proto::NotLeader { leader_id: 0 }));
+    node.call().await.reply(|| Answered::NotLeader(proto::NotLeader { leader_id: 0 }));
     let refused = node.call().await;
     let _ = refused.answer.send(Err(CallError::NotSent("refused".into())));
     node.leader_sender.send_replace(None);
     assert_eq!(asked.answer().await, Err(Error::NoLeader));
     // Refusals of the leader's queue are returned as they are, unless an earlier attempt may have been proposed.
     node.leader_sender.send_replace(Some(leader(1)));
-    let overloaded = || {
-        Answered::Overloaded(proto::Overloaded {
-            what: "requests".into(),
-            limit: 1,
-        })
-    };
+    let overloaded = || Answered::Overloaded(proto::Overloaded { what: "requests".into(), limit: 1 });
     let asked = node.ask(WITHIN, false);
     node.call().await.reply(overloaded);
     let error = asked.answer().await.unwrap_err();
@@ -352,21 +312,12 @@ async fn a_session_that_ended_is_replaced_but_uncertain_requests_get_no_new_numb
     let asked = node.ask(WITHIN, false);
     node.open(8).await;
     let call = node.call().await;
-    assert_eq!(
-        call.ids()[0],
-        RequestId {
-            session: session(8),
-            sequence: 1,
-            answered_up_to: 0
-        }
-    );
+    assert_eq!(call.ids()[0], RequestId { session: session(8), sequence: 1, answered_up_to: 0 });
     call.reply(|| applied(6, Ok(Outcome::MemberUp)));
     asked.answer().await.unwrap();
 
     let first = node.ask(WITHIN, false);
-    node.call()
-        .await
-        .reply(|| applied(7, Err(Rejection::UnknownSession(session(8)))));
+    node.call().await.reply(|| applied(7, Err(Rejection::UnknownSession(session(8)))));
     node.open(9).await;
     let call = node.call().await;
     assert_eq!(call.ids()[0].session, session(9));

@@ -6,22 +6,14 @@ const LIST: &str = "a=h:1,b=h:2,c=h:3";
 fn list(text: &str) -> Founders {
     let peers = text.split(',').map(|entry| {
         let (name, address) = entry.split_once('=').unwrap();
-        Peer {
-            name: name.to_owned(),
-            address: address.to_owned(),
-        }
+        Peer { name: name.to_owned(), address: address.to_owned() }
     });
     Founders::of(peers).unwrap()
 }
 
 /// Empty server `name`, whose directory has the node id `node`.
 fn server(name: &str, node: u64) -> EmptyServer {
-    EmptyServer {
-        name: name.to_owned(),
-        node,
-        founders: list(LIST),
-        bootstrap: None,
-    }
+    EmptyServer { name: name.to_owned(), node, founders: list(LIST), bootstrap: None }
 }
 
 /// Bootstrap in which a, b and c have these node ids.
@@ -47,9 +39,7 @@ fn introduction(me: &EmptyServer) -> Introduction {
 }
 
 fn round(me: &EmptyServer, others: &[EmptyServer]) -> BootstrapStep {
-    let answers = others
-        .iter()
-        .map(|other| (other.name.clone(), Ok(introduction(other))));
+    let answers = others.iter().map(|other| (other.name.clone(), Ok(introduction(other))));
     next_step(me, &answers.collect())
 }
 
@@ -65,33 +55,19 @@ fn the_first_by_name_decides_once_all_are_there_and_the_others_wait_for_it() {
     let [a, b, c] = [server("a", 11), server("b", 12), server("c", 13)];
     let members = bootstrap(1, [11, 12, 13]).members;
     assert_eq!(round(&a, &[b.clone(), c.clone()]), BootstrapStep::Decide(members));
-    let first = Peer {
-        name: "a".to_owned(),
-        address: "h:1".to_owned(),
-    };
-    assert_eq!(
-        round(&b, &[a.clone(), c.clone()]),
-        BootstrapStep::WaitForDecision(first.clone())
-    );
+    let first = Peer { name: "a".to_owned(), address: "h:1".to_owned() };
+    assert_eq!(round(&b, &[a.clone(), c.clone()]), BootstrapStep::WaitForDecision(first.clone()));
     assert_eq!(round(&c, &[a, b]), BootstrapStep::WaitForDecision(first));
 }
 
 #[test]
 fn a_cluster_begins_with_the_rules_that_all_founders_know() {
     let answers = |rules: [u32; 2]| {
-        let answer = |rules| {
-            Ok(Introduction {
-                rules,
-                ..introduction(&server("b", 12))
-            })
-        };
+        let answer = |rules| Ok(Introduction { rules, ..introduction(&server("b", 12)) });
         let names = ["b", "c"].map(str::to_owned);
         names.into_iter().zip(rules.map(answer)).collect()
     };
-    assert_eq!(
-        common_rules(&answers([RULES_KNOWN + 1, RULES_KNOWN])),
-        RULES_KNOWN
-    );
+    assert_eq!(common_rules(&answers([RULES_KNOWN + 1, RULES_KNOWN])), RULES_KNOWN);
     assert_eq!(common_rules(&answers([RULES_KNOWN, 1])), 1);
 }
 
@@ -102,15 +78,11 @@ fn missing_founders_are_named() {
         ("b".to_owned(), Ok(introduction(&b))),
         ("c".to_owned(), Err("connection refused".to_owned())),
     ]);
-    let BootstrapStep::WaitForServers(missing) = next_step(&a, &answers) else {
-        panic!("c is missing")
-    };
+    let BootstrapStep::WaitForServers(missing) = next_step(&a, &answers) else { panic!("c is missing") };
     assert_eq!(list_missing(&missing), "c at h:3 (connection refused)");
     // A response of another server at the address doesn't count.
     answers.insert("c".to_owned(), Ok(introduction(&b)));
-    let BootstrapStep::WaitForServers(missing) = next_step(&a, &answers) else {
-        panic!("c is missing")
-    };
+    let BootstrapStep::WaitForServers(missing) = next_step(&a, &answers) else { panic!("c is missing") };
     assert_eq!(list_missing(&missing), "c at h:3 (the server there is b)");
     assert!(
         matches!(next_step(&a, &BTreeMap::new()), BootstrapStep::WaitForServers(missing) if missing.len() == 2)
@@ -119,32 +91,18 @@ fn missing_founders_are_named() {
 
 #[test]
 fn a_single_founder_needs_no_other_server() {
-    let alone = EmptyServer {
-        founders: list("a=h:1"),
-        ..server("a", 11)
-    };
-    let BootstrapStep::Decide(members) = round(&alone, &[]) else {
-        panic!("nobody is missing")
-    };
+    let alone = EmptyServer { founders: list("a=h:1"), ..server("a", 11) };
+    let BootstrapStep::Decide(members) = round(&alone, &[]) else { panic!("nobody is missing") };
     assert_eq!(members.into_keys().collect::<Vec<_>>(), [11]);
 }
 
 #[test]
 fn a_founder_takes_the_identity_that_its_directory_was_given() {
     let bootstrap = bootstrap(1, [11, 12, 13]);
-    let a = EmptyServer {
-        bootstrap: Some(bootstrap.clone()),
-        ..server("a", 11)
-    };
+    let a = EmptyServer { bootstrap: Some(bootstrap.clone()), ..server("a", 11) };
     // The response of one member is enough, whoever else responds.
-    assert_eq!(
-        round(&server("b", 12), std::slice::from_ref(&a)),
-        BootstrapStep::Adopt(bootstrap.clone())
-    );
-    assert_eq!(
-        round(&server("c", 13), &[a, server("b", 12)]),
-        BootstrapStep::Adopt(bootstrap)
-    );
+    assert_eq!(round(&server("b", 12), std::slice::from_ref(&a)), BootstrapStep::Adopt(bootstrap.clone()));
+    assert_eq!(round(&server("c", 13), &[a, server("b", 12)]), BootstrapStep::Adopt(bootstrap));
 }
 
 #[test]
@@ -152,14 +110,8 @@ fn a_stored_bootstrap_is_adopted_again_after_a_crash() {
     let bootstrap = bootstrap(1, [11, 12, 13]);
     // Neither the server that decided nor one that adopted the bootstrap needs the others to continue.
     for (name, node) in [("a", 11), ("b", 12)] {
-        let me = EmptyServer {
-            bootstrap: Some(bootstrap.clone()),
-            ..server(name, node)
-        };
-        assert_eq!(
-            next_step(&me, &BTreeMap::new()),
-            BootstrapStep::Adopt(bootstrap.clone())
-        );
+        let me = EmptyServer { bootstrap: Some(bootstrap.clone()), ..server(name, node) };
+        assert_eq!(next_step(&me, &BTreeMap::new()), BootstrapStep::Adopt(bootstrap.clone()));
     }
     assert!(bootstrap.is_first(11) && !bootstrap.is_first(12) && !bootstrap.is_first(99));
     assert_eq!(bootstrap.identity(12).unwrap().node, 12);
@@ -169,20 +121,12 @@ fn a_stored_bootstrap_is_adopted_again_after_a_crash() {
 #[test]
 fn a_wiped_founder_is_refused_even_the_one_who_decided() {
     let bootstrap = bootstrap(1, [11, 12, 13]);
-    let b = EmptyServer {
-        bootstrap: Some(bootstrap.clone()),
-        ..server("b", 12)
-    };
+    let b = EmptyServer { bootstrap: Some(bootstrap.clone()), ..server("b", 12) };
     for (name, founded) in [("a", 11), ("c", 13)] {
         let refused = refusal(round(&server(name, 99), std::slice::from_ref(&b)));
         assert_eq!(
             refused,
-            StartRefusal::Wiped {
-                name: name.to_owned(),
-                cluster: ClusterId(1),
-                founded,
-                own: 99
-            }
+            StartRefusal::Wiped { name: name.to_owned(), cluster: ClusterId(1), founded, own: 99 }
         );
         assert!(refused.to_string().contains("spine join"), "{refused}");
     }
@@ -193,42 +137,24 @@ fn all_wiped_but_one_never_found_a_second_cluster() {
     // Only b still knows the cluster. a and c restart with empty directories and reach each other before they reach b.
     let c = server("c", 98);
     let a = server("a", 99);
-    assert!(matches!(
-        round(&a, std::slice::from_ref(&c)),
-        BootstrapStep::WaitForServers(_)
-    ));
-    let b = EmptyServer {
-        bootstrap: Some(bootstrap(1, [11, 12, 13])),
-        ..server("b", 12)
-    };
+    assert!(matches!(round(&a, std::slice::from_ref(&c)), BootstrapStep::WaitForServers(_)));
+    let b = EmptyServer { bootstrap: Some(bootstrap(1, [11, 12, 13])), ..server("b", 12) };
     assert!(matches!(refusal(round(&a, &[b, c])), StartRefusal::Wiped { .. }));
 }
 
 #[test]
 fn lists_that_differ_are_refused_with_both() {
-    let other = EmptyServer {
-        founders: list("a=h:1,b=h:2,c=h:4"),
-        ..server("c", 13)
-    };
+    let other = EmptyServer { founders: list("a=h:1,b=h:2,c=h:4"), ..server("c", 13) };
     let refused = refusal(round(&server("a", 11), std::slice::from_ref(&other))).to_string();
     assert!(refused.contains(LIST) && refused.contains("c=h:4"), "{refused}");
     // A fourth server with its own list is refused in the same way.
-    let fourth = EmptyServer {
-        founders: list("a=h:1,b=h:2,c=h:3,d=h:4"),
-        ..server("d", 14)
-    };
+    let fourth = EmptyServer { founders: list("a=h:1,b=h:2,c=h:3,d=h:4"), ..server("d", 14) };
     let refused = refusal(round(&fourth, &[server("a", 11)]));
     assert!(matches!(refused, StartRefusal::ListsDiffer { .. }));
     // After the three have created the cluster, it is refused because it isn't a member.
-    let a = EmptyServer {
-        bootstrap: Some(bootstrap(1, [11, 12, 13])),
-        ..server("a", 11)
-    };
+    let a = EmptyServer { bootstrap: Some(bootstrap(1, [11, 12, 13])), ..server("a", 11) };
     let refused = refusal(round(&fourth, &[a])).to_string();
-    assert!(
-        refused.contains(LIST) && refused.contains("without this server"),
-        "{refused}"
-    );
+    assert!(refused.contains(LIST) && refused.contains("without this server"), "{refused}");
 }
 
 #[test]
@@ -238,10 +164,7 @@ fn a_stored_bootstrap_refuses_another_list() {
         bootstrap: Some(bootstrap(1, [11, 12, 13])),
         ..server("a", 11)
     };
-    assert!(matches!(
-        refusal(round(&me, &[])),
-        StartRefusal::AgreedOtherwise { .. }
-    ));
+    assert!(matches!(refusal(round(&me, &[])), StartRefusal::AgreedOtherwise { .. }));
 }
 
 #[test]
@@ -252,20 +175,14 @@ fn two_clusters_in_one_list_are_refused() {
     });
     let refused = refusal(round(&server("a", 11), &[b.clone(), c.clone()]));
     assert!(matches!(refused, StartRefusal::TwoClusters { .. }));
-    assert!(matches!(
-        refusal(round(&b, &[c])),
-        StartRefusal::TwoClusters { .. }
-    ));
+    assert!(matches!(refusal(round(&b, &[c])), StartRefusal::TwoClusters { .. }));
 }
 
 #[test]
 fn copies_of_a_directory_are_refused() {
     let refused = refusal(round(&server("a", 11), &[server("b", 11)]));
     assert!(matches!(refused, StartRefusal::SameDirectory { node: 11, .. }));
-    let a = EmptyServer {
-        bootstrap: Some(bootstrap(1, [11, 12, 13])),
-        ..server("a", 11)
-    };
+    let a = EmptyServer { bootstrap: Some(bootstrap(1, [11, 12, 13])), ..server("a", 11) };
     let refused = refusal(round(&server("b", 11), &[a]));
     assert!(matches!(refused, StartRefusal::Renamed { .. }));
 }
@@ -346,11 +263,7 @@ impl BootstrapSimulation {
             | BootstrapStep::Refuse(_) => return,
             BootstrapStep::Decide(members) => {
                 self.next_cluster += 1;
-                ClusterBootstrap {
-                    cluster: ClusterId(self.next_cluster),
-                    members,
-                    rules: 2,
-                }
+                ClusterBootstrap { cluster: ClusterId(self.next_cluster), members, rules: 2 }
             }
             BootstrapStep::Adopt(bootstrap) => bootstrap,
         };

@@ -6,6 +6,8 @@ use std::{
     sync::Arc,
 };
 
+use spine_storage::lock::DirLock;
+
 use super::{OpenedNode, record_start, write_empty_checkpoint};
 use crate::{
     log_directory::LogDirectory,
@@ -19,7 +21,6 @@ use crate::{
     },
     world::World,
 };
-use spine_storage::lock::DirLock;
 
 /// Empty directory of a server that will create a cluster with others, or join one. Calls block on the disk.
 pub struct EmptyDirectory {
@@ -93,16 +94,12 @@ impl EmptyDirectory {
 
     /// Stores the members of the cluster that this server joined. Durable on return.
     pub fn record_join(&mut self, roster: Roster) -> Result<(), StartError> {
-        self.record
-            .record_join(roster)
-            .map_err(StartError::io("recording the cluster"))
+        self.record.record_join(roster).map_err(StartError::io("recording the cluster"))
     }
 
     /// Stores a bootstrap that this server decided or adopted. Durable on return.
     pub fn record_bootstrap(&mut self, bootstrap: ClusterBootstrap) -> Result<(), StartError> {
-        self.record
-            .record_bootstrap(bootstrap)
-            .map_err(StartError::io("recording the founding"))
+        self.record.record_bootstrap(bootstrap).map_err(StartError::io("recording the founding"))
     }
 
     /// Takes the identity and creates the log. From then on, the directory belongs to a member of the cluster.
@@ -118,9 +115,7 @@ impl EmptyDirectory {
             None => write_empty_checkpoint(identity, &self.checkpoints)?,
         };
         let log = self.log_directory.create(&identity.encode(), &self.world)?;
-        self.record
-            .record_log()
-            .map_err(StartError::io("recording the beginning"))?;
+        self.record.record_log().map_err(StartError::io("recording the beginning"))?;
         tracing::info!(%identity, "this server is a member");
         Ok(OpenedNode {
             lock: self.lock,

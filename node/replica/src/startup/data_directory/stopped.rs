@@ -2,6 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
+use spine_storage::{
+    lock::DirLock,
+    log::{LogEngine, LogHooks, LogOptions, LogStore},
+};
+
 use super::{
     check_log_continues, find_checkpoint, lock_directory, log_skipped_checkpoints, own_record,
     refuse_lost_log,
@@ -14,10 +19,6 @@ use crate::{
     },
     startup::{StartError, cluster_record::ClusterRecord, identity::Identity},
     world::World,
-};
-use spine_storage::{
-    lock::DirLock,
-    log::{LogEngine, LogHooks, LogOptions, LogStore},
 };
 
 /// Data of a server that isn't running.

@@ -1,11 +1,7 @@
 //! Registry in memory with checks, and probers with scripted results.
 
 #![allow(dead_code, reason = "each test program uses some of it")]
-#![allow(
-    clippy::unwrap_used,
-    unreachable_pub,
-    reason = "a test that can't go on fails"
-)]
+#![allow(clippy::unwrap_used, unreachable_pub, reason = "a test that can't go on fails")]
 
 use std::{
     collections::BTreeMap,
@@ -29,10 +25,7 @@ use spine_replica::{
     world::rng::OsRng,
 };
 
-pub const PACE: Pace = Pace {
-    interval: Ttl::seconds(10),
-    timeout: Ttl::seconds(5),
-};
+pub const PACE: Pace = Pace { interval: Ttl::seconds(10), timeout: Ttl::seconds(5) };
 
 /// Prober with scripted results.
 #[derive(Default)]
@@ -49,9 +42,7 @@ pub struct ScriptedProber {
 
 impl ScriptedProber {
     pub fn say(&self, address: &str, status: Status, output: &str) {
-        self.says
-            .lock()
-            .insert(address.into(), (status, output.to_owned()));
+        self.says.lock().insert(address.into(), (status, output.to_owned()));
     }
 
     pub fn runs_of(&self, address: &str) -> usize {
@@ -62,9 +53,7 @@ impl ScriptedProber {
 #[async_trait]
 impl Prober for ScriptedProber {
     async fn run(&self, kind: &CheckKind, _: &ProbeOptions) -> ProbeResult {
-        let CheckKind::Tcp(probe) = kind else {
-            panic!("the tests register TCP checks")
-        };
+        let CheckKind::Tcp(probe) = kind else { panic!("the tests register TCP checks") };
         let now = self.running.fetch_add(1, Ordering::SeqCst) + 1;
         self.running_most.fetch_max(now, Ordering::SeqCst);
         tokio::time::sleep(self.takes).await;
@@ -77,16 +66,8 @@ impl Prober for ScriptedProber {
         };
         let said = self.says.lock().get(&probe.address).cloned();
         let (status, output) = said.unwrap_or((Status::Passing, "scripted".to_owned()));
-        let output = if self.counting {
-            format!("{output} {run}")
-        } else {
-            output
-        };
-        ProbeResult {
-            status,
-            output: output.into(),
-            denied: false,
-        }
+        let output = if self.counting { format!("{output} {run}") } else { output };
+        ProbeResult { status, output: output.into(), denied: false }
     }
 }
 
@@ -126,11 +107,7 @@ impl RemoteProber for ScriptedServers {
         let status = self.finds.lock().get(&server).copied();
         self.asked.lock().push((server.clone(), check));
         let status = status.ok_or("it runs 0.3.0")?;
-        Ok(ProbeResult {
-            status,
-            output: format!("as {server} sees it").into(),
-            denied: false,
-        })
+        Ok(ProbeResult { status, output: format!("as {server} sees it").into(), denied: false })
     }
 }
 
@@ -139,17 +116,11 @@ pub fn node(name: &str) -> NodeName {
 }
 
 pub fn key(id: &str) -> CheckKey {
-    CheckKey {
-        node: node("n1"),
-        id: CheckId::parse(id).unwrap(),
-    }
+    CheckKey { node: node("n1"), id: CheckId::parse(id).unwrap() }
 }
 
 pub async fn propose(local: &Local, command: Command) {
-    let applied = local
-        .propose(&Context::new(Dialect::Consul), command)
-        .await
-        .unwrap();
+    let applied = local.propose(&Context::new(Dialect::Consul), command).await.unwrap();
     applied.result.unwrap();
 }
 
@@ -176,13 +147,7 @@ pub async fn local() -> Arc<Local> {
 
 /// Registers checks on the node n1. The target of each has the name of the check.
 pub async fn register(local: &Local, ids: impl IntoIterator<Item = String>, thresholds: Thresholds) {
-    let probe = |id: &str| {
-        CheckKind::Tcp(TcpProbe {
-            address: id.into(),
-            tls: false,
-            pace: PACE,
-        })
-    };
+    let probe = |id: &str| CheckKind::Tcp(TcpProbe { address: id.into(), tls: false, pace: PACE });
     register_as(local, ids, thresholds, probe).await;
 }
 
@@ -208,10 +173,7 @@ pub async fn register_as(
         });
         let register = Register {
             node: node("n1"),
-            node_update: Some(NodeDefinition {
-                address: "127.0.0.1".into(),
-                ..NodeDefinition::default()
-            }),
+            node_update: Some(NodeDefinition { address: "127.0.0.1".into(), ..NodeDefinition::default() }),
             service: None,
             checks: checks.collect(),
             existing: ExistingChecks::Keep,
@@ -245,13 +207,7 @@ pub fn start_among(
     prober: &Arc<ScriptedProber>,
     others: &Arc<ScriptedServers>,
 ) -> Probes {
-    Probes::start(
-        local.clone(),
-        prober.clone(),
-        others.clone(),
-        Arc::new(OsRng),
-        Arc::new(Uncounted),
-    )
+    Probes::start(local.clone(), prober.clone(), others.clone(), Arc::new(OsRng), Arc::new(Uncounted))
 }
 
 pub async fn lost(local: &Local, name: &str, id: u64, status: MemberStatus) {

@@ -34,11 +34,7 @@ impl Bucket {
         // This fails if the process has a provider already, which works as well.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
-        Ok(Self {
-            store: Arc::new(store),
-            prefix: Path::parse(prefix).map_err(io::Error::other)?,
-            runtime,
-        })
+        Ok(Self { store: Arc::new(store), prefix: Path::parse(prefix).map_err(io::Error::other)?, runtime })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -55,10 +51,7 @@ impl BackupStore for Bucket {
 
     fn write(&self, name: &str, fill: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let out = BufWriter::new(self.store.clone(), self.path(name)).with_max_concurrency(PARTS_MAX);
-        let mut upload = Upload {
-            out,
-            runtime: &self.runtime,
-        };
+        let mut upload = Upload { out, runtime: &self.runtime };
         let filled = fill(&mut upload);
         self.runtime.block_on(async {
             match filled {
@@ -75,11 +68,7 @@ impl BackupStore for Bucket {
 
     fn read(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         let found = self.runtime.block_on(self.store.get(&self.path(name)))?;
-        Ok(Box::new(Download {
-            bytes: Bytes::new(),
-            rest: found.into_stream(),
-            runtime: &self.runtime,
-        }))
+        Ok(Box::new(Download { bytes: Bytes::new(), rest: found.into_stream(), runtime: &self.runtime }))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

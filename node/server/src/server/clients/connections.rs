@@ -26,10 +26,7 @@ pub(in crate::server) struct ClientConnection {
 
 impl ClientConnections {
     pub(in crate::server) fn new(limit: Option<u32>) -> Self {
-        Self {
-            limit,
-            open: Arc::default(),
-        }
+        Self { limit, open: Arc::default() }
     }
 
     /// Counts a new connection. `None` if the client has reached its limit. Clients of the Unix socket have none, because
@@ -48,10 +45,7 @@ impl ClientConnections {
             }
             (None, _) | (_, ClientAddress::Unix) => None,
         };
-        Some(ClientConnection {
-            connections: self.clone(),
-            address,
-        })
+        Some(ClientConnection { connections: self.clone(), address })
     }
 }
 
@@ -86,10 +80,7 @@ mod tests {
         drop(first);
         assert!(connections.open(client("10.0.0.1:4")).is_some());
         drop(second);
-        assert!(
-            connections.open.lock().is_empty(),
-            "nothing is kept of clients that are gone"
-        );
+        assert!(connections.open.lock().is_empty(), "nothing is kept of clients that are gone");
     }
 
     #[test]
@@ -99,10 +90,7 @@ mod tests {
         assert!(open.iter().all(Option::is_some));
         assert!(connections.open.lock().is_empty());
         let limited = ClientConnections::new(Some(1));
-        let local = [
-            limited.open(ClientAddress::Unix),
-            limited.open(ClientAddress::Unix),
-        ];
+        let local = [limited.open(ClientAddress::Unix), limited.open(ClientAddress::Unix)];
         assert!(local.iter().all(Option::is_some));
     }
 }

@@ -69,11 +69,7 @@ impl Drop for OpenRequest {
 
 impl ClientRequests {
     pub(in crate::server) fn new(limits: ClientLimits, ops: &Ops) -> Self {
-        Self {
-            limits,
-            usage: Arc::new(Mutex::new(ClientUsage::new(limits))),
-            ops: ops.clone(),
-        }
+        Self { limits, usage: Arc::new(Mutex::new(ClientUsage::new(limits))), ops: ops.clone() }
     }
 
     pub(in crate::server) fn has_limits(&self) -> bool {
@@ -85,10 +81,7 @@ impl ClientRequests {
         if !self.has_limits() {
             return router;
         }
-        let limited = LimitedDialect {
-            dialect,
-            requests: self.clone(),
-        };
+        let limited = LimitedDialect { dialect, requests: self.clone() };
         router.layer(middleware::from_fn_with_state(limited, answer))
     }
 }
@@ -103,10 +96,7 @@ impl LimitedDialect {
         let ClientRequests { usage, ops, .. } = &self.requests;
         let client = client(&*ops.registry, self.dialect, request);
         let client = usage.lock().begin(client, ops.clock.monotonic())?;
-        Ok(Some(OpenRequest {
-            usage: usage.clone(),
-            client,
-        }))
+        Ok(Some(OpenRequest { usage: usage.clone(), client }))
     }
 
     fn refuse(&self, request: &Request, excess: &Excess) -> Response {
@@ -142,17 +132,11 @@ fn client(registry: &dyn Registry, dialect: Dialect, request: &Request) -> Clien
     let address = address.map(|ConnectInfo(address)| *address);
     if credential.is_some() {
         let peer = address.map(|address| Arc::from(address.to_string()));
-        let sender = Sender {
-            credential: credential.as_ref(),
-            dialect,
-            peer: peer.as_ref(),
-        };
+        let sender = Sender { credential: credential.as_ref(), dialect, peer: peer.as_ref() };
         let state = registry.hub().newest();
         if let Some(id) = registry.access().credential_id(&state, sender) {
             return Client::Credential(id);
         }
     }
-    address.map_or(Client::Local, |address| {
-        Client::Address(counted_address(address.ip()))
-    })
+    address.map_or(Client::Local, |address| Client::Address(counted_address(address.ip())))
 }

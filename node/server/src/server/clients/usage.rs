@@ -45,11 +45,7 @@ struct Usage {
 
 impl ClientUsage {
     pub(super) fn new(limits: ClientLimits) -> Self {
-        Self {
-            limits,
-            clients: HashMap::new(),
-            cleaned: Duration::ZERO,
-        }
+        Self { limits, clients: HashMap::new(), cleaned: Duration::ZERO }
     }
 
     /// Counts a request. Returns the client under which it counts, for [`end`](Self::end).
@@ -63,12 +59,7 @@ impl ClientUsage {
         if let Some(limit) = requests
             && usage.open >= limit
         {
-            return Err(Excess {
-                name: "requests",
-                what: "requests at once",
-                limit,
-                retry_after: SECOND,
-            });
+            return Err(Excess { name: "requests", what: "requests at once", limit, retry_after: SECOND });
         }
         if let Some(limit) = rate {
             let free_at = usage.free_at.max(now) + SECOND / limit;
@@ -102,14 +93,9 @@ impl ClientUsage {
         // Looks at each row, so not with each request.
         if now >= self.cleaned + SECOND {
             self.cleaned = now;
-            self.clients
-                .retain(|_, usage| usage.open > 0 || usage.free_at > now);
+            self.clients.retain(|_, usage| usage.open > 0 || usage.free_at > now);
         }
-        if self.clients.len() < crate::limits::CLIENTS_KNOWN_MAX {
-            client
-        } else {
-            Client::Others
-        }
+        if self.clients.len() < crate::limits::CLIENTS_KNOWN_MAX { client } else { Client::Others }
     }
 }
 
@@ -124,11 +110,7 @@ mod tests {
     }
 
     fn usage(rate: Option<u32>, requests: Option<u32>) -> ClientUsage {
-        ClientUsage::new(ClientLimits {
-            rate,
-            requests,
-            connections: None,
-        })
+        ClientUsage::new(ClientLimits { rate, requests, connections: None })
     }
 
     const fn ms(ms: u64) -> Duration {
@@ -168,23 +150,16 @@ mod tests {
         let mut usage = usage(Some(1), None);
         let all = u32::try_from(crate::limits::CLIENTS_KNOWN_MAX).unwrap();
         for number in 0..all {
-            usage
-                .begin(address(number), ms(1_000))
-                .expect("its first request");
+            usage.begin(address(number), ms(1_000)).expect("its first request");
         }
-        assert_eq!(
-            usage.begin(address(all), ms(1_000)).expect("room for one"),
-            Client::Others
-        );
+        assert_eq!(usage.begin(address(all), ms(1_000)).expect("room for one"), Client::Others);
         assert!(usage.begin(address(all + 1), ms(1_000)).is_err(), "they share it");
         assert!(usage.clients.len() <= crate::limits::CLIENTS_KNOWN_MAX + 1);
         for number in 0..all {
             usage.end(&address(number));
         }
         usage.end(&Client::Others);
-        let later = usage
-            .begin(address(all + 1), ms(3_000))
-            .expect("idle clients are forgotten");
+        let later = usage.begin(address(all + 1), ms(3_000)).expect("idle clients are forgotten");
         assert_eq!(later, address(all + 1));
         assert_eq!(usage.clients.len(), 1);
     }

@@ -6,15 +6,17 @@ use std::{
     sync::Arc,
 };
 
-use spine_dns::Transport;
-use spine_dns::limits::{DNS_RECURSION_TIME_MAX, DNS_RECURSIONS_MAX};
-use tokio::{net::UdpSocket, sync::Semaphore, time::timeout};
-
-use super::tcp;
+use spine_dns::{
+    Transport,
+    limits::{DNS_RECURSION_TIME_MAX, DNS_RECURSIONS_MAX},
+};
 use spine_replica::{
     World,
     world::{net::Net, rng::Rng},
 };
+use tokio::{net::UdpSocket, sync::Semaphore, time::timeout};
+
+use super::tcp;
 
 /// Length of a message's header.
 const HEADER_BYTES: usize = 12;
@@ -70,10 +72,7 @@ impl Recursors {
         if answers(&answer, question) {
             Ok(answer)
         } else {
-            Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "its message answers another question",
-            ))
+            Err(io::Error::new(io::ErrorKind::InvalidData, "its message answers another question"))
         }
     }
 }

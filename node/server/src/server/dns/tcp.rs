@@ -2,8 +2,8 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use spine_dns::limits::DNS_IDLE_MAX;
-use spine_dns::{Reply, Transport};
+use spine_dns::{Reply, Transport, limits::DNS_IDLE_MAX};
+use spine_replica::world::net::{Listener, Stream};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::watch,
@@ -13,7 +13,6 @@ use tokio::{
 
 use super::{ConnectionLimits, Parts};
 use crate::server::{listen::ClientAddress, port::stopped};
-use spine_replica::world::net::{Listener, Stream};
 
 /// Pause after a failed accept. The usual cause is a lack of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -99,8 +98,6 @@ pub(super) async fn receive(stream: &mut dyn Stream) -> io::Result<Vec<u8>> {
 pub(super) async fn send(stream: &mut dyn Stream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     // In one piece, because some clients expect the length and the message in one packet.
-    stream
-        .write_all(&[&length.to_be_bytes(), message].concat())
-        .await?;
+    stream.write_all(&[&length.to_be_bytes(), message].concat()).await?;
     stream.flush().await
 }

@@ -2,8 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use spine_dns::limits::DNS_UDP_BYTES_MAX;
-use spine_dns::{Reply, Transport};
+use spine_dns::{Reply, Transport, limits::DNS_UDP_BYTES_MAX};
 use tokio::{net::UdpSocket, sync::watch, task::JoinSet, time::Instant};
 
 use super::Parts;
@@ -69,10 +68,7 @@ async fn send(
     began: Duration,
 ) {
     let now = Instant::now();
-    if !port
-        .allowance
-        .covers(client.ip(), message.len(), answer.len(), now)
-    {
+    if !port.allowance.covers(client.ip(), message.len(), answer.len(), now) {
         port.metrics.client_refused("dns");
         let Reply::Answer(referral) = spine_dns::ask_over_tcp(message) else {
             return;

@@ -45,12 +45,7 @@ impl CountedBody {
     pub fn around(mut response: Response, backlog: Arc<Backlog>) -> Response<Self> {
         let whole = response.extensions_mut().remove();
         let whole = whole.map(|WholeBody(buffer)| Transfer::begin(&backlog, &buffer));
-        response.map(|body| Self {
-            body,
-            backlog,
-            whole,
-            rest: None,
-        })
+        response.map(|body| Self { body, backlog, whole, rest: None })
     }
 
     /// First piece of some bytes. `transfer` is the one of which they are a part, if it has begun.
@@ -68,11 +63,7 @@ impl CountedBody {
             }
         };
         self.backlog.begin_wait();
-        Piece {
-            bytes,
-            backlog: self.backlog.clone(),
-            counted,
-        }
+        Piece { bytes, backlog: self.backlog.clone(), counted }
     }
 }
 

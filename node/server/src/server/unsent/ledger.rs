@@ -71,10 +71,7 @@ impl UnsentResponses {
 impl Transfer {
     /// Counts a buffer, and closes connections if there is no room for it.
     pub(super) fn begin(backlog: &Arc<Backlog>, buffer: &Bytes) -> Arc<Self> {
-        let id = BufferId {
-            bytes: buffer.len().max(BUFFER_BYTES_MIN),
-            address: buffer.as_ptr().addr(),
-        };
+        let id = BufferId { bytes: buffer.len().max(BUFFER_BYTES_MIN), address: buffer.as_ptr().addr() };
         let mut ledger = backlog.server.ledger.lock();
         let position = ledger.append(id, backlog.clone());
         ledger.all.add(id);
@@ -126,13 +123,7 @@ impl Ledger {
 
     /// Bytes of all buffers but the longest, so that a response of any size can be sent.
     fn counted_bytes(&self) -> usize {
-        self.all.bytes
-            - self
-                .all
-                .transfers
-                .keys()
-                .next_back()
-                .map_or(0, |longest| longest.bytes)
+        self.all.bytes - self.all.transfers.keys().next_back().map_or(0, |longest| longest.bytes)
     }
 
     /// Bytes of a client's buffers, without the longest of the ledger. A shared buffer is divided among its transfers,
@@ -140,24 +131,15 @@ impl Ledger {
     fn share(&self, client: &Buffers) -> usize {
         let longest = self.all.transfers.keys().next_back();
         let counted = client.transfers.iter().filter(|(id, _)| Some(*id) != longest);
-        counted
-            .map(|(id, own)| (id.bytes * own).div_ceil(self.all.transfers[id]))
-            .sum()
+        counted.map(|(id, own)| (id.bytes * own).div_ceil(self.all.transfers[id])).sum()
     }
 
     /// Closes the slowest connection of the client with the greatest share. Its bytes count as free at once.
     fn close_one(&mut self) {
-        let shares = self
-            .by_client
-            .iter()
-            .map(|(client, buffers)| (*client, self.share(buffers)));
+        let shares = self.by_client.iter().map(|(client, buffers)| (*client, self.share(buffers)));
         let shares: BTreeMap<_, _> = shares.collect();
         let most = shares.values().max();
-        let backlogs = || {
-            self.transfers
-                .iter()
-                .map(|(position, (_, backlog))| (position, backlog))
-        };
+        let backlogs = || self.transfers.iter().map(|(position, (_, backlog))| (position, backlog));
         let (_, slowest) = backlogs()
             .find(|(_, backlog)| shares.get(&backlog.client) == most)
             .expect("each buffer has a transfer");

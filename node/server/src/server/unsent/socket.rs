@@ -7,10 +7,10 @@ use std::{
     task::{Context, Poll},
 };
 
+use spine_replica::world::net::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Backlog;
-use spine_replica::world::net::Stream;
 
 /// Connection whose waiting writes count in its backlog.
 pub struct WatchedSocket {
@@ -22,19 +22,12 @@ pub struct WatchedSocket {
 impl WatchedSocket {
     /// Wraps a connection, whose progress is reported to its backlog.
     pub fn new(stream: Box<dyn Stream>, backlog: Arc<Backlog>) -> Self {
-        Self {
-            stream,
-            backlog,
-            is_full: false,
-        }
+        Self { stream, backlog, is_full: false }
     }
 
     fn watch<T>(&mut self, write: impl FnOnce(Pin<&mut Box<dyn Stream>>) -> Poll<T>) -> Poll<T> {
         let written = write(Pin::new(&mut self.stream));
-        match (
-            std::mem::replace(&mut self.is_full, written.is_pending()),
-            self.is_full,
-        ) {
+        match (std::mem::replace(&mut self.is_full, written.is_pending()), self.is_full) {
             (false, true) => self.backlog.begin_wait(),
             (true, false) => {
                 self.backlog.moved();

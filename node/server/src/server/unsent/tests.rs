@@ -43,10 +43,7 @@ fn connect_from(
     let serving = Backlog::watch(server.clone(), client, |backlog| async move {
         let socket = WatchedSocket::new(Box::new(near), backlog.clone());
         let service = service_fn(move |_| {
-            std::future::ready(Ok::<_, Infallible>(CountedBody::around(
-                respond(),
-                backlog.clone(),
-            )))
+            std::future::ready(Ok::<_, Infallible>(CountedBody::around(respond(), backlog.clone())))
         });
         let server = auto::Builder::new(TokioExecutor::new());
         let _ = server.serve_connection(TokioIo::new(socket), service).await;
@@ -109,12 +106,9 @@ async fn a_slow_reader_and_an_idle_watch_stay() {
 
 #[tokio::test(start_paused = true)]
 async fn a_window_of_http2_that_stays_closed_cuts_off_and_a_slow_one_does_not() {
-    for (window, bytes, reads) in [
-        (0, 10, false),
-        (1, 10, false),
-        (10_000, MIB, false),
-        (10_000, 200_000, true),
-    ] {
+    for (window, bytes, reads) in
+        [(0, 10, false), (1, 10, false), (10_000, MIB, false), (10_000, 200_000, true)]
+    {
         let (client, mut served) = connect(&server(), of_size(bytes));
         let (mut sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(window)
@@ -178,10 +172,7 @@ async fn a_response_that_many_clients_share_counts_once() {
 
 #[tokio::test(start_paused = true)]
 async fn readers_of_a_shared_response_outlast_a_client_with_a_smaller_one_of_its_own() {
-    let (server, shared) = (
-        Arc::new(UnsentResponses::new(5 * MIB / 2)),
-        Bytes::from(vec![1; 2 * MIB]),
-    );
+    let (server, shared) = (Arc::new(UnsentResponses::new(5 * MIB / 2)), Bytes::from(vec![1; 2 * MIB]));
     let buffers = std::iter::repeat_n(shared, 10).chain([MIB, 3 * MIB].map(|bytes| vec![1; bytes].into()));
     let mut clients = Vec::new();
     for (number, buffer) in (1..).zip(buffers) {

@@ -11,9 +11,9 @@ use prometheus_client::{
     registry::Registry,
 };
 use rustix::process::{Resource, getrlimit};
+use spine_replica::metrics_sink::{Ended, RaftEvent};
 
 use super::{FLUSH_BUCKETS, Metrics, histogram};
-use spine_replica::metrics_sink::{Ended, RaftEvent};
 
 /// Times from which on etcd counts these steps as slow.
 const SLOW_APPLY: Duration = Duration::from_millis(100);

@@ -21,10 +21,7 @@ pub(super) struct Labelled<M, const N: usize> {
 
 impl<M, const N: usize> Clone for Labelled<M, N> {
     fn clone(&self) -> Self {
-        Self {
-            metrics: self.metrics.clone(),
-            create: self.create,
-        }
+        Self { metrics: self.metrics.clone(), create: self.create }
     }
 }
 
@@ -37,10 +34,7 @@ impl<M: Default, const N: usize> Default for Labelled<M, N> {
 impl<M, const N: usize> Labelled<M, N> {
     /// Creates an empty list, whose metrics are created with `create`.
     pub(super) fn new(create: fn() -> M) -> Self {
-        Self {
-            metrics: Arc::default(),
-            create,
-        }
+        Self { metrics: Arc::default(), create }
     }
 }
 
@@ -57,10 +51,7 @@ impl<M: Clone, const N: usize> Labelled<M, N> {
     /// Returns all metrics with their labels.
     pub(super) fn all(&self) -> Vec<([Label; N], M)> {
         let metrics = self.metrics.read();
-        metrics
-            .iter()
-            .map(|(labels, metric)| (*labels, metric.clone()))
-            .collect()
+        metrics.iter().map(|(labels, metric)| (*labels, metric.clone())).collect()
     }
 }
 

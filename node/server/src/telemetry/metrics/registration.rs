@@ -21,21 +21,16 @@ pub(super) struct RegisteredMetrics {
 impl RegisteredMetrics {
     /// Registers a metric under its name in [`SERIES`].
     pub(super) fn add<M: registry::Metric + ReadMetric + Clone>(&mut self, name: &str, metric: &M) {
-        let row = SERIES
-            .iter()
-            .find(|row| row.name == name)
-            .expect("each series has its row in the table");
+        let row = SERIES.iter().find(|row| row.name == name).expect("each series has its row in the table");
         // The library appends the unit and a counter's `_total`, so they are removed from the name first.
         let name = name.strip_suffix("_total").unwrap_or(name);
         let name = name.strip_suffix("_info").map_or(name, |_| row.name);
         match (name.strip_suffix("_seconds"), name.strip_suffix("_bytes")) {
             (Some(name), _) => {
-                self.registry
-                    .register_with_unit(name, row.meaning, Unit::Seconds, metric.clone());
+                self.registry.register_with_unit(name, row.meaning, Unit::Seconds, metric.clone());
             }
             (None, Some(name)) => {
-                self.registry
-                    .register_with_unit(name, row.meaning, Unit::Bytes, metric.clone());
+                self.registry.register_with_unit(name, row.meaning, Unit::Bytes, metric.clone());
             }
             (None, None) => self.registry.register(name, row.meaning, metric.clone()),
         }
@@ -114,9 +109,6 @@ impl SingleValue for Counter<f64, AtomicU64> {
 
 impl SingleValue for Histogram {
     fn value(&self) -> MetricValue {
-        MetricValue::Distribution {
-            count: self.count(),
-            sum: self.sum(),
-        }
+        MetricValue::Distribution { count: self.count(), sum: self.sum() }
     }
 }

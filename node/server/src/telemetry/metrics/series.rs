@@ -24,22 +24,13 @@ pub const SERIES: &[Row] = &[
         "spine_raft_stepped_aside_total",
         "Leadership transfers because this server's disk was far slower than that of another server",
     ),
-    row(
-        "spine_raft_log_position",
-        "Position of the last entry in this server's log",
-    ),
+    row("spine_raft_log_position", "Position of the last entry in this server's log"),
     row(
         "spine_raft_committed_position",
         "Commit index: last log position known to be on a majority of the voters",
     ),
-    row(
-        "spine_raft_applied_position",
-        "Applied index: last log position applied on this server",
-    ),
-    row(
-        "spine_index",
-        "Index of the registry: requests applied since the cluster was formed",
-    ),
+    row("spine_raft_applied_position", "Applied index: last log position applied on this server"),
+    row("spine_index", "Index of the registry: requests applied since the cluster was formed"),
     row("spine_rules", "The rules in force in the cluster"),
     row(
         "spine_rules_known",
@@ -58,31 +49,19 @@ pub const SERIES: &[Row] = &[
         "spine_held_instances",
         "Instances that turned critical together with many others and are held; 0: there is no mass failure",
     ),
-    row(
-        "spine_log_flush_duration_seconds",
-        "Duration of a flush of the log to the disk",
-    ),
-    row(
-        "spine_log_flushed_entries_total",
-        "Log entries written by these flushes",
-    ),
+    row("spine_log_flush_duration_seconds", "Duration of a flush of the log to the disk"),
+    row("spine_log_flushed_entries_total", "Log entries written by these flushes"),
     row("spine_log_flushed_bytes_total", "Bytes written by these flushes"),
     row(
         "spine_log_segments_unprepared_total",
         "Log segments that had to be used before their file was prepared, which makes flushes slower",
     ),
-    row(
-        "spine_checkpoint_duration_seconds",
-        "Duration of writing a checkpoint",
-    ),
+    row("spine_checkpoint_duration_seconds", "Duration of writing a checkpoint"),
     row(
         "spine_checkpoint_age_seconds",
         "Time since the last checkpoint, or since the start if none was written",
     ),
-    row(
-        "spine_checkpoint_failures_total",
-        "Checkpoints that could not be written",
-    ),
+    row("spine_checkpoint_failures_total", "Checkpoints that could not be written"),
     row(
         "spine_backup_age_seconds",
         "Time since the start of the newest backup; NaN: there is none, or another server leads",
@@ -92,35 +71,17 @@ pub const SERIES: &[Row] = &[
         "spine_digest_mismatches_total",
         "Comparisons in which another server's state differed from this one's; must always be 0",
     ),
-    row(
-        "spine_commands_total",
-        "Write requests, by dialect, command and outcome",
-    ),
-    row(
-        "spine_command_duration_seconds",
-        "Time from a write request to its response",
-    ),
+    row("spine_commands_total", "Write requests, by dialect, command and outcome"),
+    row("spine_command_duration_seconds", "Time from a write request to its response"),
     row(
         "spine_forbidden_total",
         "Requests that were refused because of missing rights, by reason; with dry_run=\"true\" they were only counted",
     ),
-    row(
-        "spine_waiters",
-        "Blocking queries and watches that are waiting for a change",
-    ),
-    row(
-        "spine_requests_total",
-        "Requests answered, by dialect and outcome",
-    ),
-    row(
-        "spine_request_duration_seconds",
-        "Time from a request to its response, without blocking queries",
-    ),
+    row("spine_waiters", "Blocking queries and watches that are waiting for a change"),
+    row("spine_requests_total", "Requests answered, by dialect and outcome"),
+    row("spine_request_duration_seconds", "Time from a request to its response, without blocking queries"),
     row("spine_connections", "Open connections, by port"),
-    row(
-        "spine_connections_refused_total",
-        "Connections closed at once because too many were open, by port",
-    ),
+    row("spine_connections_refused_total", "Connections closed at once because too many were open, by port"),
     row(
         "spine_client_refusals_total",
         "Requests and connections refused because one client had reached its limit, by limit",
@@ -136,28 +97,16 @@ pub const SERIES: &[Row] = &[
         "spine_probe_contradictions_total",
         "Probes that failed on this server but not on another one, so that their checks didn't become critical; a rising number means that this server can't reach the services",
     ),
-    row(
-        "spine_xds_streams",
-        "Open xDS streams of sidecars, gateways and gRPC clients",
-    ),
-    row(
-        "spine_xds_builds_total",
-        "Times that the xDS resources of a called service were built",
-    ),
+    row("spine_xds_streams", "Open xDS streams of sidecars, gateways and gRPC clients"),
+    row("spine_xds_builds_total", "Times that the xDS resources of a called service were built"),
     row("spine_xds_sent_resources_total", "xDS resources sent, by type"),
     row("spine_xds_sent_bytes_total", "Bytes of these resources"),
-    row(
-        "spine_xds_ack_duration_seconds",
-        "Time from an xDS response to its acknowledgement, by type",
-    ),
+    row("spine_xds_ack_duration_seconds", "Time from an xDS response to its acknowledgement, by type"),
     row(
         "spine_xds_rejections_total",
         "xDS responses that a client rejected, by type; spine connect status shows why",
     ),
     row("process_resident_memory_bytes", "Memory that the process holds"),
-    row(
-        "process_cpu_seconds_total",
-        "Processor time that the process has used",
-    ),
+    row("process_cpu_seconds_total", "Processor time that the process has used"),
     row("process_open_fds", "Files and sockets that the process has open"),
 ];

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
+use spine_replica::world::clock::Clock;
 use tokio::time::Instant;
 use url::Url;
 
 use super::FinishedSpan;
-use spine_replica::world::clock::Clock;
 
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// Numbers of OTLP's enums.
@@ -37,26 +37,13 @@ impl Collector {
         if url.path() == "/" {
             url.set_path("/v1/traces");
         }
-        Ok(Self {
-            client: client.build()?,
-            url,
-            server,
-            clock,
-        })
+        Ok(Self { client: client.build()?, url, server, clock })
     }
 
     pub(super) async fn send(&self, spans: &[FinishedSpan]) -> reqwest::Result<()> {
-        let answer = self
-            .client
-            .post(self.url.clone())
-            .json(&self.encode(spans))
-            .send()
-            .await;
+        let answer = self.client.post(self.url.clone()).json(&self.encode(spans)).send().await;
         // The URL may hold a credential.
-        answer
-            .and_then(reqwest::Response::error_for_status)
-            .map(drop)
-            .map_err(reqwest::Error::without_url)
+        answer.and_then(reqwest::Response::error_for_status).map(drop).map_err(reqwest::Error::without_url)
     }
 
     fn encode(&self, spans: &[FinishedSpan]) -> Value {

@@ -34,25 +34,14 @@ pub(super) async fn measure(step: &mut Step<'_>) -> BenchResult {
     let plan = step.plan;
     step.pairs = plan.failover_pairs;
     let [mut spine, mut etcd] = step.clusters().await?;
-    step.alternate("planned handover", ETCD, [&spine, &etcd], async |side| {
-        hand_over(side, plan).await
-    })
-    .await?;
+    step.alternate("planned handover", ETCD, [&spine, &etcd], async |side| hand_over(side, plan).await)
+        .await?;
     let (name, target) = ("kill -9 of the leader, at defaults", Target::Median(400.0));
-    step.alternate(name, ETCD, [&mut spine, &mut etcd], async |side| {
-        kill(side, plan, target).await
-    })
-    .await?;
+    step.alternate(name, ETCD, [&mut spine, &mut etcd], async |side| kill(side, plan, target).await).await?;
     drop(etcd);
     let mut etcd = Cluster::start(step.options, &step.options.etcd, step.column, SPINE_ELECTION).await?;
-    let (name, target) = (
-        "kill -9 of the leader, at equal election settings",
-        Target::Ratio(0.8),
-    );
-    step.alternate(name, ETCD, [&mut spine, &mut etcd], async |side| {
-        kill(side, plan, target).await
-    })
-    .await
+    let (name, target) = ("kill -9 of the leader, at equal election settings", Target::Ratio(0.8));
+    step.alternate(name, ETCD, [&mut spine, &mut etcd], async |side| kill(side, plan, target).await).await
 }
 
 async fn kill(cluster: &mut Cluster, plan: &Plan, target: Target) -> BenchResult<Vec<Figure>> {
@@ -60,12 +49,7 @@ async fn kill(cluster: &mut Cluster, plan: &Plan, target: Target) -> BenchResult
     sleep(plan.turn).await;
     let leader = cluster.leader().await?;
     let writer = cluster.channel(leader + 1, User::Client).await?;
-    let gap = write_gap(
-        &writer,
-        KILL_INTERVAL,
-        cluster.processes.stop(leader, Signal::KILL),
-    )
-    .await?;
+    let gap = write_gap(&writer, KILL_INTERVAL, cluster.processes.stop(leader, Signal::KILL)).await?;
     cluster.restart(leader).await?;
     cluster.processes.await_idle().await;
     Ok(vec![gap.target(target)])
@@ -75,20 +59,13 @@ async fn hand_over(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     sleep(plan.turn).await;
     let leader = cluster.leader().await?;
     let successor = (leader + 1) % SERVERS;
-    let request = MoveLeaderRequest {
-        target_id: cluster.member_ids(successor).await?.own,
-    };
+    let request = MoveLeaderRequest { target_id: cluster.member_ids(successor).await?.own };
     let root = cluster.channel(leader, User::Root).await?;
     let writer = cluster.channel(leader + 2, User::Client).await?;
-    let gap = write_gap(
-        &writer,
-        HANDOVER_INTERVAL,
-        root.call("/etcdserverpb.Maintenance/MoveLeader", &request),
-    )
-    .await?;
-    ensure(cluster.leader().await? == successor, || {
-        "the chosen server hasn't become leader".into()
-    })?;
+    let gap =
+        write_gap(&writer, HANDOVER_INTERVAL, root.call("/etcdserverpb.Maintenance/MoveLeader", &request))
+            .await?;
+    ensure(cluster.leader().await? == successor, || "the chosen server hasn't become leader".into())?;
     Ok(vec![gap.target(Target::Own(20.0))])
 }
 

@@ -43,9 +43,7 @@ async fn load(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let (cpu, written) = (processes.cpu_seconds()?, processes.written_bytes()?);
     let mut puts = cluster.fill(plan.clients(CLIENTS), KEYS, 0..tenth).await?;
     let (first_seconds, first_memory) = (puts.seconds(), processes.memory_mib()?);
-    let rest = cluster
-        .fill(plan.clients(CLIENTS), KEYS, tenth..plan.keys)
-        .await?;
+    let rest = cluster.fill(plan.clients(CLIENTS), KEYS, tenth..plan.keys).await?;
     let seconds = first_seconds + rest.seconds();
     puts.0.extend(rest.0);
     processes.await_idle().await;
@@ -64,22 +62,14 @@ async fn load(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
             during_checkpoints(cluster, puts).latency_ms(990),
         ),
         Figure::cost("disk writes of a server for each put", "B", written),
-        Figure::cost(
-            "disk writes of a server for each byte of payload",
-            "B",
-            written / payload,
-        )
-        .target(Target::Own(3.0)),
+        Figure::cost("disk writes of a server for each byte of payload", "B", written / payload)
+            .target(Target::Own(3.0)),
         Figure::cost(
             "data directory of a server",
             "MiB",
             processes.stored_bytes()? / servers / float(1 << 20),
         ),
-        Figure::cost(
-            format!("memory of a server with the first {tenth}"),
-            "MiB",
-            first_memory / servers,
-        ),
+        Figure::cost(format!("memory of a server with the first {tenth}"), "MiB", first_memory / servers),
         Figure::cost("memory of a server", "MiB", processes.memory_mib()? / servers)
             .target(Target::Ratio(0.5)),
     ])
@@ -89,11 +79,7 @@ async fn load(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
 fn during_checkpoints(cluster: &Cluster, mut puts: Calls) -> Calls {
     if !cluster.is_etcd {
         let checkpoints = checkpoint_times(&cluster.processes.output());
-        puts.0.retain(|put| {
-            checkpoints
-                .iter()
-                .any(|time| put.start < time.end && time.start < put.end)
-        });
+        puts.0.retain(|put| checkpoints.iter().any(|time| put.start < time.end && time.start < put.end));
     }
     puts
 }
@@ -142,13 +128,7 @@ struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     fn new(channel: &'a Channel, keys: usize, limit: usize) -> Self {
-        Self {
-            channel,
-            keys,
-            limit,
-            read: 0,
-            revision: 0,
-        }
+        Self { channel, keys, limit, read: 0, revision: 0 }
     }
 
     /// Reads and checks the next page. Returns the time of the call, without that of the check.
@@ -162,19 +142,12 @@ impl<'a> Pages<'a> {
         let began = Instant::now();
         let page = self.channel.range(&request).await?;
         let took = began.elapsed();
-        let end = if self.limit == 0 {
-            self.keys
-        } else {
-            self.keys.min(self.read + self.limit)
-        };
+        let end = if self.limit == 0 { self.keys } else { self.keys.min(self.read + self.limit) };
         KEYS.check(&page.kvs, self.read..end)?;
         let is_right =
             page.more == (end < self.keys) && usize::try_from(page.count)? == self.keys - self.read;
         ensure(is_right, || {
-            format!(
-                "the page from key {} has count {} and more {}",
-                self.read, page.count, page.more
-            )
+            format!("the page from key {} has count {} and more {}", self.read, page.count, page.more)
         })?;
         if self.read == 0 {
             self.revision = revision(page.header)?;
@@ -186,10 +159,8 @@ impl<'a> Pages<'a> {
 
 async fn snapshot(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let leader = cluster.leader().await?;
-    let (writer, root) = (
-        cluster.channel(leader, User::Client).await?,
-        cluster.channel(leader, User::Root).await?,
-    );
+    let (writer, root) =
+        (cluster.channel(leader, User::Client).await?, cluster.channel(leader, User::Root).await?);
     cluster.processes.await_idle().await;
     let at_rest = turn::put_p99_at_rest(&writer, plan.turn * 3).await?;
     let save = async {
@@ -198,9 +169,7 @@ async fn snapshot(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
         while let Some(chunk) = stream.receive::<SnapshotResponse>().await? {
             bytes += chunk.blob.len();
         }
-        ensure(bytes > plan.keys, || {
-            format!("the snapshot has only {bytes} bytes")
-        })?;
+        ensure(bytes > plan.keys, || format!("the snapshot has only {bytes} bytes"))?;
         Ok((began.elapsed(), bytes))
     };
     let ((took, bytes), puts) = turn::puts_during(&writer, save).await?;
@@ -231,18 +200,11 @@ async fn restarts(cluster: &mut Cluster, keys: usize) -> BenchResult<Vec<Figure>
 
 /// Overwrites a twentieth of the keys, which is less history than Spine keeps by default, and compacts it.
 async fn compaction(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
-    cluster
-        .fill(plan.clients(CLIENTS), KEYS, 0..plan.keys / 20)
-        .await?;
+    cluster.fill(plan.clients(CLIENTS), KEYS, 0..plan.keys / 20).await?;
     let leader = cluster.leader().await?;
-    let (writer, root) = (
-        cluster.channel(leader, User::Client).await?,
-        cluster.channel(leader, User::Root).await?,
-    );
-    let request = CompactionRequest {
-        revision: writer.put(&KEYS.put(0)).await?,
-        physical: true,
-    };
+    let (writer, root) =
+        (cluster.channel(leader, User::Client).await?, cluster.channel(leader, User::Root).await?);
+    let request = CompactionRequest { revision: writer.put(&KEYS.put(0)).await?, physical: true };
     cluster.processes.await_idle().await;
     let compact = async {
         let began = Instant::now();
@@ -253,15 +215,8 @@ async fn compaction(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> 
         Ok(took)
     };
     let (took, puts) = turn::puts_during(&writer, compact).await?;
-    let old = RangeRequest {
-        revision: request.revision - 1,
-        limit: 1,
-        ..KEYS.range()
-    };
-    let is_refused = writer
-        .range(&old)
-        .await
-        .is_err_and(|error| error.to_string().contains("compacted"));
+    let old = RangeRequest { revision: request.revision - 1, limit: 1, ..KEYS.range() };
+    let is_refused = writer.range(&old).await.is_err_and(|error| error.to_string().contains("compacted"));
     ensure(is_refused, || "a compacted revision wasn't refused".into())?;
     Ok(vec![
         Figure::cost("compaction", "ms", millis(took)),

@@ -28,10 +28,7 @@ const READ_KEYS: usize = 1_000;
 const READ: KeySet = KeySet("read");
 
 pub(in crate::etcd) fn load_name(operation: &str, clients: usize) -> String {
-    format!(
-        "{operation}, {clients} client{}",
-        if clients == 1 { "" } else { "s" }
-    )
+    format!("{operation}, {clients} client{}", if clients == 1 { "" } else { "s" })
 }
 
 /// Clients and connections of a load.
@@ -73,11 +70,7 @@ impl Load {
     ) -> BenchResult {
         let plan = step.plan;
         let channels = both(clusters, async |cluster| {
-            let leader = if self.peer == ETCD {
-                cluster.leader().await?
-            } else {
-                0
-            };
+            let leader = if self.peer == ETCD { cluster.leader().await? } else { 0 };
             let servers = (0..plan.clients(self.connections))
                 .map(|at| if self.only_leader { leader } else { leader + at });
             let channels = cluster.channels(servers).await?;
@@ -87,11 +80,7 @@ impl Load {
         .await?;
         let sides = [0, 1].map(|side| {
             let clients = (0..plan.clients(self.clients)).zip(channels[side].iter().cycle());
-            let clients = clients.map(|(number, channel)| Client {
-                channel,
-                number,
-                revision: 0,
-            });
+            let clients = clients.map(|(number, channel)| Client { channel, number, revision: 0 });
             Clients::new(&clusters[side].processes, clients)
         });
         step.alternate(&self.name, self.peer, sides, async |side| {
@@ -109,43 +98,23 @@ impl Client<'_> {
 
     fn wrote(&mut self, revision: i64) -> BenchResult {
         let before = std::mem::replace(&mut self.revision, revision);
-        ensure(revision > before, || {
-            format!("a write got revision {revision} after {before}")
-        })
+        ensure(revision > before, || format!("a write got revision {revision} after {before}"))
     }
 }
 
 pub(super) async fn puts(step: &mut Step<'_>) -> BenchResult {
     let [spine, etcd] = &step.clusters().await?;
     let loads = [
-        Load::new(
-            PUT,
-            1,
-            Targets {
-                p50: Some(0.6),
-                ..Targets::NONE
-            },
-        ),
+        Load::new(PUT, 1, Targets { p50: Some(0.6), ..Targets::NONE }),
         Load::new(PUT, 10, Targets::NONE),
-        Load::new(
-            PUT,
-            100,
-            Targets {
-                p99: Some(0.6),
-                cpu: Some(0.45),
-                ..Targets::throughput(2.0)
-            },
-        ),
+        Load::new(PUT, 100, Targets { p99: Some(0.6), cpu: Some(0.45), ..Targets::throughput(2.0) }),
         Load {
             connections: 100,
             only_leader: true,
             ..Load::new(
                 "put on 100 connections to the leader",
                 1000,
-                Targets {
-                    p99: Some(0.6),
-                    ..Targets::throughput(1.8)
-                },
+                Targets { p99: Some(0.6), ..Targets::throughput(1.8) },
             )
         },
         Load::new(PUT, 1000, Targets::throughput(2.0)),
@@ -157,61 +126,34 @@ pub(super) async fn puts(step: &mut Step<'_>) -> BenchResult {
     }
     if step.column == Column::Open {
         let limit = do_nothing::start(step.plan).await?.into();
-        let load = Load {
-            peer: do_nothing::NAME,
-            ..Load::new(PUT, 100, Targets::throughput(0.8))
-        };
+        let load = Load { peer: do_nothing::NAME, ..Load::new(PUT, 100, Targets::throughput(0.8)) };
         load.run(step, [spine, &limit], put).await?;
     }
     // Large values come last, because they leave a large state.
     let put_large = async |client: &mut Client<'_>, number| {
         let value = value(number, LARGE_VALUE_BYTES);
-        client
-            .put(PutRequest {
-                value,
-                ..KeySet("large").put(client.number)
-            })
-            .await
+        client.put(PutRequest { value, ..KeySet("large").put(client.number) }).await
     };
-    Load::new("put of 64 KiB", 10, Targets::NONE)
-        .run(step, [spine, etcd], put_large)
-        .await
+    Load::new("put of 64 KiB", 10, Targets::NONE).run(step, [spine, etcd], put_large).await
 }
 
 /// Starts both clusters with the keys that are read. Returns their number, too.
 async fn filled(step: &Step<'_>) -> BenchResult<([Cluster; 2], usize)> {
     let (clusters, keys) = (step.clusters().await?, step.plan.clients(READ_KEYS));
-    both(clusters.each_ref(), async |cluster| {
-        cluster.fill(10, READ, 0..keys).await
-    })
-    .await?;
+    both(clusters.each_ref(), async |cluster| cluster.fill(10, READ, 0..keys).await).await?;
     Ok((clusters, keys))
 }
 
 pub(super) async fn ranges(step: &mut Step<'_>) -> BenchResult {
     let (clusters, keys) = filled(step).await?;
-    let kinds = [
-        (LINEARIZABLE, false, 1.25, &CLIENTS[..]),
-        ("serializable range", true, 1.3, &[100, 1000]),
-    ];
+    let kinds = [(LINEARIZABLE, false, 1.25, &CLIENTS[..]), ("serializable range", true, 1.3, &[100, 1000])];
     for (operation, serializable, throughput, counts) in kinds {
-        let (throughput, cpu) = if step.options.etcd.is_etcd_3_4() {
-            (2.1, 0.3)
-        } else {
-            (throughput, 0.6)
-        };
-        let targets = Targets {
-            cpu: Some(cpu),
-            ..Targets::throughput(throughput)
-        };
+        let (throughput, cpu) = if step.options.etcd.is_etcd_3_4() { (2.1, 0.3) } else { (throughput, 0.6) };
+        let targets = Targets { cpu: Some(cpu), ..Targets::throughput(throughput) };
         for &clients in counts {
             let load = Load {
                 connections: clients.min(100),
-                ..Load::new(
-                    operation,
-                    clients,
-                    if clients < 100 { Targets::NONE } else { targets },
-                )
+                ..Load::new(operation, clients, if clients < 100 { Targets::NONE } else { targets })
             };
             let get = async |client: &mut Client<'_>, number| {
                 client.channel.get(READ, number % keys, serializable).await
@@ -225,10 +167,7 @@ pub(super) async fn ranges(step: &mut Step<'_>) -> BenchResult {
 pub(super) async fn txns(step: &mut Step<'_>) -> BenchResult {
     let (clusters, keys) = filled(step).await?;
     let load = Load::new("compare-and-swap", 100, Targets::NONE);
-    load.run(step, clusters.each_ref(), async |client, _| {
-        compare_and_swap(client).await
-    })
-    .await?;
+    load.run(step, clusters.each_ref(), async |client, _| compare_and_swap(client).await).await?;
     let mixed = async |client: &mut Client<'_>, number: usize| {
         if number.is_multiple_of(10) {
             client.put(READ.put(number / 10 % keys)).await
@@ -236,9 +175,7 @@ pub(super) async fn txns(step: &mut Step<'_>) -> BenchResult {
             client.channel.get(READ, number % keys, false).await
         }
     };
-    Load::new("90 % ranges and 10 % puts", 100, Targets::NONE)
-        .run(step, clusters.each_ref(), mixed)
-        .await
+    Load::new("90 % ranges and 10 % puts", 100, Targets::NONE).run(step, clusters.each_ref(), mixed).await
 }
 
 /// Writes the client's own key if it is unchanged, as it must be.
@@ -251,14 +188,10 @@ async fn compare_and_swap(client: &mut Client<'_>) -> BenchResult {
             target_union: Some(TargetUnion::ModRevision(client.revision)),
             ..Compare::default()
         }],
-        success: vec![RequestOp {
-            request: Some(Request::RequestPut(put)),
-        }],
+        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
         failure: Vec::new(),
     };
     let response: TxnResponse = client.channel.call("/etcdserverpb.KV/Txn", &request).await?;
-    ensure(response.succeeded, || {
-        format!("the comparison with revision {} failed", client.revision)
-    })?;
+    ensure(response.succeeded, || format!("the comparison with revision {} failed", client.revision))?;
     client.wrote(revision(response.header)?)
 }

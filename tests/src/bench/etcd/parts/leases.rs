@@ -52,11 +52,7 @@ pub(super) async fn calls(step: &mut Step<'_>) -> BenchResult {
     let sides = both(clusters.each_ref(), async |cluster| {
         let channels = cluster.channels(0..plan.clients(CONNECTIONS)).await?;
         let clients = channels.into_iter().map(async |channel| {
-            BenchResult::Ok((
-                channel.grant(LONG_TTL).await?,
-                channel.stream(KEEP_ALIVE).await?,
-                channel,
-            ))
+            BenchResult::Ok((channel.grant(LONG_TTL).await?, channel.stream(KEEP_ALIVE).await?, channel))
         });
         Ok(Clients::new(&cluster.processes, try_join_all(clients).await?))
     })
@@ -69,15 +65,10 @@ pub(super) async fn calls(step: &mut Step<'_>) -> BenchResult {
         })
     };
     let name = "lease keep-alive, 100 clients";
-    step.alternate(name, ETCD, sides, async |side| {
-        side.turn(plan.turn, Targets::NONE, renew).await
-    })
-    .await?;
+    step.alternate(name, ETCD, sides, async |side| side.turn(plan.turn, Targets::NONE, renew).await).await?;
     let grants = Load::new("lease grant", CONNECTIONS, Targets::NONE);
     grants
-        .run(step, clusters.each_ref(), async |client, _| {
-            client.channel.grant(LONG_TTL).await.map(drop)
-        })
+        .run(step, clusters.each_ref(), async |client, _| client.channel.grant(LONG_TTL).await.map(drop))
         .await
 }
 
@@ -87,13 +78,7 @@ pub(super) async fn instances(cluster: &mut Cluster, plan: &Plan) -> BenchResult
     let work = async {
         turn::each_once(&owners.channels, 0..plan.instances, async |channel, number| {
             let lease = owners.grant(channel, number).await?;
-            channel
-                .put(&PutRequest {
-                    lease,
-                    ..LEASED.put(number)
-                })
-                .await
-                .map(drop)
+            channel.put(&PutRequest { lease, ..LEASED.put(number) }).await.map(drop)
         })
         .await?;
         // The work that the puts have left isn't the cost of renewals.
@@ -107,16 +92,8 @@ pub(super) async fn instances(cluster: &mut Cluster, plan: &Plan) -> BenchResult
         sleep(plan.kept_alive).await;
         drop(busy);
         let alive = owners.channels[0].count(LEASED).await?.min(owners.alive());
-        let lost = Figure::cost(
-            "lost, also beside 20 busy threads",
-            "leases",
-            float(plan.instances - alive),
-        );
-        Ok(vec![
-            cpu.target(Target::Ratio(0.5)),
-            renewals,
-            lost.target(Target::Always(0.0)),
-        ])
+        let lost = Figure::cost("lost, also beside 20 busy threads", "leases", float(plan.instances - alive));
+        Ok(vec![cpu.target(Target::Ratio(0.5)), renewals, lost.target(Target::Always(0.0))])
     };
     owners.renew_during(work).await
 }
@@ -133,17 +110,9 @@ pub(super) async fn many(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<
         ensure(owners.granted.get() > 0, || "no lease was granted".into())?;
         let [cpu, renewals] = owners.observe(cluster, plan.kept_alive).await?;
         Ok(vec![
-            Figure::cost(
-                "lost or not granted",
-                "leases",
-                float(plan.many_leases - owners.alive()),
-            )
-            .target(Target::Always(0.0)),
-            Figure::cost(
-                "not granted in 90 s",
-                "leases",
-                float(plan.many_leases - owners.granted.get()),
-            ),
+            Figure::cost("lost or not granted", "leases", float(plan.many_leases - owners.alive()))
+                .target(Target::Always(0.0)),
+            Figure::cost("not granted in 90 s", "leases", float(plan.many_leases - owners.granted.get())),
             cpu,
             renewals,
         ])
@@ -183,29 +152,19 @@ impl Owners {
         self.granted.update(|count| count + 1);
         // Multiples of the golden ratio spread the renewals evenly, however fast the grants were.
         let due = sent + RENEWED_EVERY.mul_f64((float(number) * 0.618_033_988_75).fract());
-        self.schedules[number % self.schedules.len()]
-            .borrow_mut()
-            .push(Reverse((due, id)));
+        self.schedules[number % self.schedules.len()].borrow_mut().push(Reverse((due, id)));
         Ok(id)
     }
 
     /// Number of leases on which their owners can rely now.
     fn alive(&self) -> usize {
         let ttl = Duration::from_secs(TTL.unsigned_abs());
-        self.confirmed
-            .borrow()
-            .values()
-            .filter(|sent| sent.elapsed() < ttl)
-            .count()
+        self.confirmed.borrow().values().filter(|sent| sent.elapsed() < ttl).count()
     }
 
     /// Measures the servers' processor time and the rate of renewals.
     async fn observe(&self, cluster: &Cluster, time: Duration) -> BenchResult<[Figure; 2]> {
-        let (began, cpu, renewals) = (
-            Instant::now(),
-            cluster.processes.cpu_seconds()?,
-            self.renewals.get(),
-        );
+        let (began, cpu, renewals) = (Instant::now(), cluster.processes.cpu_seconds()?, self.renewals.get());
         sleep(time).await;
         let seconds = began.elapsed().as_secs_f64();
         Ok([
@@ -240,11 +199,8 @@ impl Owners {
             }
             let mut is_broken = stream.send(&due).is_err();
             for LeaseKeepAliveRequest { id } in due {
-                let response: Option<LeaseKeepAliveResponse> = if is_broken {
-                    None
-                } else {
-                    stream.must_receive().await.ok()
-                };
+                let response: Option<LeaseKeepAliveResponse> =
+                    if is_broken { None } else { stream.must_receive().await.ok() };
                 match response {
                     // An overloaded server ends the stream. Like a real client, this one tries again.
                     None => {
@@ -295,17 +251,9 @@ pub(super) async fn expiry(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Ve
     let deadline = Instant::now() + Duration::from_secs_f64(trial.seconds() * 16.0) + margin;
     turn::each_once(&channels, 0..count, async |channel, number| {
         let ttl = i64::try_from(deadline.saturating_duration_since(Instant::now()).as_secs())? + 1;
-        ensure(ttl >= TTL_MIN || !plan.is_measurement, || {
-            "the grants took until their deadline".into()
-        })?;
+        ensure(ttl >= TTL_MIN || !plan.is_measurement, || "the grants took until their deadline".into())?;
         let lease = channel.grant(ttl.max(TTL_MIN)).await?;
-        channel
-            .put(&PutRequest {
-                lease,
-                ..LEASED.put(number)
-            })
-            .await
-            .map(drop)
+        channel.put(&PutRequest { lease, ..LEASED.put(number) }).await.map(drop)
     })
     .await?;
     let range = LEASED.range();
@@ -319,14 +267,8 @@ pub(super) async fn expiry(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Ve
         let mut deleted = 0;
         while deleted < alive {
             let response: WatchResponse = stream.must_receive().await?;
-            ensure(!response.canceled, || {
-                format!("the watcher was canceled: {response:?}")
-            })?;
-            deleted += response
-                .events
-                .iter()
-                .filter(|event| event.r#type() == EventType::Delete)
-                .count();
+            ensure(!response.canceled, || format!("the watcher was canceled: {response:?}"))?;
+            deleted += response.events.iter().filter(|event| event.r#type() == EventType::Delete).count();
         }
         Ok(deadline.elapsed())
     };

@@ -105,30 +105,17 @@ impl Part {
             Self::Ranges => kv::ranges(step).await,
             Self::Txns => kv::txns(step).await,
             Self::Watches => watches::events(step).await,
-            Self::IdleWatchers => {
-                step.long_pair("idle watchers", watches::idle_count, watches::idle)
-                    .await
-            }
+            Self::IdleWatchers => step.long_pair("idle watchers", watches::idle_count, watches::idle).await,
             Self::Leases => leases::calls(step).await,
             Self::Instances => {
-                step.long_pair(
-                    "instances with leases of 10 s",
-                    |plan| plan.instances,
-                    leases::instances,
-                )
-                .await
-            }
-            Self::ManyLeases => {
-                step.long_pair("leases of 10 s kept alive", |plan| plan.many_leases, leases::many)
+                step.long_pair("instances with leases of 10 s", |plan| plan.instances, leases::instances)
                     .await
             }
+            Self::ManyLeases => {
+                step.long_pair("leases of 10 s kept alive", |plan| plan.many_leases, leases::many).await
+            }
             Self::Expiry => {
-                step.long_pair(
-                    "leases expire at once",
-                    |plan| plan.expiring_leases,
-                    leases::expiry,
-                )
-                .await
+                step.long_pair("leases expire at once", |plan| plan.expiring_leases, leases::expiry).await
             }
             Self::Keys => step.long_pair("keys", |plan| plan.keys, keys::measure).await,
             Self::Failover => failover::measure(step).await,
@@ -168,21 +155,14 @@ impl<'a> Step<'a> {
 
     async fn cluster(&self, program: &Program) -> BenchResult<Cluster> {
         // A check for errors would spend much of its time on etcd's first elections.
-        let etcd_options = if self.plan.is_measurement {
-            &[]
-        } else {
-            SPINE_ELECTION
-        };
+        let etcd_options = if self.plan.is_measurement { &[] } else { SPINE_ELECTION };
         let cluster = Box::pin(Cluster::start(self.options, program, self.column, etcd_options)).await?;
         cluster.processes.await_idle().await;
         Ok(cluster)
     }
 
     async fn clusters(&self) -> BenchResult<[Cluster; 2]> {
-        both([&self.options.spine, &self.options.etcd], async |program| {
-            self.cluster(program).await
-        })
-        .await
+        both([&self.options.spine, &self.options.etcd], async |program| self.cluster(program).await).await
     }
 
     /// Lets the two sides take turns with one load.
@@ -251,11 +231,7 @@ impl<'a> Step<'a> {
 }
 
 fn full_name(load: &str, peer: &str) -> String {
-    if peer == ETCD {
-        load.into()
-    } else {
-        format!("{load}, beside {peer}")
-    }
+    if peer == ETCD { load.into() } else { format!("{load}, beside {peer}") }
 }
 
 /// Prepares both sides at the same time.

@@ -55,12 +55,7 @@ impl Agent {
     async fn all<'a>(processes: &'a Processes, api: Api, plan: &Plan) -> BenchResult<Clients<'a, Self>> {
         let connections = connect(processes, plan.clients(CLIENTS)).await?;
         let agents = connections.into_iter().enumerate().map(async |(at, connection)| {
-            let mut agent = Self {
-                api,
-                connection,
-                first_instance: at * OWN_INSTANCES,
-                renewals: 0,
-            };
+            let mut agent = Self { api, connection, first_instance: at * OWN_INSTANCES, renewals: 0 };
             for _ in 0..OWN_INSTANCES {
                 agent.register_again().await?;
             }
@@ -87,16 +82,8 @@ impl Agent {
 
     async fn register(&mut self, number: usize) -> BenchResult {
         Ok(match self.api {
-            Api::Consul => {
-                self.connection
-                    .must("PUT", "/v1/agent/service/register", &instance(number))
-                    .await
-            }
-            Api::Nacos => {
-                self.connection
-                    .must("POST", &nacos_path("instance", number), "")
-                    .await
-            }
+            Api::Consul => self.connection.must("PUT", "/v1/agent/service/register", &instance(number)).await,
+            Api::Nacos => self.connection.must("POST", &nacos_path("instance", number), "").await,
         }?)
     }
 
@@ -136,21 +123,12 @@ async fn start_spine(step: &Step<'_>, servers: usize) -> BenchResult<Processes> 
     let peers: Vec<_> = (0..servers).map(|_| free_address()).collect();
     for at in 0..servers {
         let (mut command, http) = (step.options.spine.command(), free_address());
-        let member = Member {
-            at,
-            peers: &peers,
-            data: &processes.data(at),
-            credentials: None,
-        };
+        let member = Member { at, peers: &peers, data: &processes.data(at), credentials: None };
         member.configure_spine(&mut command, http);
         processes.add(command, http)?;
     }
     for at in 0..servers {
-        processes
-            .retry(at, async || {
-                send(processes.address(at), "GET", "/readyz", "").await
-            })
-            .await?;
+        processes.retry(at, async || send(processes.address(at), "GET", "/readyz", "").await).await?;
     }
     Ok(processes)
 }
@@ -168,9 +146,7 @@ async fn get_list(server: SocketAddr, path: &str, pointer: &str, count: usize) -
     socket.read_to_string(&mut response).await?;
     let json: Value = serde_json::from_str(body_of(&response))?;
     let found = json.pointer(pointer).and_then(Value::as_array).map(Vec::len);
-    ensure(found == Some(count), || {
-        format!("{path} doesn't list {count} instances: {response}")
-    })?;
+    ensure(found == Some(count), || format!("{path} doesn't list {count} instances: {response}"))?;
     Ok(response)
 }
 
@@ -190,50 +166,29 @@ pub(super) async fn consul(step: &mut Step<'_>) -> BenchResult {
         turn::all((0..SERVERS).map(|at| send(limit.address(at), "PUT", do_nothing::PREPARE, &response))).await
     };
     copy_response().await?;
-    step.alternate(
-        "wake of 10000 blocking queries",
-        peer,
-        [true, false],
-        async |is_spine| {
-            if !*is_spine {
-                return wake(&limit, plan, async |_| copy_response().await).await;
-            }
-            let figures = wake(&spine, plan, async |index| {
-                register_queried(&spine, 0, index).await
-            })
-            .await?;
-            response.replace(get_list(spine.address(0), QUERY, "", QUERIED_INSTANCES).await?);
-            Ok(figures)
-        },
-    )
-    .await?;
-
-    let mut sides = both([&spine, &limit], async |side| {
-        Agent::all(side, Api::Consul, plan).await
+    step.alternate("wake of 10000 blocking queries", peer, [true, false], async |is_spine| {
+        if !*is_spine {
+            return wake(&limit, plan, async |_| copy_response().await).await;
+        }
+        let figures = wake(&spine, plan, async |index| register_queried(&spine, 0, index).await).await?;
+        response.replace(get_list(spine.address(0), QUERY, "", QUERIED_INSTANCES).await?);
+        Ok(figures)
     })
     .await?;
+
+    let mut sides = both([&spine, &limit], async |side| Agent::all(side, Api::Consul, plan).await).await?;
     let length = body_of(&response.borrow()).len() as u64;
     let query = async |agent: &mut Agent, _| {
         let response = agent.connection.call("GET", QUERY, "").await?;
-        ensure((response.status, response.length) == (200, length), || {
-            format!("a query got {response:?}")
-        })
+        ensure((response.status, response.length) == (200, length), || format!("a query got {response:?}"))
     };
     step.alternate("health query", peer, sides.each_mut(), async |side| {
         side.turn(plan.turn, Targets::throughput(0.5), query).await
     })
     .await?;
-    step.alternate(
-        "unchanged re-registration",
-        peer,
-        sides.each_mut(),
-        async |side| {
-            side.turn(plan.turn, Targets::throughput(0.4), async |agent, _| {
-                agent.register_again().await
-            })
-            .await
-        },
-    )
+    step.alternate("unchanged re-registration", peer, sides.each_mut(), async |side| {
+        side.turn(plan.turn, Targets::throughput(0.4), async |agent, _| agent.register_again().await).await
+    })
     .await?;
     step.alternate("registration", peer, sides, async |side| {
         side.turn(plan.turn, Targets::NONE, Agent::register_new).await
@@ -260,9 +215,7 @@ async fn wake(
     let path = &format!("{QUERY}?index={index}");
     let queries = turn::all(connections.iter_mut().map(|connection| async move {
         let response = connection.call("GET", path, "").await?;
-        ensure(response.status == 200 && response.index > index, || {
-            format!("{path} got {response:?}")
-        })
+        ensure(response.status == 200 && response.index > index, || format!("{path} got {response:?}"))
     }));
     let changed = async {
         // Servers that are idle again have read all queries.
@@ -284,10 +237,7 @@ async fn wake(
 pub(super) async fn rnacos(step: &mut Step<'_>) -> BenchResult {
     let Some(program) = &step.options.rnacos else {
         let missing = || {
-            let figures = [
-                Figure::rate(THROUGHPUT, f64::NAN),
-                Figure::cost("server CPU", "us/op", f64::NAN),
-            ];
+            let figures = [Figure::rate(THROUGHPUT, f64::NAN), Figure::cost("server CPU", "us/op", f64::NAN)];
             figures.map(|figure| figure.target(Target::Ratio(1.0))).into()
         };
         for load in [REPORT, REGISTRATION] {
@@ -297,26 +247,14 @@ pub(super) async fn rnacos(step: &mut Step<'_>) -> BenchResult {
     };
     let plan = step.plan;
     let (spine, rnacos) = (start_spine(step, 1).await?, start_rnacos(program, plan).await?);
-    let mut sides = [
-        Agent::all(&spine, Api::Consul, plan).await?,
-        Agent::all(&rnacos, Api::Nacos, plan).await?,
-    ];
+    let mut sides =
+        [Agent::all(&spine, Api::Consul, plan).await?, Agent::all(&rnacos, Api::Nacos, plan).await?];
     let listed = (plan.clients(CLIENTS) * OWN_INSTANCES).min(100);
     get_list(spine.address(0), "/v1/health/service/web-0", "", listed).await?;
-    get_list(
-        rnacos.address(0),
-        "/nacos/v1/ns/instance/list?serviceName=web-0",
-        "/hosts",
-        listed,
-    )
-    .await?;
-    let ahead = Targets {
-        cpu: Some(1.0),
-        ..Targets::throughput(1.0)
-    };
+    get_list(rnacos.address(0), "/nacos/v1/ns/instance/list?serviceName=web-0", "/hosts", listed).await?;
+    let ahead = Targets { cpu: Some(1.0), ..Targets::throughput(1.0) };
     step.alternate(REPORT, RNACOS, sides.each_mut(), async |side| {
-        side.turn(plan.turn, ahead, async |agent, _| agent.report().await)
-            .await
+        side.turn(plan.turn, ahead, async |agent, _| agent.report().await).await
     })
     .await?;
     step.alternate(REGISTRATION, RNACOS, sides, async |side| {
@@ -339,10 +277,6 @@ async fn start_rnacos(program: &Program, plan: &Plan) -> BenchResult<Processes> 
         .env("RNACOS_NAMING_INSTANCE_TIMEOUT_SECOND", "3600")
         .env("RUST_LOG", "warn");
     processes.add(command, http)?;
-    processes
-        .retry(0, async || {
-            send(http, "POST", &nacos_path("instance", 0), "").await
-        })
-        .await?;
+    processes.retry(0, async || send(http, "POST", &nacos_path("instance", 0), "").await).await?;
     Ok(processes)
 }

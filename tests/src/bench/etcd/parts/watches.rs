@@ -41,19 +41,10 @@ struct Load {
 
 pub(super) async fn events(step: &mut Step<'_>) -> BenchResult {
     let (clusters, plan) = (step.clusters().await?, step.plan);
-    let single = Load {
-        watchers: 1,
-        keys: 1,
-        rounds: plan.watched_puts,
-        writers: 1,
-        targets: Targets::NONE,
-    };
+    let single = Load { watchers: 1, keys: 1, rounds: plan.watched_puts, writers: 1, targets: Targets::NONE };
     let fan_out = Load {
         watchers: plan.clients(1_000),
-        targets: Targets {
-            p99: Some(0.5),
-            ..Targets::throughput(2.0)
-        },
+        targets: Targets { p99: Some(0.5), ..Targets::throughput(2.0) },
         ..single
     };
     let distinct = Load {
@@ -69,12 +60,8 @@ pub(super) async fn events(step: &mut Step<'_>) -> BenchResult {
         ("events, 10000 watchers of distinct keys", distinct),
     ];
     for (name, load) in loads {
-        let sides = both(clusters.each_ref(), async |cluster| {
-            Side::open(cluster, plan, load).await
-        })
-        .await?;
-        step.alternate(name, ETCD, sides, async |side| side.turn(load).await)
-            .await?;
+        let sides = both(clusters.each_ref(), async |cluster| Side::open(cluster, plan, load).await).await?;
+        step.alternate(name, ETCD, sides, async |side| side.turn(load).await).await?;
     }
     Ok(())
 }
@@ -91,17 +78,11 @@ impl<'a> Side<'a> {
     async fn open(cluster: &'a Cluster, plan: &Plan, load: Load) -> BenchResult<Self> {
         let leader = cluster.leader().await?;
         let writers = cluster.channels((leader..).take(load.writers)).await?;
-        let channels = cluster
-            .channels((leader..).take(plan.clients(CONNECTIONS).min(load.watchers)))
-            .await?;
+        let channels =
+            cluster.channels((leader..).take(plan.clients(CONNECTIONS).min(load.watchers))).await?;
         let streams = Watchers::spread(&channels, load.watchers, load.keys).await?;
         cluster.processes.await_idle().await;
-        Ok(Self {
-            cluster,
-            writers,
-            streams,
-            _channels: channels,
-        })
+        Ok(Self { cluster, writers, streams, _channels: channels })
     }
 
     /// Makes the puts, and waits until each watcher has all its events. A latency lasts from a put's start to an event.
@@ -110,25 +91,15 @@ impl<'a> Side<'a> {
         let sent = vec![Cell::new(Instant::now()); load.keys * load.rounds];
         let events = RefCell::new(Calls::default());
         let puts = turn::each_once(&self.writers, 0..sent.len(), async |channel, number| {
-            let value = [&(number as u64).to_be_bytes(), &value(number, VALUE_BYTES)[8..]]
-                .concat()
-                .into();
+            let value = [&(number as u64).to_be_bytes(), &value(number, VALUE_BYTES)[8..]].concat().into();
             sent[number].set(Instant::now());
-            channel
-                .put(&PutRequest {
-                    value,
-                    ..WATCHED.put(number % load.keys)
-                })
-                .await
-                .map(drop)
+            channel.put(&PutRequest { value, ..WATCHED.put(number % load.keys) }).await.map(drop)
         });
         let record = |put: usize| events.borrow_mut().0.push(sent[put].get()..Instant::now());
         let watchers = turn::all(self.streams.iter_mut().map(|stream| stream.receive(load, record)));
         tokio::try_join!(puts, watchers)?;
         let (events, count) = (events.take(), load.watchers * load.rounds);
-        meter
-            .finish(&events, float(count) / events.seconds(), count, load.targets)
-            .await
+        meter.finish(&events, float(count) / events.seconds(), count, load.targets).await
     }
 }
 
@@ -142,15 +113,9 @@ struct Watchers {
 impl Watchers {
     async fn spread(channels: &[Channel], watchers: usize, keys: usize) -> BenchResult<Vec<Self>> {
         try_join_all(channels.iter().enumerate().map(async |(at, channel)| {
-            let keys: Vec<_> = (at..watchers)
-                .step_by(channels.len())
-                .map(|watcher| watcher % keys)
-                .collect();
+            let keys: Vec<_> = (at..watchers).step_by(channels.len()).map(|watcher| watcher % keys).collect();
             let names: Vec<_> = keys.iter().map(|&key| WATCHED.key(key)).collect();
-            Ok(Self {
-                stream: channel.watch(&names, Bytes::new()).await?,
-                keys,
-            })
+            Ok(Self { stream: channel.watch(&names, Bytes::new()).await?, keys })
         }))
         .await
     }
@@ -160,17 +125,13 @@ impl Watchers {
         let (mut next_puts, mut received) = (self.keys.clone(), 0);
         while received < self.keys.len() * load.rounds {
             let response: WatchResponse = self.stream.must_receive().await?;
-            ensure(!response.canceled, || {
-                format!("a watcher was canceled: {response:?}")
-            })?;
+            ensure(!response.canceled, || format!("a watcher was canceled: {response:?}"))?;
             let next = next_puts
                 .get_mut(usize::try_from(response.watch_id)?)
                 .ok_or("an unknown watcher got events")?;
             for event in response.events {
                 let put = usize::try_from(event.kv.unwrap_or_default().value.try_get_u64()?)?;
-                ensure(put == *next, || {
-                    format!("a watcher got put {put} in place of {next}")
-                })?;
+                ensure(put == *next, || format!("a watcher got put {put} in place of {next}"))?;
                 record(put);
                 *next += load.keys;
                 received += 1;
@@ -186,10 +147,7 @@ pub(super) fn idle_count(plan: &Plan) -> usize {
 }
 
 pub(super) async fn idle(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
-    let (channels, count) = (
-        cluster.channels(0..plan.clients(CONNECTIONS)).await?,
-        idle_count(plan),
-    );
+    let (channels, count) = (cluster.channels(0..plan.clients(CONNECTIONS)).await?, idle_count(plan));
     // The first watchers of a new server also cause growth that happens only once.
     let _first = Watchers::spread(&channels, count / 6, 1).await?;
     cluster.processes.await_idle().await;
@@ -197,7 +155,5 @@ pub(super) async fn idle(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<
     let _watchers = Watchers::spread(&channels, count, count).await?;
     cluster.processes.await_idle().await;
     let bytes = (cluster.processes.memory_mib()? - before).max(0.0) * float(1 << 20);
-    Ok(vec![
-        Figure::cost("memory of each", "B", bytes / float(count)).target(Target::Ratio(0.3)),
-    ])
+    Ok(vec![Figure::cost("memory of each", "B", bytes / float(count)).target(Target::Ratio(0.3))])
 }

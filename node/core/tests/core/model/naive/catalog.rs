@@ -49,23 +49,12 @@ impl Model {
         if self.rules() >= 3 && self.members.contains_key(node) {
             if let Some(update) = &mut register.node_update {
                 let own = &self.nodes[node].definition;
-                *update = NodeDefinition {
-                    meta: update.meta.clone(),
-                    ..own.clone()
-                };
+                *update = NodeDefinition { meta: update.meta.clone(), ..own.clone() };
             }
-            if self
-                .instances
-                .contains_key(&(node.to_string(), "consul".to_owned()))
-            {
-                register
-                    .service
-                    .take_if(|service| service.id.as_str() == "consul");
+            if self.instances.contains_key(&(node.to_string(), "consul".to_owned())) {
+                register.service.take_if(|service| service.id.as_str() == "consul");
             }
-            if self
-                .checks
-                .contains_key(&(node.to_string(), "serfHealth".to_owned()))
-            {
+            if self.checks.contains_key(&(node.to_string(), "serfHealth".to_owned())) {
                 register.checks.retain(|check| check.id.as_str() != "serfHealth");
             }
         }
@@ -123,11 +112,7 @@ impl Model {
         }
         let modified = Index(self.index);
         let created = before.map_or(modified, |row| row.created);
-        let row = Node {
-            definition: definition.clone(),
-            created,
-            modified,
-        };
+        let row = Node { definition: definition.clone(), created, modified };
         self.nodes.insert(name.clone(), row);
         true
     }
@@ -135,9 +120,7 @@ impl Model {
     fn put_instance(&mut self, register: &Register, service: &Service) -> bool {
         let key = (register.node.to_string(), service.id.to_string());
         let before = self.instances.get(&key).cloned();
-        let repeated = before
-            .as_ref()
-            .is_some_and(|row| row.sent.as_ref() == Some(register));
+        let repeated = before.as_ref().is_some_and(|row| row.sent.as_ref() == Some(register));
         let mut changed = false;
         let previous = self.previous_registrations(register, service);
         if register.existing == ExistingChecks::Replace {
@@ -235,19 +218,12 @@ impl Model {
         let Some(ttl) = ttl.filter(|_| !checked) else {
             return;
         };
-        let fresh = Heartbeat {
-            last: now,
-            repeats: 0,
-            ttl,
-            ends: None,
-        };
+        let fresh = Heartbeat { last: now, repeats: 0, ttl, ends: None };
         let heard = |before: Heartbeat| match now - before.last {
             0..2_000 => before,
-            gap if gap <= ttl || before.repeats >= 2 => Heartbeat {
-                last: now,
-                repeats: before.repeats + 1,
-                ..before
-            },
+            gap if gap <= ttl || before.repeats >= 2 => {
+                Heartbeat { last: now, repeats: before.repeats + 1, ..before }
+            }
             _ => fresh.clone(),
         };
         let mut heartbeat = match before {
@@ -352,11 +328,8 @@ impl Model {
         if scope == Scope::Node {
             return Ok(None);
         }
-        let elsewhere = self
-            .members
-            .keys()
-            .chain(self.gone.keys())
-            .map(|member| (member.to_string(), id.to_owned()));
+        let elsewhere =
+            self.members.keys().chain(self.gone.keys()).map(|member| (member.to_string(), id.to_owned()));
         let found: Vec<_> = elsewhere.filter(|key| has(key)).collect();
         if found.len() > 1 {
             return Err("ambiguous");

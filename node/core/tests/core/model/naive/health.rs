@@ -71,10 +71,7 @@ impl Check {
         let alive = self.status != Status::Critical;
         self.silent = self.ttl().filter(|_| alive).map(|ttl| now + ttl);
         let after = self.definition.deregister_after;
-        self.doomed = self
-            .critical_since
-            .zip(after)
-            .map(|(since, after)| since + after.0);
+        self.doomed = self.critical_since.zip(after).map(|(since, after)| since + after.0);
         self.forgotten = self.ttl().filter(|_| self.implicit).map(|ttl| now + 10 * ttl);
     }
 }
@@ -82,16 +79,8 @@ impl Check {
 impl Model {
     /// Checks that judge an instance.
     pub(super) fn checks_of(&self, (node, id): &RowKey) -> Vec<RowKey> {
-        let judges = |row: &Check| {
-            row.definition
-                .service
-                .as_ref()
-                .is_some_and(|of| of.as_str() == id)
-        };
-        let checks = self
-            .checks
-            .iter()
-            .filter(|(key, row)| key.0 == *node && judges(row));
+        let judges = |row: &Check| row.definition.service.as_ref().is_some_and(|of| of.as_str() == id);
+        let checks = self.checks.iter().filter(|(key, row)| key.0 == *node && judges(row));
         checks.map(|(key, _)| key.clone()).collect()
     }
 
@@ -132,11 +121,7 @@ impl Model {
 
     fn registered(&self, definition: &CheckDefinition, how: ExistingChecks, before: Option<Check>) -> Check {
         let (index, now) = (Index(self.index), self.now);
-        let plain = CheckDefinition {
-            status: None,
-            output: "".into(),
-            ..definition.clone()
-        };
+        let plain = CheckDefinition { status: None, output: "".into(), ..definition.clone() };
         let status = definition.status.unwrap_or(Status::Critical);
         let Some(mut row) = before else {
             let mut row = new(plain, index);
@@ -157,11 +142,7 @@ impl Model {
     /// Adds a check that is taken over from another node.
     pub(super) fn take_over_check(&mut self, key: RowKey, row: Check) {
         let index = Index(self.index);
-        let row = Check {
-            defined: index,
-            created: index,
-            ..row
-        };
+        let row = Check { defined: index, created: index, ..row };
         self.store(key, row);
     }
 
@@ -235,17 +216,12 @@ impl Model {
     /// Assignment of a check to the member that probes it.
     pub(crate) fn assignment(&self, key: &RowKey, row: &Check) -> Option<Assignment> {
         row.definition.kind.interval()?;
-        let check = CheckKey {
-            node: NodeName::parse(&key.0).expect("a name"),
-            id: row.definition.id.clone(),
-        };
+        let check =
+            CheckKey { node: NodeName::parse(&key.0).expect("a name"), id: row.definition.id.clone() };
         let ranked = ranking(&check, self.members.keys());
         let first = ranked.iter().position(|name| !self.members[*name].failed)?;
         let changes = ranked[..=first].iter().map(|name| self.members[*name].changed);
-        Some(Assignment {
-            member: ranked[first].clone(),
-            since: changes.fold(row.defined, Index::max),
-        })
+        Some(Assignment { member: ranked[first].clone(), since: changes.fold(row.defined, Index::max) })
     }
 
     pub(super) fn renew_check(&mut self, check: &CheckKey, content: u64) -> Result<Option<u64>, Renewed> {

@@ -41,11 +41,7 @@ pub(crate) struct Keys {
 impl Default for Keys {
     fn default() -> Self {
         // A new store is at revision 1, and revision 0 has no keys.
-        Self {
-            revisions: vec![BTreeMap::new(); 2],
-            fences: BTreeMap::new(),
-            compacted: 0,
-        }
+        Self { revisions: vec![BTreeMap::new(); 2], fences: BTreeMap::new(), compacted: 0 }
     }
 }
 
@@ -89,16 +85,11 @@ impl Keys {
     pub(crate) fn put(&mut self, index: Index, put: &Put) -> Outcome {
         let mut draft = self.draft(index);
         if !draft.holds(&put.key, put.guard) {
-            return Outcome::GuardFailed {
-                revision: Revision(self.revision()),
-            };
+            return Outcome::GuardFailed { revision: Revision(self.revision()) };
         }
         let written = draft.put(put);
         self.take(draft);
-        Outcome::Put {
-            revision: Revision(self.revision()),
-            written,
-        }
+        Outcome::Put { revision: Revision(self.revision()), written }
     }
 
     pub(crate) fn delete(&mut self, index: Index, delete: &Delete) -> ModelResult {
@@ -109,16 +100,11 @@ impl Keys {
         let start = &delete.range.start;
         // A missing key counts as deleted, whatever the guard.
         if draft.now.contains_key(start) && !draft.holds(start, delete.guard) {
-            return Ok(Outcome::GuardFailed {
-                revision: Revision(self.revision()),
-            });
+            return Ok(Outcome::GuardFailed { revision: Revision(self.revision()) });
         }
         let count = draft.delete_where(|key, _| delete.range.contains(key));
         self.take(draft);
-        Ok(Outcome::Deleted {
-            count,
-            revision: Revision(self.revision()),
-        })
+        Ok(Outcome::Deleted { count, revision: Revision(self.revision()) })
     }
 
     pub(crate) fn compact(&mut self, at: u64) -> ModelResult {

@@ -21,9 +21,7 @@ pub(crate) struct Lease {
 
 impl Lease {
     fn hangs_on(&self, node: &NodeName) -> bool {
-        self.terms
-            .as_ref()
-            .is_some_and(|terms| terms.node.as_ref() == Some(node))
+        self.terms.as_ref().is_some_and(|terms| terms.node.as_ref() == Some(node))
     }
 }
 
@@ -60,9 +58,7 @@ impl Model {
             let server = self.members.get(node).or_else(|| self.gone.get(node));
             let lost = server.is_some_and(|server| server.failed);
             if ttl.is_none() && lost {
-                self.orphans
-                    .entry(node.clone())
-                    .or_insert(self.now + ORPHAN_AFTER);
+                self.orphans.entry(node.clone()).or_insert(self.now + ORPHAN_AFTER);
             }
         }
         self.begin(*id, *ttl, Some(terms.clone()))
@@ -73,12 +69,7 @@ impl Model {
             return Err("lease_exists");
         }
         let ttl = ttl.map(|ttl| ttl.0.max(LEASE_MIN));
-        let lease = Lease {
-            ttl,
-            ends: ttl.map(|ttl| self.now + ttl),
-            terms,
-            doomed: false,
-        };
+        let lease = Lease { ttl, ends: ttl.map(|ttl| self.now + ttl), terms, doomed: false };
         self.leases.insert(id, lease);
         let ttl = Ttl(ttl.unwrap_or_default());
         Ok(Outcome::LeaseGranted { id, ttl })
@@ -118,10 +109,7 @@ impl Model {
     }
 
     fn doom(&mut self, which: impl Fn(&Lease) -> bool) {
-        let doomed = self
-            .leases
-            .values_mut()
-            .filter(|lease| !lease.doomed && which(lease));
+        let doomed = self.leases.values_mut().filter(|lease| !lease.doomed && which(lease));
         for lease in doomed {
             lease.doomed = true;
             lease.ends = Some(self.now);
@@ -149,10 +137,7 @@ impl Model {
     pub(super) fn update_orphans_deadline(&mut self, node: &NodeName, failed: bool) {
         self.orphans.remove(node);
         let waits = |lease: &Lease| lease.ttl.is_none() && !(lease.doomed && self.rules() >= 2);
-        let has_any = self
-            .leases
-            .values()
-            .any(|lease| waits(lease) && lease.hangs_on(node));
+        let has_any = self.leases.values().any(|lease| waits(lease) && lease.hangs_on(node));
         if failed && has_any {
             self.orphans.insert(node.clone(), self.now + ORPHAN_AFTER);
         }

@@ -84,17 +84,10 @@ impl Model {
             }
             // All members get new assignments for their checks.
             let index = Index(self.index);
-            self.members
-                .values_mut()
-                .for_each(|server| server.changed = index);
+            self.members.values_mut().for_each(|server| server.changed = index);
             let failed = self.members.remove(name).is_some_and(|server| server.failed);
             if !bare && self.rules() >= 2 {
-                let server = Server {
-                    failed: true,
-                    since: self.now,
-                    changed: index,
-                    ..Server::default()
-                };
+                let server = Server { failed: true, since: self.now, changed: index, ..Server::default() };
                 self.gone.insert(name.clone(), server);
             }
             self.update_node_checks(name);
@@ -170,9 +163,7 @@ impl Model {
         let terms: Vec<_> = terms.collect();
         let before = std::mem::take(&mut self.assignments);
         for (key, (member, defined)) in terms {
-            let same = before
-                .get(&key)
-                .filter(|term| (&term.0, term.1) == (&member, defined));
+            let same = before.get(&key).filter(|term| (&term.0, term.1) == (&member, defined));
             let number = same.map_or(self.assignments_begun + 1, |term| term.2);
             self.assignments_begun = self.assignments_begun.max(number);
             self.assignments.insert(key, (member, defined, number));

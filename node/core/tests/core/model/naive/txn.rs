@@ -27,11 +27,7 @@ impl Model {
         }
         if !unmet.is_empty() {
             let revision = Revision(self.keys.revision());
-            return Ok(Outcome::TxnUnmet {
-                held,
-                unmet,
-                revision,
-            });
+            return Ok(Outcome::TxnUnmet { held, unmet, revision });
         }
         self.keys.take(draft);
         let revision = Revision(self.keys.revision());
@@ -40,11 +36,11 @@ impl Model {
 
     pub(super) fn op(&self, draft: &mut Draft, op: &TxnOp) -> Result<Result<OpDone, Unmet>, &'static str> {
         Ok(match op {
-            TxnOp::Read(ReadKeys {
-                range,
-                required: true,
-                ..
-            }) if !draft.now.keys().any(|key| range.contains(key)) => Err(Unmet::Absent),
+            TxnOp::Read(ReadKeys { range, required: true, .. })
+                if !draft.now.keys().any(|key| range.contains(key)) =>
+            {
+                Err(Unmet::Absent)
+            }
             TxnOp::Read(ReadKeys { range, limit, .. }) => {
                 let all = draft.now.iter().filter(|(key, _)| range.contains(key));
                 let all: Vec<_> = all.map(|(key, row)| (key.clone(), to_core(row))).collect();
@@ -94,11 +90,7 @@ impl Model {
                 Ok(OpDone::Checked { row })
             }
             TxnOp::Check(Compare { range, operand, .. }) => {
-                let first = draft
-                    .now
-                    .iter()
-                    .find(|(key, _)| range.contains(key))
-                    .map(|(_, row)| row);
+                let first = draft.now.iter().find(|(key, _)| range.contains(key)).map(|(_, row)| row);
                 Err(match operand {
                     Operand::Lock(_) => locked(first),
                     _ => changed(first),
@@ -138,18 +130,11 @@ fn lock(draft: &mut Draft, locking: &Locking, take: bool) -> OpDone {
 }
 
 fn put_done(draft: &Draft, key: &spine_core::Key, written: bool) -> OpDone {
-    OpDone::Put {
-        row: without_value(&draft.now[key]),
-        written,
-        fence: draft.fences.get(key).copied(),
-    }
+    OpDone::Put { row: without_value(&draft.now[key]), written, fence: draft.fences.get(key).copied() }
 }
 
 fn without_value(row: &Row) -> Arc<KvRow> {
-    Arc::new(KvRow {
-        value: Bytes::new(),
-        ..KvRow::clone(&to_core(row))
-    })
+    Arc::new(KvRow { value: Bytes::new(), ..KvRow::clone(&to_core(row)) })
 }
 
 fn to_core(row: &Row) -> Arc<KvRow> {
@@ -183,23 +168,14 @@ fn locked(row: Option<&Row>) -> Unmet {
 }
 
 fn holds(draft: &Draft, compare: &Compare) -> bool {
-    let rows: Vec<_> = draft
-        .now
-        .iter()
-        .filter(|(key, _)| compare.range.contains(key))
-        .collect();
+    let rows: Vec<_> = draft.now.iter().filter(|(key, _)| compare.range.contains(key)).collect();
     if rows.is_empty() {
         return meets(compare, None);
     }
     rows.iter().all(|(_, row)| meets(compare, Some(row)))
 }
 
-fn meets(
-    Compare {
-        relation, operand, ..
-    }: &Compare,
-    row: Option<&Row>,
-) -> bool {
+fn meets(Compare { relation, operand, .. }: &Compare, row: Option<&Row>) -> bool {
     use std::cmp::Ordering;
     let order = match operand {
         Operand::Value(value) => row.map(|row| row.value.cmp(value)),

@@ -38,10 +38,7 @@ pub(super) struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     pub(super) fn new(text: &'a str) -> Self {
-        Self {
-            chars: text.chars().peekable(),
-            line: 1,
-        }
+        Self { chars: text.chars().peekable(), line: 1 }
     }
 
     /// Reads the next token. No token spans several lines, so it is on the line that is then the current one.
@@ -57,18 +54,12 @@ impl<'a> Lexer<'a> {
     }
 
     pub(super) fn error(&self, text: String) -> RulesError {
-        RulesError {
-            line: self.line,
-            text,
-        }
+        RulesError { line: self.line, text }
     }
 
     /// Skips white space and comments.
     fn skip_blanks(&mut self) -> Result<(), RulesError> {
-        while let Some(blank) = self
-            .chars
-            .next_if(|c| c.is_whitespace() || matches!(c, '#' | '/'))
-        {
+        while let Some(blank) = self.chars.next_if(|c| c.is_whitespace() || matches!(c, '#' | '/')) {
             match blank {
                 '\n' => self.line += 1,
                 '#' => self.skip_line(),
@@ -101,10 +92,7 @@ impl<'a> Lexer<'a> {
 
     fn word(&mut self, first: char) -> Token {
         let mut word = String::from(first);
-        while let Some(c) = self
-            .chars
-            .next_if(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.'))
-        {
+        while let Some(c) = self.chars.next_if(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.')) {
             word.push(c);
         }
         Token::Word(word)
@@ -148,9 +136,7 @@ impl<'a> Lexer<'a> {
             return char::from_u32(number);
         }
         let is_pair = self.chars.next() == Some('\\') && self.chars.next() == Some('u');
-        let low = self
-            .hexadecimal(4)
-            .filter(|low| is_pair && (0xdc00..0xe000).contains(low))?;
+        let low = self.hexadecimal(4).filter(|low| is_pair && (0xdc00..0xe000).contains(low))?;
         char::from_u32(0x1_0000 + ((number - 0xd800) << 10) + (low - 0xdc00))
     }
 

@@ -54,13 +54,8 @@ const UNNAMED: [(&str, Resource); 5] = [
 /// Parses the text of a policy. An empty text has no rules.
 pub(crate) fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
     let mut lexer = Lexer::new(text);
-    let mut parser = Parser {
-        next: lexer.read()?,
-        lexer,
-        rules: Vec::new(),
-        unnamed: Vec::new(),
-        names_bytes: 0,
-    };
+    let mut parser =
+        Parser { next: lexer.read()?, lexer, rules: Vec::new(), unnamed: Vec::new(), names_bytes: 0 };
     if parser.take('{')? {
         parser.members(Parser::rule)?;
     } else {
@@ -78,12 +73,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
 /// Writes rules as the text of a policy. Leaves out what Consul's language has no words for.
 pub(crate) fn write(rules: &[Rule]) -> String {
     let mut text = String::new();
-    for Rule {
-        resource,
-        names,
-        access,
-    } in rules
-    {
+    for Rule { resource, names, access } in rules {
         let access = access.as_str();
         if let Some((word, _)) = UNNAMED.iter().find(|(_, unnamed)| unnamed == resource) {
             let _ = writeln!(text, "{word} = \"{access}\"");
@@ -155,11 +145,7 @@ impl Parser<'_> {
         self.advance()?;
         let access = self.access(resource)?;
         self.unnamed.extend(access.map(|_| resource));
-        self.rules.extend(access.map(|access| Rule {
-            resource,
-            names: NamePattern::ALL,
-            access,
-        }));
+        self.rules.extend(access.map(|access| Rule { resource, names: NamePattern::ALL, access }));
         Ok(())
     }
 
@@ -217,16 +203,8 @@ impl Parser<'_> {
             return Err(self.lexer.error(text));
         }
         let name = name.to_owned().into();
-        let names = if is_prefix {
-            NamePattern::Prefix(name)
-        } else {
-            NamePattern::Exact(name)
-        };
-        self.rules.push(Rule {
-            resource,
-            names,
-            access,
-        });
+        let names = if is_prefix { NamePattern::Prefix(name) } else { NamePattern::Exact(name) };
+        self.rules.push(Rule { resource, names, access });
         Ok(())
     }
 
@@ -273,11 +251,7 @@ impl Parser<'_> {
     }
 
     fn open(&mut self) -> Result<(), RulesError> {
-        if self.take('{')? {
-            Ok(())
-        } else {
-            Err(self.unexpected("'{'"))
-        }
+        if self.take('{')? { Ok(()) } else { Err(self.unexpected("'{'")) }
     }
 
     /// Reads the members of an object, and its closing brace.
@@ -320,8 +294,7 @@ impl Parser<'_> {
 
     /// Error about the next token.
     fn unexpected(&self, expected: &str) -> RulesError {
-        self.lexer
-            .error(format!("expected {expected}, found {}", self.next))
+        self.lexer.error(format!("expected {expected}, found {}", self.next))
     }
 }
 
@@ -336,9 +309,5 @@ fn resources() -> String {
         let names: Vec<_> = resources.iter().map(|(name, _)| *name).collect();
         names.join(", ")
     };
-    format!(
-        "a resource ({}, each also with _prefix, {})",
-        names(&NAMED),
-        names(&UNNAMED)
-    )
+    format!("a resource ({}, each also with _prefix, {})", names(&NAMED), names(&UNNAMED))
 }

@@ -9,9 +9,7 @@ use super::{NAMED, UNNAMED, parse, write};
 /// Rules of a text, one on each line.
 fn shown(text: &str) -> String {
     match parse(text) {
-        Ok(rules) => rules
-            .iter()
-            .fold(String::new(), |text, rule| text + &rule.to_string() + "\n"),
+        Ok(rules) => rules.iter().fold(String::new(), |text, rule| text + &rule.to_string() + "\n"),
         Err(error) => format!("{error}\n"),
     }
 }
@@ -85,32 +83,14 @@ fn errors_name_the_line_and_what_is_allowed() {
     let resources = "a resource (agent, event, key, node, query, service, session, each also with _prefix, \
                      acl, keyring, mesh, operator, peering)";
     let cases = [
-        (
-            "acl = \"read\"\nsevice \"a\" {}",
-            format!("line 2: expected {resources}, found sevice"),
-        ),
-        (
-            "namespace \"a\" {}",
-            format!("line 1: expected {resources}, found namespace"),
-        ),
-        (
-            "key \"a\" { policy = \"read\" } }",
-            format!("line 1: expected {resources}, found '}}'"),
-        ),
-        (
-            "{\"acl\": \"read\"",
-            format!("line 1: expected {resources}, found the end"),
-        ),
+        ("acl = \"read\"\nsevice \"a\" {}", format!("line 2: expected {resources}, found sevice")),
+        ("namespace \"a\" {}", format!("line 1: expected {resources}, found namespace")),
+        ("key \"a\" { policy = \"read\" } }", format!("line 1: expected {resources}, found '}}'")),
+        ("{\"acl\": \"read\"", format!("line 1: expected {resources}, found the end")),
         ("{} acl = \"read\"", "line 1: expected the end, found acl".into()),
         ("acl", "line 1: expected '=', found the end".into()),
-        (
-            "acl = read",
-            "line 1: expected \"deny\", \"read\", or \"write\", found read".into(),
-        ),
-        (
-            "acl = \"list\"",
-            "line 1: expected \"deny\", \"read\", or \"write\", found \"list\"".into(),
-        ),
+        ("acl = read", "line 1: expected \"deny\", \"read\", or \"write\", found read".into()),
+        ("acl = \"list\"", "line 1: expected \"deny\", \"read\", or \"write\", found \"list\"".into()),
         (
             "key \"a\" {\n\n policy = \"all\"\n}",
             "line 3: expected \"deny\", \"read\", \"list\", or \"write\", found \"all\"".into(),
@@ -119,24 +99,15 @@ fn errors_name_the_line_and_what_is_allowed() {
             "acl = \"read\" acl = \"deny\"",
             "line 1: expected another resource, because this one has a rule, found acl".into(),
         ),
-        (
-            "key { policy = \"read\" }",
-            "line 1: expected '{', found \"read\"".into(),
-        ),
+        ("key { policy = \"read\" }", "line 1: expected '{', found \"read\"".into()),
         ("key = \"read\"", "line 1: expected '{', found \"read\"".into()),
         ("key \"a\" \"b\" {}", "line 1: expected '{', found \"b\"".into()),
-        (
-            "service \"a\" {}",
-            "line 1: the rule for \"a\" before this has no policy".into(),
-        ),
+        ("service \"a\" {}", "line 1: the rule for \"a\" before this has no policy".into()),
         (
             "service \"a\" { intentions = \"read\" }",
             "line 1: the rule for \"a\" before this has no policy".into(),
         ),
-        (
-            "key \"a\" { intentions = \"read\" }",
-            "line 1: expected policy, once, found intentions".into(),
-        ),
+        ("key \"a\" { intentions = \"read\" }", "line 1: expected policy, once, found intentions".into()),
         (
             "service \"a\" { policy = \"read\" policy = \"deny\" }",
             "line 1: expected policy and intentions, each once, found policy".into(),
@@ -144,10 +115,7 @@ fn errors_name_the_line_and_what_is_allowed() {
         ("key \"a", "line 1: a quote isn't closed".into()),
         ("key \"a\n\" {}", "line 1: a quote isn't closed".into()),
         ("/* a\nb", "line 1: this comment isn't closed".into()),
-        (
-            "/ a",
-            "line 1: unexpected '/': comments begin with #, // or /*".into(),
-        ),
+        ("/ a", "line 1: unexpected '/': comments begin with #, // or /*".into()),
         ("acl = 1", "line 1: unexpected '1'".into()),
         (
             r#"key "\x41" {}"#,
@@ -163,19 +131,10 @@ fn errors_name_the_line_and_what_is_allowed() {
 /// One rule for each resource and access that a text can have.
 fn any_rule() -> impl Strategy<Value = Rule> {
     let access = select(vec![Access::Deny, Access::Read, Access::Write]);
-    let named = (
-        select(NAMED.to_vec()),
-        any::<String>(),
-        any::<bool>(),
-        access.clone(),
-    );
+    let named = (select(NAMED.to_vec()), any::<String>(), any::<bool>(), access.clone());
     let named = named.prop_map(|((_, resource), name, is_prefix, access)| Rule {
         resource,
-        names: if is_prefix {
-            NamePattern::Prefix(name.into())
-        } else {
-            NamePattern::Exact(name.into())
-        },
+        names: if is_prefix { NamePattern::Prefix(name.into()) } else { NamePattern::Exact(name.into()) },
         access,
     });
     let unnamed = (select(UNNAMED.to_vec()), access).prop_map(|((_, resource), access)| Rule {

@@ -6,10 +6,10 @@ use spine_core::{
     regex_bounds::{self, RegexError},
     stored::{ChainPart, ServiceSubset},
 };
+use spine_registry::mesh::settings::{Destination, Route, Router, ValueMatch};
 
 use super::Check;
 use crate::{error::Failure, limits};
-use spine_registry::mesh::settings::{Destination, Route, Router, ValueMatch};
 
 const METHODS: &str = "GET HEAD POST PUT PATCH DELETE CONNECT OPTIONS TRACE";
 /// Reasons for a retry that Consul accepts.
@@ -26,9 +26,7 @@ pub(super) fn router(body: Router) -> Result<ChainPart, Failure> {
     }
     let mut destinations = Vec::new();
     for (position, route) in body.routes.into_iter().enumerate() {
-        route
-            .check()
-            .map_err(|problem| Failure::bad_request(format!("Route[{position}] {problem}")))?;
+        route.check().map_err(|problem| Failure::bad_request(format!("Route[{position}] {problem}")))?;
         destinations.push(ServiceSubset {
             service: route.destination.service.into(),
             subset: route.destination.service_subset.into(),
@@ -64,16 +62,10 @@ impl Check for Route {
         }
         for (kind, values) in [("Header", &http.header), ("QueryParam", &http.query_param)] {
             for (position, value) in values.iter().enumerate() {
-                value
-                    .check()
-                    .map_err(|problem| format!("{kind}[{position}] {problem}"))?;
+                value.check().map_err(|problem| format!("{kind}[{position}] {problem}"))?;
             }
         }
-        let methods: BTreeSet<_> = http
-            .methods
-            .iter()
-            .map(|method| method.to_ascii_uppercase())
-            .collect();
+        let methods: BTreeSet<_> = http.methods.iter().map(|method| method.to_ascii_uppercase()).collect();
         if methods.len() < http.methods.len() {
             return Err("Methods contains a method more than once".into());
         }
@@ -87,11 +79,7 @@ impl Check for Route {
 
 impl Check for Destination {
     fn check(&self) -> Result<(), String> {
-        if let Some(unknown) = self
-            .retry_on
-            .iter()
-            .find(|reason| !is_listed(RETRY_REASONS, reason))
-        {
+        if let Some(unknown) = self.retry_on.iter().find(|reason| !is_listed(RETRY_REASONS, reason)) {
             return Err(format!("contains an invalid retry condition: {unknown:?}"));
         }
         if self.prefix_rewrite.contains(char::is_control) {

@@ -3,23 +3,16 @@
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 use spine_core::ConfigKind;
-
-use super::Check;
-use super::NAMES;
-use crate::{error::Failure, field_names::FieldNames};
 use spine_registry::mesh::settings::{
     HeaderChanges, LoadBalancer, Resolver, ServiceDefaults, Splitter, UpstreamSettings,
 };
 
+use super::{Check, NAMES};
+use crate::{error::Failure, field_names::FieldNames};
+
 /// Policies by which a load balancer chooses instances.
-const LOAD_BALANCER_POLICIES: [&str; 6] = [
-    "",
-    "random",
-    "round_robin",
-    "least_request",
-    "ring_hash",
-    "maglev",
-];
+const LOAD_BALANCER_POLICIES: [&str; 6] =
+    ["", "random", "round_robin", "least_request", "ring_hash", "maglev"];
 
 /// Checks an entry of a kind that configures sidecars.
 pub(super) fn check(kind: ConfigKind, fields: &Map<String, Value>) -> Result<(), Failure> {
@@ -28,19 +21,14 @@ pub(super) fn check(kind: ConfigKind, fields: &Map<String, Value>) -> Result<(),
             let defaults: ServiceDefaults = FieldNames::read(fields.clone())?;
             check_protocol(fields.get("Protocol").and_then(Value::as_str)).and_then(|()| defaults.check())
         }
-        ConfigKind::ProxyDefaults => check_protocol(
-            fields
-                .get("Config")
-                .and_then(|config| config["protocol"].as_str()),
-        ),
-        ConfigKind::ServiceResolver => FieldNames::read::<Resolver>(fields.clone())?
-            .load_balancer
-            .check(),
+        ConfigKind::ProxyDefaults => {
+            check_protocol(fields.get("Config").and_then(|config| config["protocol"].as_str()))
+        }
+        ConfigKind::ServiceResolver => FieldNames::read::<Resolver>(fields.clone())?.load_balancer.check(),
         ConfigKind::ServiceSplitter => {
             let Splitter { splits } = FieldNames::read(fields.clone())?;
-            let mut changes = splits
-                .iter()
-                .flat_map(|split| [&split.request_headers, &split.response_headers]);
+            let mut changes =
+                splits.iter().flat_map(|split| [&split.request_headers, &split.response_headers]);
             changes.try_for_each(HeaderChanges::check)
         }
         ConfigKind::ServiceRouter | ConfigKind::ServiceIntentions => Ok(()),
@@ -55,9 +43,7 @@ pub(super) fn check(kind: ConfigKind, fields: &Map<String, Value>) -> Result<(),
 fn check_protocol(protocol: Option<&str>) -> Result<(), String> {
     match &*protocol.unwrap_or_default().to_ascii_lowercase() {
         "" | "tcp" | "http" | "http2" | "grpc" => Ok(()),
-        other => Err(format!(
-            "Protocol must be tcp, http, http2 or grpc, not {other:?}"
-        )),
+        other => Err(format!("Protocol must be tcp, http, http2 or grpc, not {other:?}")),
     }
 }
 
@@ -70,11 +56,7 @@ impl Check for ServiceDefaults {
         if config.overrides.iter().any(|own| matches!(&*own.name, "" | "*")) {
             return Err("each of UpstreamConfig.Overrides needs the Name of one service".into());
         }
-        config
-            .overrides
-            .iter()
-            .chain([&config.defaults])
-            .try_for_each(UpstreamSettings::check)
+        config.overrides.iter().chain([&config.defaults]).try_for_each(UpstreamSettings::check)
     }
 }
 
@@ -82,11 +64,7 @@ impl Check for UpstreamSettings {
     /// Checks the ranges of the values.
     fn check(&self) -> Result<(), String> {
         let breaker = &self.passive_health_check;
-        if breaker
-            .enforcing_consecutive_5xx
-            .max(breaker.max_ejection_percent)
-            > Some(100)
-        {
+        if breaker.enforcing_consecutive_5xx.max(breaker.max_ejection_percent) > Some(100) {
             return Err("EnforcingConsecutive5xx and MaxEjectionPercent must be between 0 and 100".into());
         }
         check_protocol(Some(&self.protocol))
@@ -108,9 +86,7 @@ impl Check for LoadBalancer {
                 _ => {
                     let needs =
                         "either SourceIP, or a Field (header, cookie, query_parameter) with its FieldValue";
-                    return Err(format!(
-                        "Bad LoadBalancer HashPolicy[{position}]: it needs {needs}"
-                    ));
+                    return Err(format!("Bad LoadBalancer HashPolicy[{position}]: it needs {needs}"));
                 }
             }
         }
@@ -120,11 +96,7 @@ impl Check for LoadBalancer {
 
 impl Check for HeaderChanges {
     fn check(&self) -> Result<(), String> {
-        let written = self
-            .add
-            .iter()
-            .chain(&self.set)
-            .map(|(name, value)| (name, value.as_str()));
+        let written = self.add.iter().chain(&self.set).map(|(name, value)| (name, value.as_str()));
         for (name, value) in written.chain(self.remove.iter().map(|name| (name, ""))) {
             let is_changeable = HeaderName::try_from(name).is_ok_and(|name| name != http::header::HOST);
             if !is_changeable || HeaderValue::try_from(value).is_err() {

@@ -57,11 +57,7 @@ impl Guards {
     ) -> Result<BTreeMap<String, Any>, String> {
         let mut filters = Vec::new();
         if let Some(limit) = route.rate_limit {
-            let name = format!(
-                "1 rate {}{}/",
-                route.hosts().pop_first().unwrap_or_default(),
-                route.path()
-            );
+            let name = format!("1 rate {}{}/", route.hosts().pop_first().unwrap_or_default(), route.path());
             filters.push(listener::http_filter(&name, &rate_limit(limit)));
         }
         if let Some(jwt) = &route.jwt {
@@ -73,38 +69,19 @@ impl Guards {
                     .ok_or_else(|| format!("there is no jwt-provider {name}"))?;
                 providers.insert(escaped(name), self.provider(name, entry, snapshot)?);
             }
-            let name = format!(
-                "2 jwt {}",
-                providers.keys().cloned().collect::<Vec<_>>().join(" ")
-            );
+            let name = format!("2 jwt {}", providers.keys().cloned().collect::<Vec<_>>().join(" "));
             filters.push(listener::http_filter(&name, &authentication(providers)));
         }
         if let Some(authorizer) = &route.ext_authz {
             let upstream = gateway.upstream(&authorizer.service, "")?;
             self.clusters.insert(upstream.main_cluster().into());
-            let name = format!(
-                "3 authz {}{}",
-                escaped(&authorizer.service),
-                authorizer.path_prefix
-            );
+            let name = format!("3 authz {}{}", escaped(&authorizer.service), authorizer.path_prefix);
             filters.push(listener::http_filter(&name, &authorization(authorizer, upstream)));
         }
         let mut enabled = BTreeMap::new();
         for filter in filters {
-            enabled.insert(
-                filter.name.clone(),
-                FilterConfig {
-                    config: Some(Any::default()),
-                }
-                .pack(),
-            );
-            self.filters.insert(
-                filter.name.clone(),
-                HttpFilter {
-                    disabled: true,
-                    ..filter
-                },
-            );
+            enabled.insert(filter.name.clone(), FilterConfig { config: Some(Any::default()) }.pack());
+            self.filters.insert(filter.name.clone(), HttpFilter { disabled: true, ..filter });
         }
         Ok(enabled)
     }
@@ -139,14 +116,8 @@ impl Guards {
             JwtKeys::File(path) => provider.local_jwks = Some(file(&path)),
             JwtKeys::Remote { url, ca_file } => {
                 let cluster = format!("@jwks-{}", escaped(name));
-                snapshot.add(key_server(
-                    &cluster,
-                    &url,
-                    ca_file.as_deref().unwrap_or(SYSTEM_CA_FILE),
-                ));
-                provider.remote_jwks = Some(RemoteJwks {
-                    http_uri: Some(http_uri(url.into(), &cluster)),
-                });
+                snapshot.add(key_server(&cluster, &url, ca_file.as_deref().unwrap_or(SYSTEM_CA_FILE)));
+                provider.remote_jwks = Some(RemoteJwks { http_uri: Some(http_uri(url.into(), &cluster)) });
                 self.clusters.insert(cluster.into());
             }
         }
@@ -155,16 +126,11 @@ impl Guards {
 }
 
 fn rate_limit(limit: RateLimit) -> LocalRateLimit {
-    let always = Some(RuntimeFractionalPercent {
-        default_value: Some(FractionalPercent { numerator: 100 }),
-    });
+    let always = Some(RuntimeFractionalPercent { default_value: Some(FractionalPercent { numerator: 100 }) });
     LocalRateLimit {
         stat_prefix: GATEWAY.into(),
         token_bucket: Some(TokenBucket {
-            max_tokens: limit
-                .requests_max_burst
-                .unwrap_or(limit.requests_per_second)
-                .get(),
+            max_tokens: limit.requests_max_burst.unwrap_or(limit.requests_per_second).get(),
             tokens_per_fill: Some(limit.requests_per_second.get()),
             fill_interval: Some(duration(Duration::from_secs(1))),
         }),
@@ -175,24 +141,17 @@ fn rate_limit(limit: RateLimit) -> LocalRateLimit {
 
 /// Requirement of a JWT of any of these providers.
 fn authentication(providers: BTreeMap<String, JwtProvider>) -> JwtAuthentication {
-    let of_one = |name: &String| JwtRequirement {
-        provider_name: Some(name.clone()),
-        requires_any: None,
-    };
+    let of_one = |name: &String| JwtRequirement { provider_name: Some(name.clone()), requires_any: None };
     // Envoy rejects a list of one.
     let requirement = match <[_; 1]>::try_from(providers.keys().map(of_one).collect::<Vec<_>>()) {
         Ok([only]) => only,
-        Err(requirements) => JwtRequirement {
-            provider_name: None,
-            requires_any: Some(JwtRequirementOrList { requirements }),
-        },
+        Err(requirements) => {
+            JwtRequirement { provider_name: None, requires_any: Some(JwtRequirementOrList { requirements }) }
+        }
     };
     JwtAuthentication {
         providers,
-        rules: vec![RequirementRule {
-            r#match: Some(route::any_request()),
-            requires: Some(requirement),
-        }],
+        rules: vec![RequirementRule { r#match: Some(route::any_request()), requires: Some(requirement) }],
     }
 }
 
@@ -202,46 +161,27 @@ fn key_server(name: &str, url: &Url, ca_file: &str) -> Resource {
         r#type: Some(DiscoveryType::LogicalDns.into()),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         transport_socket: (url.scheme() == "https").then(|| tls::to_outside(host, ca_file)),
-        ..cluster::fixed(
-            name,
-            address(&host, url.port_or_known_default().unwrap_or_default()),
-            "http",
-        )
+        ..cluster::fixed(name, address(&host, url.port_or_known_default().unwrap_or_default()), "http")
     };
     Resource::new(name, &cluster)
 }
 
 fn authorization(authorizer: &ExternalAuthorization, upstream: &Upstream) -> ExtAuthz {
     let (cluster, host) = (upstream.main_cluster(), escaped(&authorizer.service));
-    let headers = |names: &[&str]| {
-        Some(ListStringMatcher {
-            patterns: names.iter().copied().map(exact).collect(),
-        })
-    };
+    let headers =
+        |names: &[&str]| Some(ListStringMatcher { patterns: names.iter().copied().map(exact).collect() });
     let mut filter = ExtAuthz {
         transport_api_version: ApiVersion::V3.into(),
-        status_on_error: Some(HttpStatus {
-            code: StatusCode::ServiceUnavailable.into(),
-        }),
+        status_on_error: Some(HttpStatus { code: StatusCode::ServiceUnavailable.into() }),
         ..Default::default()
     };
     if &*upstream.protocol == "grpc" {
-        let target = EnvoyGrpc {
-            cluster_name: cluster.into(),
-            authority: host,
-        };
-        filter.grpc_service = Some(GrpcService {
-            envoy_grpc: Some(target),
-            timeout: Some(duration(TIMEOUT)),
-        });
+        let target = EnvoyGrpc { cluster_name: cluster.into(), authority: host };
+        filter.grpc_service =
+            Some(GrpcService { envoy_grpc: Some(target), timeout: Some(duration(TIMEOUT)) });
     } else {
-        filter.allowed_headers = headers(&[
-            "authorization",
-            "cookie",
-            "x-api-key",
-            "x-forwarded-for",
-            JWT_PAYLOAD,
-        ]);
+        filter.allowed_headers =
+            headers(&["authorization", "cookie", "x-api-key", "x-forwarded-for", JWT_PAYLOAD]);
         filter.http_service = Some(HttpService {
             server_uri: Some(http_uri(format!("http://{host}"), cluster)),
             path_prefix: authorizer.path_prefix.trim_end_matches('/').into(),
@@ -254,9 +194,5 @@ fn authorization(authorizer: &ExternalAuthorization, upstream: &Upstream) -> Ext
 }
 
 fn http_uri(uri: String, cluster: &str) -> HttpUri {
-    HttpUri {
-        uri,
-        cluster: Some(cluster.into()),
-        timeout: Some(duration(TIMEOUT)),
-    }
+    HttpUri { uri, cluster: Some(cluster.into()), timeout: Some(duration(TIMEOUT)) }
 }

@@ -27,10 +27,8 @@ impl Mount<'_> {
         if self.outer == self.inner || conditions.all(|condition| literal_path(condition).is_some()) {
             return Ok(());
         }
-        Err(
-            "PrefixRewrite is not supported for a service whose router has PathRegex or CaseInsensitive"
-                .into(),
-        )
+        Err("PrefixRewrite is not supported for a service whose router has PathRegex or CaseInsensitive"
+            .into())
     }
 
     /// Routes for the requests at or below the outer path that the service's route would take.
@@ -39,10 +37,7 @@ impl Mount<'_> {
         let Some(path) = literal_path(&condition) else {
             let below = format!("{}([/?].*)?", regex::escape(self.outer));
             condition.headers.push(header_matching(":path", below));
-            return vec![Route {
-                r#match: Some(condition),
-                ..route.clone()
-            }];
+            return vec![Route { r#match: Some(condition), ..route.clone() }];
         };
         let is_prefix = condition.prefix.is_some();
         let rewrite = route.route.as_ref().map(|action| action.prefix_rewrite.as_str());
@@ -51,22 +46,10 @@ impl Mount<'_> {
         let translated = |outer: String, is_prefix: bool, rest: &str| {
             let (mut route, rewritten) = (route.clone(), format!("{rewrite}{rest}"));
             if let Some(action) = &mut route.route {
-                action.prefix_rewrite = if rewritten == outer {
-                    String::new()
-                } else {
-                    rewritten
-                };
+                action.prefix_rewrite = if rewritten == outer { String::new() } else { rewritten };
             }
-            let (prefix, path) = if is_prefix {
-                (Some(outer), None)
-            } else {
-                (None, Some(outer))
-            };
-            route.r#match = Some(RouteMatch {
-                prefix,
-                path,
-                ..condition.clone()
-            });
+            let (prefix, path) = if is_prefix { (Some(outer), None) } else { (None, Some(outer)) };
+            route.r#match = Some(RouteMatch { prefix, path, ..condition.clone() });
             route
         };
         let (mut routes, folder) = (Vec::new(), format!("{}/", self.inner));
@@ -103,11 +86,7 @@ mod tests {
     fn forward(route: &Route, request: &str) -> Option<String> {
         let (condition, rewrite) = (route.r#match.as_ref()?, &route.route.as_ref()?.prefix_rewrite);
         let rest = request.strip_prefix(literal_path(condition)?)?;
-        let path = if rewrite.is_empty() {
-            request.to_owned()
-        } else {
-            format!("{rewrite}{rest}")
-        };
+        let path = if rewrite.is_empty() { request.to_owned() } else { format!("{rewrite}{rest}") };
         (condition.prefix.is_some() || rest.is_empty()).then_some(path)
     }
 
