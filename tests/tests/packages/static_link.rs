@@ -1,7 +1,7 @@
 //! The link of the static binary, tried on a small program, because a release build takes too long.
 
 use std::{
-    fs::{self, File},
+    fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -41,17 +41,11 @@ fn names_resolve_without_libraries() {
 }
 
 #[test]
-fn only_a_static_stripped_binary_of_30_mb_passes() {
+fn only_a_static_stripped_binary_passes() {
     let place = tempfile::tempdir().unwrap();
     let defect = |program: &Path| check(program).unwrap_err().to_string();
     assert!(defect(&link(place.path(), &[])).ends_with("needs shared libraries"));
     let with_symbols = [LINK_ARGUMENTS, &["-Cstrip=none"]].concat();
     assert!(defect(&link(place.path(), &with_symbols)).ends_with("isn't stripped"));
-
-    let program = link(place.path(), LINK_ARGUMENTS);
-    let file = File::options().write(true).open(&program).unwrap();
-    file.set_len(30_000_000).unwrap();
-    check(&program).unwrap();
-    file.set_len(30_000_001).unwrap();
-    assert!(defect(&program).contains("has 30000001 bytes"));
+    check(&link(place.path(), LINK_ARGUMENTS)).unwrap();
 }

@@ -169,13 +169,7 @@ mod tests {
             .iter()
             .map(|(name, kind)| Dependency { name: (*name).to_owned(), kind: kind.map(str::to_owned) })
             .collect();
-        Package {
-            id: name.to_owned(),
-            name: name.to_owned(),
-            version: String::new(),
-            license: None,
-            dependencies,
-        }
+        Package { id: name.to_owned(), name: name.to_owned(), version: String::new(), dependencies }
     }
 
     fn of(package: Package) -> Vec<String> {

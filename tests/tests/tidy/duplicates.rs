@@ -76,7 +76,6 @@ mod tests {
             id: String::new(),
             name: name.to_owned(),
             version: version.to_owned(),
-            license: None,
             dependencies: Vec::new(),
         };
         let packages = vec![package("rand", "0.8.5"), package("rand", "0.9.0"), package("syn", "2.0.0")];

@@ -1,4 +1,4 @@
-//! Checks of the repository itself: dependencies, licences, links, and the coverage of commands, rejections and
+//! Checks of the repository itself: dependencies, links, and the coverage of commands, rejections and
 //! bounds by tests.
 //!
 //! Each rule is a function that returns a list of violations, so that a unit test can check it with a bad sample: a check
@@ -14,7 +14,6 @@ mod definitions;
 mod duplicates;
 mod features;
 mod install;
-mod licences;
 mod links;
 mod metadata;
 mod modules;
@@ -60,11 +59,6 @@ fn dialects_read_only_through_views() {
 #[test]
 fn unsafe_code_is_in_one_module() {
     none(Source::all().iter().flat_map(crates::unsafety));
-}
-
-#[test]
-fn licences_are_accepted() {
-    none(licences::violations(&Metadata::read(), &licences::accepted(&tree::read("deny.toml"))));
 }
 
 #[test]

@@ -19,7 +19,6 @@ pub(crate) struct Package {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) version: String,
-    pub(crate) license: Option<String>,
     pub(crate) dependencies: Vec<Dependency>,
 }
 

@@ -25,13 +25,6 @@ pub(crate) struct NamedPath {
     pub(crate) module: Vec<String>,
 }
 
-/// A function, and its number of lines.
-pub(crate) struct Function {
-    pub(crate) name: String,
-    pub(crate) line: usize,
-    pub(crate) lines: usize,
-}
-
 impl Source {
     /// Every Rust file of the repository.
     pub(crate) fn all() -> Vec<Self> {
@@ -70,25 +63,6 @@ impl Source {
         let mut names = Vec::new();
         collect_names(&self.tokens, &[], &self.module(), &mut names);
         names
-    }
-
-    /// Every function with a body.
-    pub(crate) fn functions(&self) -> Vec<Function> {
-        let mut functions = Vec::new();
-        each_stream(&self.tokens, &mut |tokens| {
-            for (at, pair) in tokens.windows(2).enumerate() {
-                let (true, TokenTree::Ident(name)) = (is_word(&pair[0], "fn"), &pair[1]) else {
-                    continue;
-                };
-                let Some(body) = body_after(&tokens[at + 2..]) else {
-                    continue;
-                };
-                let line = pair[0].span().start().line;
-                let lines = body.span_close().end().line + 1 - line;
-                functions.push(Function { name: name.to_string(), line, lines });
-            }
-        });
-        functions
     }
 
     /// Body of the function with this name.
@@ -274,17 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn measures_functions_and_lists_variants() {
+    fn lists_variants() {
         let source = Source::parse(
             "a.rs",
             "enum E { /// doc\n A, #[x] B(u8, u8), C { d: u8 } }\nfn f()\nwhere u8: Copy {\n\n}\nfn g();",
         );
         assert_eq!(source.variants("E"), ["A", "B", "C"]);
-        let functions: Vec<_> = source
-            .functions()
-            .into_iter()
-            .map(|function| (function.name, function.line, function.lines))
-            .collect();
-        assert_eq!(functions, [("f".to_owned(), 3, 4)]);
     }
 }

@@ -1,45 +1,50 @@
 //! Stages of `cargo x ci`, and their order.
 //!
-//! Most tests with real servers spend much of their time waiting. So several run at once, and the lints use the processor time
-//! that they leave. All programs are built before they begin, because a build would disturb them.
+//! Most tests with real servers spend much of their time waiting. So several run at once. All programs are built before they
+//! begin, because a build would disturb them.
 
 use crate::{
-    programs::{Lane, Program},
-    run::Plan::{self, Idle, Parallel, Sequence},
+    programs::{self, Lane, Program},
+    run::Plan::{self, Parallel, Sequence},
     stages::{self, GOVERNED_KEYS, part_of, staged},
     workspace::Workspace,
 };
 
-/// Tests that don't fit into CI's time. Each run ends with this text.
-pub(crate) const LEFT_OUT: &str = "\
-These tests have not run. CONTRIBUTING.md says when to run them:
-  cargo x compat   the web page in a browser, the packages, libraries for etcd, Patroni
-  cargo x faults   changes of members under load, slow disks, an overloaded machine, more faults
-  cargo x sim      more seeds
-  cargo x smoke    the measurements";
+/// Text that ends each run.
+pub(crate) fn left_out() -> String {
+    format!(
+        "These test programs have not run, nor have more faults, more seeds and `cargo x smoke`. CONTRIBUTING.md says when \
+         to run them:
+{}",
+        programs::left_out().join("
+")
+    )
+}
 
 /// Stages that decide whether a change is accepted.
 pub(crate) fn plan(workspace: &Workspace) -> Plan {
-    let lints = Idle(Box::new(stages::check(workspace).into()));
-    Sequence(vec![
-        preparation(workspace),
-        // Many of these tests measure times of a second or less.
-        Parallel(vec![stages::tests(workspace).into(), lints]),
-        clients(workspace),
-        faults(workspace),
-        simulation(workspace),
-    ])
+    Sequence(vec![stages::tests(workspace).into(), after_tests(workspace)])
 }
 
-/// All builds, beside what needs no compiler.
+/// All of them but `cargo test --workspace`.
+pub(crate) fn after_tests(workspace: &Workspace) -> Plan {
+    Sequence(vec![preparation(workspace), clients(workspace), faults(workspace), simulation(workspace)])
+}
+
+/// All lints and builds, beside what needs no compiler.
 fn preparation(workspace: &Workspace) -> Plan {
     let builds = Sequence(vec![
+        stages::check(workspace).into(),
         stages::build_all(workspace).into(),
         stages::build_releases(workspace).into(),
-        stages::embedding(workspace).into(),
+        lane(workspace, Lane::Build),
     ]);
     // The Python client's tests wait for a registry that they simulate themselves.
-    let others = Sequence(vec![stages::system().into(), stages::python(workspace).into()]);
+    let others = Sequence(vec![
+        stages::system().into(),
+        stages::python(workspace).into(),
+        stages::dependencies(workspace).into(),
+    ]);
     Parallel(vec![builds, others])
 }
 
@@ -51,12 +56,9 @@ fn clients(workspace: &Workspace) -> Plan {
 
 /// Programs of a lane, one after another.
 fn lane(workspace: &Workspace, lane: Lane) -> Plan {
-    let stages = |program: &Program| match program.skipped_in_ci {
-        [] => staged(workspace, &[program.name]),
-        skipped => {
-            let selection: Vec<_> = skipped.iter().flat_map(|module| ["--skip", module]).collect();
-            vec![part_of(workspace, program.name, &selection)]
-        }
+    let stages = |program: &Program| match program.part_in_ci {
+        None => staged(workspace, &[program.name]),
+        Some(part) => vec![part_of(workspace, program.name, &[part])],
     };
     lane.programs().flat_map(stages).collect::<Vec<_>>().into()
 }
@@ -76,9 +78,9 @@ fn faults(workspace: &Workspace) -> Plan {
 
 /// It runs alone: a seed that gets next to no processor time doesn't always repeat.
 fn simulation(workspace: &Workspace) -> Plan {
-    Plan::from(vec![
-        part_of(workspace, "sim_repeats", &["three_servers"]),
-        stages::simulate(workspace, &["--seeds", "1..5"]),
-        stages::simulate(workspace, &["--life", "--seeds", "1..3"]),
+    Sequence(vec![
+        lane(workspace, Lane::Simulation),
+        stages::simulate(workspace, &["--seeds", "1..5"]).into(),
+        stages::simulate(workspace, &["--life", "--seeds", "1..3"]).into(),
     ])
 }

@@ -11,7 +11,8 @@
 //! | `cargo x sim` | seeds of the node's simulation, and the proof that a seed repeats |
 //! | `cargo x sim [--life] --seed N [--trace]`, `--seeds A..B` | one seed, or many; `tests/src/sim/options.rs` has all options |
 //! | `cargo x sim --breaks [NAME…]` | whether it finds the defects planted in `tests/sim/breaks`, built one after another |
-//! | `cargo x ci` | what fits into 25 minutes of the above, partly in parallel, and the totals at the end |
+//! | `cargo x ci` | most of the above, partly in parallel, and the totals at the end |
+//! | `cargo x ci-rest` | the same without `cargo test --workspace`, which `.ci/run` calls by itself |
 //! | `cargo x smoke` | the measurements in small, on the debug build, for errors |
 //! | `cargo x bench [--quick]` | the cost of servers, on the release build; `tests/src/bench/main.rs` has all options |
 //! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
@@ -87,9 +88,10 @@ const COMMANDS: &[Command] = &[
     },
     Command {
         name: "ci",
-        purpose: "what fits into 25 minutes of the above; decides whether a change is accepted",
+        purpose: "most of the above; decides whether a change is accepted",
         plan: ci::plan,
     },
+    Command { name: "ci-rest", purpose: "the same without `cargo test --workspace`", plan: ci::after_tests },
 ];
 
 fn main() -> ExitCode {
@@ -130,8 +132,8 @@ fn main() -> ExitCode {
         None => stages::bench(&workspace, rest).into(),
     };
     let tally = run::all(plan);
-    if name == "ci" {
-        println!("{}\n", ci::LEFT_OUT);
+    if name.starts_with("ci") {
+        println!("{}\n", ci::left_out());
     }
     println!("{tally}");
     if tally.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -1,21 +1,23 @@
-//! Test programs that need the built binary: the command of `cargo x` that runs each of them, and its place in CI.
+//! Test programs that `cargo test` leaves out: the command of `cargo x` that runs each of them, and its place in CI.
 
-use Lane::{Alone, Clients1, Clients2, Clients3, Faults1, Faults2};
-use Suite::{Compat, Faults, Upgrade};
+use Lane::{Alone, Build, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
+use Suite::{Compat, Faults, Sim, Test, Upgrade};
 
 /// A test program.
 pub(crate) struct Program {
     pub(crate) name: &'static str,
     suite: Suite,
-    /// `None`: it doesn't fit into CI's time, and `ci::LEFT_OUT` says so.
+    /// `None`: CI leaves it out, and says so.
     lane: Option<Lane>,
-    /// Modules that don't fit into CI's time.
-    pub(crate) skipped_in_ci: &'static [&'static str],
+    /// Part of the names of the only tests that CI runs. `None`: all.
+    pub(crate) part_in_ci: Option<&'static str>,
 }
 
 /// Command of `cargo x` that runs a program.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suite {
+    /// Tests that build a program outside of the workspace.
+    Test,
     /// Unmodified third-party clients, which the tests install by name from their registries, both tutorials, the demo and
     /// the packages.
     Compat,
@@ -23,30 +25,33 @@ pub(crate) enum Suite {
     Upgrade,
     /// Tests that kill servers, cut the power of disks and slow them down.
     Faults,
+    /// The simulation.
+    Sim,
 }
 
 /// Programs that CI runs one after another. Lanes of the same name run at the same time, and take about as long.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
+    /// Programs that mostly compile. They run before all that a build would disturb.
+    Build,
     Clients1,
     Clients2,
     Clients3,
     Faults1,
     Faults2,
-    /// Programs beside which nothing runs: one measures elections, and one keeps both processors busy.
+    /// Programs beside which nothing runs, because they measure elections or keep both processors busy.
     Alone,
+    Simulation,
 }
 
 /// All programs, in the order in which they run.
 const PROGRAMS: &[Program] = &[
+    program("embedding", Test, Some(Build)),
     program("host_agent", Compat, Some(Clients1)),
     program("tenants", Compat, Some(Alone)),
     program("tutorial", Compat, Some(Clients1)),
     program("demo", Compat, Some(Clients1)),
-    Program {
-        skipped_in_ci: &["libraries::", "patroni::"],
-        ..program("etcd_compat", Compat, Some(Clients2))
-    },
+    program("etcd_compat", Compat, Some(Alone)),
     program("consul_compat", Compat, Some(Clients2)),
     program("envoy", Compat, Some(Clients2)),
     program("guide", Compat, Some(Clients3)),
@@ -55,8 +60,8 @@ const PROGRAMS: &[Program] = &[
     program("dns", Compat, Some(Clients3)),
     program("backups", Compat, Some(Clients3)),
     program("packages", Compat, None),
-    program("browser", Compat, None),
-    program("upgrade", Upgrade, Some(Clients3)),
+    program("browser", Compat, Some(Alone)),
+    program("upgrade", Upgrade, Some(Clients2)),
     program("crash", Faults, Some(Faults1)),
     program("powercut_storage", Faults, Some(Faults2)),
     program("runbooks", Faults, Some(Faults2)),
@@ -64,17 +69,47 @@ const PROGRAMS: &[Program] = &[
     program("life", Faults, None),
     program("slow_disk", Faults, None),
     program("starved", Faults, None),
+    program("nemesis", Faults, None),
+    program("outage", Faults, None),
+    Program { part_in_ci: Some("three_servers"), ..program("sim_repeats", Sim, Some(Simulation)) },
 ];
 
 const fn program(name: &'static str, suite: Suite, lane: Option<Lane>) -> Program {
-    Program { name, suite, lane, skipped_in_ci: &[] }
+    Program { name, suite, lane, part_in_ci: None }
+}
+
+/// One line for each command with programs that CI doesn't run completely.
+pub(crate) fn left_out() -> Vec<String> {
+    let line = |suite: Suite| {
+        let names = suite.rows().filter_map(|program| match (program.lane, program.part_in_ci) {
+            (None, _) => Some(program.name.to_owned()),
+            (Some(_), Some(_)) => Some(format!("the rest of {}", program.name)),
+            (Some(_), None) => None,
+        });
+        let names = names.collect::<Vec<_>>().join(", ");
+        (!names.is_empty()).then(|| format!("  cargo x {:8} {names}", suite.command()))
+    };
+    [Test, Compat, Upgrade, Faults, Sim].into_iter().filter_map(line).collect()
 }
 
 impl Suite {
     /// Names of its programs.
     pub(crate) fn programs(self) -> Vec<&'static str> {
-        let own = PROGRAMS.iter().filter(|program| program.suite == self);
-        own.map(|program| program.name).collect()
+        self.rows().map(|program| program.name).collect()
+    }
+
+    fn rows(self) -> impl Iterator<Item = &'static Program> {
+        PROGRAMS.iter().filter(move |program| program.suite == self)
+    }
+
+    fn command(self) -> &'static str {
+        match self {
+            Test => "test",
+            Compat => "compat",
+            Upgrade => "upgrade",
+            Faults => "faults",
+            Sim => "sim",
+        }
     }
 }
 
@@ -86,20 +121,32 @@ impl Lane {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::{collections::BTreeSet, fs, path::Path};
 
-    use super::PROGRAMS;
+    use super::{PROGRAMS, left_out};
 
-    /// Programs that have a stage of their own.
-    const STAGED_APART: [&str; 2] = ["embedding", "sim_repeats"];
+    /// Texts of the manifests in a folder and below it.
+    fn manifests(folder: &Path) -> Vec<String> {
+        let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        let is_source = |path: &Path| !path.ends_with("target") && !path.ends_with(".git");
+        let below = paths.filter(|path| path.is_dir() && is_source(path)).flat_map(|path| manifests(&path));
+        below.chain(fs::read_to_string(folder.join("Cargo.toml"))).collect()
+    }
 
     /// Otherwise no command would run the program.
     #[test]
     fn each_program_that_cargo_test_leaves_out_has_a_row() {
-        let targets = include_str!("../../Cargo.toml").split("[[test]]").skip(1);
-        let left_out = targets.filter(|target| target.lines().any(|line| line == "test = false"));
-        let left_out: BTreeSet<_> = left_out.filter_map(|target| target.split('"').nth(1)).collect();
-        let rows = PROGRAMS.iter().map(|program| program.name).chain(STAGED_APART);
-        assert_eq!(rows.collect::<BTreeSet<_>>(), left_out);
+        let manifests = manifests(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+        let targets = manifests.iter().flat_map(|manifest| manifest.split("[[test]]").skip(1));
+        let staged = targets.filter(|target| target.lines().any(|line| line == "test = false"));
+        let staged: BTreeSet<_> = staged.filter_map(|target| target.split('"').nth(1)).collect();
+        assert_eq!(PROGRAMS.iter().map(|program| program.name).collect::<BTreeSet<_>>(), staged);
+    }
+
+    #[test]
+    fn what_ci_leaves_out_is_named() {
+        let text = left_out().join("\n");
+        assert!(text.contains("compat   packages") && text.contains("the rest of sim_repeats"), "{text}");
+        assert!(!text.contains("browser"), "{text}");
     }
 }

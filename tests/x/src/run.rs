@@ -1,7 +1,6 @@
 //! Runs stages, prints their output and counts their tests.
 
 use std::{
-    fs,
     io::{self, BufRead, BufReader, Read},
     process::{Command, Stdio},
     thread,
@@ -58,8 +57,6 @@ pub(crate) enum Plan {
     Sequence(Vec<Plan>),
     /// Parts that run at the same time. Each line of their output begins with the name of its stage.
     Parallel(Vec<Plan>),
-    /// A part that gets only the processor time that the others leave.
-    Idle(Box<Plan>),
 }
 
 impl From<Stage> for Plan {
@@ -84,10 +81,6 @@ impl Plan {
             }
             Self::Sequence(parts) => parts.into_iter().flat_map(|part| part.run(is_alone)).collect(),
             Self::Parallel(parts) => on_threads(parts, |part| part.run(false)),
-            Self::Idle(part) => on_threads(vec![*part], |part| {
-                give_way();
-                part.run(is_alone)
-            }),
         }
     }
 }
@@ -99,20 +92,6 @@ fn on_threads(parts: Vec<Plan>, run: impl Fn(Plan) -> Vec<StageResult> + Sync) -
         let ended = threads.into_iter().map(thread::ScopedJoinHandle::join);
         ended.flat_map(|results| results.expect("a stage that fails says so")).collect()
     })
-}
-
-/// Lowest priority (nice value).
-const NICE: &str = "19";
-
-/// Lowers the priority of this thread. On Linux, each thread has a priority of its own, which the programs that it starts
-/// inherit.
-fn give_way() {
-    // PROCESS/task/THREAD
-    let thread = fs::read_link("/proc/thread-self").unwrap_or_default();
-    let mut renice = Command::new("renice");
-    renice.args(["-n", NICE, "-p"]).args(thread.file_name());
-    // If this fails, the tests are slower, but their results are right.
-    let _ = renice.output();
 }
 
 /// Result of a stage.
@@ -233,17 +212,6 @@ mod tests {
             vec![Stage::tool("writes", shell(&writes)), Stage::tool("fails", shell("exit 3"))].into(),
         ]);
         assert_eq!(super::all(plan), Tally { passed: 2, failed: 1 });
-    }
-
-    #[test]
-    fn only_an_idle_part_has_the_lowest_priority() {
-        let own = Command::new("nice").output().unwrap().stdout;
-        let has_priority = |nice: &str| Stage::tool(nice, shell(&format!("test $(nice) = {nice}"))).into();
-        let plan = Plan::Sequence(vec![
-            Plan::Idle(Box::new(has_priority("19"))),
-            has_priority(String::from_utf8(own).unwrap().trim()),
-        ]);
-        assert_eq!(super::all(plan), Tally::default());
     }
 
     #[test]

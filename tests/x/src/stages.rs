@@ -30,20 +30,27 @@ pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
     ]
 }
 
-/// Every Rust test that needs neither network nor privilege.
+/// Licences, sources and bans of third-party crates. Advisories are left out: they need a database from the internet.
+pub(crate) fn dependencies(workspace: &Workspace) -> Stage {
+    let environment = workspace.target.join("x/deny");
+    let root = workspace.root.clone();
+    Stage::prepared("cargo deny", move || {
+        let mut deny = Command::new(install::from_conda_forge(&environment, "cargo-deny")?);
+        deny.args(["--locked", "check", "licenses", "sources", "bans"]).current_dir(root);
+        Ok(deny)
+    })
+}
+
+/// Every Rust test that needs no privilege.
 pub(crate) fn test(workspace: &Workspace) -> Vec<Stage> {
-    vec![tests(workspace), embedding(workspace)]
+    let mut stages = vec![tests(workspace)];
+    stages.extend(staged(workspace, &Suite::Test.programs()));
+    stages
 }
 
 pub(crate) fn tests(workspace: &Workspace) -> Stage {
     let test = in_root(workspace, ["test", "--workspace", "--no-fail-fast"]);
     Stage::tests("cargo test", test)
-}
-
-/// Test of a program outside of the workspace that has a registry embedded.
-pub(crate) fn embedding(workspace: &Workspace) -> Stage {
-    let test = in_root(workspace, ["test", "--workspace", "--test", "embedding"]);
-    Stage::tests("embedding", test)
 }
 
 /// Tests of the Python client, including its wheel, and a check of its types, in an environment in the target directory.
@@ -102,7 +109,6 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
     stages.extend(jepsen_itself(workspace));
     stages.extend(jepsen_on_keys(workspace));
     stages.extend([jepsen_on_services(workspace), jepsen_on_mesh(workspace)]);
-    stages.extend(staged(workspace, &["nemesis", "outage"]));
     stages
 }
 
@@ -168,7 +174,7 @@ fn harness_command(workspace: &Workspace, arguments: &[&str]) -> Command {
 ///
 /// It isn't optimized: that would take longer to build than the seeds take to run.
 pub(crate) fn sim(workspace: &Workspace) -> Vec<Stage> {
-    let mut stages = staged(workspace, &["sim_repeats"]);
+    let mut stages = staged(workspace, &Suite::Sim.programs());
     // The last seeds of each list once found a defect (the clock of a deposed leader, entries that a failed log never held,
     // members that had all moved) or didn't count.
     stages.extend([
