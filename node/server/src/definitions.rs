@@ -1,7 +1,7 @@
 //! Service definitions in files: `--config-dir`, in the form that Consul's agents read.
 //!
 //! A host agent or a server registers what the files define, and removes what they no longer define when they are read again.
-//! Only `service`, `services`, `check` and `checks` are read; other settings of Consul's agents have no meaning here.
+//! Only `service`, `services`, `check` and `checks` are read; other settings of Consul's agents are ignored.
 
 mod hcl;
 pub mod registrar;
@@ -14,7 +14,6 @@ use std::{
 
 use serde_json::{Map, Value};
 
-use self::hcl::HclError;
 use crate::config::shown_path;
 
 /// Definition of a service or a check of this host.
@@ -59,12 +58,6 @@ pub enum DefinitionError {
     },
 }
 
-impl From<HclError> for String {
-    fn from(error: HclError) -> Self {
-        error.to_string()
-    }
-}
-
 /// Reads the files of a directory that end in `.json` or `.hcl`, in the order of their names.
 fn read(directory: &Path) -> Result<Definitions, DefinitionError> {
     let unreadable = |path: &Path, source| DefinitionError::Unreadable { path: path.to_owned(), source };
@@ -98,7 +91,7 @@ fn parse(text: &str, is_json: bool) -> Result<Value, String> {
     if is_json {
         serde_json::from_str(text).map_err(|error| error.to_string())
     } else {
-        Ok(hcl::parse(text)?)
+        hcl::parse(text).map_err(|error| error.to_string())
     }
 }
 
@@ -221,13 +214,26 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_key_defines_each_service_and_labelled_settings_are_ignored() {
+        let text = r#"
+            service = { name = "a" }
+            service = { name = "b" }
+            services = [{ name = "c" }]
+            services = [{ name = "d" }]
+            audit { sink "file" { mode = 0644 } }
+        "#;
+        let found: Vec<_> = read_files(&[("a.hcl", text)]).unwrap().into_keys().collect();
+        assert_eq!(found, ["a", "b", "c", "d"].map(|id| DefinitionKey::Service(id.to_owned())));
+    }
+
+    #[test]
     fn no_error_quotes_a_token_whichever_character_is_missing_or_wrong() {
         let hcl = "service {\n name = \"a\"\n token = \"4f1c9\"\n notes = <<E\n4f1c9\nE\n}";
         let json = r#"{"service": {"name": "a", "token": "4f1c9"}}"#;
         let mut errors = 0;
         for (text, is_json) in [(hcl, false), (json, true)] {
-            for (at, wrong) in
-                (0..text.len()).flat_map(|at| ["", "\\", "\"", "{", "\n", "<<"].map(|wrong| (at, wrong)))
+            for (at, wrong) in (0..text.len())
+                .flat_map(|at| ["", "\\", "\"", "{", "\n", "<<", "${"].map(|wrong| (at, wrong)))
             {
                 let broken = format!("{}{wrong}{}", &text[..at], &text[at + 1..]);
                 let found = parse(&broken, is_json).and_then(|content| definitions(Path::new("a"), content));

@@ -6,7 +6,7 @@
 //! response. The handler then encodes the result (`wire`, `reply`). `error` contains each error with its text
 //! and status code, and `unsupported` the endpoints that this release lacks.
 //!
-//! This module contains no rules of the registry: a registration has the same effect through every API.
+//! This crate contains no logic of the registry: a registration has the same effect through every API.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
 
@@ -27,6 +27,8 @@ mod event;
 mod field_names;
 mod filter;
 mod forbidden;
+#[doc(hidden)]
+pub mod hcl;
 mod health;
 mod kv;
 pub mod limits;
@@ -135,7 +137,7 @@ pub fn router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
 }
 
 /// Like [`router`], with the hexadecimal encoding of `/hex` for all paths. It is meant for a separate
-/// listener, so that the class of the second tutorial works without a change to its URL.
+/// listener, for clients that expect hexadecimal values and can't add `/hex` to their URL.
 pub fn hex_router(registry: Arc<dyn Registry>, settings: Settings) -> Router {
     ConsulService::with_encoding(registry, settings, Encoding::Hex).into_router()
 }
@@ -148,7 +150,7 @@ pub fn credential_of(
     call::credential(&params::Params::parse(uri.query().unwrap_or_default()), headers)
 }
 
-/// Service behind [`router`]. It answers all paths below `/v1/`, for which a server thus needs no router.
+/// Service of [`router`]. It answers all paths below `/v1/`, for which a server thus needs no router.
 #[derive(Clone)]
 pub struct ConsulService(Arc<Dialect>);
 

@@ -8,206 +8,113 @@
 //! }
 //! ```
 
-use std::{iter::Peekable, str::Chars};
-
 use serde_json::{Map, Number, Value};
+use spine_consul::hcl::{Lexer, SyntaxError, Token};
 
 /// Nesting of values. A service with a check and its headers has five levels.
 const DEPTH_MAX: usize = 32;
 
-/// Error in a file, for its author. It quotes nothing, because any part of a wrong file may be a token.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {text}")]
-pub(super) struct HclError {
-    line: usize,
-    text: &'static str,
+/// Parses a file.
+pub(super) fn parse(text: &str) -> Result<Value, SyntaxError> {
+    object(&mut Lexer::new(text), &Token::End, 0)
 }
 
-/// Parses a file.
-pub(super) fn parse(text: &str) -> Result<Value, HclError> {
-    let mut parser = Parser { chars: text.chars().peekable(), line: 1, depth: 0 };
-    let members = parser.members(None)?;
+/// Reads the members of an object up to its end: a brace, or the end of the file.
+fn object(lexer: &mut Lexer<'_>, end: &Token, depth: usize) -> Result<Value, SyntaxError> {
+    let mut members = Map::new();
+    let mut next = lexer.read()?;
+    while next != *end {
+        let key = match next {
+            Token::Word(key) | Token::Number(key) | Token::Text(key) => key,
+            Token::Sign(_) => return Err(lexer.error("expected a name")),
+            Token::End => return Err(lexer.error("a '{' isn't closed")),
+        };
+        let member = match lexer.read()? {
+            Token::Sign('=' | ':') => {
+                let first = lexer.read()?;
+                value(lexer, first, depth + 1)?
+            }
+            first => block(lexer, first, depth + 1)?,
+        };
+        add(&mut members, key, member);
+        next = lexer.read()?;
+        if next == Token::Sign(',') {
+            next = lexer.read()?;
+        }
+    }
     Ok(Value::Object(members))
 }
 
-struct Parser<'a> {
-    chars: Peekable<Chars<'a>>,
-    line: usize,
-    depth: usize,
-}
-
-impl Parser<'_> {
-    fn error<T>(&self, text: &'static str) -> Result<T, HclError> {
-        let line = self.line;
-        Err(HclError { line, text })
-    }
-
-    /// Reads the members of an object up to its end: a brace, or the end of the file.
-    fn members(&mut self, end: Option<char>) -> Result<Map<String, Value>, HclError> {
-        let mut members = Map::new();
-        loop {
-            let next = self.peek()?;
-            if next == end {
-                self.chars.next();
-                return Ok(members);
-            }
-            let key = match next {
-                Some('"') => self.text()?,
-                Some(c) if is_word(c) => self.word(),
-                Some(_) => return self.error("expected a name"),
-                None => return self.error("a '{' isn't closed"),
-            };
-            let is_block = self.peek()? == Some('{');
-            if !is_block && !matches!(self.chars.next(), Some('=' | ':')) {
-                return self.error("expected '=' or '{' behind a name");
-            }
-            let value = self.value()?;
-            add(&mut members, key, value, is_block);
-            if self.peek()? == Some(',') {
-                self.chars.next();
-            }
+/// Reads a block after its name. Each label adds a level: `a "b" { … }` is `a { b { … } }`.
+fn block(lexer: &mut Lexer<'_>, first: Token, depth: usize) -> Result<Value, SyntaxError> {
+    check_depth(lexer, depth)?;
+    match first {
+        Token::Sign('{') => object(lexer, &Token::Sign('}'), depth),
+        Token::Word(label) | Token::Text(label) => {
+            let next = lexer.read()?;
+            Ok(Value::Object(Map::from_iter([(label, block(lexer, next, depth + 1)?)])))
         }
-    }
-
-    fn value(&mut self) -> Result<Value, HclError> {
-        self.depth += 1;
-        if self.depth > DEPTH_MAX {
-            return self.error("the values are nested too deeply");
+        Token::Number(_) | Token::Sign(_) | Token::End => {
+            Err(lexer.error("expected '=' or '{' after a name"))
         }
-        let value = match self.peek()? {
-            Some('{') => {
-                self.chars.next();
-                Value::Object(self.members(Some('}'))?)
-            }
-            Some('[') => self.list()?,
-            Some('"') => Value::String(self.text()?),
-            Some('<') => Value::String(self.heredoc()?),
-            Some(c) if is_word(c) => match self.word().as_str() {
-                "true" => Value::Bool(true),
-                "false" => Value::Bool(false),
-                word => match word.parse::<Number>() {
-                    Ok(number) => Value::Number(number),
-                    Err(_) => return self.error("expected a value; texts need quotes"),
-                },
-            },
-            _ => return self.error("expected a value"),
-        };
-        self.depth -= 1;
-        Ok(value)
-    }
-
-    fn list(&mut self) -> Result<Value, HclError> {
-        self.chars.next();
-        let mut list = Vec::new();
-        while self.peek()? != Some(']') {
-            list.push(self.value()?);
-            match self.peek()? {
-                Some(',') => {
-                    self.chars.next();
-                }
-                Some(']') => {}
-                _ => return self.error("expected ',' or ']' in a list"),
-            }
-        }
-        self.chars.next();
-        Ok(Value::Array(list))
-    }
-
-    fn word(&mut self) -> String {
-        let mut word = String::new();
-        while let Some(c) = self.chars.next_if(|c| is_word(*c)) {
-            word.push(c);
-        }
-        word
-    }
-
-    /// Reads a quoted text. Its escape sequences are those of JSON.
-    fn text(&mut self) -> Result<String, HclError> {
-        let mut quoted = String::from('"');
-        self.chars.next();
-        loop {
-            match self.chars.next() {
-                Some('"') => break,
-                Some('\\') => {
-                    quoted.push('\\');
-                    quoted.extend(self.chars.next());
-                }
-                None | Some('\n') => return self.error("a quote isn't closed"),
-                Some(c) => quoted.push(c),
-            }
-        }
-        quoted.push('"');
-        serde_json::from_str(&quoted).or_else(|_| self.error("a text has an invalid escape sequence"))
-    }
-
-    /// Reads a text of several lines: `<<END`, the lines, and `END`. With `<<-END` it may be indented.
-    fn heredoc(&mut self) -> Result<String, HclError> {
-        let begin = self.line;
-        let first = self.rest_of_line();
-        let Some(marker) = first.strip_prefix("<<").map(|marker| marker.trim_start_matches('-').trim())
-        else {
-            return self.error("expected a value");
-        };
-        let mut text = String::new();
-        while self.chars.peek().is_some() {
-            let line = self.rest_of_line();
-            if line.trim() == marker {
-                return Ok(text);
-            }
-            text.push_str(&line);
-            text.push('\n');
-        }
-        self.line = begin;
-        self.error("the text that begins here has no end")
-    }
-
-    fn rest_of_line(&mut self) -> String {
-        let mut line = String::new();
-        while let Some(c) = self.chars.next_if(|c| *c != '\n') {
-            line.push(c);
-        }
-        self.line += usize::from(self.chars.next().is_some());
-        line
-    }
-
-    /// Next character that is neither white space nor part of a comment.
-    fn peek(&mut self) -> Result<Option<char>, HclError> {
-        while let Some(c) = self.chars.next_if(|c| c.is_whitespace() || matches!(c, '#' | '/')) {
-            match c {
-                '\n' => self.line += 1,
-                '#' => drop(self.rest_of_line()),
-                '/' => match self.chars.next() {
-                    Some('/') => drop(self.rest_of_line()),
-                    Some('*') => self.skip_comment()?,
-                    _ => return self.error("comments begin with #, // or /*"),
-                },
-                _ => {}
-            }
-        }
-        Ok(self.chars.peek().copied())
-    }
-
-    fn skip_comment(&mut self) -> Result<(), HclError> {
-        while let Some(c) = self.chars.next() {
-            match c {
-                '*' if self.chars.next_if_eq(&'/').is_some() => return Ok(()),
-                '\n' => self.line += 1,
-                _ => {}
-            }
-        }
-        self.error("a comment isn't closed")
     }
 }
 
-fn is_word(c: char) -> bool {
-    c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '+')
+fn value(lexer: &mut Lexer<'_>, first: Token, depth: usize) -> Result<Value, SyntaxError> {
+    check_depth(lexer, depth)?;
+    let unquoted = lexer.error("expected a value; texts need quotes");
+    match first {
+        Token::Sign('{') => object(lexer, &Token::Sign('}'), depth),
+        Token::Sign('[') => list(lexer, depth),
+        Token::Text(text) => Ok(Value::String(text)),
+        Token::Word(word) => word.parse().map(Value::Bool).map_err(|_| unquoted),
+        Token::Number(word) => number(&word).map(Value::Number).ok_or(unquoted),
+        Token::Sign(_) | Token::End => Err(lexer.error("expected a value")),
+    }
 }
 
-/// Adds a member. Repeated blocks become a list.
-fn add(members: &mut Map<String, Value>, key: String, value: Value, is_block: bool) {
+fn list(lexer: &mut Lexer<'_>, depth: usize) -> Result<Value, SyntaxError> {
+    let mut list = Vec::new();
+    let mut next = lexer.read()?;
+    while next != Token::Sign(']') {
+        list.push(value(lexer, next, depth + 1)?);
+        next = lexer.read()?;
+        if next == Token::Sign(',') {
+            next = lexer.read()?;
+        } else if next != Token::Sign(']') {
+            return Err(lexer.error("expected ',' or ']' in a list"));
+        }
+    }
+    Ok(Value::Array(list))
+}
+
+fn check_depth(lexer: &Lexer<'_>, depth: usize) -> Result<(), SyntaxError> {
+    if depth > DEPTH_MAX { Err(lexer.error("the values are nested too deeply")) } else { Ok(()) }
+}
+
+/// Parses a number: `80`, `0x50`, the octal `0120`, or `8.0e1`.
+fn number(word: &str) -> Option<Number> {
+    let (sign, unsigned) = word.strip_prefix('-').map_or((1, word), |unsigned| (-1, unsigned));
+    let (digits, radix) = match unsigned.split_at_checked(2) {
+        Some(("0x" | "0X", digits)) => (digits, 16),
+        _ if unsigned.contains(['.', 'e', 'E']) => return Number::from_f64(word.parse().ok()?),
+        _ if unsigned.starts_with('0') => (unsigned, 8),
+        _ => (unsigned, 10),
+    };
+    // `from_str_radix` would accept a second sign.
+    let magnitude = i128::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with(['+', '-']))?;
+    Number::from_i128(sign * magnitude)
+}
+
+/// Adds a member. As in HCL 1, the objects and lists of a repeated key are collected in one list, and any other value
+/// replaces the earlier one.
+fn add(members: &mut Map<String, Value>, key: String, value: Value) {
     match members.get_mut(&key) {
-        Some(Value::Array(blocks)) if is_block => blocks.push(value),
-        Some(before) if is_block => *before = Value::Array(vec![before.take(), value]),
+        Some(before @ (Value::Array(_) | Value::Object(_))) if value.is_array() || value.is_object() => {
+            let mut all = super::listed(before.take());
+            all.extend(super::listed(value));
+            *before = Value::Array(all);
+        }
         _ => {
             members.insert(key, value);
         }
@@ -240,7 +147,7 @@ mod tests {
               END
             }
         "#;
-        let notes = "                first\n                second\n";
+        let notes = "  first\n  second\n";
         let expected = json!({
             "services": [{"name": "a", "port": 80}, {"name": "b"}],
             "service": {
@@ -256,22 +163,58 @@ mod tests {
         assert_eq!(parse("").unwrap(), json!({}));
     }
 
+    /// The values are those of `hashicorp/hcl` 1.0.0, except that it puts a single object into a list, too.
+    #[test]
+    fn values_are_those_of_hcl_1() {
+        let cases = [
+            ("a = { n = 1 }\na = { n = 2 }", json!([{"n": 1}, {"n": 2}])),
+            ("a { n = 1 }\na = { n = 2 }\na { n = 3 }", json!([{"n": 1}, {"n": 2}, {"n": 3}])),
+            ("a = [{ n = 1 }]\na = [{ n = 2 }]", json!([{"n": 1}, {"n": 2}])),
+            ("a = [1]\na = [2]", json!([1, 2])),
+            ("a = 1\na = 2", json!(2)),
+            ("a \"b\" c { n = 1 }", json!({"b": {"c": {"n": 1}}})),
+            ("a \"b\" { n = 1 }\na \"c\" { n = 2 }", json!([{"b": {"n": 1}}, {"c": {"n": 2}}])),
+            ("a = [0x50, 0X1e, 0644, 0, -7, -0x10]", json!([80, 30, 420, 0, -7, -16])),
+            ("a = [1.5, .5, 1e+3, 010.5]", json!([1.5, 0.5, 1000.0, 10.5])),
+            (r#"a = "${f("a")}""#, json!(r#"${f("a")}"#)),
+            (r#"a = "$\t${ {"\n"} }\t""#, json!("$\t${ {\"\\n\"} }\t")),
+            (r#"a = "\U0001F600\u00e9\xc3\xa9\101\a\v""#, json!("😀ééA\u{7}\u{b}")),
+            ("a = \"x\ty\"", json!("x\ty")),
+            ("a = <<-E\n  x\n    y\n  E\n", json!("x\n  y\n")),
+            ("a = <<-E\r\n  x\r\n  E\r\n", json!("x\n")),
+            ("a = <<-E\n  x\n y\n  E\n", json!("  x\n y\n")),
+            ("a = <<E\n  x E\nE\n", json!("  x E\n")),
+            ("a = <<E\n  x\n  E\n", json!("  x\n  ")),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(parse(text), Ok(json!({"a": expected})), "{text}");
+        }
+    }
+
     #[test]
     fn errors_name_the_line() {
         let cases = [
             ("a = 1\nservice {", "line 2: a '{' isn't closed"),
             ("a = web", "line 1: expected a value; texts need quotes"),
-            ("\n\nservice \"web\" {}", "line 3: expected '=' or '{' behind a name"),
+            ("\n\nservice \"web\" = {}", "line 3: expected '=' or '{' after a name"),
+            ("a = 089", "line 1: expected a value; texts need quotes"),
+            ("a = 0x-5", "line 1: expected a value; texts need quotes"),
+            ("a = <<E\nx\nE\nb = \"${\n}\"\nc = $", "line 6: expected a value"),
+            ("a = \"${x\"", "line 1: a '${' in a text isn't closed"),
             ("a = \"x", "line 1: a quote isn't closed"),
             ("a = [1 2]", "line 1: expected ',' or ']' in a list"),
             ("a = <<END\nx", "line 1: the text that begins here has no end"),
-            ("/* a", "line 1: a comment isn't closed"),
+            ("/* a", "line 1: this comment isn't closed"),
             ("= 1", "line 1: expected a name"),
         ];
         for (text, expected) in cases {
             assert_eq!(parse(text).unwrap_err().to_string(), expected, "{text}");
         }
-        let deep = format!("a = {}", "[".repeat(100_000));
-        assert!(parse(&deep).unwrap_err().to_string().contains("nested too deeply"));
+        for text in [r#"a = "\q""#, r#"a = "\xff""#, r#"a = "\400""#, r#"a = "\ud83d""#, r#"a = "\u00é""#] {
+            assert!(parse(text).unwrap_err().to_string().starts_with("line 1: invalid escape"), "{text}");
+        }
+        for deep in [format!("a = {}", "[".repeat(100_000)), "a ".repeat(100_000), "a {".repeat(100_000)] {
+            assert!(parse(&deep).unwrap_err().to_string().contains("nested too deeply"));
+        }
     }
 }

@@ -11,7 +11,6 @@
 //! Consul ignores what it doesn't know. Here it is an error, because a misspelt rule that refuses something would
 //! otherwise allow it.
 
-mod lex;
 #[cfg(test)]
 mod tests;
 
@@ -20,8 +19,10 @@ use std::fmt::Write;
 use serde_json::Value;
 use spine_core::access::{Access, NamePattern, Resource, Rule};
 
-use self::lex::{Lexer, Token};
-use crate::limits::POLICY_NAMES_BYTES_MAX;
+use crate::{
+    hcl::{Lexer, SyntaxError, Token},
+    limits::POLICY_NAMES_BYTES_MAX,
+};
 
 /// Error in the text of a policy, for its author.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +30,12 @@ use crate::limits::POLICY_NAMES_BYTES_MAX;
 pub(crate) struct RulesError {
     line: usize,
     text: String,
+}
+
+impl From<SyntaxError> for RulesError {
+    fn from(SyntaxError { line, text }: SyntaxError) -> Self {
+        Self { line, text: text.into() }
+    }
 }
 
 /// Resources whose items have names. `NAME_prefix` is for all names with a prefix.
@@ -53,7 +60,8 @@ const UNNAMED: [(&str, Resource); 5] = [
 
 /// Parses the text of a policy. An empty text has no rules.
 pub(crate) fn parse(text: &str) -> Result<Vec<Rule>, RulesError> {
-    let mut lexer = Lexer::new(text);
+    // A name may contain `${`, which must not make the rules after it a part of the name.
+    let mut lexer = Lexer::without_interpolations(text);
     let mut parser =
         Parser { next: lexer.read()?, lexer, rules: Vec::new(), unnamed: Vec::new(), names_bytes: 0 };
     if parser.take('{')? {
@@ -176,7 +184,7 @@ impl Parser<'_> {
         })?;
         let Some(policy) = policy else {
             let text = format!("the rule for {name:?} before this has no policy");
-            return Err(self.lexer.error(text));
+            return Err(self.error(text));
         };
         self.add(names, name, policy)?;
         if is_service {
@@ -200,7 +208,7 @@ impl Parser<'_> {
         self.names_bytes += name.len();
         if self.names_bytes > POLICY_NAMES_BYTES_MAX {
             let text = format!("the names of all rules are longer than {POLICY_NAMES_BYTES_MAX} bytes");
-            return Err(self.lexer.error(text));
+            return Err(self.error(text));
         }
         let name = name.to_owned().into();
         let names = if is_prefix { NamePattern::Prefix(name) } else { NamePattern::Exact(name) };
@@ -223,7 +231,7 @@ impl Parser<'_> {
                 "write" => Some(Some(Access::Write)),
                 _ => None,
             },
-            Token::Word(_) | Token::Sign(_) | Token::End => None,
+            Token::Word(_) | Token::Number(_) | Token::Sign(_) | Token::End => None,
         };
         let Some(access) = access else {
             let list = if has_list { r#""list", "# } else { "" };
@@ -233,7 +241,7 @@ impl Parser<'_> {
         Ok(access)
     }
 
-    /// Reads one object, or a list of objects. `content` reads an object from behind its opening brace.
+    /// Reads one object, or a list of objects. `content` reads an object after its opening brace.
     fn objects(
         &mut self,
         mut content: impl FnMut(&mut Self) -> Result<(), RulesError>,
@@ -288,13 +296,17 @@ impl Parser<'_> {
     fn keyword(&self) -> String {
         match &self.next {
             Token::Word(word) | Token::Text(word) => word.to_ascii_lowercase(),
-            Token::Sign(_) | Token::End => String::new(),
+            Token::Number(_) | Token::Sign(_) | Token::End => String::new(),
         }
+    }
+
+    fn error(&self, text: String) -> RulesError {
+        RulesError { line: self.lexer.line, text }
     }
 
     /// Error about the next token.
     fn unexpected(&self, expected: &str) -> RulesError {
-        self.lexer.error(format!("expected {expected}, found {}", self.next))
+        self.error(format!("expected {expected}, found {}", self.next))
     }
 }
 

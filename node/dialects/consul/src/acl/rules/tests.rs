@@ -72,6 +72,17 @@ fn reads_json_as_consul_does() {
 }
 
 #[test]
+fn a_byte_order_mark_and_the_escapes_of_hcl_are_read() {
+    assert_eq!(shown("\u{feff}key \"\\x41\\102\\xc3\\xa9\" { policy = \"read\" }"), "read key \"ABé\"\n");
+}
+
+#[test]
+fn a_name_with_the_start_of_an_interpolation_ends_at_its_quote() {
+    let text = r#"key "${" { policy = "read" } key "}" { policy = "deny" } key "${\"}" { policy = "deny" }"#;
+    assert_eq!(shown(text), "read key \"${\"\ndeny key \"}\"\ndeny key \"${\\\"}\"\n");
+}
+
+#[test]
 fn a_text_without_rules_is_valid() {
     for text in ["", " \n# nothing", "{}", r#"{"key": {}, "service": []}"#] {
         assert_eq!(shown(text), "", "{text}");
@@ -116,10 +127,10 @@ fn errors_name_the_line_and_what_is_allowed() {
         ("key \"a\n\" {}", "line 1: a quote isn't closed".into()),
         ("/* a\nb", "line 1: this comment isn't closed".into()),
         ("/ a", "line 1: unexpected '/': comments begin with #, // or /*".into()),
-        ("acl = 1", "line 1: unexpected '1'".into()),
+        ("acl = 1", "line 1: expected \"deny\", \"read\", or \"write\", found 1".into()),
         (
-            r#"key "\x41" {}"#,
-            r#"line 1: invalid escape sequence: allowed are \" \\ \/ \b \f \n \r \t, \uXXXX and \UXXXXXXXX"#
+            r#"key "\q" {}"#,
+            r#"line 1: invalid escape sequence: allowed are \" \\ \/ \a \b \f \n \r \t \v, \uXXXX, \UXXXXXXXX, and UTF-8 as \xXX or \OOO"#
                 .into(),
         ),
     ];
@@ -185,7 +196,7 @@ proptest! {
     fn damaged_texts_give_an_error_or_rules(
         rules in vec(any_rule(), 0..4),
         is_json: bool,
-        cuts in vec((any::<prop::sample::Index>(), select(vec!["", "{", "}", "\"", "[", "]", "\\", "/*", "\n", "=", "key", "\u{0}"])), 1..5),
+        cuts in vec((any::<prop::sample::Index>(), select(vec!["", "{", "}", "\"", "[", "]", "\\", "/*", "\n", "=", "key", "<<", "\u{0}"])), 1..5),
     ) {
         let written = if is_json { json(&rules) } else { write(&rules) };
         let mut written: Vec<char> = written.chars().collect();
