@@ -9,37 +9,55 @@
 
 pub mod access;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod bearer;
+#[doc(hidden)]
+pub mod caller;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod client_address;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod compiling;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod draw;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod duration;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod excess;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod gateway;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod grpc_status;
 pub mod hub;
+#[cfg(feature = "dialects")]
+#[doc(hidden)]
+pub mod jwt;
 pub mod limits;
 pub mod local;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod login;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod mesh;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod queue;
 pub mod read;
 pub mod registry;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod restore;
 pub mod seal;
 pub mod secrets;
 #[cfg(feature = "dialects")]
+#[doc(hidden)]
 pub mod snapshot_file;
 pub mod upgrade;
 pub mod view;

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use spine_core::{
     Applied, Command, Dialect, Index, NameError, NodeName, Outcome, Rejection, Renewal, Renewed, RequestId,
     State, Time, WallTime,
-    access::{Access, Need, Resource, UserLogin},
+    access::{Access, Need, Resource},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -128,22 +128,6 @@ impl Context {
 #[derive(Clone)]
 pub struct Credential(pub Arc<str>);
 
-impl Credential {
-    /// Credential of a user whose token or certificate this server has verified. It counts only in etcd's API, where no
-    /// client can send it: credentials come in a header there, and this one contains a line break.
-    pub fn of_login(login: &UserLogin) -> Self {
-        let verified_at = login.verified_at.map(|at| at.to_string()).unwrap_or_default();
-        Self(format!("\n{verified_at}\n{}", login.user).into())
-    }
-
-    /// Login from which [`of_login`](Self::of_login) has made the credential of a request through `dialect`.
-    pub fn login(&self, dialect: Dialect) -> Option<UserLogin> {
-        let text = self.0.strip_prefix('\n').filter(|_| dialect == Dialect::Etcd)?;
-        let (verified_at, user) = text.split_once('\n')?;
-        Some(UserLogin { user: user.into(), verified_at: verified_at.parse().ok() })
-    }
-}
-
 impl std::fmt::Debug for Credential {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Credential(..)")
@@ -258,7 +242,7 @@ pub struct NodeStatus {
     pub index: Index,
     /// Cluster time of the last applied entry.
     pub time: Time,
-    /// Rules version in force.
+    /// Feature level in force.
     pub rules: u32,
     /// Size of the state in bytes.
     pub state_bytes: u64,
@@ -297,7 +281,7 @@ pub enum AdminCommand {
     },
     /// Report the state of the last upgrade.
     UpgradeStatus,
-    /// Enable the newest rules version that all servers support now. Downgrading to an older release is no longer
+    /// Enable the newest feature level that all servers support now. Downgrading to an older release is no longer
     /// possible afterwards.
     FinalizeUpgrade,
 }

@@ -16,7 +16,7 @@ use spine_core::{
     access::{AuthChange, Governance, Mode, User, UserLogin},
 };
 use spine_etcd_proto::etcdserverpb as pb;
-use spine_registry::access::check_protection;
+use spine_registry::{access::check_protection, caller::Caller};
 
 pub(crate) use self::tokens::identify;
 pub use self::tokens::{TokenSettings, token_of};
@@ -47,10 +47,10 @@ async fn change(call: &Call, change: AuthChange) -> Result<Option<pb::ResponseHe
 async fn tables(call: &Call, is_own: impl FnOnce(&User) -> bool) -> Result<Governance> {
     let view = call.consistent_view().await?;
     let tables = call.api.own(&GovernanceTables);
-    let login = call.cx.credential.as_ref().and_then(|credential| credential.login(call.cx.dialect));
-    let user =
-        login.filter(|login| tables.login(login).is_ok()).and_then(|login| tables.users().get(&login.user));
-    if user.is_some_and(|user| is_own(&user.content)) {
+    if let Caller::VerifiedUser(login) = call.cx.caller()
+        && tables.login(&login).is_ok()
+        && tables.users().get(&login.user).is_some_and(|user| is_own(&user.content))
+    {
         return Ok(tables);
     }
     Ok(view.ask(&GovernanceTables)?.value)

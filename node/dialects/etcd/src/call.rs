@@ -14,6 +14,7 @@ use spine_etcd_proto::etcdserverpb::ResponseHeader;
 use spine_registry::{
     Consistency, Context, Error, Read, Registry, View,
     access::{Demand, precheck},
+    caller::Caller,
     registry::Credential,
 };
 use tokio::sync::Semaphore;
@@ -123,6 +124,11 @@ impl Call {
         let mut cx = Context::new(Dialect::Etcd);
         cx.peer.clone_from(&connection.address);
         Ok(Self { api, cx, token: token_of(headers), method, needs_leader })
+    }
+
+    /// Caller whose token isn't accepted as that of a user. The authorizer decides about it.
+    pub(crate) fn unverified_caller(&self) -> Caller {
+        self.token.clone().map_or(Caller::Anonymous, Caller::Secret)
     }
 
     /// Refuses the call on a server without a vote.

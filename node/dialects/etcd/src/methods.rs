@@ -26,7 +26,7 @@ use crate::{
 pub(crate) struct Method {
     /// Path in gRPC: `/SERVICE/METHOD`.
     pub(crate) path: &'static str,
-    /// Paths in the gateway, behind `/v3/`.
+    /// Paths in the gateway, after `/v3/`.
     pub(crate) gateway: &'static [&'static str],
     pub(crate) shape: Shape,
     served: Served,
@@ -214,12 +214,13 @@ impl MethodId {
                 call.require_voter()?;
             }
             if *served != Served::Anonymous {
-                match auth::identify(&call, headers, connection).await {
-                    Ok(credential) => call.cx.credential = credential,
+                let caller = match auth::identify(&call, headers, connection).await {
+                    Ok(caller) => caller,
                     // The stream begins all the same, and its first request is refused.
-                    Err(_) if *shape == Shape::Bidirectional => call.cx.credential = auth::token_of(headers),
+                    Err(_) if *shape == Shape::Bidirectional => call.unverified_caller(),
                     Err(error) => return Err(error),
-                }
+                };
+                call.cx.set_caller(caller);
             }
             handle(call, requests).await
         };

@@ -30,7 +30,8 @@ impl StreamLogin {
             let headers = HeaderMap::from_iter([(http::header::AUTHORIZATION, token)]);
             let identified = auth::identify(&self.call, &headers, &ClientConnection::default()).await;
             // A JWT from before a change of users or roles counts as unknown, as at the beginning of a stream.
-            self.call.cx.credential = identified.unwrap_or_else(|_| self.call.token.clone());
+            let caller = identified.unwrap_or_else(|_| self.call.unverified_caller());
+            self.call.cx.set_caller(caller);
             self.verified_in = second;
         }
         self.call.cx.clone()

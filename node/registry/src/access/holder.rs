@@ -12,7 +12,7 @@ use spine_core::{
 use spine_grant::{Grant, GrantCache};
 
 use super::{ExternalIdentities, Sender, hash_secret, principals::Principals};
-use crate::registry::Credential;
+use crate::{caller::Caller, registry::Credential};
 
 /// Least length of a grant's text. A key, its secret and a signature alone have 128 bytes, which is more in base64.
 /// Tokens of Consul have 36 characters.
@@ -28,7 +28,7 @@ pub(super) struct Holders {
     pub(super) identities: OnceLock<Arc<dyn ExternalIdentities>>,
 }
 
-/// Holder of a credential. Whether it is valid at this time is judged by the authorizer.
+/// Holder of a credential. The authorizer checks whether it is valid at this time.
 pub(super) struct Holder {
     pub(super) principal: Arc<Principal>,
     /// Grant, if that is the credential. It may have further conditions.
@@ -49,25 +49,24 @@ impl Holders {
     pub(super) fn find(&self, state: &State, sender: Sender<'_>) -> Result<Holder, Reason> {
         let governance = state.governance();
         let find = |credential| self.principals.find(governance, credential, &self.datacenter);
-        if let Some(login) = sender.credential.and_then(|credential| credential.login(sender.dialect)) {
-            return Ok(Holder { principal: find(StoredCredential::User(login))?, grant: None });
-        }
-        let hash = sender.credential.map(|Credential(secret)| hash_secret(secret));
-        let token = find(hash.map_or(StoredCredential::Anonymous, StoredCredential::Token));
-        match (token, sender.credential) {
+        let without_grant = |principal| Holder { principal, grant: None };
+        let text = match Caller::decode(sender.credential, sender.dialect) {
+            Caller::Anonymous => return find(StoredCredential::Anonymous).map(without_grant),
+            Caller::VerifiedUser(login) => return find(StoredCredential::User(login)).map(without_grant),
+            Caller::Secret(Credential(text)) => text,
+        };
+        match find(StoredCredential::Token(hash_secret(&text))) {
             // The parts of a JWT are separated by dots, which neither tokens nor grants contain.
-            (Err(Reason::UnknownCredential), Some(Credential(text))) if text.contains('.') => {
+            Err(Reason::UnknownCredential) if text.contains('.') => {
                 let identities = self.identities.get().ok_or(Reason::UnknownCredential)?;
-                Ok(Holder { principal: identities.identify(governance, text)?, grant: None })
+                identities.identify(governance, &text).map(without_grant)
             }
-            (Err(Reason::UnknownCredential), Some(Credential(text)))
-                if text.len() >= GRANT_TEXT_BYTES_MIN =>
-            {
-                let grant = self.grants.verify(text, governance)?;
+            Err(Reason::UnknownCredential) if text.len() >= GRANT_TEXT_BYTES_MIN => {
+                let grant = self.grants.verify(&text, governance)?;
                 check_conditions(&grant, sender)?;
                 Ok(Holder { principal: grant.principal.clone(), grant: Some(grant) })
             }
-            (token, _) => Ok(Holder { principal: token?, grant: None }),
+            token => token.map(without_grant),
         }
     }
 }

@@ -125,8 +125,8 @@ fn name(
     };
     let (mut name, mut is_complete) = (String::new(), true);
     let mut rest = &*rule.name;
-    while let Some((before, behind)) = rest.split_once("${") {
-        let (variable, after) = behind.split_once('}').ok_or_else(|| invalid("a '}' is missing".into()))?;
+    while let Some((before, opened)) = rest.split_once("${") {
+        let (variable, after) = opened.split_once('}').ok_or_else(|| invalid("a '}' is missing".into()))?;
         let value = variables.get(variable.trim());
         let value = value.ok_or_else(|| invalid(format!("unknown variable {:?}", variable.trim())))?;
         name.push_str(before);

@@ -2,13 +2,16 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use spine_core::WallTime;
 
-use super::{Identity, crypto::Algorithm, keys::KeySet, method::JwtConfig};
-use crate::{access::IdentityError, limits::JWT_BYTES_MAX};
+use super::{Identity, keys::KeySet, method::JwtConfig};
+use crate::{
+    access::IdentityError,
+    jwt::{Algorithm, UnverifiedJwt},
+    limits::JWT_BYTES_MAX,
+};
 
 type Claims = Map<String, Value>;
 
@@ -35,22 +38,14 @@ impl<'a> Parts<'a> {
             let text = format!("it has {} bytes, at most {JWT_BYTES_MAX} are allowed", token.len());
             return Err(IdentityError::Malformed(text));
         }
-        let missing = || IdentityError::Malformed("it hasn't three parts".into());
-        let (message, signature) = token.rsplit_once('.').ok_or_else(missing)?;
-        let (header, claims) = message.split_once('.').ok_or_else(missing)?;
-        Ok(Self { header: read(header)?, claims: read(claims)?, message, signature: decode(signature)? })
+        let jwt = UnverifiedJwt::split(token)?;
+        Ok(Self {
+            header: jwt.header()?,
+            claims: jwt.claims()?,
+            message: jwt.message,
+            signature: jwt.signature()?,
+        })
     }
-}
-
-/// Decodes a part. No error quotes the token.
-fn decode(part: &str) -> Result<Vec<u8>, IdentityError> {
-    let decoded = BASE64_URL_SAFE_NO_PAD.decode(part);
-    decoded.map_err(|_| IdentityError::Malformed("a part isn't base64".into()))
-}
-
-fn read<T: DeserializeOwned>(part: &str) -> Result<T, IdentityError> {
-    serde_json::from_slice(&decode(part)?)
-        .map_err(|_| IdentityError::Malformed("a part isn't the JSON object of a JWT".into()))
 }
 
 /// Issuer that a JWT names, and the id of the key with which it says to be signed. The JWT isn't verified yet.

@@ -10,7 +10,7 @@ use spki::{
     der::{Decode, Tag, Tagged, asn1::AnyRef},
 };
 
-use super::crypto::PublicKey;
+use crate::jwt::PublicKey;
 
 /// Key of a JWKS document. Which fields it has depends on its kind.
 #[derive(Default, Deserialize)]
@@ -49,7 +49,7 @@ impl Jwk {
     }
 }
 
-/// Reads a public key, or the key of a certificate, in PEM format. Nothing else of a certificate is judged.
+/// Reads a public key, or the key of a certificate, in PEM format. Nothing else of a certificate is validated.
 pub(super) fn from_pem(text: &str) -> Option<PublicKey> {
     // PEM libraries insist on lines of 64 characters, which keys in JSON and YAML files often lack.
     let (_, text) = text.split_once("-----BEGIN ")?;

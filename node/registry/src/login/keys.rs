@@ -15,11 +15,14 @@ use url::Url;
 
 use super::{
     LoginHost, LoginRequest,
-    crypto::{Algorithm, PublicKey},
     key_format::{Jwk, from_pem},
     method::{JwtConfig, KeyAddress, KeySource},
 };
-use crate::{access::IdentityError, limits::ISSUER_KEYS_MAX};
+use crate::{
+    access::IdentityError,
+    jwt::{Algorithm, PublicKey},
+    limits::ISSUER_KEYS_MAX,
+};
 
 /// Time after which keys are fetched again when one is needed.
 pub(super) const REFRESHED_AFTER: Duration = Duration::from_mins(5);

@@ -7,12 +7,12 @@ use serde_json::{Map, Value};
 use spine_core::access::{AuthMethod, AuthMethodKind};
 use url::Url;
 
-use super::{
-    Notation,
-    crypto::{ALGORITHMS, Algorithm},
-    keys::KeySet,
+use super::{Notation, keys::KeySet};
+use crate::{
+    access::IdentityError,
+    jwt::{ALGORITHMS, Algorithm},
+    limits::JWT_KEYS_TRIED_MAX,
 };
-use crate::{access::IdentityError, limits::JWT_KEYS_TRIED_MAX};
 
 /// Leeway for a missing `exp` or `nbf`, in milliseconds, as in Consul.
 const CLAIM_LEEWAY: u64 = 150_000;

@@ -8,7 +8,6 @@
 //! `kubernetes` has it verified. Both return an [`Identity`], to which `binding` applies the rules.
 
 mod binding;
-mod crypto;
 pub mod exchange;
 mod jwt;
 mod key_format;
@@ -228,7 +227,7 @@ impl ExternalIdentities for Identities {
         let id = jwt::origin(credential).ok().and_then(|(_, id)| id);
         for config in self.without_keys(governance, credential) {
             if let Some(config) = config.jwt() {
-                // An error is found again when the credential is judged.
+                // An error is found again when the credential is verified.
                 let _ = self.keys.fetched(config, id.as_deref()).await;
             }
         }

@@ -6,15 +6,15 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use ring::{
     hmac,
     rand::SystemRandom,
-    signature::{
-        self as ring_signature, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair,
-        UnparsedPublicKey, VerificationAlgorithm,
-    },
+    signature::{self as ring_signature, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair},
 };
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 use spine_core::access::SecretHash;
-use spine_registry::access::hash_secret;
+use spine_registry::{
+    access::hash_secret,
+    jwt::{Algorithm, PublicKey, UnverifiedJwt},
+};
 
 /// Content of a token, with etcd's names.
 #[derive(Serialize, Deserialize)]
@@ -34,12 +34,10 @@ pub(super) struct JwtKey {
     fingerprint: SecretHash,
 }
 
-type Verification = &'static dyn VerificationAlgorithm;
-
 enum Signer {
     Hmac(hmac::Key),
-    Rsa(RsaKeyPair, &'static dyn RsaEncoding, Verification),
-    Ecdsa(EcdsaKeyPair, Verification),
+    Rsa(RsaKeyPair, &'static dyn RsaEncoding),
+    Ecdsa(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
 }
 
@@ -51,26 +49,26 @@ impl JwtKey {
         let key = PrivateKeyDer::from_pem_slice(file);
         let der = key.as_ref().map_or(&[][..], PrivateKeyDer::secret_der);
         let hmac = |hash| (!file.trim_ascii().is_empty()).then(|| Signer::Hmac(hmac::Key::new(hash, file)));
-        let rsa = |padding: &'static dyn RsaEncoding, verification: Verification| {
+        let rsa = |padding: &'static dyn RsaEncoding| {
             let pair = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der));
-            Some(Signer::Rsa(pair.ok()?, padding, verification))
+            Some(Signer::Rsa(pair.ok()?, padding))
         };
-        let ecdsa = |curve, verification: Verification| {
+        let ecdsa = |curve| {
             let pair = EcdsaKeyPair::from_pkcs8(curve, der, &SystemRandom::new());
-            Some(Signer::Ecdsa(pair.ok()?, verification))
+            Some(Signer::Ecdsa(pair.ok()?))
         };
         let signer = match method {
             "HS256" => hmac(hmac::HMAC_SHA256),
             "HS384" => hmac(hmac::HMAC_SHA384),
             "HS512" => hmac(hmac::HMAC_SHA512),
-            "RS256" => rsa(&s::RSA_PKCS1_SHA256, &s::RSA_PKCS1_2048_8192_SHA256),
-            "RS384" => rsa(&s::RSA_PKCS1_SHA384, &s::RSA_PKCS1_2048_8192_SHA384),
-            "RS512" => rsa(&s::RSA_PKCS1_SHA512, &s::RSA_PKCS1_2048_8192_SHA512),
-            "PS256" => rsa(&s::RSA_PSS_SHA256, &s::RSA_PSS_2048_8192_SHA256),
-            "PS384" => rsa(&s::RSA_PSS_SHA384, &s::RSA_PSS_2048_8192_SHA384),
-            "PS512" => rsa(&s::RSA_PSS_SHA512, &s::RSA_PSS_2048_8192_SHA512),
-            "ES256" => ecdsa(&s::ECDSA_P256_SHA256_FIXED_SIGNING, &s::ECDSA_P256_SHA256_FIXED),
-            "ES384" => ecdsa(&s::ECDSA_P384_SHA384_FIXED_SIGNING, &s::ECDSA_P384_SHA384_FIXED),
+            "RS256" => rsa(&s::RSA_PKCS1_SHA256),
+            "RS384" => rsa(&s::RSA_PKCS1_SHA384),
+            "RS512" => rsa(&s::RSA_PKCS1_SHA512),
+            "PS256" => rsa(&s::RSA_PSS_SHA256),
+            "PS384" => rsa(&s::RSA_PSS_SHA384),
+            "PS512" => rsa(&s::RSA_PSS_SHA512),
+            "ES256" => ecdsa(&s::ECDSA_P256_SHA256_FIXED_SIGNING),
+            "ES384" => ecdsa(&s::ECDSA_P384_SHA384_FIXED_SIGNING),
             "EdDSA" => Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).ok().map(Signer::Ed25519),
             _ => {
                 return Err(format!("the method {method:?} is not supported; use ES256, RS256 or EdDSA"));
@@ -93,12 +91,12 @@ impl JwtKey {
         let message = text.as_bytes();
         let signature = match &self.signer {
             Signer::Hmac(key) => BASE64.encode(hmac::sign(key, message)),
-            Signer::Rsa(pair, padding, _) => {
+            Signer::Rsa(pair, padding) => {
                 let mut signature = vec![0; pair.public().modulus_len()];
                 pair.sign(*padding, &SystemRandom::new(), message, &mut signature).expect(RANDOM);
                 BASE64.encode(signature)
             }
-            Signer::Ecdsa(pair, _) => BASE64.encode(pair.sign(&SystemRandom::new(), message).expect(RANDOM)),
+            Signer::Ecdsa(pair) => BASE64.encode(pair.sign(&SystemRandom::new(), message).expect(RANDOM)),
             Signer::Ed25519(pair) => BASE64.encode(pair.sign(message)),
         };
         format!("{text}.{signature}")
@@ -106,19 +104,20 @@ impl JwtKey {
 
     /// Claims of a token that this key has signed.
     pub(super) fn verify(&self, token: &str) -> Option<Claims> {
-        let (text, signature) = token.rsplit_once('.')?;
-        let (message, signature) = (text.as_bytes(), BASE64.decode(signature).ok()?);
-        let verify = |verification: Verification, key: &[u8]| {
-            UnparsedPublicKey::new(verification, key).verify(message, &signature)
+        let jwt = UnverifiedJwt::split(token).ok()?;
+        let message = jwt.message.as_bytes();
+        let signature = jwt.signature().ok()?;
+        let has_signed = |key: PublicKey| {
+            Algorithm::named(&self.method)
+                .is_some_and(|algorithm| key.has_signed(algorithm, message, &signature))
         };
-        let verified = match &self.signer {
-            Signer::Hmac(key) => hmac::verify(key, message, &signature),
-            Signer::Rsa(pair, _, verification) => verify(*verification, pair.public_key().as_ref()),
-            Signer::Ecdsa(pair, verification) => verify(*verification, pair.public_key().as_ref()),
-            Signer::Ed25519(pair) => verify(&ring_signature::ED25519, pair.public_key().as_ref()),
+        let is_signed = match &self.signer {
+            Signer::Hmac(key) => hmac::verify(key, message, &signature).is_ok(),
+            Signer::Rsa(pair, _) => has_signed(PublicKey::RsaDer(pair.public_key().as_ref().into())),
+            Signer::Ecdsa(pair) => has_signed(PublicKey::Ecdsa(pair.public_key().as_ref().into())),
+            Signer::Ed25519(pair) => has_signed(PublicKey::Ed25519(pair.public_key().as_ref().into())),
         };
-        verified.ok()?;
-        serde_json::from_slice(&BASE64.decode(text.split_once('.')?.1).ok()?).ok()
+        if is_signed { jwt.claims().ok() } else { None }
     }
 }
 

@@ -17,7 +17,7 @@ use spine_core::{
     access::{SecretHash, UserLogin},
     etcd::EtcdUpdate,
 };
-use spine_registry::{Context, access::hash_secret, registry::Credential};
+use spine_registry::{Context, access::hash_secret, caller::Caller, registry::Credential};
 
 use super::jwt::{Claims, JwtKey};
 use crate::{
@@ -114,22 +114,22 @@ async fn keep(api: &Api, secret: SecretHash, login: UserLogin) -> Result<()> {
     Ok(())
 }
 
-/// Credential of a call. A token that isn't a user's is left to the authorizer.
+/// Identifies the caller. A token that isn't a user's is left to the authorizer.
 pub(crate) async fn identify(
     call: &Call,
     headers: &HeaderMap,
     connection: &ClientConnection,
-) -> Result<Option<Credential>> {
+) -> Result<Caller> {
     let Some(token) = token_of(headers) else {
-        let login = |user| Credential::of_login(&UserLogin { user, verified_at: None });
-        return Ok(connection.common_name.clone().map(login));
+        let login = |user| Caller::VerifiedUser(UserLogin { user, verified_at: None });
+        return Ok(connection.common_name.clone().map_or(Caller::Anonymous, login));
     };
     let login = if token.0.as_bytes().get(SIMPLE_DIGITS) == Some(&b'.') {
         Box::pin(simple_login(call, hash_secret(&token.0))).await?
     } else {
         jwt_login(call, &token.0)?
     };
-    Ok(Some(login.as_ref().map_or(token, Credential::of_login)))
+    Ok(login.map_or(Caller::Secret(token), Caller::VerifiedUser))
 }
 
 async fn simple_login(call: &Call, secret: SecretHash) -> Result<Option<UserLogin>> {
