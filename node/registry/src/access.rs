@@ -1,6 +1,6 @@
 //! Access control: the holder of a request's credential, and whether it may do what the request needs.
 //!
-//! The rules are in [`spine_core::access`]. This module adds what they need from outside: the clock, the hash of a secret,
+//! The decisions are in [`spine_core::access`]. This module adds what they need from outside: the clock, the hash of a secret,
 //! and caches of the principals. The leader authorizes writes here, and each server restricts its answers.
 
 mod holder;
@@ -190,7 +190,7 @@ impl AccessControl {
         self.holders.identities.get()
     }
 
-    /// Fetches what this server needs to judge a credential. Whoever takes a request calls this before the request is
+    /// Fetches what this server needs to verify a credential. Whoever takes a request calls this before the request is
     /// authorized, because the authorizer doesn't wait.
     pub async fn prepare(&self, state: &State, credential: Option<&Credential>) {
         if let (Some(Credential(text)), Some(identities)) = (credential, self.identities())
@@ -291,7 +291,7 @@ impl AccessControl {
             return Ok(authorization(author, Vec::new()));
         }
         let needs = write.needs(Needs::of(&author, state).numbered(id));
-        self.judge(state, sender.dialect, principal, &needs)?;
+        self.enforce(state, sender.dialect, principal, &needs)?;
         if let Ok(holder) = &holder
             && !holder.may_register_at(|| write.addresses(state))
         {
@@ -315,7 +315,7 @@ impl AccessControl {
             return Ok(());
         }
         let holder = self.holders.find(state, sender);
-        self.judge(state, sender.dialect, principal(&holder), needs)
+        self.enforce(state, sender.dialect, principal(&holder), needs)
     }
 
     /// Decides whether a credential would allow an access if everything needed a right. Nothing is counted or logged.
@@ -324,6 +324,7 @@ impl AccessControl {
     }
 
     /// Decides the same for a principal.
+    #[doc(hidden)]
     pub fn explain_for(
         &self,
         governance: &Governance,
@@ -352,7 +353,7 @@ impl AccessControl {
     }
 
     /// Asks the authorizer, and reports a refusal. In a dry run a refusal is no error.
-    fn judge(
+    fn enforce(
         &self,
         state: &State,
         dialect: Dialect,
@@ -398,6 +399,7 @@ pub(crate) struct ReadRights<'a> {
 
 /// Identity of the rights that restricted an answer. Two requests with equal ones get the same answers, whoever sends them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[doc(hidden)]
 pub struct RightsId {
     /// `None` for a credential that isn't valid, in a dry run.
     rules: Option<RulesAddress>,
@@ -440,7 +442,7 @@ impl ReadRights<'_> {
         let Answer { value, index, interest, .. } = query.ask(state);
         let restricted = query.restrict(value, &reader);
         if let Err(need) = &restricted {
-            self.judge(state, std::slice::from_ref(need))?;
+            self.enforce(state, std::slice::from_ref(need))?;
         }
         let answer = match restricted {
             Ok(value) if !(reader.has_hidden() && self.is_dry_run) => {
@@ -459,7 +461,7 @@ impl ReadRights<'_> {
         let rules = principal(&self.holder).ok().map(|principal| &*principal.rules);
         match query.restrict(query.ask(&EMPTY).value, &Reader::new(self.mode, rules)) {
             Ok(_) => Ok(()),
-            Err(need) => self.judge(state, &[need]),
+            Err(need) => self.enforce(state, &[need]),
         }
     }
 
@@ -508,13 +510,13 @@ impl ReadRights<'_> {
     fn check_credential(&self, state: &State) -> Result<(), Error> {
         match principal(&self.holder) {
             Ok(principal) if principal.is_anonymous() => Ok(()),
-            Ok(_) | Err(_) => self.judge(state, &[]),
+            Ok(_) | Err(_) => self.enforce(state, &[]),
         }
     }
 
-    fn judge(&self, state: &State, needs: &[Need]) -> Result<(), Error> {
+    fn enforce(&self, state: &State, needs: &[Need]) -> Result<(), Error> {
         let principal = principal(&self.holder);
-        Ok(self.access.judge(state, self.dialect, principal, needs)?)
+        Ok(self.access.enforce(state, self.dialect, principal, needs)?)
     }
 }
 

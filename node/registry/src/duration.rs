@@ -65,9 +65,9 @@ fn parse_nanos(text: &str) -> Option<i64> {
     let mut total: u64 = 0;
     let mut rest = unsigned;
     while !rest.is_empty() {
-        let (nanos, behind) = parse_term(rest)?;
+        let (nanos, after) = parse_term(rest)?;
         total = total.checked_add(nanos).filter(|&sum| sum <= BOUND)?;
-        rest = behind;
+        rest = after;
     }
     if negative { 0_i64.checked_sub_unsigned(total) } else { i64::try_from(total).ok() }
 }

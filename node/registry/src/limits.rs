@@ -24,7 +24,7 @@ pub const WAITERS_MAX: usize = 100_000;
 pub const LOCK_WAIT_MAX: Duration = Duration::from_mins(10);
 /// Size limit for the name of a lock or an election, in bytes. The name and a lease id together form a key.
 pub const LOCK_NAME_BYTES_MAX: usize = 4_000;
-/// Number of places in the queue of one lock from which on no new place is given.
+/// Greatest number of places in the queue of one lock.
 pub const LOCK_PLACES_MAX: usize = 10_000;
 /// Number of places in one queue that are read. It is higher than [`LOCK_PLACES_MAX`], because simultaneous
 /// requests can exceed that limit, and clients can create such keys directly. Above it, requests for the

@@ -76,7 +76,7 @@ pub trait Read {
         awaits: &ViewFn<'_, Option<Interest>>,
     ) -> Result<Option<View>, Error>;
 
-    /// Version of the rules in force on this server.
+    /// Feature level in force on this server.
     fn rules(&self) -> u32;
 
     /// Creates a cursor over the events for `interest` after `from`, as the sender of a request may read them.

@@ -100,18 +100,18 @@ impl SecretKey {
     }
 
     /// Encrypts `plain`. Returns the nonce and the ciphertext.
-    fn encrypt(&self, bits: &RandomBits, plain: &[u8], meaning: &[u8]) -> Vec<u8> {
+    fn encrypt(&self, bits: &RandomBits, plain: &[u8], associated_data: &[u8]) -> Vec<u8> {
         let nonce = random_bytes::<NONCE_BYTES>(bits);
-        let payload = Payload { msg: plain, aad: meaning };
+        let payload = Payload { msg: plain, aad: associated_data };
         let encrypted = XChaCha20Poly1305::new(&self.key).encrypt(&nonce.into(), payload);
         let encrypted = encrypted.expect("only a text of 256 GiB is too long");
         [&nonce[..], &encrypted].concat()
     }
 
     /// Decrypts a nonce and a ciphertext. `None` if this isn't the key, or if something was changed.
-    fn decrypt(&self, encrypted: &[u8], meaning: &[u8]) -> Option<Vec<u8>> {
+    fn decrypt(&self, encrypted: &[u8], associated_data: &[u8]) -> Option<Vec<u8>> {
         let (nonce, encrypted) = encrypted.split_first_chunk::<NONCE_BYTES>()?;
-        let payload = Payload { msg: encrypted, aad: meaning };
+        let payload = Payload { msg: encrypted, aad: associated_data };
         let nonce = nonce.into();
         XChaCha20Poly1305::new(&self.key).decrypt(nonce, payload).ok()
     }
@@ -128,7 +128,7 @@ pub enum Sealed<'a> {
 
 impl Sealed<'_> {
     /// Associated data of the sealed form.
-    fn meaning(self) -> Vec<u8> {
+    fn associated_data(self) -> Vec<u8> {
         match self {
             Self::CaKey(id) => format!("CA key {id}"),
             Self::DataKey(id) => format!("data key {id}"),
@@ -236,7 +236,7 @@ impl SealKeys {
         let id = id.chunks(2).filter_map(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
         let mut sealed = vec![WITH_KEY_ID];
         sealed.extend(id);
-        sealed.extend(by.encrypt(&*self.bits, plain, &what.meaning()));
+        sealed.extend(by.encrypt(&*self.bits, plain, &what.associated_data()));
         sealed
     }
 
@@ -257,7 +257,7 @@ impl SealKeys {
             (Some((&WITH_KEY_ID, rest)), Some(id)) => {
                 let key = self.keys.iter().find(|key| key.id == id);
                 let key = key.ok_or_else(|| UnsealError::MissingKey { what: what.to_string(), key: id })?;
-                key.decrypt(&rest[ID_BYTES..], &what.meaning()).ok_or_else(wrong)
+                key.decrypt(&rest[ID_BYTES..], &what.associated_data()).ok_or_else(wrong)
             }
             (Some((&WITHOUT_KEY_ID, encrypted)), _) => {
                 let Sealed::CaKey(root) = what else {
@@ -290,7 +290,7 @@ impl SealKeys {
     pub(crate) fn encrypt(&self, by: &SecretKey, name: &str, version: u64, plain: &[u8]) -> EncryptedValue {
         EncryptedValue {
             data_key: by.id.0.clone(),
-            bytes: by.encrypt(&*self.bits, plain, &secret_meaning(name, version)).into(),
+            bytes: by.encrypt(&*self.bits, plain, &secret_associated_data(name, version)).into(),
         }
     }
 
@@ -302,10 +302,10 @@ impl SealKeys {
 
 /// Decrypts a version of a secret.
 pub(crate) fn decrypt(key: &SecretKey, name: &str, version: u64, value: &EncryptedValue) -> Option<Vec<u8>> {
-    key.decrypt(&value.bytes, &secret_meaning(name, version))
+    key.decrypt(&value.bytes, &secret_associated_data(name, version))
 }
 
-fn secret_meaning(name: &str, version: u64) -> Vec<u8> {
+fn secret_associated_data(name: &str, version: u64) -> Vec<u8> {
     format!("secret {version} {name}").into_bytes()
 }
 

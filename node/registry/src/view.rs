@@ -64,6 +64,7 @@ impl View {
     }
 
     /// Checks the sender's credential for a query, for answers that several senders share.
+    #[doc(hidden)]
     pub fn reader<Q: Query>(&self, query: &Q) -> Result<CheckedReader<'_>, Error> {
         let rights = self.access.reading(&self.state, &self.cx, query);
         if let Some(rights) = &rights {
@@ -92,11 +93,13 @@ impl View {
     }
 
     /// Decides whether the sender's credential would allow an access if everything needed a right.
+    #[doc(hidden)]
     pub fn explain(&self, need: &Need) -> Decision {
         self.access.explain(&self.state, (&self.cx).into(), need)
     }
 
     /// True if the sender may read data that needs a right in the mode `writes`, too. No refusal is counted or logged.
+    #[doc(hidden)]
     pub fn allows_protected(&self, need: &Need) -> bool {
         let settings = &self.state.governance().settings().content;
         settings.mode == Mode::Open || settings.dry_run || self.explain(need).allowed
@@ -118,7 +121,7 @@ impl View {
         self.state.index()
     }
 
-    /// Version of the rules in force.
+    /// Feature level in force.
     pub fn rules(&self) -> u32 {
         self.state.rules()
     }
@@ -155,12 +158,14 @@ impl View {
     }
 
     /// Context of the request.
+    #[doc(hidden)]
     pub fn context(&self) -> &Context {
         &self.cx
     }
 }
 
 /// Sender of a query whose credential is valid, or isn't needed.
+#[doc(hidden)]
 pub struct CheckedReader<'a> {
     view: &'a View,
     rights: Option<ReadRights<'a>>,

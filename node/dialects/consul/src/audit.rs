@@ -18,7 +18,7 @@ struct PageWire {
     records: Vec<ReadableRecord>,
     /// Index from which the next page is read.
     next_index: u64,
-    /// True if there are records behind this page.
+    /// True if there are records after this page.
     more: bool,
 }
 

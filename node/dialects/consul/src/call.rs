@@ -95,10 +95,10 @@ impl Call {
         Ok(applied.result?)
     }
 
-    /// Proposes a registration in the form that the rules version in force supports.
+    /// Proposes a registration in the form that the feature level in force supports.
     pub(crate) async fn register(&self, registration: Registration) -> Result<Outcome, Failure> {
-        let rules = self.registry().rules();
-        self.propose(registration.into_command(rules)).await
+        let level = self.registry().rules();
+        self.propose(registration.into_command(level)).await
     }
 
     /// Proposes a registration of checks. If an instance is unknown, the error says that a check names it.

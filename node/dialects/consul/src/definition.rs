@@ -14,7 +14,7 @@ use super::{
     proxy, unsupported,
 };
 
-/// Check definition with the details that exist since rules version 3.
+/// Check definition with the details that exist since feature level 3.
 pub(crate) type DetailedCheck = (CheckDefinition, CheckDetails);
 
 /// Converts a service.

@@ -88,7 +88,7 @@ static ROUTES: &[Route] = route_table! {
     "/v1/health/connect/" GET health::connect;
     "/v1/health/ingress/" GET health::none;
 
-    // Consul only accepts PUT, but the heartbeat of the first tutorial sends POST.
+    // Consul only accepts PUT, but some clients register and send heartbeats with POST.
     "/v1/agent/service/register" PUT agent::service::register, POST agent::service::register;
     "/v1/agent/service/deregister/" PUT agent::service::deregister;
     "/v1/agent/service/maintenance/" PUT agent::maintenance::service;

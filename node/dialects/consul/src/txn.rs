@@ -1,7 +1,7 @@
 //! `/v1/txn`: atomic transactions with conditions.
 //!
 //! Transactions that only concern keys become a [`Txn`] of the core. Those that concern the catalog or
-//! sessions become a [`CatalogTxn`], which requires rules version 2. A read-only transaction is executed as a
+//! sessions become a [`CatalogTxn`], which requires feature level 2. A read-only transaction is executed as a
 //! read, with the consistency of the request.
 
 mod catalog;

@@ -595,8 +595,8 @@ impl<'a> EndpointWire<'a> {
 
 /// Checks of an instance and its node. The node's checks belong to no service.
 pub(crate) fn checks_of(endpoint: &Endpoint) -> Vec<CheckWire<'_>> {
-    let judged = |check: &Check| check.definition.service.is_some().then_some(&*endpoint.instance);
-    endpoint.checks.iter().map(|check| CheckWire::of(check, judged(check))).collect()
+    let instance_of = |check: &Check| check.definition.service.is_some().then_some(&*endpoint.instance);
+    endpoint.checks.iter().map(|check| CheckWire::of(check, instance_of(check))).collect()
 }
 
 /// Health of an instance as its agent shows it: `agent/health/service`.

@@ -18,7 +18,7 @@ use crate::{
     status::Result,
 };
 
-/// Size of the rows from which on a piece of a range takes no further one.
+/// Size of the rows at which a piece of a range is full.
 const PIECE_BYTES: usize = 512 << 10;
 /// Approximate size of a row besides its key and value.
 const ROW_BYTES: usize = 32;

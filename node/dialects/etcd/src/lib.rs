@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Both transports pass encoded messages to one table of methods. A method decodes, asks the registry and encodes; the
-//! rules are in [`spine_core::etcd`]. `status.rs` has the code and the text of every error.
+//! semantics are in [`spine_core::etcd`]. `status.rs` has the code and text of every error.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on etcd's messages, and on nothing that implements
 //! the registry.

@@ -20,7 +20,7 @@ use crate::{
 };
 
 const PREFIX_BYTES: usize = 5;
-/// Size from which on collected messages are sent.
+/// Size at which collected messages are sent.
 const SEND_FROM_BYTES: usize = 64 << 10;
 
 /// Prefix of a message with this length.

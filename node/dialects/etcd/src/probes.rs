@@ -66,11 +66,11 @@ pub(crate) async fn answer(api: &Api, head: Parts) -> Response {
             ([(header::CONTENT_TYPE, "application/json")], text).into_response()
         }
         ("health", "") => {
-            let judged = judge_health(api, &parameters).await;
+            let checked = check_health(api, &parameters).await;
             let counters = &api.counters;
-            let counter = if judged.is_ok() { &counters.healthy } else { &counters.unhealthy };
+            let counter = if checked.is_ok() { &counters.healthy } else { &counters.unhealthy };
             counter.inc();
-            health(judged)
+            health(checked)
         }
         ("metrics", "") => metrics::response(api),
         ("livez", only) => run_checks(api, LIVENESS, only, &parameters).await,
@@ -92,13 +92,13 @@ fn not_found() -> Response {
     gateway::error(&Status::not_found("Not Found"))
 }
 
-fn health(judged: Result<(), String>) -> Response {
-    let code = if judged.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let body = json!({"health": judged.is_ok().to_string(), "reason": judged.err().unwrap_or_default()});
+fn health(checked: Result<(), String>) -> Response {
+    let code = if checked.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let body = json!({"health": checked.is_ok().to_string(), "reason": checked.err().unwrap_or_default()});
     (code, Json(body)).into_response()
 }
 
-async fn judge_health(api: &Api, parameters: &Parameters<'_>) -> Result<(), String> {
+async fn check_health(api: &Api, parameters: &Parameters<'_>) -> Result<(), String> {
     let mut alarms = maintenance::alarms(api).into_iter().map(|alarm| alarm.alarm().as_str_name());
     if let Some(alarm) = alarms.find(|alarm| !parameters.excludes(alarm)) {
         return Err(format!("ALARM {alarm}"));

@@ -304,7 +304,7 @@ impl<'a> WatchStream<'a> {
         let count = (changes.len() as u64).cast_signed();
         counters.pending_events.inc_by(count);
         scopeguard::defer! { counters.pending_events.dec_by(count); }
-        // Some clients resume behind the header's revision, so it isn't ahead of the events.
+        // Some clients resume after the header's revision, so it isn't ahead of the events.
         let header = self.call.header_at(through);
         let events: Vec<_> = changes.iter().map(SharedEvent::new).collect();
         for id in touched {

@@ -85,6 +85,7 @@ pub enum IdentityError {
 
 impl IdentityError {
     /// Reason for a request that presents the credential itself.
+    #[doc(hidden)]
     pub fn reason(&self) -> Reason {
         match self {
             Self::NoMethod(_) | Self::UnknownIssuer(_) => Reason::UnknownIssuer,

@@ -14,6 +14,7 @@ use crate::{access::RightsId, registry::Context};
 
 impl View {
     /// Leaves out of a value the secrets of the checks that the sender may not write.
+    #[doc(hidden)]
     pub fn conceal<T>(&self, value: &mut T, visit: VisitChecks<T>) {
         let settings = &self.state.governance().settings().content;
         if settings.mode == Mode::Open || settings.dry_run || self.cx.dialect.is_cluster() {

@@ -81,8 +81,8 @@ async fn report_note(call: Call, status: Status) -> HandlerResult {
     report(&call, status, note, UpdateSource::ServiceOrImplicit(IMPLICIT_TTL)).await
 }
 
-/// TTL of a check that is created for a report to a service without checks. Consul's first tutorial sends
-/// such reports.
+/// TTL of a check that is created for a report to a service without checks. Some clients register a
+/// service without a check and then send heartbeats for it.
 const IMPLICIT_TTL: Ttl = Ttl::seconds(30);
 
 const IMPLICIT_CHECK: HeaderName = HeaderName::from_static("x-spine-implicit-check");

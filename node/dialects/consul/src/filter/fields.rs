@@ -125,7 +125,7 @@ static SERVICE_ACCOUNT: [(&str, Field); 3] =
 pub(super) fn resolve(fields: &'static Fields, path: &[String]) -> Option<Field> {
     let (name, mut rest) = path.split_first()?;
     let mut field = find(fields, name)?;
-    while let Some((name, behind)) = rest.split_first() {
+    while let Some((name, after)) = rest.split_first() {
         field = match field {
             Field::Struct(fields) | Field::StructList(fields) => find(fields, name)?,
             Field::StructMap(fields) => Field::Struct(fields),
@@ -133,7 +133,7 @@ pub(super) fn resolve(fields: &'static Fields, path: &[String]) -> Option<Field>
             Field::TextListMap => Field::TextList,
             Field::Text | Field::Number | Field::Bool | Field::TextList => return None,
         };
-        rest = behind;
+        rest = after;
     }
     Some(field)
 }

@@ -238,7 +238,7 @@ impl Parser<'_> {
 
     fn regex(&self, text: &str) -> Arc<Pattern> {
         let pattern = self.patterns.get(text);
-        pattern.expect("each value behind `matches` is compiled").clone()
+        pattern.expect("each value after `matches` is compiled").clone()
     }
 
     fn peek(&self, ahead: usize) -> Option<&Token> {
