@@ -1,11 +1,13 @@
 //! Short form of common registrations.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use spine_proto::v1::{self, check_definition::Kind};
 
 /// Registration of a service instance, with the most common options.
 /// [`proto::RegisterRequest`](crate::proto::RegisterRequest) has all of them.
+///
+/// It replaces the instance with the same id as a whole: tags, ports and a locality that it doesn't set are cleared.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Registration {
@@ -19,12 +21,20 @@ impl Registration {
     /// instance's id consists of all three, so another address is another instance.
     pub fn new(service: &str, address: &str, port: u16) -> Self {
         let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+        // All fields are named, so that the compiler asks whether a new one needs a method.
         let service = v1::Service {
             id: format!("{service}@{host}:{port}"),
             name: service.to_owned(),
             address: address.to_owned(),
             port: port.into(),
-            ..v1::Service::default()
+            tags: Vec::new(),
+            tagged_addresses: BTreeMap::new(),
+            meta: BTreeMap::new(),
+            weights: None,
+            socket_path: String::new(),
+            kind: String::new(),
+            ports: Vec::new(),
+            locality: None,
         };
         Self { node: String::new(), service, checks: Vec::new() }
     }
@@ -62,6 +72,36 @@ impl Registration {
     /// Adds a pair of metadata.
     pub fn meta(mut self, key: &str, value: &str) -> Self {
         self.service.meta.insert(key.to_owned(), value.to_owned());
+        self
+    }
+
+    /// Adds a named port, for an instance that has several.
+    pub fn named_port(mut self, name: &str, port: u16) -> Self {
+        self.service.ports.push(v1::ServicePort {
+            name: name.to_owned(),
+            port: port.into(),
+            is_default: false,
+        });
+        self
+    }
+
+    /// Adds the named port that callers in the service mesh use when they name none. It replaces an earlier default,
+    /// which stays as a named port.
+    pub fn default_port(mut self, name: &str, port: u16) -> Self {
+        for earlier in &mut self.service.ports {
+            earlier.is_default = false;
+        }
+        self.service.ports.push(v1::ServicePort {
+            name: name.to_owned(),
+            port: port.into(),
+            is_default: true,
+        });
+        self
+    }
+
+    /// Sets the region and the zone of the instance. The zone may be empty. Default: the locality of its node.
+    pub fn locality(mut self, region: &str, zone: &str) -> Self {
+        self.service.locality = Some(v1::Locality { region: region.to_owned(), zone: zone.to_owned() });
         self
     }
 
@@ -114,6 +154,56 @@ fn every(interval: Duration) -> v1::Pace {
 impl From<Registration> for v1::RegisterRequest {
     fn from(registration: Registration) -> Self {
         let Registration { node, service, checks } = registration;
-        Self { node, service: Some(service), checks, ..Self::default() }
+        Self {
+            node,
+            node_definition: None,
+            service: Some(service),
+            checks,
+            existing_checks: v1::ExistingChecks::Unspecified.into(),
+            heartbeat_ms: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_ports_and_the_locality_are_in_the_request() {
+        let registration = Registration::new("db", "10.0.0.1", 5432)
+            .default_port("old", 5431)
+            .default_port("sql", 5432)
+            .named_port("metrics", 9187)
+            .locality("eu", "eu-a");
+        let service = v1::RegisterRequest::from(registration).service.unwrap();
+        let ports: Vec<_> =
+            service.ports.iter().map(|port| (&*port.name, port.port, port.is_default)).collect();
+        assert_eq!(ports, [("old", 5431, false), ("sql", 5432, true), ("metrics", 9187, false)]);
+        assert_eq!(service.locality, Some(v1::Locality { region: "eu".into(), zone: "eu-a".into() }));
+    }
+
+    #[test]
+    fn each_probe_has_its_kind_target_and_interval() {
+        let registration = Registration::new("web", "10.0.0.1", 80)
+            .http_check("http://10.0.0.1/health", Duration::from_secs(1))
+            .tcp_check("10.0.0.1:81", Duration::from_millis(2500))
+            .grpc_check("10.0.0.1:82", Duration::from_secs(3));
+        let pace = |interval_ms| Some(v1::Pace { interval_ms, timeout_ms: 0 });
+        let expected = [
+            Kind::Http(v1::HttpProbe {
+                url: "http://10.0.0.1/health".into(),
+                pace: pace(1000),
+                ..Default::default()
+            }),
+            Kind::Tcp(v1::TcpProbe { address: "10.0.0.1:81".into(), pace: pace(2500), ..Default::default() }),
+            Kind::Grpc(v1::GrpcProbe {
+                address: "10.0.0.1:82".into(),
+                pace: pace(3000),
+                ..Default::default()
+            }),
+        ];
+        let expected = expected.map(|kind| v1::CheckDefinition { kind: Some(kind), ..Default::default() });
+        assert_eq!(v1::RegisterRequest::from(registration).checks, expected);
     }
 }

@@ -134,6 +134,32 @@ fn services_flow_both_ways_and_outlive_the_mirror() {
 }
 
 #[test]
+fn ports_and_localities_are_copied_both_ways() {
+    let place = tempfile::tempdir().unwrap();
+    let (old, new, operator) = two_registries(place.path());
+    let _mirror = operator.start_mirror(&place.path().join("mirror"), "--no-keys");
+    let ports = json!([
+        {"Name": "sql", "Port": 5432, "Default": true},
+        {"Name": "metrics", "Port": 9187, "Default": false},
+    ]);
+    let of_node = json!({"Region": "eu", "Zone": "eu-a"});
+    let of_instance = json!({"Region": "eu", "Zone": "eu-b"});
+    for (service, from, to) in [("db", &old, &new), ("cache", &new, &old)] {
+        let body = json!({
+            "Node": service, "Address": "10.0.0.1", "Locality": of_node,
+            "Service": {"Service": service, "Ports": ports, "Locality": of_instance},
+        });
+        put(from.http, "/v1/catalog/register", &body.to_string());
+        let url = format!("http://{}/v1/health/service/{service}", to.http);
+        let copy = wait::until("the instance is copied", PATIENCE, || http::get_json(&url)?.get(0).cloned());
+        assert_eq!(copy["Node"]["Locality"], of_node);
+        assert_eq!(copy["Service"]["Locality"], of_instance);
+        assert_eq!(copy["Service"]["Ports"], ports);
+    }
+    operator.awaits("mirror compare OLD", "differences: 0");
+}
+
+#[test]
 fn a_second_mirror_takes_over_from_a_killed_one() {
     let place = tempfile::tempdir().unwrap();
     let (old, new, operator) = two_registries(place.path());

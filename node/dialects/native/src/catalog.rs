@@ -20,8 +20,13 @@ impl Catalog for Api {
         let (cx, request) = self.open_numbered(request);
         let registration = decode::registration(request, self.name(), self.settings.default_service_ttl)?;
         let node = registration.register.node.to_string();
-        let rules = self.registry.rules();
-        let (index, outcome) = self.propose(&cx, registration.into_command(rules)).await?;
+        let command = if registration.node.is_empty() && registration.service.is_empty() {
+            registration.into_command(self.registry.rules())
+        } else {
+            // Below feature level 3, `into_command` would drop ports and localities. This command is refused there.
+            Command::Registration(Box::new(registration))
+        };
+        let (index, outcome) = self.propose(&cx, command).await?;
         let changed = match outcome {
             Outcome::Registered { changed } => changed,
             Outcome::Renewed(_) => false,
@@ -51,9 +56,9 @@ impl Catalog for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let (nodes, header) = self.ask(&cx, &Nodes).await?;
-        let behind = nodes.partition_point(|node| node.name.as_str() <= request.after.as_str());
+        let start = nodes.partition_point(|node| node.name.as_str() <= request.after.as_str());
         let (nodes, more) =
-            page::cut(nodes[behind..].iter().map(|node| encode::node(node)), page::limit(request.limit));
+            page::cut(nodes[start..].iter().map(|node| encode::node(node)), page::limit(request.limit));
         Ok(Response::new(v1::ListNodesResponse { header: Some(header), nodes, more }))
     }
 
@@ -84,14 +89,14 @@ impl Catalog for Api {
         let (endpoints, header) =
             self.ask(&cx, &ServiceHealth(decode::service_name(&request.service)?)).await?;
         let after = request.after.map(|after| (after.node, after.id));
-        let is_behind = |endpoint: &Endpoint| {
+        let is_after = |endpoint: &Endpoint| {
             let service = &endpoint.instance.service;
             after.as_ref().is_none_or(|(node, id)| {
                 (endpoint.node.name.as_str(), service.id.as_str()) > (node.as_str(), id.as_str())
             })
         };
         let wanted = endpoints.iter().filter(|endpoint| {
-            is_behind(endpoint)
+            is_after(endpoint)
                 && matches(endpoint, &request.version, &request.tags)
                 && (!request.passing_only || endpoint.status() == Health::Passing)
         });

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use spine_core::{
     CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Deregister, ExistingChecks, GrpcProbe,
-    Guard, HttpProbe, Index, InstanceId, KeyRange, LeaseId, NodeDefinition, NodeName, Pace, Register,
-    Registration, Rejection, Revision, Scope, Service, ServiceAddress, ServiceName, Status, Target, TcpProbe,
-    Thresholds, Topic, Ttl, UpdateSource, Weights,
+    Guard, HttpProbe, Index, InstanceId, KeyRange, LeaseId, Locality, NodeDefinition, NodeDetails, NodeName,
+    Pace, Register, Registration, Rejection, Revision, Scope, Service, ServiceAddress, ServiceDetails,
+    ServiceName, ServicePort, Status, Target, TcpProbe, Thresholds, Topic, Ttl, UpdateSource, Weights,
 };
 use spine_proto::v1::{
     self, check_definition::Kind, deregister_request::Target as WireTarget, guard::Condition,
@@ -135,16 +135,19 @@ pub(super) fn check_update(wire: v1::UpdateCheckRequest, own: NodeName) -> Decod
     })
 }
 
+/// Decodes a registration. Its messages are destructured without `..`, so that a new field can't be forgotten.
 pub(super) fn registration(
     wire: v1::RegisterRequest,
     own: NodeName,
     ttl: Option<Ttl>,
 ) -> Decoded<Registration> {
-    let node = if wire.node.is_empty() { own } else { NodeName::parse(&wire.node)? };
-    let service = wire.service.map(service).transpose()?;
+    let v1::RegisterRequest { node, node_definition, service, checks, existing_checks, heartbeat_ms } = wire;
+    let node = if node.is_empty() { own } else { NodeName::parse(&node)? };
+    let (node_update, node_details) = node_definition.map(self::node_definition).unzip();
+    let (service, service_details) = service.map(self::service).transpose()?.unzip();
     let instance = service.as_ref().map(|service| &service.id);
-    let several = wire.checks.len() > 1;
-    let numbered = (1..).zip(wire.checks);
+    let several = checks.len() > 1;
+    let numbered = (1..).zip(checks);
     let checks = numbered
         .map(|(number, check)| {
             let details = check_details(check.kind.as_ref());
@@ -153,17 +156,23 @@ pub(super) fn registration(
         .collect::<Decoded<Vec<_>>>()?;
     let register = Register {
         node,
-        node_update: wire.node_definition.map(node_definition),
+        node_update,
         service,
         checks: Vec::new(),
-        existing: existing_checks(wire.existing_checks)?,
-        heartbeat: match wire.heartbeat_ms {
+        existing: self::existing_checks(existing_checks)?,
+        heartbeat: match heartbeat_ms {
             None => ttl,
             Some(0) => None,
             Some(ms) => Some(Ttl(ms)),
         },
     };
-    Ok(Registration::from(register).with_checks(checks))
+    let registration = Registration {
+        register,
+        node: node_details.unwrap_or_default(),
+        service: service_details.unwrap_or_default(),
+        checks: BTreeMap::new(),
+    };
+    Ok(registration.with_checks(checks))
 }
 
 /// Options of a probe that are not part of the core's check definition.
@@ -196,35 +205,67 @@ fn pairs(wire: BTreeMap<String, String>) -> BTreeMap<Arc<str>, Arc<str>> {
     wire.into_iter().map(|(key, value)| (key.into(), value.into())).collect()
 }
 
-fn node_definition(wire: v1::NodeDefinition) -> NodeDefinition {
-    NodeDefinition {
-        id: wire.id.into(),
-        address: wire.address.into(),
-        tagged_addresses: pairs(wire.tagged_addresses),
-        meta: pairs(wire.meta),
-    }
+fn node_definition(wire: v1::NodeDefinition) -> (NodeDefinition, NodeDetails) {
+    let v1::NodeDefinition { id, address, tagged_addresses, meta, locality } = wire;
+    let definition = NodeDefinition {
+        id: id.into(),
+        address: address.into(),
+        tagged_addresses: pairs(tagged_addresses),
+        meta: pairs(meta),
+    };
+    let mut details = NodeDetails::default();
+    details.locality = self::locality(locality);
+    (definition, details)
 }
 
-fn service(wire: v1::Service) -> Decoded<Service> {
-    let name = ServiceName::parse(&wire.name)?;
-    let id = if wire.id.is_empty() { &wire.name } else { &wire.id };
-    let tagged = wire.tagged_addresses.into_iter().map(|(tag, at)| {
+fn service(wire: v1::Service) -> Decoded<(Service, ServiceDetails)> {
+    let v1::Service {
+        id,
+        name,
+        tags,
+        address,
+        port,
+        tagged_addresses,
+        meta,
+        weights,
+        socket_path,
+        kind,
+        ports,
+        locality,
+    } = wire;
+    let id = if id.is_empty() { &name } else { &id };
+    let name = ServiceName::parse(&name)?;
+    let tagged = tagged_addresses.into_iter().map(|(tag, at)| {
         let address = ServiceAddress { port: short("port", at.port)?, address: at.address.into() };
         Ok((tag.into(), address))
     });
-    Ok(Service {
+    let service = Service {
         id: InstanceId::parse(id)?,
         name,
-        kind: wire.kind.into(),
-        tags: wire.tags.into_iter().map(Into::into).collect(),
-        address: wire.address.into(),
+        kind: kind.into(),
+        tags: tags.into_iter().map(Into::into).collect(),
+        address: address.into(),
         tagged_addresses: tagged.collect::<Decoded<_>>()?,
-        port: short("port", wire.port)?,
-        socket_path: wire.socket_path.into(),
-        meta: pairs(wire.meta),
-        weights: wire.weights.map_or(Ok(Weights::default()), weights)?,
+        port: short("port", port)?,
+        socket_path: socket_path.into(),
+        meta: pairs(meta),
+        weights: weights.map_or(Ok(Weights::default()), self::weights)?,
         enable_tag_override: false,
-    })
+    };
+    let mut details = ServiceDetails::default();
+    details.ports = ports.into_iter().map(service_port).collect::<Decoded<_>>()?;
+    details.locality = self::locality(locality);
+    Ok((service, details))
+}
+
+fn service_port(wire: v1::ServicePort) -> Decoded<ServicePort> {
+    let v1::ServicePort { name, port, is_default } = wire;
+    Ok(ServicePort { name: name.into(), port: short("port", port)?, is_default })
+}
+
+fn locality(wire: Option<v1::Locality>) -> Locality {
+    let v1::Locality { region, zone } = wire.unwrap_or_default();
+    Locality { region: region.into(), zone: zone.into() }
 }
 
 fn weights(wire: v1::Weights) -> Decoded<Weights> {
@@ -242,13 +283,13 @@ fn check_definition(
     instance: Option<&InstanceId>,
     number: Option<usize>,
 ) -> Decoded<CheckDefinition> {
-    let judged = match (wire.judges_node, wire.instance.is_empty()) {
+    let subject = match (wire.judges_node, wire.instance.is_empty()) {
         (true, false) => return invalid("a check applies to its node or to an instance, not to both"),
         (true, true) => None,
         (false, false) => Some(InstanceId::parse(&wire.instance)?),
         (false, true) => instance.cloned(),
     };
-    let id = match (&judged, number) {
+    let id = match (&subject, number) {
         _ if !wire.id.is_empty() => wire.id,
         (Some(instance), None) => format!("service:{instance}"),
         (Some(instance), Some(number)) => format!("service:{instance}:{number}"),
@@ -258,7 +299,7 @@ fn check_definition(
         name: if wire.name.is_empty() { id.as_str() } else { &wire.name }.into(),
         id: CheckId::parse(&id)?,
         notes: wire.notes.into(),
-        service: judged,
+        service: subject,
         status: status(wire.status)?,
         output: wire.output.into(),
         kind: check_kind(wire.kind)?,

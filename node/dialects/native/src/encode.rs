@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use spine_core::{
     Change, Check, CheckDefinition, CheckDetails, CheckKind, Delta, Endpoint, Event, Instance, Key, KvRow,
-    LeaseId, Liveness, Member, MemberStatus, Node, NodeName, Pace, QueuePlace, RULES_KNOWN, Service, Status,
+    LeaseId, Liveness, Locality, Member, MemberStatus, Node, NodeDefinition, NodeDetails, NodeName, Pace,
+    QueuePlace, RULES_KNOWN, Service, ServiceDetails, ServicePort, Status,
 };
 use spine_proto::v1::{self, check_definition::Kind, event::Change as WireChange};
 use spine_registry::registry::{NodeStatus, Role};
@@ -54,46 +55,75 @@ fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> BTreeMap<String, String> {
 }
 
 pub(super) fn node(node: &Node) -> v1::Node {
-    let definition = &node.definition;
+    let Node { name, definition, details, create_index, modify_index } = node;
+    let NodeDefinition { id, address, tagged_addresses, meta } = definition;
+    let NodeDetails { locality, .. } = details;
     v1::Node {
-        name: node.name.to_string(),
+        name: name.to_string(),
         definition: Some(v1::NodeDefinition {
-            id: definition.id.to_string(),
-            address: definition.address.to_string(),
-            tagged_addresses: pairs(&definition.tagged_addresses),
-            meta: pairs(&definition.meta),
+            id: id.to_string(),
+            address: address.to_string(),
+            tagged_addresses: pairs(tagged_addresses),
+            meta: pairs(meta),
+            locality: self::locality(locality),
         }),
-        create_index: node.create_index.0,
-        modify_index: node.modify_index.0,
+        create_index: create_index.0,
+        modify_index: modify_index.0,
     }
 }
 
-fn service(service: &Service) -> v1::Service {
-    let tagged = service.tagged_addresses.iter().map(|(tag, at)| {
+fn service(service: &Service, details: &ServiceDetails) -> v1::Service {
+    // Fields that are bound to `_` exist only in Consul's API.
+    let Service {
+        id,
+        name,
+        kind,
+        tags,
+        address,
+        tagged_addresses,
+        port,
+        socket_path,
+        meta,
+        weights,
+        enable_tag_override: _,
+    } = service;
+    let ServiceDetails { ports, locality, .. } = details;
+    let tagged = tagged_addresses.iter().map(|(tag, at)| {
         let address = v1::ServiceAddress { address: at.address.to_string(), port: at.port.into() };
         (tag.to_string(), address)
     });
     v1::Service {
-        id: service.id.to_string(),
-        name: service.name.to_string(),
-        tags: service.tags.iter().map(ToString::to_string).collect(),
-        address: service.address.to_string(),
-        port: service.port.into(),
+        id: id.to_string(),
+        name: name.to_string(),
+        tags: tags.iter().map(ToString::to_string).collect(),
+        address: address.to_string(),
+        port: (*port).into(),
         tagged_addresses: tagged.collect(),
-        meta: pairs(&service.meta),
-        weights: Some(v1::Weights {
-            passing: service.weights.passing.into(),
-            warning: service.weights.warning.into(),
-        }),
-        socket_path: service.socket_path.to_string(),
-        kind: service.kind.to_string(),
+        meta: pairs(meta),
+        weights: Some(v1::Weights { passing: weights.passing.into(), warning: weights.warning.into() }),
+        socket_path: socket_path.to_string(),
+        kind: kind.to_string(),
+        ports: ports.iter().map(service_port).collect(),
+        locality: self::locality(locality),
     }
+}
+
+fn service_port(port: &ServicePort) -> v1::ServicePort {
+    let ServicePort { name, port, is_default } = port;
+    v1::ServicePort { name: name.to_string(), port: (*port).into(), is_default: *is_default }
+}
+
+/// Encodes a locality; `None` if it is empty.
+fn locality(locality: &Locality) -> Option<v1::Locality> {
+    let Locality { region, zone } = locality;
+    let is_set = !region.is_empty() || !zone.is_empty();
+    is_set.then(|| v1::Locality { region: region.to_string(), zone: zone.to_string() })
 }
 
 fn instance(instance: &Instance) -> v1::Instance {
     v1::Instance {
         node: instance.node.to_string(),
-        service: Some(service(&instance.service)),
+        service: Some(service(&instance.service, &instance.details)),
         create_index: instance.create_index.0,
         modify_index: instance.modify_index.0,
     }

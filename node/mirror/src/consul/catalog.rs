@@ -14,7 +14,7 @@ use serde::{
     Deserialize, Serialize,
     de::{DeserializeOwned, IgnoredAny},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use spine_client::proto as v1;
 use spine_core::access::Need;
 
@@ -83,25 +83,13 @@ impl Catalog for Consul {
     }
 
     async fn register(&self, instance: &Instance) -> Result<()> {
-        let status = match instance.status {
-            v1::Status::Passing => "passing",
-            v1::Status::Warning => "warning",
-            v1::Status::Critical | v1::Status::Unspecified => "critical",
-        };
-        let body = json!({
-            "Node": instance.node,
-            "Address": instance.host.address,
-            "TaggedAddresses": instance.host.tagged_addresses,
-            "NodeMeta": instance.host.meta,
-            "Service": ServiceWire::encode(instance.service.clone()),
-            "Check": {
-                "CheckID": instance.check_id(),
-                "Name": CHECK_NAME,
-                "ServiceID": instance.service.id,
-                "Status": status,
-            },
-        });
-        self.put("/v1/catalog/register", body.to_string()).await
+        let mut instance = instance.clone();
+        loop {
+            match self.put("/v1/catalog/register", registration(&instance).to_string()).await {
+                Err(Error::Refused { ref text, .. }) if remove_refused_field(&mut instance, text) => {}
+                outcome => return outcome,
+            }
+        }
     }
 
     async fn deregister(&self, node: &str, id: Option<&str>) -> Result<()> {
@@ -124,6 +112,50 @@ impl Consul {
             before.symmetric_difference(&newest).map(|(hint, _)| hint.clone()).collect()
         });
         Ok(hints.boxed())
+    }
+}
+
+/// Body of the request that registers a copy.
+fn registration(instance: &Instance) -> Value {
+    let Instance { node, host, service, status } = instance;
+    // The node of a copy has no id.
+    let v1::NodeDefinition { id: _, address, tagged_addresses, meta, locality } = host;
+    let status = match status {
+        v1::Status::Passing => "passing",
+        v1::Status::Warning => "warning",
+        v1::Status::Critical | v1::Status::Unspecified => "critical",
+    };
+    let mut body = json!({
+        "Node": node,
+        "Address": address,
+        "TaggedAddresses": tagged_addresses,
+        "NodeMeta": meta,
+        "Service": ServiceWire::encode(service.clone()),
+        "Check": {
+            "CheckID": instance.check_id(),
+            "Name": CHECK_NAME,
+            "ServiceID": service.id,
+            "Status": status,
+        },
+    });
+    if let Some(locality) = locality {
+        body["Locality"] = json!(LocalityWire::encode(locality.clone()));
+    }
+    body
+}
+
+/// Removes the named ports or the localities if Consul's refusal is about them, because a copy without them is better
+/// than none. Returns false if there is nothing to remove.
+///
+/// Older releases don't know these fields. Newer ones have limits that Spine lacks, such as not both `Port` and `Ports`.
+fn remove_refused_field(instance: &mut Instance, refusal: &str) -> bool {
+    let refusal = refusal.to_ascii_lowercase();
+    if refusal.contains("port") {
+        !std::mem::take(&mut instance.service.ports).is_empty()
+    } else if refusal.contains("locality") {
+        instance.host.locality.take().or(instance.service.locality.take()).is_some()
+    } else {
+        false
     }
 }
 
@@ -159,6 +191,7 @@ struct NodeWire {
     address: String,
     tagged_addresses: Texts,
     meta: Texts,
+    locality: Option<LocalityWire>,
     modify_index: u64,
 }
 
@@ -169,6 +202,7 @@ impl NodeWire {
             address: self.address,
             tagged_addresses: self.tagged_addresses.unwrap_or_default(),
             meta: self.meta.unwrap_or_default(),
+            locality: self.locality.and_then(LocalityWire::decode),
         };
         (self.node, definition)
     }
@@ -209,6 +243,39 @@ struct ServiceWire {
     tagged_addresses: Option<BTreeMap<String, AddressWire>>,
     meta: Texts,
     weights: Option<WeightsWire>,
+    /// Older releases of Consul refuse this field and the next one, even if they are empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ports: Option<Vec<PortWire>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locality: Option<LocalityWire>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct PortWire {
+    name: String,
+    port: u32,
+    default: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct LocalityWire {
+    region: String,
+    zone: String,
+}
+
+impl LocalityWire {
+    /// `None` if it is empty, as in Spine's answers. Otherwise a copy would never equal its original.
+    fn decode(self) -> Option<v1::Locality> {
+        let Self { region, zone } = self;
+        (!region.is_empty() || !zone.is_empty()).then_some(v1::Locality { region, zone })
+    }
+
+    fn encode(locality: v1::Locality) -> Self {
+        let v1::Locality { region, zone } = locality;
+        Self { region, zone }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -228,6 +295,7 @@ struct WeightsWire {
 impl ServiceWire {
     fn decode(self) -> v1::Service {
         let addresses = self.tagged_addresses.into_iter().flatten();
+        let ports = self.ports.into_iter().flatten();
         let weights = self.weights.map(|weights| (weights.passing, weights.warning));
         let (passing, warning) = weights.filter(|weights| *weights != (0, 0)).unwrap_or((1, 1));
         v1::Service {
@@ -243,24 +311,92 @@ impl ServiceWire {
                 .collect(),
             meta: self.meta.unwrap_or_default(),
             weights: Some(v1::Weights { passing, warning }),
+            ports: ports
+                .map(|PortWire { name, port, default }| v1::ServicePort { name, port, is_default: default })
+                .collect(),
+            locality: self.locality.and_then(LocalityWire::decode),
         }
     }
 
     fn encode(service: v1::Service) -> Self {
-        let addresses = service.tagged_addresses.into_iter();
+        let v1::Service {
+            id,
+            name,
+            tags,
+            address,
+            port,
+            tagged_addresses,
+            meta,
+            weights,
+            socket_path,
+            kind,
+            ports,
+            locality,
+        } = service;
+        let addresses = tagged_addresses.into_iter();
         let addresses =
             addresses.map(|(tag, v1::ServiceAddress { address, port })| (tag, AddressWire { address, port }));
+        let ports = ports.into_iter();
+        let ports = ports.map(|v1::ServicePort { name, port, is_default }| PortWire {
+            name,
+            port,
+            default: is_default,
+        });
         Self {
-            id: service.id,
-            service: service.name,
-            kind: service.kind,
-            tags: Some(service.tags),
-            address: service.address,
-            port: service.port,
-            socket_path: service.socket_path,
+            id,
+            service: name,
+            kind,
+            tags: Some(tags),
+            address,
+            port,
+            socket_path,
             tagged_addresses: Some(addresses.collect()),
-            meta: Some(service.meta),
-            weights: service.weights.map(|v1::Weights { passing, warning }| WeightsWire { passing, warning }),
+            meta: Some(meta),
+            weights: weights.map(|v1::Weights { passing, warning }| WeightsWire { passing, warning }),
+            ports: (ports.len() > 0).then(|| ports.collect()),
+            locality: locality.map(LocalityWire::encode),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decoded(locality: &Value, ports: &Value) -> Instance {
+        let endpoint = json!({
+            "Node": {"Node": "a", "Address": "10.0.0.1", "ModifyIndex": 1, "Locality": locality},
+            "Service": {"ID": "db", "Service": "db", "Ports": ports, "Locality": locality},
+        });
+        serde_json::from_value::<EndpointWire>(endpoint).unwrap().decode()
+    }
+
+    #[test]
+    fn empty_ports_and_localities_are_not_sent() {
+        let instance = decoded(&json!({"Region": "", "Zone": ""}), &json!([]));
+        assert_eq!(instance, decoded(&Value::Null, &Value::Null));
+        let body = registration(&instance).to_string();
+        assert!(!body.contains("Ports") && !body.contains("Locality"), "{body}");
+    }
+
+    #[test]
+    fn ports_and_localities_are_sent_unless_consul_refuses_them() {
+        let locality = json!({"Region": "eu", "Zone": "eu-a"});
+        let ports = json!([{"Name": "sql", "Port": 5432, "Default": true}]);
+        let mut instance = decoded(&locality, &ports);
+        let body = registration(&instance);
+        assert_eq!(body["Locality"], locality);
+        assert_eq!(body["Service"]["Locality"], locality);
+        assert_eq!(body["Service"]["Ports"], ports);
+
+        assert!(!remove_refused_field(&mut instance, "Permission denied"));
+        for (field, left) in
+            [("Ports", decoded(&locality, &Value::Null)), ("Locality", decoded(&Value::Null, &Value::Null))]
+        {
+            let refusal = format!("Request decode failed: json: unknown field {field:?}");
+            assert!(remove_refused_field(&mut instance, &refusal));
+            assert_eq!(instance, left);
+            assert!(!remove_refused_field(&mut instance, &refusal), "the same request isn't repeated");
         }
     }
 }

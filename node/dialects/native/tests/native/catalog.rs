@@ -1,7 +1,8 @@
 //! Tests of nodes, instances and checks.
 
-use spine_core::Ttl;
+use spine_core::{Command, Dialect, RULES_KNOWN, Ttl};
 use spine_proto::v1::{self, deregister_request::Target, list_checks_request::Of};
+use spine_registry::{Context, Registry};
 use tonic::Code;
 
 use super::served::{TestServer, photo, ttl_check};
@@ -112,4 +113,70 @@ async fn deregistration_reports_whether_the_target_existed() {
     let whole = Some(Target::WholeNode(v1::WholeNode {}));
     let refused = catalog.deregister(gone("", whole)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
+}
+
+/// Registration on the node `m` with named ports, and a locality for the node and for the instance.
+fn detailed_photo() -> v1::RegisterRequest {
+    let locality = |zone: &str| Some(v1::Locality { region: "eu".into(), zone: zone.into() });
+    let port = |name: &str, port, is_default| v1::ServicePort { name: name.into(), port, is_default };
+    let node =
+        v1::NodeDefinition { address: "10.1.0.1".into(), locality: locality(""), ..Default::default() };
+    let service = v1::Service {
+        ports: vec![port("web", 80, true), port("metrics", 9090, false)],
+        locality: locality("eu-a"),
+        ..photo("p1", "1", 1).service.unwrap()
+    };
+    v1::RegisterRequest {
+        node: "m".into(),
+        node_definition: Some(node),
+        service: Some(service),
+        ..Default::default()
+    }
+}
+
+/// Reads the first instance of `photo` and its node, in the form of a registration.
+async fn registered_photo(served: &TestServer) -> v1::RegisterRequest {
+    let request = v1::ServiceInstancesRequest { service: "photo".into(), ..Default::default() };
+    let endpoint =
+        served.catalog().service_instances(request).await.unwrap().into_inner().endpoints.remove(0);
+    let node = endpoint.node.unwrap();
+    v1::RegisterRequest {
+        node: node.name,
+        node_definition: node.definition,
+        service: endpoint.instance.unwrap().service,
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn ports_and_localities_are_read_back_and_replaced_with_their_row() {
+    let served = TestServer::start().await;
+    let raise = Command::RulesRaise(RULES_KNOWN);
+    served.registry.propose(&Context::new(Dialect::Internal), raise).await.unwrap();
+    let mut catalog = served.catalog();
+    catalog.register(detailed_photo()).await.unwrap();
+    let read = registered_photo(&served).await;
+    assert_eq!(read, detailed_photo());
+    assert!(!catalog.register(read).await.unwrap().into_inner().changed);
+
+    // The instance is replaced as a whole. The node stays as it is, because the request doesn't define it.
+    let plain = v1::RegisterRequest { node: "m".into(), ..photo("p1", "1", 1) };
+    assert!(catalog.register(plain.clone()).await.unwrap().into_inner().changed);
+    let expected = v1::RegisterRequest { service: plain.service, ..detailed_photo() };
+    assert_eq!(registered_photo(&served).await, expected);
+
+    let mut too_high = detailed_photo();
+    too_high.service.as_mut().unwrap().ports[1].port = 65_536;
+    assert_eq!(catalog.register(too_high).await.unwrap_err().code(), Code::InvalidArgument);
+}
+
+#[tokio::test]
+async fn ports_and_localities_are_refused_below_feature_level_3() {
+    let served = TestServer::start().await;
+    let only_node = v1::RegisterRequest { service: None, ..detailed_photo() };
+    let only_instance = v1::RegisterRequest { service: detailed_photo().service, ..Default::default() };
+    for request in [only_node, only_instance] {
+        let refused = served.catalog().register(request).await.unwrap_err();
+        assert_eq!(refused.metadata().get("spine-code").unwrap(), "rules_too_low", "{refused:?}");
+    }
 }
