@@ -40,7 +40,7 @@ impl Admin {
         self.0.pool.call(Kind::Read, request).await
     }
 
-    /// Finalizes an upgrade and returns the rules version that is then in force. Downgrading to an older
+    /// Finalizes an upgrade and returns the feature level that is then in force. Downgrading to an older
     /// release is no longer possible afterwards.
     pub async fn finalize_upgrade(&self) -> Result<u32> {
         let request = v1::FinalizeUpgradeRequest {};

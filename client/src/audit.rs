@@ -1,4 +1,4 @@
-//! The audit trail: who changed what, when, and by whose leave.
+//! The audit trail: who changed what, when, and with which credential.
 
 use std::{sync::Arc, time::Duration};
 

@@ -21,7 +21,7 @@ impl Members {
         Ok(self.overview().await?.members)
     }
 
-    /// Reads the servers, ordered by name, and the rules version in force.
+    /// Reads the servers, ordered by name, and the feature level in force.
     pub async fn overview(&self) -> Result<v1::ListMembersResponse> {
         let request = v1::ListMembersRequest { consistency: self.0.consistency() };
         self.0.pool.call(Kind::Read, request).await

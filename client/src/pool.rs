@@ -1,4 +1,4 @@
-//! Connections to the servers of a cluster, and the retry rules of calls.
+//! Connections to the servers of a cluster, and the retry policy of calls.
 //!
 //! A call starts at the server that answered last. The outcome of each attempt decides the next step:
 //!

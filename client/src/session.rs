@@ -76,11 +76,11 @@ impl Sessions {
 #[derive(Debug)]
 struct Session {
     id: u64,
-    numbers: Mutex<Numbers>,
+    numbers: Mutex<SequenceNumbers>,
 }
 
 #[derive(Debug)]
-struct Numbers {
+struct SequenceNumbers {
     next: u64,
     /// Assigned numbers without a response. All numbers below the first of them are answered.
     out: BTreeSet<u64>,
@@ -88,7 +88,7 @@ struct Numbers {
 
 impl Session {
     fn new(id: u64) -> Arc<Self> {
-        let numbers = Numbers { next: 1, out: BTreeSet::new() };
+        let numbers = SequenceNumbers { next: 1, out: BTreeSet::new() };
         Arc::new(Self { id, numbers: Mutex::new(numbers) })
     }
 
@@ -104,12 +104,12 @@ impl Session {
     }
 
     /// Locks the numbers. A poisoned lock is safe to use, because no code panics while it holds it.
-    fn numbers(&self) -> std::sync::MutexGuard<'_, Numbers> {
+    fn numbers(&self) -> std::sync::MutexGuard<'_, SequenceNumbers> {
         self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Numbers {
+impl SequenceNumbers {
     fn answered_up_to(&self) -> u64 {
         self.out.first().unwrap_or(&self.next) - 1
     }

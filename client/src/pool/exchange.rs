@@ -1,6 +1,6 @@
-//! One call as the retry rules see it: without the types of its messages.
+//! One call as the retry policy sees it: without the types of its messages.
 //!
-//! The rules are compiled once for all calls. What is generic is small.
+//! The policy is compiled once for all calls. What is generic is small.
 
 use futures::future::BoxFuture;
 use tonic::{Request, Status, metadata::MetadataMap, transport::Channel};

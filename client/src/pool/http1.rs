@@ -17,7 +17,7 @@ const SETTINGS: (usize, u8) = (3, 4);
 const HTTP1: &[u8] = b"HEAD / HTTP/1.1\r\nHost: spine\r\nConnection: close\r\n\r\n";
 
 /// Returns true if the port speaks HTTP/1 but not HTTP/2, so that it can't have executed a gRPC call.
-pub(super) async fn is_all_that_is_spoken(address: &str) -> bool {
+pub(super) async fn speaks_only_http1(address: &str) -> bool {
     let (at, settings) = SETTINGS;
     let begins_http2 = |answer: &[u8]| answer.get(at) == Some(&settings);
     match answer(address, HTTP2).await {

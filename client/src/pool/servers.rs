@@ -245,7 +245,7 @@ impl Server {
         if !is_known
             && !self.connections.uses_tls
             && was_cut_off(status)
-            && http1::is_all_that_is_spoken(&self.address).await
+            && http1::speaks_only_http1(&self.address).await
         {
             return Failure::no_grpc(&self.address);
         }

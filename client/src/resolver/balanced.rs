@@ -200,7 +200,7 @@ async fn send(
                 pick.report(report);
                 answer
             }
-            None => answer.map(|body| judged(pick, body)),
+            None => answer.map(|body| with_outcome_report(pick, body)),
         }),
         Err(error) => {
             pick.report(Report::Failure);
@@ -220,7 +220,7 @@ fn said_by(headers: &HeaderMap) -> Option<Report> {
 
 /// Wraps the body of a response whose headers contain no outcome. Its first frame decides the outcome. A body
 /// that is dropped before reports nothing.
-fn judged(pick: Pick, body: Body) -> Body {
+fn with_outcome_report(pick: Pick, body: Body) -> Body {
     let pick = Arc::new(Mutex::new(Some(pick)));
     let tell = move |report| {
         let pick = pick.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::limits::DURATION_MAX;
 
-/// Rules of a circuit breaker: when an instance gets no more requests, and for how long.
+/// Settings of a circuit breaker: when an instance gets no more requests, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BreakerPolicy {
     /// Failures in a row that open the breaker, so that the instance gets no more requests. 0 counts as 1.

@@ -90,7 +90,7 @@ impl ResolverBuilder {
         self
     }
 
-    /// Sets the rules of the circuit breakers. Default: 30 s without requests after three failures in a row.
+    /// Configures the circuit breakers. Default: 30 s without requests after three failures in a row.
     pub fn breaker(mut self, policy: BreakerPolicy) -> Self {
         self.breaker = policy;
         self

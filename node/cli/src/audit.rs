@@ -1,4 +1,4 @@
-//! `spine audit`: shows who changed what, when, and by whose leave.
+//! `spine audit`: shows who changed what, when, and with which credential.
 
 mod keep;
 mod record;
@@ -17,7 +17,7 @@ use super::{
     print::{self, Row},
 };
 
-/// Show who changed what, when, and by whose leave: one record for each change in the modes writes and all
+/// Show who changed what, when, and with which credential: one record for each change in the modes writes and all
 #[derive(Args, Debug)]
 pub struct Audit {
     #[command(subcommand)]
@@ -97,7 +97,7 @@ impl Audit {
         Ok(())
     }
 
-    /// Prints the records that exist. Returns the index behind them.
+    /// Prints the records that exist. Returns the index after them.
     async fn list(&self, client: &Client, streams: &mut Streams<'_>) -> Result<u64, Failure> {
         let (mut from, mut rows) = (self.wanted.from_index, Vec::new());
         loop {

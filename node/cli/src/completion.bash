@@ -9,7 +9,7 @@ _spine() {
         fi
         previous=$piece
     done
-    # The value behind --service= is completed like that behind --service.
+    # The value after --service= is completed like that after --service.
     local COMP_WORDS=("${joined[@]%=}" "$2") COMP_CWORD=${#joined[@]}
     _clap_complete_spine "$@"
 }

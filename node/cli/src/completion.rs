@@ -92,11 +92,11 @@ fn typed_connection(program: Command) -> Option<Connection> {
 
 /// Keys with a prefix, each up to its next slash.
 async fn keys_and_folders(client: &Client, prefix: &str) -> Result<Vec<String>, Error> {
-    // No text contains this byte, so it sorts behind all that begin with a prefix.
-    let behind = |prefix: &str| [prefix.as_bytes(), &[0xff]].concat();
+    // No text contains this byte, so it sorts after all that begin with a prefix.
+    let end_of = |prefix: &str| [prefix.as_bytes(), &[0xff]].concat();
     let (mut names, mut from) = (Vec::new(), prefix.as_bytes().to_vec());
     while names.len() < KEYS_ENOUGH {
-        let range = KeyRange::Interval(from.into(), Some(behind(prefix).into()));
+        let range = KeyRange::Interval(from.into(), Some(end_of(prefix).into()));
         let page = client
             .kv
             .page(v1::ListRequest {
@@ -111,7 +111,7 @@ async fn keys_and_folders(client: &Client, prefix: &str) -> Result<Vec<String>, 
         names.dedup();
         let Some(next) = page.next else { break };
         let folder = names.last().filter(|name| name.ends_with('/') && *name != prefix);
-        from = folder.map(|folder| behind(folder)).unwrap_or_default().max(next.into());
+        from = folder.map(|folder| end_of(folder)).unwrap_or_default().max(next.into());
     }
     Ok(names)
 }

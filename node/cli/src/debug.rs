@@ -114,7 +114,7 @@ fn parts(
             &json!({ "made_by": env!("CARGO_PKG_VERSION"), "at_unix_ms": OsClock.wall().0 }),
         )?,
         BundleFile::json("members.json", &members.collect::<Vec<_>>())?,
-        BundleFile::json("doctor.json", &doctor::judge(facts))?,
+        BundleFile::json("doctor.json", &doctor::diagnose(facts))?,
     ];
     for (server, response) in facts.servers.iter().zip(responses) {
         let directory = folder(&server.member.name);

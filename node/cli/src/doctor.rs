@@ -2,10 +2,10 @@
 //!
 //! The command asks every member separately, and connects to each address that a member advertises. So it notices
 //! differences between the views of the servers, and between theirs and a client's. This module collects the facts.
-//! [`mod@judge`] derives the findings from them, without any I/O. [`local`] checks a data directory without a server.
+//! [`mod@diagnose`] derives the findings from them, without any I/O. [`local`] checks a data directory without a server.
 
+mod diagnose;
 mod finding;
-mod judge;
 mod local;
 
 use std::{path::PathBuf, time::Duration};
@@ -19,10 +19,10 @@ use spine_replica::world::{
 };
 use tokio::time::timeout;
 
-pub(super) use self::judge::{ClusterFacts, ServerFacts, judge};
+pub(super) use self::diagnose::{ClusterFacts, ServerFacts, diagnose};
 use self::{
+    diagnose::{AdvertisedAddress, Diagnosis},
     finding::Verdict,
-    judge::{AdvertisedAddress, Diagnosis},
 };
 use super::{
     Connection, Printing, Streams,
@@ -52,8 +52,8 @@ pub struct Doctor {
 impl Doctor {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
         let findings = match &self.data_dir {
-            Some(directory) => local::judge(&local::collect(directory).await),
-            None => judge(&gather(&self.connection, streams).await?),
+            Some(directory) => local::diagnose(&local::collect(directory).await),
+            None => diagnose(&gather(&self.connection, streams).await?),
         };
         print::rows(streams, self.printing.output, &findings)?;
         let failed = findings.iter().filter(|finding| finding.result == Verdict::Fail).count();

@@ -8,6 +8,7 @@
 //! The crate may depend on every other one, because some commands work on a server's files. Only the program
 //! `spine` depends on it.
 
+pub mod aliases;
 mod audit;
 mod authority;
 mod ca;
@@ -21,7 +22,6 @@ mod facts;
 mod gateway;
 mod governance;
 mod grant;
-pub mod habits;
 mod health;
 mod known_servers;
 mod kv;
@@ -61,6 +61,11 @@ use spine_server::config::{Malformed, Span};
 
 pub use self::exit::Exit;
 use self::{exit::Failure, known_servers::KnownServers};
+
+/// Former name of [`aliases`].
+pub mod habits {
+    pub use crate::aliases::{hint, rewrite as understood};
+}
 
 /// Default address of the native API on this machine.
 const ADDR_DEFAULT: &str = "127.0.0.1:8502";
@@ -114,7 +119,7 @@ pub enum ClientCommand {
     Grant(grant::Grant),
     /// Make certificates for TLS
     Tls(tls::Tls),
-    /// Show who changed what, when, and by whose leave
+    /// Show who changed what, when, and with which credential
     Audit(audit::Audit),
     /// Read and write secrets: encrypted values for services
     Secret(secret::Secret),

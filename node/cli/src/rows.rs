@@ -138,9 +138,9 @@ pub(super) struct MemberRow {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, String>,
     version: String,
-    /// Newest rules that its release supports.
+    /// Newest feature level that its release supports.
     rules_known: u32,
-    /// Rules in force in the cluster.
+    /// Feature level in force in the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<u32>,
 }
@@ -179,7 +179,7 @@ impl From<v1::Member> for MemberRow {
 }
 
 impl MemberRow {
-    /// Creates the row of a member, in a cluster that uses `rules`.
+    /// Creates the row of a member, in a cluster with the feature level `rules`.
     pub(super) fn within(member: v1::Member, rules: u32) -> Self {
         Self { rules: Some(rules), ..member.into() }
     }

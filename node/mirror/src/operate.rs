@@ -180,7 +180,7 @@ impl Comparison {
                 self.keys += 1;
                 let finding =
                     |state| Finding { kind: "key", name: String::from_utf8_lossy(&key).into(), state };
-                match known.judge(ownership, &key) {
+                match known.verdict(ownership, &key) {
                     Verdict::Equal => {}
                     Verdict::Held => self.not_copied.push(finding("not copied: locked or leased".into())),
                     Verdict::Outdated(side, content) => {
@@ -252,7 +252,7 @@ fn finish(client: Client, old: Option<OldRegistry>, force: bool) -> BoxFuture<'s
     ending.boxed()
 }
 
-/// Judges by a comparison if the old registry is given, and else by the last report of the mirror.
+/// Uses a comparison if the old registry is given, and otherwise the last report of the mirror.
 async fn check_nothing_is_missing(
     spine: &Spine,
     status: &v1::MirrorStatus,

@@ -19,8 +19,8 @@ use spine_server::{
 use spine_storage::lock::{DirLocks, OsDirLocks};
 
 use super::{
+    diagnose::{size, untrusted},
     finding::Finding,
-    judge::{size, untrusted},
 };
 
 /// Number of test writes.
@@ -109,7 +109,7 @@ fn swap(meminfo: &str) -> Option<(u64, u64)> {
 }
 
 /// Runs all checks.
-pub(super) fn judge(facts: &DirectoryFacts) -> Vec<Finding> {
+pub(super) fn diagnose(facts: &DirectoryFacts) -> Vec<Finding> {
     let directory = match &facts.directory {
         Ok(directory) => directory,
         Err(error) => {
@@ -255,7 +255,7 @@ mod tests {
         let mut facts = facts();
         let directory = facts.directory.as_mut().unwrap();
         change(directory, &mut facts.files_max, &mut facts.swap, &mut facts.taken);
-        let findings = judge(&facts);
+        let findings = diagnose(&facts);
         assert!(findings.iter().all(|finding| (finding.result == Verdict::Ok) == finding.remedy.is_empty()));
         let wrong = findings.iter().filter(|finding| finding.result != Verdict::Ok);
         wrong.map(|finding| (finding.check, finding.result)).collect()
@@ -298,7 +298,7 @@ mod tests {
         assert!(collect(place.path()).await.directory.unwrap().in_use);
         drop(lock);
         assert!(!collect(place.path()).await.directory.unwrap().in_use);
-        let absent = judge(&collect(&place.path().join("absent")).await);
+        let absent = diagnose(&collect(&place.path().join("absent")).await);
         assert_eq!(absent[0].result, Verdict::Fail);
     }
 

@@ -170,7 +170,7 @@ impl Election for Api {
 }
 
 impl Api {
-    /// Reads the first place of a queue, and the number of places behind it.
+    /// Reads the first place of a queue, and the number of places after it.
     async fn front(&self, cx: &Context, queue: &Queue) -> Result<(QueueFront, v1::ReadHeader), Error> {
         let (front, header) = self.ask(cx, &FirstInQueue(queue.places())).await?;
         Ok((front?, header))

@@ -78,8 +78,8 @@ impl Mesh for Api {
         cx.consistency = consistency(request.consistency);
         let after = ConfigKey::new(kind(&request.kind)?, &request.after);
         let (rows, header) = self.ask(&cx, &ConfigEntriesOfKind(after.kind)).await?;
-        let behind = &rows[rows.partition_point(|row| row.content.key() <= after)..];
-        let (entries, more) = page::cut(behind.iter().map(|row| entry(row)), page::limit(request.limit));
+        let rest = &rows[rows.partition_point(|row| row.content.key() <= after)..];
+        let (entries, more) = page::cut(rest.iter().map(|row| entry(row)), page::limit(request.limit));
         Ok(Response::new(v1::ListConfigEntriesResponse { header: Some(header), entries, more }))
     }
 

@@ -75,9 +75,9 @@ impl Consul {
         }
         for needs in needs.chunks(QUESTIONS_MAX) {
             let verdicts = self.authorize(needs, &rules).await?;
-            let mut judged = needs.iter().zip(verdicts);
+            let mut answered = needs.iter().zip(verdicts);
             if let Some((need, _)) =
-                judged.find(|(need, verdict)| !is_met(need, *verdict, &rules, self.token.is_some()))
+                answered.find(|(need, verdict)| !is_met(need, *verdict, &rules, self.token.is_some()))
             {
                 return Err(self.refusal(need, &rules));
             }
@@ -175,7 +175,7 @@ impl Consul {
     }
 }
 
-/// Question for the authorizer, which judges single names. A name that nobody uses stands for a prefix.
+/// Question for the authorizer, which decides on single names. A name that nobody uses stands for a prefix.
 fn question(need: &Need, rules: &TokenRules) -> Value {
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     let (access, name) = match &need.names {

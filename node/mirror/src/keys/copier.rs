@@ -63,7 +63,7 @@ pub(crate) struct KeyCopier<'a> {
     slot: Slot<'a>,
     /// True once both sides were read. Before that, a late write looks like an outdated copy.
     has_read: bool,
-    /// True if every key of the root was judged since the last error.
+    /// True if every key of the root was compared since the last error.
     is_complete: bool,
     /// Keys that aren't copied, because they are locked or leased.
     locked: BTreeSet<Key>,
@@ -277,7 +277,7 @@ impl<'a> KeyCopier<'a> {
     /// Writes the outdated copies of these keys.
     async fn copy(&mut self, keys: BTreeSet<Key>) -> Result<Written> {
         let mut writes = Pair::<Vec<Write>>::default();
-        let deletions = self.judge(keys, &mut writes);
+        let deletions = self.plan_writes(keys, &mut writes);
         if !deletions.is_empty() {
             self.inspect(Age::Fresh).await?;
         }
@@ -285,7 +285,7 @@ impl<'a> KeyCopier<'a> {
         let now = self.stores.spine.now();
         let allowed = self.guard.admit(deletions, &self.known, &self.ownership, now);
         let present = self.find_present(&allowed).await?;
-        self.judge(present.clone(), &mut writes);
+        self.plan_writes(present.clone(), &mut writes);
         let copied = writes.old.len() + writes.spine.len();
         let changed = copied + allowed.len();
         for (side, key) in allowed.into_iter().filter(|(_, key)| !present.contains(key)) {
@@ -308,12 +308,12 @@ impl<'a> KeyCopier<'a> {
     }
 
     /// Adds the puts that these keys need to `writes`. Returns the deletions, each with the side that has the key.
-    fn judge(&mut self, keys: BTreeSet<Key>, writes: &mut Pair<Vec<Write>>) -> Vec<(Side, Key)> {
+    fn plan_writes(&mut self, keys: BTreeSet<Key>, writes: &mut Pair<Vec<Write>>) -> Vec<(Side, Key)> {
         let mut deletions = Vec::new();
         for key in keys {
             self.locked.remove(&key);
             self.unfit.remove(&key);
-            let verdict = self.known.judge(&self.ownership, &key);
+            let verdict = self.known.verdict(&self.ownership, &key);
             if !matches!(verdict, Verdict::Outdated(_, None)) {
                 self.guard.settle(&key);
             }

@@ -167,7 +167,7 @@ impl Guard {
         }
     }
 
-    /// Updates the plan, and ends a hold that has no keys left. All keys of the root must have been judged.
+    /// Updates the plan, and ends a hold that has no keys left. All keys of the root must have been compared.
     ///
     /// `expects_unproven` is true if Spine may get keys that the old registry owns and lacks.
     pub(crate) fn review(&mut self, expects_unproven: bool) {
@@ -190,7 +190,7 @@ impl Guard {
         }
     }
 
-    /// Releases the plan with this id, and counts anew. Returns the keys to judge again.
+    /// Releases the plan with this id, and counts anew. Returns the keys to compare again.
     pub(crate) fn confirm(&mut self, id: &str) -> BTreeSet<Key> {
         let Some(plan) = self.plan.take_if(|plan| plan.id == id) else {
             return BTreeSet::new();

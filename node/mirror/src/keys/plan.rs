@@ -75,7 +75,7 @@ impl KnownKeys {
         under(&self.0.old, prefix).chain(under(&self.0.spine, prefix)).cloned().collect()
     }
 
-    pub(crate) fn judge(&self, ownership: &Ownership, key: &Key) -> Verdict {
+    pub(crate) fn verdict(&self, ownership: &Ownership, key: &Key) -> Verdict {
         let Some(owner) = ownership.owner(key) else {
             return Verdict::Equal;
         };
@@ -142,7 +142,7 @@ mod tests {
             ("new/a", Verdict::Outdated(Side::Old, Some(content("2")))),
             ("new/lock", Verdict::Held),
         ] {
-            assert_eq!(known.judge(&ownership(), &key.into()), expected, "{key}");
+            assert_eq!(known.verdict(&ownership(), &key.into()), expected, "{key}");
         }
     }
 

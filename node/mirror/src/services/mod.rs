@@ -68,11 +68,11 @@ pub(crate) struct Instance {
     pub(crate) status: v1::Status,
 }
 
-/// Name of the check of a copy.
+/// Name of the one check that the mirror registers with each copied instance. It has the status of the original.
 pub(crate) const CHECK_NAME: &str = "Health in the other registry";
 
 impl Instance {
-    /// Id of the check of a copy.
+    /// Id of the check that the mirror registers with this instance if it is a copy.
     pub(crate) fn check_id(&self) -> String {
         format!("mirror:{}", self.service.id)
     }

@@ -23,7 +23,7 @@ impl Catalog for Spine {
         if self.client.admin.check_mirror_rights().await? {
             return Ok(());
         }
-        // A server of release 0.4.0 judges only single names.
+        // A server of release 0.4.0 checks rights only for single names.
         let status = self.client.governance.status().await?;
         if status.mode() != v1::GovernanceMode::All || status.dry_run {
             return Ok(());

@@ -55,7 +55,7 @@ async fn a_snapshot_is_the_state_of_one_moment() {
     assert_eq!((end.chunks, end.bytes), (chunks.len() as u64, bytes as u64));
     assert!(chunks.len() > 1);
     assert_eq!(built(&start, &chunks).digest(), before.digest());
-    assert!(parts.message().await.unwrap().is_none(), "nothing is behind the end");
+    assert!(parts.message().await.unwrap().is_none(), "nothing follows the end");
 }
 
 #[tokio::test]

@@ -362,7 +362,7 @@ async fn the_sizes_of_a_services_tags_and_an_instances_checks_are_limited() {
     assert!(page.more && page.encoded_len() < USUAL_MESSAGE_BYTES_MAX);
     let endpoint = &page.endpoints[0];
     assert!(fills(&endpoint.checks, spine_native::limits::PAGE_BYTES_MAX), "{}", endpoint.checks.len());
-    assert_eq!(endpoint.status(), v1::Status::Warning, "all are judged by");
+    assert_eq!(endpoint.status(), v1::Status::Warning, "all checks count");
 }
 
 /// Grants a lease and returns its id.

@@ -86,7 +86,7 @@ struct World {
     backup: (Keys, u64),
     other_cluster: Keys,
     record: Record,
-    /// False under the rules before 8.
+    /// False below feature level 8.
     keeps_safeguards: bool,
     now: u64,
     fault: Fault,

@@ -1,11 +1,11 @@
-//! Findings about protections that the rules in force lack.
+//! Findings about protections that the feature level in force lacks.
 
 use super::{ClusterFacts, Finding};
 
-/// First rules under which clients are isolated from each other.
+/// First feature level at which clients are isolated from each other.
 const ISOLATING_RULES: u32 = 8;
 
-/// Protections that come with these rules.
+/// Protections that come with this level.
 const PROTECTIONS: [&str; 8] = [
     "request sessions have owners",
     "leases record their creator",
@@ -19,7 +19,7 @@ const PROTECTIONS: [&str; 8] = [
 
 /// Warns while an upgrade isn't final that isolates clients from each other. There is no finding after that.
 pub(super) fn isolation(facts: &ClusterFacts) -> Vec<Finding> {
-    // A server that lags behind reports older rules.
+    // A server that lags behind reports an older level.
     let newest = facts.reached().map(|(_, reached)| reached.answer.rules).max();
     let Some(rules) = newest.filter(|rules| *rules < ISOLATING_RULES) else {
         return Vec::new();

@@ -4,10 +4,10 @@
 //! is none.
 
 mod agents;
+mod feature_level;
 mod login;
 mod mirror;
 mod protection;
-mod rules;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -91,7 +91,7 @@ const SPACE_WARN: u64 = 2 << 30;
 const FILES_MIN: u64 = 4_096;
 
 /// Runs all checks.
-pub(crate) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
+pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
     let checks: [fn(&ClusterFacts) -> Vec<Finding>; _] = [
         members,
         quorum,
@@ -107,7 +107,7 @@ pub(crate) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
         open_files,
         versions,
         agents::old_agents,
-        rules::isolation,
+        feature_level::isolation,
         login::audiences,
         ports,
         peer_tls,

@@ -68,7 +68,7 @@ fn problems_after(change: impl FnOnce(&mut ServerFacts)) -> Vec<(&'static str, S
 }
 
 fn problems(facts: &ClusterFacts) -> Vec<(&'static str, String, Verdict)> {
-    let findings = judge(facts);
+    let findings = diagnose(facts);
     for finding in &findings {
         assert_eq!(finding.result == Healthy, finding.remedy.is_empty(), "{finding:?}");
         assert!(!finding.measured.is_empty(), "{finding:?}");
@@ -95,7 +95,7 @@ fn all(check: &'static str, result: Verdict) -> (&'static str, String, Verdict) 
 
 #[test]
 fn a_healthy_cluster_has_one_finding_per_check() {
-    let findings = judge(&three());
+    let findings = diagnose(&three());
     let checks: BTreeSet<_> = findings.iter().map(|finding| finding.check).collect();
     assert_eq!((checks.len(), findings.len()), (16, 16), "{findings:#?}");
     assert_eq!(problems(&three()), []);
@@ -356,7 +356,7 @@ fn plain_text_between_servers_is_a_warning() {
         answer.peer_tls = v1::PeerTls::Optional.into();
         answer.plain_peers = vec!["n3 at 10.0.0.3:8300: it has not announced TLS".to_owned()];
     })(&mut facts.servers[0]);
-    let finding = judge(&facts).into_iter().find(|finding| finding.check == CHECK).unwrap();
+    let finding = diagnose(&facts).into_iter().find(|finding| finding.check == CHECK).unwrap();
     assert!(finding.measured.contains("n3 at 10.0.0.3:8300"), "{finding:?}");
 }
 

@@ -23,12 +23,18 @@ const COMMANDS: &[(&[&str], &[&str])] = &[
 
 /// Commands without an equivalent, with advice.
 const HINTS: &[(&str, &str)] = &[
-    ("agent", "start a server with `spine serve`, or one for development with `spine dev`"),
+    ("agent", "`spine agent` runs the agent of a host; start a server with `spine serve`"),
     ("server", "start a server with `spine serve`, or one for development with `spine dev`"),
     ("txn", "transactions are in the APIs: `PUT /v1/txn`, or `KV.Txn` over gRPC"),
-    ("acl", "this release has no access control"),
-    ("auth", "this release has no access control"),
-    ("connect", "this release has no service mesh"),
+    (
+        "acl",
+        "`spine governance` enables access control, and `spine grant` issues credentials; `consul acl` works with Spine, too",
+    ),
+    (
+        "auth",
+        "`spine governance` enables access control, and `spine grant` issues credentials; `etcdctl auth` works with Spine, too",
+    ),
+    ("connect", "`spine connect` runs Envoy as a sidecar of the service mesh"),
     ("elect", "elections are in the client library; `spine lock` runs a command under a lock"),
 ];
 
@@ -51,7 +57,7 @@ const SHARED: &[(&str, bool)] = &[
 ];
 
 /// Converts a command line, including the program name, to Spine's form. `program` defines all options.
-pub fn understood(program: &clap::Command, line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+pub fn rewrite(program: &clap::Command, line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut line = line.into_iter();
     let Some(name) = line.next() else {
         return Vec::new();
@@ -76,8 +82,8 @@ fn double_dashes(words: &mut [OsString], known: &BTreeSet<String>) {
     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
     let end = match words[..end].iter().position(|word| word == "put") {
         Some(put) => {
-            let behind = words[put + 1..end].iter();
-            let options = behind.take_while(|word| word.as_encoded_bytes().starts_with(b"-"));
+            let after = words[put + 1..end].iter();
+            let options = after.take_while(|word| word.as_encoded_bytes().starts_with(b"-"));
             put + 1 + options.count()
         }
         None => end,
@@ -164,7 +170,7 @@ mod tests {
                 let words = ["spine"].into_iter().chain(text.split_whitespace());
                 words.map(OsString::from).collect()
             };
-            assert_eq!(understood(&Program::command(), line(typed)), line(spine), "{typed}");
+            assert_eq!(rewrite(&Program::command(), line(typed)), line(spine), "{typed}");
         }
     }
 }
