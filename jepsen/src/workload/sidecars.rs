@@ -53,7 +53,7 @@ impl Sidecars {
         };
         let mesh = &servers[0].native.client().mesh;
         let store = async |entry: Value| mesh.put_config(entry.to_string()).await.map_err(io::Error::other);
-        // A new cluster gets the newest rules a moment after it is ready.
+        // A new cluster gets the newest feature level a moment after it is ready.
         let protocol = json!({"Kind": "proxy-defaults", "Config": {"protocol": "http"}});
         retry(async || store(protocol.clone()).await).await?;
         let subset = |version| json!({"Filter": format!("Service.Meta.version == {version}")});

@@ -403,7 +403,7 @@ impl Runner for Script {
 }
 
 impl Script {
-    /// Puts the newest rules into force.
+    /// Puts the newest feature level into force.
     fn raise_rules(&self) -> Result<(), Box<dyn Error>> {
         let mut server = up(1);
         if let Change::MemberUp(member) = &mut server {

@@ -14,6 +14,7 @@ use spine_api::{
 };
 use spine_client::{Client, Lease};
 use spine_core::{Applied, Command, NodeName, Renewal, Renewed, State, TxnOp};
+use spine_fixtures::wait::until_true;
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
@@ -34,7 +35,7 @@ impl DelayingRegistry {
 
     /// Waits until `count` requests are delayed.
     async fn held(&self, count: usize) {
-        until("it is on its way", || self.hold.receiver_count() == count).await;
+        until_true("it is on its way", SOON, async || self.hold.receiver_count() == count).await;
     }
 }
 
@@ -101,15 +102,6 @@ async fn served() -> (Arc<DelayingRegistry>, Client) {
     (registry, Client::connect(&address.to_string()).unwrap())
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(SOON, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
-}
-
 /// Waits until the index of the registry no longer changes.
 async fn settled(registry: &DelayingRegistry) {
     let mut seen = registry.hub().newest().index();
@@ -173,12 +165,7 @@ async fn a_release_that_is_broken_off_goes_on() {
         settled(&registry).await;
         assert_eq!(registry.local.hub().newest().index(), given_up);
         registry.hold(false);
-        let free = async {
-            while fence(&client).await.is_some() {
-                tokio::task::yield_now().await;
-            }
-        };
-        timeout(SOON, free).await.expect("the lock is given back");
+        until_true("the lock is given back", SOON, async || fence(&client).await.is_none()).await;
     }
 }
 
@@ -194,7 +181,7 @@ async fn a_revocation_that_is_broken_off_goes_on() {
     // The request of the aborted call is dropped, and the client sends another one.
     settled(&registry).await;
     registry.hold(false);
-    until("the lease ends", || registry.hub().newest().leases().iter().count() == 0).await;
+    until_true("the lease ends", SOON, async || registry.hub().newest().leases().iter().count() == 0).await;
 }
 
 #[tokio::test]
@@ -208,7 +195,7 @@ async fn who_waited_in_vain_or_broke_off_takes_nothing_from_the_next_call() {
         if breaks_off {
             let lock = client.lock("job").lease(&lease);
             let waiting = tokio::spawn(async move { lock.acquire().await.map(drop) });
-            until("it waits", || registry.hub().waiting() == 1).await;
+            until_true("it waits", SOON, async || registry.hub().waiting() == 1).await;
             waiting.abort();
         } else {
             let tried = client.lock("job").lease(&lease).try_acquire().await.unwrap();

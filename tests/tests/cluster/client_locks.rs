@@ -12,6 +12,7 @@ use spine_api::{
 };
 use spine_client::{Client, Compare, Error, KeyRange, LeaseId, LeaseLost, Op};
 use spine_core::{Command, Dialect, NodeName, Time, Ttl};
+use spine_fixtures::wait::until_true;
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
@@ -61,15 +62,6 @@ fn core_id(id: LeaseId) -> spine_core::LeaseId {
     spine_core::LeaseId(u128::from_str_radix(&id.to_string(), 16).unwrap())
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(SOON, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
-}
-
 async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
     timeout(SOON, happens).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
@@ -82,14 +74,14 @@ async fn a_lease_is_kept_alive_until_it_is_dropped() {
     for _ in 0..3 {
         let before = served.ends(lease.id());
         served.local.advance(Ttl::seconds(1));
-        until("a renewal", || served.ends(lease.id()) > before).await;
+        until_true("a renewal", SOON, async || served.ends(lease.id()) > before).await;
     }
     assert!(served.lives(lease.id()) && lease.is_lost().is_none());
     drop(lease);
     assert!(served.lives(also.id()));
     let id = also.id();
     drop(also);
-    until("the lease ends", || !served.lives(id)).await;
+    until_true("the lease ends", SOON, async || !served.lives(id)).await;
 }
 
 #[tokio::test]
@@ -122,7 +114,7 @@ async fn a_lock_passes_on_in_order_with_greater_fences() {
     for place in 1..4 {
         let lock = client.lock("job");
         waiting.push(tokio::spawn(async move { lock.acquire().await.unwrap() }));
-        until("it waits", || served.local.hub().waiting() == place).await;
+        until_true("it waits", SOON, async || served.local.hub().waiting() == place).await;
     }
     assert!(client.lock("job").try_acquire().await.unwrap().is_none());
     let told = client.lock("job").holder().await.unwrap();
@@ -139,7 +131,7 @@ async fn a_lock_passes_on_in_order_with_greater_fences() {
         drop(guard);
     }
     assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
-    until("no lease is left", || served.leases() == 0).await;
+    until_true("no lease is left", SOON, async || served.leases() == 0).await;
 }
 
 #[tokio::test]
@@ -148,24 +140,19 @@ async fn who_waits_in_vain_leaves_nothing_behind() {
     let held = served.client.lock("job").acquire().await.unwrap();
     let tried = served.client.lock("job").wait(Duration::from_millis(50)).acquire().await;
     assert!(matches!(tried, Err(Error::Deadline(_))), "{tried:?}");
-    until("its lease ends", || served.leases() == 1).await;
+    until_true("its lease ends", SOON, async || served.leases() == 1).await;
     // A future that is dropped leaves nothing behind, either.
     let lock = served.client.lock("job");
     let waiting = tokio::spawn(async move { lock.acquire().await.map(drop) });
-    until("it waits", || served.local.hub().waiting() == 1).await;
+    until_true("it waits", SOON, async || served.local.hub().waiting() == 1).await;
     waiting.abort();
-    until("its lease ends", || served.leases() == 1).await;
+    until_true("its lease ends", SOON, async || served.leases() == 1).await;
 
     // A lease of the caller stays. Only the place in the queue is given up.
     let lease = served.client.lease.grant(Duration::from_secs(10)).await.unwrap();
     assert!(served.client.lock("job").lease(&lease).try_acquire().await.unwrap().is_none());
-    let waits = || async { served.client.lock("job").holder().await.unwrap().waiting };
-    let gone = async {
-        while waits().await > 0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    soon("the place is given back", gone).await;
+    let is_gone = async || served.client.lock("job").holder().await.unwrap().waiting == 0;
+    until_true("the place is given back", SOON, is_gone).await;
     held.release().await.unwrap();
     let guard = served.client.lock("job").lease(&lease).acquire().await.unwrap();
     assert_eq!(guard.lease().id(), lease.id());
@@ -183,7 +170,7 @@ async fn a_wait_without_an_end_is_none_that_panics() {
     let held = served.client.lock("job").wait(Duration::MAX).acquire().await.unwrap();
     let next = served.client.lock("job").wait(Duration::MAX);
     let next = tokio::spawn(async move { next.acquire().await.unwrap() });
-    until("it waits", || served.local.hub().waiting() == 1).await;
+    until_true("it waits", SOON, async || served.local.hub().waiting() == 1).await;
     held.release().await.unwrap();
     soon("its turn", next).await.unwrap().release().await.unwrap();
     let election = served.client.election("leader").wait(Duration::MAX);

@@ -64,7 +64,7 @@ fn governed_data_of_0_4_0_survive_the_upgrade_the_way_back_and_the_new_rules() {
     for team in &teams {
         server.must_serve(team);
     }
-    // The log now has entries of both rules.
+    // The log now has entries of both feature levels.
     server.crash_and_run(new);
     assert_eq!(server.cluster.metric(0, "spine_rules"), Some(RULES_KNOWN.into()));
     assert_eq!(server.warnings(), ["login"]);

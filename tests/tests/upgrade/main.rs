@@ -254,7 +254,7 @@ fn spine(server: SocketAddr, arguments: &[&str]) -> Output {
     command.output().unwrap()
 }
 
-/// Checks that a server with the older release can't return to the cluster once the new rules are in force, and that it
+/// Checks that a server with the older release can't return to the cluster once the new feature level is in force, and that it
 /// reports the reason.
 fn an_older_release_does_not_come_back(cluster: &mut Cluster, at: usize, old: &Path) {
     cluster.ask_to_stop(at);
@@ -473,7 +473,7 @@ fn modify_index(server: SocketAddr, key: &str) -> u64 {
     rows[0]["ModifyIndex"].as_u64().unwrap()
 }
 
-/// Transaction that needs rules 2: it sets a node, a service on it, and a key.
+/// Transaction that needs feature level 2: it sets a node, a service on it, and a key.
 fn register(name: &str, index: u64) -> String {
     serde_json::json!([
         {"Node": {"Verb": "set", "Node": {"Node": "outside", "Address": "10.0.0.1"}}},
@@ -484,7 +484,7 @@ fn register(name: &str, index: u64) -> String {
     .to_string()
 }
 
-/// Transaction that rules 1 support.
+/// Transaction that feature level 1 supports.
 fn key_alone(name: &str) -> String {
     serde_json::json!([{"KV": {"Verb": "set", "Key": name, "Value": "MQ=="}}]).to_string()
 }

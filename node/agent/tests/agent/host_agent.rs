@@ -11,6 +11,7 @@ use std::{net::SocketAddr, path::Path, time::Duration};
 use clap::{Args, Command, FromArgMatches};
 use serde_json::Value;
 use spine_agent::Agent;
+use spine_fixtures::wait;
 use spine_replica::World;
 use spine_server::{
     config::{Config, HostPort, Mode, Options, OrOff},
@@ -20,7 +21,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
     task::JoinSet,
-    time::{interval, timeout},
+    time::timeout,
 };
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -117,23 +118,14 @@ async fn put(address: SocketAddr, path: &str, body: &str) {
 }
 
 /// Repeats a read until its response is as expected.
-async fn until(address: SocketAddr, path: &str, is_expected: impl Fn(&Response) -> bool) -> Response {
+async fn read_until(address: SocketAddr, path: &str, is_expected: impl Fn(&Response) -> bool) -> Response {
     let mut last = String::new();
-    let asking = async {
-        let mut attempts = interval(Duration::from_millis(20));
-        loop {
-            let answer = ask(address, &format!("GET {path}"), "").await;
-            if is_expected(&answer) {
-                return answer;
-            }
-            last = answer.body;
-            attempts.tick().await;
-        }
-    };
-    let Ok(answer) = timeout(PATIENCE, asking).await else {
-        panic!("{path} stays {last}");
-    };
-    answer
+    let answer = wait::until(PATIENCE, async || {
+        let answer = ask(address, &format!("GET {path}"), "").await;
+        last.clone_from(&answer.body);
+        is_expected(&answer).then_some(answer)
+    });
+    answer.await.unwrap_or_else(|| panic!("{path} stays {last}"))
 }
 
 /// Nodes of a service's passing instances.
@@ -188,9 +180,9 @@ async fn checks_run_on_the_host() {
     let address = target.local_addr().unwrap();
     let service = format!(r#"{{"Name":"web","Check":{{"TCP":"{address}","Interval":"1s"}}}}"#);
     put(agent.http.unwrap(), REGISTER, &service).await;
-    until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
+    read_until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
     drop(target);
-    until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
+    read_until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
     let metrics = ask(http(&server), "GET /metrics", "").await.body;
     assert!(!metrics.contains("spine_probe_runs_total{"), "the server has probed:\n{metrics}");
 }
@@ -208,11 +200,11 @@ async fn a_restart_within_the_lease_loses_nothing_and_a_dead_host_turns_critical
     assert_eq!(nodes(&ask(http(&server), &format!("GET {PASSING}"), "").await), ["web7"]);
 
     drop(second);
-    until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
+    read_until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
     let all = ask(http(&server), "GET /v1/health/service/web", "").await;
     assert_eq!(nodes(&all), ["web7"], "it stays registered");
     let _third = start().await;
-    until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
+    read_until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -257,7 +249,7 @@ async fn lookups_go_on_while_no_server_can_be_reached() {
     }
 
     let _second = server(data.path(), address.port()).await;
-    until(local, PASSING, |answer| answer.header("age").is_none()).await;
+    read_until(local, PASSING, |answer| answer.header("age").is_none()).await;
     put(local, "/v1/kv/color", "red").await;
     assert_eq!(ask(local, "GET /v1/kv/color?raw", "").await.body, "red");
 }
@@ -286,11 +278,11 @@ async fn definition_files_are_registered_and_read_again() {
     define("service {\n name = \"web\"\n port = 80\n tags = [\"rails\"]\n}");
     let directory = files.display().to_string();
     let agent = agent(data.path(), "web7", http(&server), &["--config-dir", &directory]).await;
-    until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
+    read_until(http(&server), PASSING, |answer| nodes(answer) == ["web7"]).await;
     define("service { name = \"api\" }");
     agent.reload().unwrap();
-    until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
-    until(agent.http.unwrap(), "/v1/agent/services", |answer| answer.body.contains("api")).await;
+    read_until(http(&server), PASSING, |answer| nodes(answer).is_empty()).await;
+    read_until(agent.http.unwrap(), "/v1/agent/services", |answer| answer.body.contains("api")).await;
     define("service {");
     let wrong = ask(agent.http.unwrap(), "PUT /v1/agent/reload", "").await;
     assert!(wrong.status == 500 && wrong.body.contains("line 1: a '{' isn't closed"), "{}", wrong.body);
@@ -364,13 +356,13 @@ async fn a_server_registers_definition_files_and_reads_them_again() {
     let is_at = |port: u16| {
         move |answer: &Response| answer.json()[0]["Service"]["Port"] == port && answer.body.contains("apart")
     };
-    until(http(&server), "/v1/health/service/web", is_at(80)).await;
+    read_until(http(&server), "/v1/health/service/web", is_at(80)).await;
 
     write("web.json", "{");
     assert!(server.reload_definitions().unwrap_err().to_string().contains("web.json"));
     write("web.json", r#"{"service": {"name": "web", "port": 81}}"#);
     server.reload_definitions().unwrap();
-    until(http(&server), "/v1/health/service/web", is_at(81)).await;
+    read_until(http(&server), "/v1/health/service/web", is_at(81)).await;
     assert_eq!(ask(http(&server), "GET /v1/agent/service/old", "").await.status, 404);
 }
 
@@ -427,7 +419,7 @@ async fn a_probe_gets_no_default_token_from_an_agent_and_cannot_write() {
         let register = format!("/v1/agent/check/register?token={root}");
         put(http(&server), &register, &check.to_string()).await;
         let path = format!("/v1/agent/checks?token={root}");
-        let checks = until(http(&server), &path, |answer| answer.json()[id]["Output"] != "").await;
+        let checks = read_until(http(&server), &path, |answer| answer.json()[id]["Output"] != "").await;
         let output = checks.json()[id]["Output"].to_string();
         assert!(output.contains("403") && output.contains(expected), "{output}");
     }

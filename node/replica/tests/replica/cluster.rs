@@ -7,6 +7,7 @@ use spine_core::{GetKey, Index, RULES_KNOWN};
 use spine_fixtures::{
     cluster::Cluster,
     node::{cx, write},
+    wait::{until, until_true},
 };
 use spine_proto::internal::v1::{
     self, entry::Payload, hello_client::HelloClient, join_response::Result as JoinResult,
@@ -16,7 +17,7 @@ use spine_registry::{Blocking, Consistency, Context, Error, Read};
 use spine_replica::limits::{HELLO_BYTES_MAX, MEMBERSHIP_BYTES_MAX, PEER_MESSAGE_BYTES_MAX};
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 use tonic::{Code, transport::Endpoint};
 
@@ -104,12 +105,8 @@ async fn who_waits_at_a_node_that_has_lost_the_others_is_told() {
         let waited = cluster.registry(left).hub().waiting();
         let fresh = wait_for(&cluster, left, Consistency::Linearizable, floor);
         let stale = wait_for(&cluster, left, Consistency::Stale, floor);
-        let wait = async {
-            while cluster.registry(left).hub().waiting() < waited + 2 {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(Duration::from_secs(30), wait).await.expect("they wait");
+        let both_wait = async || cluster.registry(left).hub().waiting() >= waited + 2;
+        until_true("they wait", Duration::from_secs(30), both_wait).await;
         for other in others.clone() {
             cluster.halt(other).await;
         }
@@ -193,7 +190,7 @@ async fn messages_of_peers_have_bounds() {
     cluster.stop().await;
 }
 
-/// A release that doesn't report the rules that it supports, supports only the first ones.
+/// A release that doesn't report its feature level supports only the first one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_of_an_older_release_has_no_part_once_newer_rules_are_in_force() {
     let cluster = Cluster::start().await;
@@ -221,18 +218,14 @@ async fn a_server_of_an_older_release_has_no_part_once_newer_rules_are_in_force(
             me: Some(v1::Introduction { name: "n1".into(), ..v1::Introduction::default() }),
             ..v1::HelloRequest::default()
         };
-        let deadline = Instant::now() + Duration::from_secs(10);
-        // The peer port gets the new rules a moment after they are applied. Until then, it refuses the request for another
-        // reason.
-        loop {
+        // The peer port gets the new feature level a moment after it is applied. Until then, it refuses
+        // the request for another reason.
+        let refused = until(Duration::from_secs(10), async || {
             let refused = HelloClient::new(channel.clone()).hello(hello.clone()).await.unwrap_err();
-            if refused.code() == Code::FailedPrecondition {
-                assert!(refused.message().contains("start it with a newer release"), "{refused}");
-                break;
-            }
-            assert!(Instant::now() < deadline, "{refused}");
-            sleep(Duration::from_millis(10)).await;
-        }
+            (refused.code() == Code::FailedPrecondition).then_some(refused)
+        });
+        let refused = refused.await.expect("the release is refused as too old");
+        assert!(refused.message().contains("start it with a newer release"), "{refused}");
     }
     cluster.stop().await;
 }

@@ -8,12 +8,13 @@ use spine_fixtures::{
     cluster::Cluster,
     node::{cx, put, read, settings, start, try_start, write},
     stall::Stall,
+    wait::until_true,
 };
 use spine_registry::{AdminCommand, Error};
 use spine_replica::{Node, metrics_sink::Uncounted, startup::StartError};
 use tokio::{
     runtime::{Builder, Runtime},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -26,13 +27,7 @@ fn runtime() -> Runtime {
 /// Waits until no task is left on a runtime.
 fn until_still(runtime: &Runtime) {
     let metrics = runtime.handle().metrics();
-    let still = async {
-        while metrics.num_alive_tasks() > 0 {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let still = runtime.block_on(async { timeout(PATIENCE, still).await });
-    assert!(still.is_ok(), "{} tasks are left", metrics.num_alive_tasks());
+    runtime.block_on(until_true("no task is left", PATIENCE, async || metrics.num_alive_tasks() == 0));
 }
 
 #[test]

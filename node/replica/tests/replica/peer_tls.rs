@@ -14,6 +14,7 @@ use spine_fixtures::{
     certificates::{Certificates, KeyFiles},
     clock::ManualClock,
     cluster::{Cluster, Writer},
+    wait::until_true,
 };
 use spine_proto::internal::v1::{
     self as proto, forward_client::ForwardClient, members_client::MembersClient, raft_client::RaftClient,
@@ -30,7 +31,6 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     runtime::Handle,
-    time::{Instant, sleep},
 };
 use tokio_rustls::TlsConnector;
 use tonic::{
@@ -42,21 +42,13 @@ use tonic::{
 /// Time limit for a cluster to go over to another mode. Servers introduce themselves every five seconds.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Waits until a condition holds.
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 fn requires_tls(cluster: &Cluster, number: usize) -> bool {
     cluster.node(number).peer_tls().is_some_and(MemberTls::is_required)
 }
 
 async fn until_required(cluster: &Cluster) {
-    until("all require TLS", || (0..3).all(|number| requires_tls(cluster, number))).await;
+    until_true("all require TLS", PATIENCE, async || (0..3).all(|number| requires_tls(cluster, number)))
+        .await;
 }
 
 /// TLS configuration of a client that trusts a CA and shows this certificate, if any.
@@ -278,7 +270,7 @@ async fn wrong_certificates_stop_no_cluster_that_prefers_tls() {
     cluster.revive(2).await;
     cluster.until_ready(2).await;
     writer.until_more(20).await;
-    until("each server has tried TLS with the third", || {
+    until_true("each server has tried TLS with the third", PATIENCE, async || {
         let plain = |number| cluster.node(number).peer_tls().unwrap().plain_peers().join("; ");
         plain(0).contains("n2 at ")
             && plain(1).contains("n2 at ")
@@ -302,7 +294,7 @@ async fn a_server_that_requires_tls_joins_a_cluster_that_prefers_it() {
     assert!(requires_tls(&cluster, 3), "it has never needed plain text");
     cluster.until_ready(3).await;
     cluster.until_equal(&[0, 1, 2, 3]).await;
-    until("TLS works with the newcomer", || {
+    until_true("TLS works with the newcomer", PATIENCE, async || {
         let mut others = (0..3).map(|number| cluster.node(number).peer_tls().unwrap().plain_peers());
         others.all(|plain| plain.is_empty())
     })

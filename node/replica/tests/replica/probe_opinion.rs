@@ -19,7 +19,7 @@ use spine_core::{
     Change, Check, CheckDefinition, CheckKind, Command, ExistingChecks, Index, Member, MemberStatus,
     NodeDefinition, Pace, Register, State, Status, TcpProbe, Thresholds, Topic, Ttl, health::ranking,
 };
-use spine_fixtures::{cluster::Cluster, node::cx};
+use spine_fixtures::{cluster::Cluster, node::cx, wait::until_true};
 use spine_registry::{Registry, local::Local};
 use spine_replica::{
     limits::{PEER_PROBE_RUNS_MAX, PROBE_QUESTIONS_MAX},
@@ -29,11 +29,7 @@ use spine_replica::{
         rng::OsRng,
     },
 };
-use tokio::{
-    net::TcpListener,
-    task::JoinSet,
-    time::{Instant, interval, timeout},
-};
+use tokio::{net::TcpListener, task::JoinSet, time::Instant};
 
 use crate::probe_support::{
     ScriptedProber, ScriptedServers, check, key, local, lost, member_up, node, register, start_among, wait,
@@ -226,17 +222,6 @@ async fn questions_wait_for_room() {
 /// Time limit for a condition. Each usually takes a few seconds.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Waits until `holds`, by the clock of the machine.
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let looked = async {
-        let mut look = interval(Duration::from_millis(10));
-        while !holds() {
-            look.tick().await;
-        }
-    };
-    timeout(PATIENCE, looked).await.unwrap_or_else(|_| panic!("{what}: not in time"));
-}
-
 /// Network of a server that can lose its route to the services.
 #[derive(Debug, Default)]
 struct Route {
@@ -353,14 +338,14 @@ async fn a_server_that_loses_its_route_to_the_services_takes_none_out_and_a_dead
         let checks = state.health().checks().cloned();
         checks.filter(|check| check.status == Status::Critical).collect::<Vec<_>>()
     };
-    until("all pass", || critical().is_empty()).await;
+    until_true("all pass", PATIENCE, async || critical().is_empty()).await;
 
     let state = cluster.state(0);
     let blind = owner(&state, "c0");
     let share = (0..12).filter(|number| owner(&state, &format!("c{number}")) == blind);
     let runs = 3 * share.count();
     routes[blind].is_lost.store(true, Ordering::SeqCst);
-    until("its probes fail", || {
+    until_true("its probes fail", PATIENCE, async || {
         routes[blind].refused.load(Ordering::SeqCst) >= runs
             && contradictions.0.load(Ordering::SeqCst) >= runs
     })
@@ -378,7 +363,7 @@ async fn a_server_that_loses_its_route_to_the_services_takes_none_out_and_a_dead
     // One of its services stops. The server can notice that only with the help of another server.
     let died = Instant::now();
     drop(services.remove(0));
-    until("it is critical", || !critical().is_empty()).await;
+    until_true("it is critical", PATIENCE, async || !critical().is_empty()).await;
     let took = died.elapsed();
     let critical = critical();
     assert_eq!(critical.len(), 1);
@@ -502,11 +487,11 @@ async fn a_server_runs_so_many_probes_for_others_and_none_for_who_has_gone() {
             questions.spawn(async move { peers.run(&asked, &check).await });
         }
     }
-    until("all run", || running() == PEER_PROBE_RUNS_MAX).await;
+    until_true("all run", PATIENCE, async || running() == PEER_PROBE_RUNS_MAX).await;
     let refused = cluster.node(0).peer_probes().run(&asked, &check).await;
     let refused = refused.unwrap_err();
     assert!(refused.contains("at most 1024 probes"), "{refused}");
     questions.shutdown().await;
-    until("none runs", || running() == 0).await;
+    until_true("none runs", PATIENCE, async || running() == 0).await;
     cluster.stop().await;
 }

@@ -177,7 +177,7 @@ fn all_of_its_log_goes_on_in_another_cluster() {
     assert!(matches!(alone, recovery::UnsafeRecovery::Blank { .. }), "{alone}");
 }
 
-/// This release doesn't know the effect of the newest rules on the entries after them. With a recovery, the data could
+/// This release doesn't know the effect of the newest feature level on the entries after them. With a recovery, the data could
 /// change.
 #[test]
 fn a_log_that_a_newer_release_wrote_is_left_to_that() {

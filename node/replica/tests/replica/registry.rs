@@ -16,6 +16,7 @@ use spine_core::{
     Scope, Service, ServiceName, Status, Thresholds, Ttl, UpdateSource, WallTime, Weights,
 };
 use spine_fixtures::node::{cx, put, read, settings, start, try_start, write};
+use spine_fixtures::wait::until_true;
 use spine_registry::{AdminCommand, Consistency, Context, Error, Registry};
 use spine_replica::{Node, World, limits, metrics_sink::Uncounted, world::clock::Clock};
 use spine_storage::files::{File, Files, Open, OsFiles};
@@ -78,7 +79,7 @@ fn report(status: Status) -> Command {
 }
 
 /// Waits until the node has announced itself and writes no more entries of its own: its catalog node exists, and the newest
-/// rules are in force.
+/// feature level is in force.
 async fn announced(registry: &dyn Registry) {
     let until = Instant::now() + Duration::from_secs(10);
     loop {
@@ -252,11 +253,8 @@ async fn a_write_that_is_not_durable_in_time_is_unknown_and_nothing_else_waits_f
     assert_eq!(read(&*registry, "a").await.as_deref(), Some("1"));
     assert_eq!(read(&*registry, "b").await, None);
     gate.set_shut(false);
-    let until = Instant::now() + Duration::from_secs(10);
-    while read(&*registry, "b").await.is_none() {
-        assert!(Instant::now() < until, "it was proposed, and takes effect");
-        tokio::task::yield_now().await;
-    }
+    let is_written = async || read(&*registry, "b").await.is_some();
+    until_true("it was proposed, and takes effect", Duration::from_secs(10), is_written).await;
     node.stop().await.unwrap();
 }
 

@@ -5,11 +5,10 @@
 use std::time::Duration;
 
 use spine_core::{State, WallTime, access::Reason};
-use spine_fixtures::{cluster::Cluster, node::put};
+use spine_fixtures::{cluster::Cluster, node::put, wait::until_true};
 use spine_grant::SigningKey;
 use spine_registry::Registry;
 use spine_replica::{World, condition::root_key::RootKeyFile};
-use tokio::time::{interval, timeout};
 
 use crate::{
     governance::{ALL, client, now, refusal},
@@ -28,17 +27,6 @@ fn request(cluster: &Cluster, node: usize, key: &SigningKey) {
     request_file(cluster, node).write(key.public().to_bytes()).unwrap();
 }
 
-/// Waits until a condition holds.
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let look = async {
-        let mut looks = interval(Duration::from_millis(10));
-        while !is_so() {
-            looks.tick().await;
-        }
-    };
-    timeout(PATIENCE, look).await.expect(what);
-}
-
 /// Waits until a node knows the requests of these others.
 async fn until_reported(cluster: &Cluster, node: usize, expected: &[(usize, &SigningKey)]) {
     let mut expected: Vec<_> = expected
@@ -47,7 +35,7 @@ async fn until_reported(cluster: &Cluster, node: usize, expected: &[(usize, &Sig
         .collect();
     expected.sort_unstable();
     let own = cluster.node(node).identity().node;
-    until("the requests are reported", || {
+    until_true("the requests are reported", PATIENCE, async || {
         let requests = cluster.node(node).condition().root_key_requests(own);
         requests.iter().map(|(id, request)| (*id, request.key)).eq(expected.iter().copied())
     })
@@ -98,7 +86,7 @@ async fn most_servers_replace_the_root_key_and_a_minority_cannot() {
     }
     for node in [0, 1] {
         let file = request_file(&cluster, node);
-        until("the request is removed", || file.read().unwrap().is_none()).await;
+        until_true("the request is removed", PATIENCE, async || file.read().unwrap().is_none()).await;
     }
     cluster.stop().await;
 }

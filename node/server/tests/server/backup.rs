@@ -9,6 +9,7 @@ use spine_fixtures::{
     disk::Rng,
     node::{cx, put, read, settings, start, try_start, write},
     remains::DurableState,
+    wait::until_true,
 };
 use spine_registry::{Registry, hub::Hub};
 use spine_replica::{
@@ -170,12 +171,7 @@ async fn who_joins_a_restored_server_has_its_state() {
     let written = write(&*second.registry(), "b", "2").await;
     assert!(written.index > restored.index);
     let index = |node: &Node| node.applied().borrow().state.index();
-    let equal = async {
-        while index(&first) != index(&second) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, equal).await.unwrap();
+    until_true("both have applied as much", PATIENCE, async || index(&first) == index(&second)).await;
     let digest = |node: &Node| node.applied().borrow().state.digest();
     assert_eq!(digest(&first), digest(&second));
     second.stop().await.unwrap();

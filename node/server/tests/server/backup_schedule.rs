@@ -8,13 +8,16 @@
 
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
+use spine_fixtures::wait::{until, until_true};
 use spine_replica::World;
 use spine_server::{
     backup,
     config::{BackupTo, Config, Mode, Options, OrOff},
     server::Server,
 };
-use tokio::time::{interval, timeout};
+
+/// Time limit for a condition.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 async fn start(data: &Path, backups: &Path) -> Server {
     let options = Options {
@@ -35,20 +38,6 @@ fn files(directory: &Path) -> BTreeSet<String> {
     files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-/// Calls `look` until it returns a value.
-async fn until<T>(look: impl AsyncFn() -> Option<T>) -> T {
-    let looked = async {
-        let mut again = interval(Duration::from_millis(20));
-        loop {
-            again.tick().await;
-            if let Some(found) = look().await {
-                return found;
-            }
-        }
-    };
-    timeout(Duration::from_secs(30), looked).await.expect("it comes about in time")
-}
-
 #[tokio::test]
 async fn a_leader_goes_on_from_the_newest_backup_and_removes_its_oldest() {
     let place = tempfile::tempdir().unwrap();
@@ -56,7 +45,8 @@ async fn a_leader_goes_on_from_the_newest_backup_and_removes_its_oldest() {
     let server = start(&data, &backups).await;
     let cluster = server.registry().status().cluster_id;
     let is_whole = |file: &String| Path::new(file).extension() == Some("snapshot".as_ref());
-    let first = until(async || files(&backups).into_iter().find(is_whole)).await;
+    let first = until(PATIENCE, async || files(&backups).into_iter().find(is_whole)).await;
+    let first = first.expect("a backup is written");
     let file = fs::File::open(backups.join(&first)).unwrap();
     let loaded = backup::read(file, &mut |_| {}).unwrap();
     assert_eq!(*loaded.head.cluster, *cluster);
@@ -66,7 +56,8 @@ async fn a_leader_goes_on_from_the_newest_backup_and_removes_its_oldest() {
     let server = start(&data, &backups).await;
     let http = server.locations().http.unwrap();
     let age = "\nspine_backup_age_seconds ";
-    until(async || crate::server::ask(http, "GET /metrics").await.contains(age).then_some(())).await;
+    let has_age = async || crate::server::ask(http, "GET /metrics").await.contains(age);
+    until_true("the age is reported", PATIENCE, has_age).await;
     assert_eq!(files(&backups), BTreeSet::from([first.clone()]));
     server.stop().await.unwrap();
 
@@ -77,7 +68,7 @@ async fn a_leader_goes_on_from_the_newest_backup_and_removes_its_oldest() {
         fs::write(backups.join(file), "").unwrap();
     }
     let server = start(&data, &backups).await;
-    until(async || (!files(&backups).contains(&old)).then_some(())).await;
+    until_true("the oldest is removed", PATIENCE, async || !files(&backups).contains(&old)).await;
     let mut left = files(&backups);
     assert!(left.remove(&of_other) && left.remove("notes.txt"));
     assert_eq!(left.len(), 1, "{left:?}");

@@ -4,6 +4,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use spine_fixtures::wait::{until, until_true};
 use spine_proto::v1::{
     self, catalog_client::CatalogClient, health_client::HealthClient, kv_client::KvClient,
     lease_client::LeaseClient, watch_client::WatchClient,
@@ -16,7 +17,7 @@ use spine_server::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
-    time::{interval, timeout},
+    time::timeout,
 };
 use tonic::{
     Code, Request, Status,
@@ -54,17 +55,11 @@ async fn ask(from: &str, server: &Server, request: &str) -> String {
 
 /// Repeats a request until its response begins with a status line.
 async fn until_status(from: &str, server: &Server, request: &str, status: &str) -> String {
-    let asking = async {
-        let mut attempts = interval(Duration::from_millis(5));
-        loop {
-            let answer = ask(from, server, request).await;
-            if answer.starts_with(&format!("HTTP/1.1 {status}")) {
-                return answer;
-            }
-            attempts.tick().await;
-        }
-    };
-    timeout(PATIENCE, asking).await.expect(status)
+    let answer = until(PATIENCE, async || {
+        let answer = ask(from, server, request).await;
+        answer.starts_with(&format!("HTTP/1.1 {status}")).then_some(answer)
+    });
+    answer.await.expect(status)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,10 +142,8 @@ async fn a_greedy_client_of_the_native_api_is_refused_and_the_holder_of_a_token_
     })
     .await;
     let registry = server.registry();
-    let mut looks = interval(Duration::from_millis(5));
-    while registry.hub().newest().governance().bootstrapped().is_none() {
-        looks.tick().await;
-    }
+    let is_bootstrapped = async || registry.hub().newest().governance().bootstrapped().is_some();
+    until_true("the first token exists", PATIENCE, is_bootstrapped).await;
     let address = format!("http://{}", server.locations().grpc.unwrap());
     let mut client = KvClient::connect(address).await.unwrap();
     let refused = loop {
@@ -216,12 +209,6 @@ async fn a_watch_counts_until_it_ends() {
         assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     }
     drop(stream);
-    let mut attempts = interval(Duration::from_millis(5));
-    let served = async {
-        while get(&mut client, None).await.is_err() {
-            attempts.tick().await;
-        }
-    };
-    timeout(PATIENCE, served).await.expect("the watch has ended");
+    until_true("the watch has ended", PATIENCE, async || get(&mut client, None).await.is_ok()).await;
     server.stop().await.unwrap();
 }

@@ -15,6 +15,7 @@ use std::{
 };
 
 use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
+use spine_fixtures::wait::until_true;
 use spine_replica::{World, limits::HANDSHAKE_TIME_MAX};
 use spine_server::{
     config::{Config, HostPort, Mode, Options, OrOff},
@@ -224,11 +225,8 @@ async fn who_never_ends_the_handshake_counts_as_a_connection_and_is_dropped() {
     assert!(certified.ask(&server, "GET /livez").await.is_err(), "no room beside it");
     rest(&mut silent).await;
     assert!(began.elapsed() >= HANDSHAKE_TIME_MAX, "{:?}", began.elapsed());
-    let deadline = Instant::now() + PATIENCE;
-    while certified.ask(&server, "GET /livez").await.is_err() {
-        assert!(Instant::now() < deadline, "room comes back");
-        tokio::task::yield_now().await;
-    }
+    let is_served = async || certified.ask(&server, "GET /livez").await.is_ok();
+    until_true("room comes back", PATIENCE, is_served).await;
     server.stop().await.unwrap();
 }
 

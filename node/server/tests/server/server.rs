@@ -8,6 +8,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use spine_fixtures::wait::{until, until_true};
 use spine_replica::{World, limits};
 use spine_server::{
     config::{Config, HostPort, Mode, Options, OrOff},
@@ -119,15 +120,10 @@ async fn connections_past_the_bound_are_closed_and_room_comes_back() {
     // Connections are accepted in order, so these two are accepted before the third.
     assert_eq!(ask(address, "GET /livez").await, "", "closed without an answer");
     drop(held);
-    let deadline = Instant::now() + Duration::from_secs(10);
-    let metrics = loop {
-        let metrics = ask(address, "GET /metrics").await;
-        if !metrics.is_empty() {
-            break metrics;
-        }
-        assert!(Instant::now() < deadline, "room comes back");
-        tokio::task::yield_now().await;
-    };
+    let metrics = until(Duration::from_secs(10), async || {
+        Some(ask(address, "GET /metrics").await).filter(|metrics| !metrics.is_empty())
+    });
+    let metrics = metrics.await.expect("room comes back");
     assert!(metrics.contains("spine_connections_refused_total{port=\"http\"}"), "{metrics}");
     drop(also_held);
     server.stop().await.unwrap();
@@ -186,11 +182,8 @@ async fn who_waits_for_a_change_is_answered_when_the_server_ends() {
         format!("GET /ui/events?from={index}"),
     ]
     .map(|request| tokio::spawn(async move { ask(address, &request).await }));
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while registry.hub().waiting() < parked_before + waiting.len() {
-        assert!(Instant::now() < deadline, "all of them wait");
-        tokio::task::yield_now().await;
-    }
+    let all_wait = async || registry.hub().waiting() >= parked_before + waiting.len();
+    until_true("all of them wait", Duration::from_secs(10), all_wait).await;
     let began = Instant::now();
     server.stop().await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());

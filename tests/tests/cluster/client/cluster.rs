@@ -11,6 +11,7 @@ use std::{
 
 use spine_client::{Client, Guard, Topic, proto::PutOutcome};
 use spine_core::NodeName;
+use spine_fixtures::wait::{until, until_true};
 use spine_node::{
     Node, NodeSettings, World,
     metrics_sink::Uncounted,
@@ -18,7 +19,7 @@ use spine_node::{
     raft::Peer,
 };
 use spine_tests::{local_api::LocalApi, spine_process::free_address};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_mins(2);
 const KILLS: usize = 4;
@@ -80,22 +81,16 @@ impl Cluster {
 
     /// Number of the leader. A node counts as the leader if it reports itself as such.
     async fn leader(&self) -> usize {
-        let leads = async {
-            loop {
-                let found = self.members.iter().position(|member| {
-                    let running = member.running.as_ref();
-                    running.is_some_and(|(node, _)| {
-                        let status = node.registry().status();
-                        status.leader.as_ref() == Some(&status.name) && status.ready
-                    })
-                });
-                match found {
-                    Some(found) => return found,
-                    None => sleep(Duration::from_millis(10)).await,
-                }
-            }
-        };
-        timeout(PATIENCE, leads).await.unwrap()
+        let leader = until(PATIENCE, async || {
+            self.members.iter().position(|member| {
+                let running = member.running.as_ref();
+                running.is_some_and(|(node, _)| {
+                    let status = node.registry().status();
+                    status.leader.as_ref() == Some(&status.name) && status.ready
+                })
+            })
+        });
+        leader.await.expect("a node leads")
     }
 
     /// Stops a node as a crash would, together with its clients' connections.
@@ -138,12 +133,7 @@ async fn count(client: Client, acknowledged: Arc<AtomicU64>, up_to: Arc<AtomicU6
 
 async fn until_counted(acknowledged: &AtomicU64, more: u64) {
     let goal = acknowledged.load(Ordering::Relaxed) + more;
-    let reached = async {
-        while acknowledged.load(Ordering::Relaxed) < goal {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, reached).await.unwrap();
+    until_true("increments go on", PATIENCE, async || acknowledged.load(Ordering::Relaxed) >= goal).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
