@@ -18,7 +18,6 @@ pub mod endpoint;
 pub mod fault;
 pub mod governance;
 pub mod history;
-pub mod http;
 pub mod load;
 pub mod matrix;
 pub mod nemesis;
@@ -28,3 +27,5 @@ pub mod run;
 pub mod schedule;
 pub mod self_test;
 pub mod workload;
+
+pub use spine_testbed::http;

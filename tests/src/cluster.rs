@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     process::ExitStatus,
@@ -12,7 +11,7 @@ use std::{
 
 use spine_client::Client;
 use spine_core::snapshot::Header;
-use spine_testbed::process::Signal;
+use spine_testbed::{process::Signal, server::Peers};
 use tokio::runtime::Runtime;
 
 use crate::{
@@ -42,24 +41,10 @@ pub struct Cluster {
 #[derive(Debug)]
 struct Member {
     server: Server,
-    /// Address of etcd's API, if the server has one.
-    etcd: Option<SocketAddr>,
-    others: PeersOption,
     /// Further command-line options of this server alone.
     options: Vec<String>,
     /// True if it is no longer a member.
     gone: bool,
-}
-
-/// Command-line option that names the other servers.
-#[derive(Clone, Debug)]
-enum PeersOption {
-    /// No option: there are no other servers.
-    None,
-    /// `--initial-cluster`.
-    Founders(String),
-    /// `--join`.
-    Seeds(String),
 }
 
 /// Addresses of a server.
@@ -77,7 +62,7 @@ impl Cluster {
         let founders = server::founders(members.iter().map(|member| &member.server));
         for (member, data) in members.iter_mut().zip(data) {
             member.server.set_data_dir(&data);
-            member.others = PeersOption::Founders(founders.clone());
+            member.server.peers = Peers::Founders(founders.clone());
         }
         Self { members, flags: Vec::new(), place: logs.to_owned() }
     }
@@ -98,7 +83,7 @@ impl Cluster {
     pub fn serve_etcd(&mut self, flags: &[&str]) {
         self.flags.extend(flags.iter().map(ToString::to_string));
         for member in &mut self.members {
-            member.etcd = Some(spine_process::free_address());
+            member.server.etcd = Some(spine_process::free_address());
         }
     }
 
@@ -113,8 +98,8 @@ impl Cluster {
     pub fn add(&mut self) -> usize {
         let at = self.members.len();
         let mut member = Member::new(at, &self.place);
-        member.others = PeersOption::Seeds(self.seeds());
-        member.etcd = self.members[0].etcd.map(|_| spine_process::free_address());
+        member.server.peers = Peers::Seeds(self.running().map(|at| self.peer(at)).collect());
+        member.server.etcd = self.members[0].server.etcd.map(|_| spine_process::free_address());
         self.members.push(member);
         at
     }
@@ -122,16 +107,15 @@ impl Cluster {
     /// Deletes the data of a stopped server. From its next start on, it joins the other servers.
     pub fn wipe(&mut self, at: usize) {
         let others = self.members.iter().enumerate().filter(|(other, _)| *other != at);
-        let others: Vec<_> = others.map(|(_, other)| other.server.peer.to_string()).collect();
-        let member = &mut self.members[at];
-        assert!(!member.runs(), "{} runs", member.server.name);
-        fs::remove_dir_all(member.server.data()).expect("the directory of a server that ran");
-        member.others = PeersOption::Seeds(others.join(","));
+        let others = others.map(|(_, other)| other.server.peer).collect();
+        let server = &mut self.members[at].server;
+        server.wipe();
+        server.peers = Peers::Seeds(others);
     }
 
     /// Makes a stopped server begin a cluster of its own at its next start, with the data in its directory.
     pub fn begin_alone(&mut self, at: usize) {
-        self.members[at].others = PeersOption::None;
+        self.members[at].server.peers = Peers::Alone;
     }
 
     /// Records that a server is no longer a member, and waits until its process has ended.
@@ -151,13 +135,13 @@ impl Cluster {
             let status = self.await_stopped(*at);
             assert!(status.success(), "{status}:\n{}", self.output(*at));
         }
-        let peers: Vec<_> = places.iter().map(|places| places.peer.to_string()).collect();
+        let peers: Vec<_> = places.iter().map(|places| places.peer).collect();
         for (at, places) in moved.iter().zip(places) {
             let member = &mut self.members[*at];
             member.server.http = places.http;
             member.server.grpc = places.grpc;
             member.server.peer = places.peer;
-            member.others = PeersOption::Seeds(peers.join(","));
+            member.server.peers = Peers::Seeds(peers.clone());
         }
         self.start_all();
     }
@@ -166,12 +150,6 @@ impl Cluster {
     pub fn running(&self) -> impl Iterator<Item = usize> {
         let members = self.members.iter().enumerate();
         members.filter(|(_, member)| member.runs()).map(|(at, _)| at)
-    }
-
-    /// Peer addresses of the running servers, for `--join`.
-    fn seeds(&self) -> String {
-        let peers = self.running().map(|at| self.members[at].server.peer.to_string());
-        peers.collect::<Vec<_>>().join(",")
     }
 
     /// Starts a cluster below `place`, and waits until it serves.
@@ -211,11 +189,7 @@ impl Cluster {
     /// Starts a server without waiting for it.
     pub fn spawn(&mut self, at: usize) {
         let member = &mut self.members[at];
-        let peer = member.server.peer.to_string();
-        let etcd = member.etcd.map(|address| format!("--etcd-addr={address}"));
-        let mut arguments = vec!["serve", "--peer-addr", &peer];
-        arguments.extend(etcd.as_deref());
-        arguments.extend(member.others.arguments());
+        let mut arguments = vec!["serve"];
         arguments.extend(self.flags.iter().chain(&member.options).map(String::as_str));
         member.server.start(&arguments);
     }
@@ -337,7 +311,7 @@ impl Cluster {
 
     /// Address at which a server serves etcd's API, after [`Self::serve_etcd`].
     pub fn etcd(&self, at: usize) -> SocketAddr {
-        self.members[at].etcd.expect("the cluster serves etcd's API")
+        self.members[at].server.etcd.expect("the cluster serves etcd's API")
     }
 
     /// Address at which the other servers reach a server.
@@ -363,25 +337,11 @@ impl Cluster {
     }
 }
 
-impl PeersOption {
-    fn arguments(&self) -> Vec<&str> {
-        match self {
-            Self::None => Vec::new(),
-            Self::Founders(list) => vec!["--initial-cluster", list],
-            Self::Seeds(seeds) => vec!["--join", seeds],
-        }
-    }
-}
-
 impl Member {
     fn new(at: usize, place: &Path) -> Self {
-        Self {
-            server: Server::new(place, &format!("n{}", at + 1)),
-            etcd: None,
-            others: PeersOption::None,
-            options: Vec::new(),
-            gone: false,
-        }
+        let mut server = Server::new(place, &format!("n{}", at + 1));
+        server.peers = Peers::Alone;
+        Self { server, options: Vec::new(), gone: false }
     }
 
     fn runs(&self) -> bool {

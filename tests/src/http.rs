@@ -6,7 +6,7 @@ use reqwest::blocking::{Client, Response};
 use serde_json::Value;
 
 /// Timeout of a request. It is longer than any deadline of a server, so that the test sees the server's response.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Response to `GET url`; `None` if there is none.
 pub fn get(url: &str) -> Option<Response> {

@@ -4,12 +4,16 @@
 use std::{
     fs, io,
     net::SocketAddr,
+    ops::{Deref, DerefMut},
     path::{Path, PathBuf},
     process::{Command, ExitStatus},
     time::Duration,
 };
 
-use spine_testbed::process::{Process, Signal, server_arguments};
+use spine_testbed::{
+    process::Signal,
+    server::{self, ServerSettings},
+};
 
 use crate::{http, spine_process};
 
@@ -21,35 +25,37 @@ const ENDED_WITHIN: Duration = Duration::from_mins(1);
 /// Exit code of a command or a server that is refused.
 pub const REFUSED: i32 = 4;
 
-/// A server, running or not. Dropping it kills the process.
+/// A server of the test bed on free ports, whose methods panic on errors. It dereferences to its settings.
 #[derive(Debug)]
 pub struct Server {
-    /// Name of the server.
-    pub name: String,
-    /// Address of Consul's HTTP API.
-    pub http: SocketAddr,
-    /// Address of its gRPC API.
-    pub grpc: SocketAddr,
-    /// Address that the other servers use.
-    pub peer: SocketAddr,
-    data: PathBuf,
+    inner: server::Server,
     /// Binary that it runs from its next start on.
     binary: PathBuf,
-    process: Process,
+}
+
+impl Deref for Server {
+    type Target = ServerSettings;
+
+    fn deref(&self) -> &ServerSettings {
+        &self.inner.settings
+    }
+}
+
+impl DerefMut for Server {
+    fn deref_mut(&mut self) -> &mut ServerSettings {
+        &mut self.inner.settings
+    }
 }
 
 impl Server {
     /// Creates a server without starting it. Its data and its output are in the directory `place`.
     pub fn new(place: &Path, name: &str) -> Self {
         fs::create_dir_all(place).expect("a directory for the server");
+        let [http, grpc, peer] = std::array::from_fn(|_| spine_process::free_address());
+        let settings = ServerSettings { peer, ..ServerSettings::new(name, &place.join(name), http, grpc) };
         Self {
-            name: name.to_owned(),
-            http: spine_process::free_address(),
-            grpc: spine_process::free_address(),
-            peer: spine_process::free_address(),
-            data: place.join(name),
+            inner: server::Server::new(settings, place.join(format!("{name}.log"))),
             binary: spine_process::binary().to_owned(),
-            process: Process::new(name, place.join(format!("{name}.log"))),
         }
     }
 
@@ -68,12 +74,9 @@ impl Server {
         directory.clone_into(&mut self.data);
     }
 
-    /// Starts it with these arguments. Its name, addresses and data directory are added; arguments that name other servers
-    /// are not.
+    /// Starts it with these arguments, to which its settings are added.
     pub fn start(&mut self, arguments: &[&str]) {
-        let own = server_arguments("open", &self.name, &self.data, self.http, self.grpc);
-        let mut command = Command::new(&self.binary);
-        let started = self.process.start(command.args(arguments).args(own));
+        let started = self.inner.start(Command::new(&self.binary).args(arguments));
         started.expect("the binary under test starts");
     }
 
@@ -98,23 +101,27 @@ impl Server {
     /// # Errors
     /// It has ended instead, or doesn't serve in time. The error has the end of its output.
     pub fn ready(&mut self) -> io::Result<Duration> {
-        let url = format!("http://{}/readyz", self.http);
-        self.process.await_ready(READY_WITHIN, || http::is_ok(&url))
+        self.inner.await_ready(READY_WITHIN, http::TIMEOUT)
     }
 
     /// Process id, if it runs.
     pub fn process_id(&self) -> Option<u32> {
-        self.process.id()
+        self.inner.process.id()
     }
 
     /// Kills it, if it runs.
     pub fn kill(&mut self) {
-        self.process.kill().expect("a child may be killed");
+        self.inner.process.kill().expect("a child may be killed");
+    }
+
+    /// Deletes the data of a stopped server.
+    pub fn wipe(&self) {
+        self.inner.wipe().expect("the directory of a server that ran");
     }
 
     /// Sends a signal, without waiting for its effect.
     pub fn signal(&self, signal: Signal) {
-        self.process.signal(signal).expect("a child may be signalled");
+        self.inner.process.signal(signal).expect("a child may be signalled");
     }
 
     /// Sends SIGTERM, and waits until it has stopped in order.
@@ -126,7 +133,7 @@ impl Server {
 
     /// Waits until it has ended.
     pub fn ended(&mut self) -> ExitStatus {
-        let ended = self.process.await_end(ENDED_WITHIN);
+        let ended = self.inner.process.await_end(ENDED_WITHIN);
         let ended = ended.expect("a child can be waited for");
         ended.unwrap_or_else(|| panic!("{} doesn't end within {ENDED_WITHIN:?}", self.name))
     }
@@ -143,7 +150,7 @@ impl Server {
 
     /// Output in all its runs.
     pub fn output(&self) -> String {
-        self.process.output()
+        self.inner.process.output()
     }
 
     /// Puts a key, and returns whether that succeeded.
@@ -181,9 +188,7 @@ pub fn three(place: &Path, names: [&str; 3]) -> ([Server; 3], String) {
 
 /// List of these servers for `--initial-cluster`.
 pub fn founders<'a>(servers: impl IntoIterator<Item = &'a Server>) -> String {
-    let founders = servers.into_iter();
-    let founders: Vec<_> = founders.map(|server| format!("{}={}", server.name, server.peer)).collect();
-    founders.join(",")
+    server::founders(servers.into_iter().map(|server| (&server.name, server.peer)))
 }
 
 /// Starts three servers that found a cluster, and waits until they serve.

@@ -3,13 +3,13 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    path::{Path, PathBuf},
+    path::Path,
     process,
     time::Duration,
 };
 
 use serde::Deserialize;
-use spine_testbed::process::{Process, server_arguments};
+use spine_testbed::server::{Server, ServerSettings};
 use tokio::process::Command;
 
 use super::{Failure, Native};
@@ -58,10 +58,9 @@ pub(super) async fn spine(arguments: &[&str], paths: &[&Path]) -> Result<String,
 /// Server that started with a snapshot.
 #[derive(Debug)]
 pub(crate) struct RestoredServer {
-    process: Process,
+    server: Server,
     /// Addresses of the server.
     pub(crate) endpoint: Endpoint,
-    data: PathBuf,
 }
 
 impl RestoredServer {
@@ -78,22 +77,21 @@ impl RestoredServer {
             grpc: SocketAddr::new(on, GRPC),
             etcd: None,
         };
-        let mut process = Process::new(&endpoint.name, file.with_extension("log"));
-        let mut command = process::Command::new(db::binary().map_err(said)?);
-        let arguments = server_arguments("open", &endpoint.name, &data, endpoint.http, endpoint.grpc);
-        process.start(command.arg("serve").args(arguments)).map_err(said)?;
-        Ok(Self { process, endpoint, data })
+        let settings = ServerSettings::new(&endpoint.name, &data, endpoint.http, endpoint.grpc);
+        let mut server = Server::new(settings, file.with_extension("log"));
+        server.start(process::Command::new(db::binary().map_err(said)?).arg("serve")).map_err(said)?;
+        Ok(Self { server, endpoint })
     }
 
     /// Returns whether the process has ended by itself.
     pub(crate) fn has_ended(&mut self) -> bool {
-        !matches!(self.process.await_end(Duration::ZERO), Ok(None))
+        !matches!(self.server.process.await_end(Duration::ZERO), Ok(None))
     }
 
     /// Kills the process, and removes its data.
     pub(crate) fn end(mut self) -> io::Result<()> {
-        self.process.kill()?;
-        std::fs::remove_dir_all(&self.data)
+        self.server.process.kill()?;
+        self.server.wipe()
     }
 }
 

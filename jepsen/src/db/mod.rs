@@ -16,9 +16,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fake_clock::FakeClock;
-use server::{DataLocation, Server};
-use spine_testbed::{ext4::Ext4, namespace};
+use server::Server;
+use spine_testbed::namespace;
 
 use crate::{
     endpoint::{Endpoint, Endpoints},
@@ -71,9 +70,6 @@ pub const READY_WITHIN: Duration = Duration::from_secs(30);
 /// Time limit for an orderly shutdown: that of the server's own drain.
 pub const STOPPED_WITHIN: Duration = Duration::from_secs(12);
 
-/// Size of a server's disk, in bytes. Its file is sparse.
-const DISK_BYTES: u64 = 2 * 1024 * 1024 * 1024;
-
 impl Cluster {
     /// Starts a cluster, and waits until every server is ready.
     ///
@@ -94,8 +90,8 @@ impl Cluster {
             governance::create_files(&spec.directory, &spec.binary)?;
         }
         let servers: io::Result<Vec<Server>> =
-            Node::first(spec.nodes).map(|node| new_server(spec, node)).collect();
-        let guest = spec.changes.then(|| new_server(spec, Node(spec.nodes + 1)));
+            Node::first(spec.nodes).map(|node| Server::new(node, spec)).collect();
+        let guest = spec.changes.then(|| Server::new(Node(spec.nodes + 1), spec));
         let mut cluster = Self {
             servers: servers?,
             guest: guest.transpose()?,
@@ -169,8 +165,8 @@ impl Cluster {
         let others: Vec<SocketAddr> = others.map(Server::peer).collect();
         let mut all = self.servers.iter_mut().chain(&mut self.guest);
         let server = all.find(|server| server.node() == node).expect(NODE_EXISTS);
-        if self.is_changed {
-            server.set_seeds(&others);
+        if self.is_changed && !others.is_empty() {
+            server.set_seeds(others);
         }
         server.start(&self.network)
     }
@@ -180,14 +176,12 @@ impl Cluster {
     /// # Errors
     /// The server ended by itself, or isn't ready within `deadline`. The error has the end of its output.
     pub fn await_ready(&mut self, node: Node, deadline: Duration) -> io::Result<Duration> {
-        let server = self.server_mut(node);
-        let http = server.http();
-        server.process.await_ready(deadline, || server::is_ready(http))
+        self.server_mut(node).await_ready(deadline)
     }
 
     /// Returns the leader. If several servers claim to lead, it is the one with the newest term.
     pub fn leader(&self) -> Option<Node> {
-        let leading = self.servers.iter().filter(|server| !server.process.is_suspended());
+        let leading = self.servers.iter().filter(|server| !server.process().is_suspended());
         let leading = leading.filter_map(|server| Some((server.leading_term()?, server.node())));
         leading.max().map(|(_, node)| node)
     }
@@ -201,8 +195,8 @@ impl Cluster {
         let mut unexpected_failures = Vec::new();
         for server in self.servers.iter_mut().chain(&mut self.guest) {
             unexpected_failures.extend(server.new_panics());
-            if let Some(status) = server.process.await_end(Duration::ZERO)? {
-                let (node, said) = (server.node(), server.process.last_output());
+            if let Some(status) = server.process_mut().await_end(Duration::ZERO)? {
+                let (node, said) = (server.node(), server.process().last_output());
                 unexpected_failures.push(format!("{node} ended by itself with {status}:\n{said}"));
             }
         }
@@ -215,26 +209,13 @@ impl Cluster {
     /// A process can't be signalled.
     pub fn stop(&mut self) -> io::Result<()> {
         for server in self.servers.iter_mut().chain(&mut self.guest) {
-            server.process.stop(STOPPED_WITHIN)?;
+            server.process_mut().stop(STOPPED_WITHIN)?;
         }
         Ok(())
     }
 }
 
 const NODE_EXISTS: &str = "a node is one of `Cluster::nodes`, or the guest";
-
-fn new_server(spec: &ClusterSpec, node: Node) -> io::Result<Server> {
-    let place = spec.directory.join(node.to_string());
-    fs::create_dir_all(&place)?;
-    let data = if spec.own_disks {
-        DataLocation::Disk(Ext4::create(&place, DISK_BYTES)?)
-    } else {
-        DataLocation::Directory(place.join("data"))
-    };
-    let clock = spec.own_clocks.then(|| FakeClock::new(place.join("clock")));
-    let clock = clock.transpose()?;
-    Ok(Server::new(node, spec, data, clock))
-}
 
 /// Finds the binary under test: `SPINE_BIN`, or else `spine` in the directory of the harness, or in the one above it
 /// for a test.

@@ -11,7 +11,8 @@ use std::{
 
 use spine_testbed::{
     ext4::Ext4,
-    process::{Process, server_arguments, without_flushes},
+    process::{Process, without_flushes},
+    server::{self, Peers, ServerSettings},
 };
 
 use super::{ClusterSpec, fake_clock::FakeClock};
@@ -23,19 +24,11 @@ use crate::{
 /// Server under test, running or not.
 #[derive(Debug)]
 pub struct Server {
-    /// Its process.
-    pub process: Process,
+    // Declared before the disk, so that the process ends before the disk is unmounted.
+    inner: server::Server,
     node: Node,
     binary: PathBuf,
-    /// Value of `--initial-cluster`, which includes this server; empty for a cluster of one.
-    initial_cluster: String,
-    /// Value of `--join`: addresses of the cluster that it joins or returns to; empty: it uses the initial cluster.
-    seeds: String,
-    /// Port for its peers, which may change.
-    peer_port: u16,
-    /// True if other servers can join it.
-    is_open: bool,
-    data: DataLocation,
+    disk: Option<Ext4>,
     clock: Option<FakeClock>,
     /// Arguments of a governed cluster.
     governance: Option<[String; 5]>,
@@ -43,15 +36,6 @@ pub struct Server {
     without_flushes: bool,
     /// Bytes of the output that were already searched for panics.
     searched: usize,
-}
-
-/// Location of a server's data.
-#[derive(Debug)]
-pub(super) enum DataLocation {
-    /// Disk of the server's own.
-    Disk(Ext4),
-    /// Directory on the machine's disk.
-    Directory(PathBuf),
 }
 
 /// File with the sealing key, in the directory of the run.
@@ -63,30 +47,57 @@ const GRPC: u16 = 8502;
 const ETCD: u16 = 2379;
 const PEER: u16 = 8300;
 
+/// Size of a server's disk, in bytes. Its file is sparse.
+const DISK_BYTES: u64 = 2 * 1024 * 1024 * 1024;
+
 /// Time limit for a response from a healthy server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
 
 impl Server {
     /// Creates the server `node` of a cluster, without starting it.
-    pub(super) fn new(node: Node, spec: &ClusterSpec, data: DataLocation, clock: Option<FakeClock>) -> Self {
-        let founders = Node::first(spec.nodes).map(|node| format!("{node}={}", address(node, PEER)));
-        let founders: Vec<String> = founders.collect();
-        let is_alone = spec.nodes == 1;
-        Self {
-            process: Process::new(&node.to_string(), spec.directory.join(format!("{node}.log"))),
+    pub(super) fn new(node: Node, spec: &ClusterSpec) -> io::Result<Self> {
+        let name = node.to_string();
+        let place = spec.directory.join(&name);
+        fs::create_dir_all(&place)?;
+        let disk = spec.own_disks.then(|| Ext4::create(&place, DISK_BYTES)).transpose()?;
+        let clock = spec.own_clocks.then(|| FakeClock::new(place.join("clock"))).transpose()?;
+        // On a disk of its own, a directory below the mount point, in which ext4 has its `lost+found`.
+        let data = disk.as_ref().map_or(&*place, Ext4::path).join("data");
+        let peers = if spec.nodes != 1 {
+            Peers::Founders(server::founders(Node::first(spec.nodes).map(|node| (node, address(node, PEER)))))
+        } else if spec.changes {
+            Peers::Alone
+        } else {
+            Peers::Unset
+        };
+        let settings = ServerSettings {
+            etcd: Some(address(node, ETCD)),
+            peer: address(node, PEER),
+            peers,
+            governance: if spec.governed { "writes" } else { "open" },
+            ..ServerSettings::new(&name, &data, address(node, HTTP), address(node, GRPC))
+        };
+        Ok(Self {
+            inner: server::Server::new(settings, spec.directory.join(format!("{node}.log"))),
             node,
             binary: spec.binary.clone(),
-            initial_cluster: if is_alone { String::new() } else { founders.join(",") },
-            seeds: String::new(),
-            peer_port: PEER,
-            is_open: spec.changes || !is_alone,
-            data,
+            disk,
             clock,
             governance: spec.governed.then(|| governance::server_arguments(&spec.directory)),
             seal_key: spec.sealed.then(|| spec.directory.join(SEAL_KEY)),
             without_flushes: spec.without_flushes,
             searched: 0,
-        }
+        })
+    }
+
+    /// Returns its process.
+    pub fn process(&self) -> &Process {
+        &self.inner.process
+    }
+
+    /// Returns its process, to end it.
+    pub fn process_mut(&mut self) -> &mut Process {
+        &mut self.inner.process
     }
 
     /// Returns the number of the server.
@@ -111,18 +122,17 @@ impl Server {
 
     /// Returns the address for its peers.
     pub fn peer(&self) -> SocketAddr {
-        address(self.node, self.peer_port)
+        self.inner.settings.peer
     }
 
     /// Changes the address for its peers, from its next start on.
     pub fn change_peer_port(&mut self) {
-        self.peer_port += 1;
+        self.inner.settings.peer = address(self.node, self.peer().port() + 1);
     }
 
     /// Sets the addresses of the servers that it joins, from its next start on.
-    pub(super) fn set_seeds(&mut self, seeds: &[SocketAddr]) {
-        let seeds: Vec<String> = seeds.iter().map(SocketAddr::to_string).collect();
-        self.seeds = seeds.join(",");
+    pub(super) fn set_seeds(&mut self, seeds: Vec<SocketAddr>) {
+        self.inner.settings.peers = Peers::Seeds(seeds);
     }
 
     /// Removes the data of a stopped server.
@@ -130,29 +140,15 @@ impl Server {
     /// # Errors
     /// The server is running, or the disk fails.
     pub fn wipe(&self) -> io::Result<()> {
-        if self.process.id().is_some() {
-            return Err(io::Error::other(format!("{} runs", self.node)));
-        }
-        match fs::remove_dir_all(self.data_dir()) {
+        match self.inner.wipe() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
     }
 
-    fn data_dir(&self) -> PathBuf {
-        match &self.data {
-            // A directory below the mount point, in which ext4 has its `lost+found`.
-            DataLocation::Disk(disk) => disk.path().join("data"),
-            DataLocation::Directory(directory) => directory.clone(),
-        }
-    }
-
     /// Returns its disk, if it has its own.
     pub fn disk(&self) -> Option<&Ext4> {
-        match &self.data {
-            DataLocation::Disk(disk) => Some(disk),
-            DataLocation::Directory(_) => None,
-        }
+        self.disk.as_ref()
     }
 
     /// Returns its wall clock, if that can be set.
@@ -162,11 +158,16 @@ impl Server {
 
     /// Starts the process, unless it runs.
     pub(super) fn start(&mut self, network: &Network) -> io::Result<()> {
-        if self.process.id().is_some() {
+        if self.process().id().is_some() {
             return Ok(());
         }
         let mut command = self.command();
-        network.inside(Host::Node(self.node), || self.process.start(&mut command))?
+        network.inside(Host::Node(self.node), || self.inner.start(&mut command))?
+    }
+
+    /// Waits until it is ready. Returns the time that it took.
+    pub(super) fn await_ready(&mut self, within: Duration) -> io::Result<Duration> {
+        self.inner.await_ready(within, RESPONSE_TIMEOUT)
     }
 
     fn command(&self) -> Command {
@@ -175,26 +176,14 @@ impl Server {
         } else {
             Command::new(&self.binary)
         };
-        let (name, data) = (self.node.to_string(), self.data_dir());
-        let mode = if self.governance.is_some() { "writes" } else { "open" };
         command
             .arg("serve")
-            .args(server_arguments(mode, &name, &data, self.http(), self.grpc()))
-            .args(["--etcd-addr", &self.etcd().to_string()])
             .args(self.governance.iter().flatten())
             // The server has its own process group, so that it doesn't get the signals that a terminal sends to the
             // harness.
             .process_group(0);
         if let Some(key) = &self.seal_key {
             command.arg("--seal-key").arg(key);
-        }
-        if self.is_open {
-            command.args(["--peer-addr", &self.peer().to_string()]);
-        }
-        if !self.seeds.is_empty() {
-            command.args(["--join", &self.seeds]);
-        } else if !self.initial_cluster.is_empty() {
-            command.args(["--initial-cluster", &self.initial_cluster]);
         }
         if let Some(clock) = &self.clock {
             command.envs(clock.environment());
@@ -237,7 +226,7 @@ impl Server {
     /// Returns the panics of its threads since the last call. The process may continue without them, and no request
     /// would show it.
     pub(super) fn new_panics(&mut self) -> Vec<String> {
-        let output = self.process.output();
+        let output = self.process().output();
         let new = output.get(self.searched..).unwrap_or_default();
         let (node, lines) = (self.node, new.lines().collect::<Vec<_>>());
         let panics = lines.iter().enumerate().filter(|(_, line)| line.contains("panicked at"));
@@ -249,11 +238,6 @@ impl Server {
         self.searched = output.len();
         panics
     }
-}
-
-/// Returns whether the server with this address of Consul's API reports that it is ready.
-pub(super) fn is_ready(http: SocketAddr) -> bool {
-    http::get(http, "/readyz", RESPONSE_TIMEOUT).is_ok_and(|answer| answer.is_success())
 }
 
 fn address(node: Node, port: u16) -> SocketAddr {

@@ -174,7 +174,7 @@ impl Nemesis<'_> {
         if !is_known {
             return self.end(&[node]).map(drop);
         }
-        match self.cluster.server_mut(node).process.await_end(ENDS_WITHIN)? {
+        match self.cluster.server_mut(node).process_mut().await_end(ENDS_WITHIN)? {
             Some(status) if status.success() || !in_order => {}
             Some(status) => self.incidents.push(format!("{node} left, and ended with {status}")),
             None => {

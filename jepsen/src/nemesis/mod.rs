@@ -172,7 +172,7 @@ impl<'a> Nemesis<'a> {
         self.incidents.extend(unexpected_failures);
         let nodes = self.cluster.nodes().into_iter();
         let down: Vec<Node> =
-            nodes.filter(|node| self.cluster.server(*node).process.id().is_none()).collect();
+            nodes.filter(|node| self.cluster.server(*node).process().id().is_none()).collect();
         self.bring_back(&down)
     }
 

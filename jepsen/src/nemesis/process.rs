@@ -47,7 +47,7 @@ impl Nemesis<'_> {
     /// first.
     pub(super) fn restart(&mut self, node: Node, lasts: Duration) -> io::Result<FaultEffect> {
         let led = self.cluster.leader() == Some(node);
-        let ended = self.cluster.server_mut(node).process.stop(STOPPED_WITHIN)?;
+        let ended = self.cluster.server_mut(node).process_mut().stop(STOPPED_WITHIN)?;
         let in_order = ended.is_some_and(|status| status.success());
         if !in_order {
             self.incidents.push(format!("{node} was asked to end, and ended with {ended:?}"));
@@ -67,7 +67,7 @@ impl Nemesis<'_> {
     pub(super) fn end(&mut self, nodes: &[Node]) -> io::Result<Option<String>> {
         let mut evidence = Vec::new();
         for node in nodes {
-            let ended = self.cluster.server_mut(*node).process.kill()?;
+            let ended = self.cluster.server_mut(*node).process_mut().kill()?;
             let by_us = ended.filter(|status| status.signal() == Some(Signal::KILL.as_raw()));
             evidence.push(by_us.map(|status| format!("{node} ended with {status}")));
         }
@@ -78,12 +78,12 @@ impl Nemesis<'_> {
     pub(super) fn pause(&mut self, nodes: &[Node], lasts: Duration) -> io::Result<FaultEffect> {
         let start = Instant::now();
         for node in nodes {
-            self.cluster.server(*node).process.signal(Signal::STOP)?;
+            self.cluster.server(*node).process().signal(Signal::STOP)?;
         }
         thread::sleep(lasts);
         let mut evidence = Vec::new();
         for node in nodes {
-            let process = &self.cluster.server(*node).process;
+            let process = self.cluster.server(*node).process();
             let stood_still = process.is_suspended();
             process.signal(Signal::CONT)?;
             let seconds = start.elapsed().as_secs_f64();

@@ -10,7 +10,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpStream},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::Value;
@@ -19,6 +19,7 @@ use spine_node::{
     config::{Config, HostPort, Mode, Options, OrOff},
     server::Server,
 };
+use spine_testbed::wait;
 
 use crate::support::process::{NAMES, ServerProcess, start_three};
 
@@ -33,16 +34,14 @@ fn ask(server: &ServerProcess, line: &str, body: &str) -> (u16, Value) {
 }
 
 /// Repeats a request until its answer is as wanted.
-fn until(server: &ServerProcess, line: &str, wanted: impl Fn(u16, &Value) -> bool) -> Value {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+fn ask_until(server: &ServerProcess, line: &str, wanted: impl Fn(u16, &Value) -> bool) -> Value {
+    let mut last = String::new();
+    let answer = wait::until(PATIENCE, || {
         let (status, answer) = ask(server, line, "");
-        if wanted(status, &answer) {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "{line}: {status} {answer}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        last = format!("{status} {answer}");
+        wanted(status, &answer).then_some(answer)
+    });
+    answer.unwrap_or_else(|| panic!("{line}: {last}"))
 }
 
 const CONFIGURATION: &str = "GET /v1/operator/raft/configuration";
@@ -52,7 +51,7 @@ fn leader(server: &ServerProcess) -> usize {
     let leads = |server: &Value| server["Leader"] == true;
     let has_leader =
         |_, answer: &Value| answer["Servers"].as_array().is_some_and(|all| all.iter().any(leads));
-    let answer = until(server, CONFIGURATION, has_leader);
+    let answer = ask_until(server, CONFIGURATION, has_leader);
     let leader = answer["Servers"].as_array().unwrap().iter().find(|server| leads(server));
     let name = leader.unwrap()["Node"].as_str().unwrap();
     NAMES.iter().position(|known| *known == name).unwrap()
@@ -62,8 +61,7 @@ fn leader(server: &ServerProcess) -> usize {
 fn any_server_answers_operators() {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("data")).unwrap();
-    let options: [&[&str]; 3] = [&["--governance", "open"]; 3];
-    let mut servers: Vec<_> = start_three(directory.path(), options, &[]).into();
+    let mut servers: Vec<_> = start_three(directory.path(), "open", [&[]; 3], &[]).into();
 
     // Every server knows the logs of all, because it asks the leader.
     let first = leader(&servers[0]);
@@ -73,9 +71,9 @@ fn any_server_answers_operators() {
         let complete = |server: &Value| server["Voter"] == true && server["LastIndex"].as_u64() > Some(0);
         status == 200 && servers.is_some_and(|all| all.len() == 3 && all.iter().all(complete))
     };
-    until(&servers[follower], CONFIGURATION, is_complete);
+    ask_until(&servers[follower], CONFIGURATION, is_complete);
     let is_healthy = |status, answer: &Value| status == 200 && answer["Healthy"] == true;
-    let health = until(&servers[follower], "GET /v1/operator/autopilot/health", is_healthy);
+    let health = ask_until(&servers[follower], "GET /v1/operator/autopilot/health", is_healthy);
     assert_eq!(health["FailureTolerance"], 1, "{health}");
 
     // A follower passes a transfer on to the leader.
@@ -100,7 +98,7 @@ fn any_server_answers_operators() {
     drop(servers.remove(lost));
     let server = &servers[0];
     let is_unhealthy = |status, answer: &Value| status == 429 && answer["FailureTolerance"] == 0;
-    let health = until(server, "GET /v1/operator/autopilot/health", is_unhealthy);
+    let health = ask_until(server, "GET /v1/operator/autopilot/health", is_unhealthy);
     let is_lost = |server: &&Value| server["Name"] == NAMES[lost];
     let gone = health["Servers"].as_array().unwrap().iter().find(is_lost).unwrap();
     assert_eq!(gone["Healthy"], false, "{gone}");
@@ -111,7 +109,7 @@ fn any_server_answers_operators() {
         status == 400 && answer.to_string().contains("was not found in the Raft configuration"),
         "{answer}"
     );
-    let health = until(server, "GET /v1/operator/autopilot/health", is_healthy);
+    let health = ask_until(server, "GET /v1/operator/autopilot/health", is_healthy);
 
     let is_follower = |server: &&Value| server["Leader"] == false;
     let follower = health["Servers"].as_array().unwrap().iter().find(is_follower).unwrap();

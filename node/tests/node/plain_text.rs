@@ -128,13 +128,11 @@ fn no_disk_and_no_log_has_a_credential_or_a_secret_in_plain_text() {
     write_key(&keys.join("seal.key"), seal_key);
 
     let mut options: Vec<_> =
-        "--governance writes --log-level trace --seal-key keys/seal.key --governance-root keys/root.pub"
-            .split(' ')
-            .collect();
+        "--log-level trace --seal-key keys/seal.key --governance-root keys/root.pub".split(' ').collect();
     options.extend(["--log-engine", "sled"]);
     let variables = [("SPINE_INITIAL_MANAGEMENT_TOKEN", MANAGEMENT)];
     let engines = [&options[..], &options[..options.len() - 2], &options[..]];
-    let servers = start_three(directory, engines, &variables);
+    let servers = start_three(directory, "writes", engines, &variables);
     let mut wanted = write_everything(directory, &servers);
     servers.into_iter().for_each(ServerProcess::stop);
 

@@ -1,12 +1,8 @@
 //! Replacement of the sealing key of three servers, one restart at a time.
 
-#![expect(clippy::disallowed_methods, reason = "clients are part of the world outside")]
+use std::{fs, path::Path, time::Duration};
 
-use std::{
-    fs,
-    path::Path,
-    time::{Duration, Instant},
-};
+use spine_testbed::wait;
 
 use crate::support::process::{NAMES, ServerProcess, hosts, write_key};
 
@@ -15,14 +11,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Runs a command until it succeeds. Returns what it printed.
 fn until_done(server: &ServerProcess, directory: &Path, line: &str) -> String {
-    let until = Instant::now() + PATIENCE;
-    loop {
+    let mut last = String::new();
+    let is_done = wait::until_true(PATIENCE, || {
         let (done, printed) = server.spine(directory, "", line, "");
-        if done {
-            return printed;
-        }
-        assert!(Instant::now() < until, "{line}: {printed}");
-    }
+        last = printed;
+        done
+    });
+    assert!(is_done, "{line}: {last}");
+    last
 }
 
 #[test]
@@ -34,8 +30,8 @@ fn a_sealing_key_is_replaced_while_the_cluster_serves() {
     write_key(&directory.join("new"), [8; 32]);
     let hosts = hosts();
     let start = |name, keys: &str| {
-        let options: Vec<_> = "--governance open".split(' ').chain(keys.split(' ')).collect();
-        ServerProcess::start(directory, &hosts, name, &options, &[])
+        let options: Vec<_> = keys.split(' ').collect();
+        ServerProcess::start(directory, &hosts, name, "open", &options, &[])
     };
     let old = "--ca-seal-key old";
     let mut servers = NAMES.map(|name| start(name, old));

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use spine_testbed::process::server_arguments;
+use spine_testbed::server::ServerSettings;
 use spine_tests::{
     cluster::{Cluster, SERVERS},
     spine_process::free_address,
@@ -49,7 +49,7 @@ impl Server {
         let began = Instant::now();
         let child = Command::new(binary)
             .arg("serve")
-            .args(server_arguments("open", "bench", data, http, grpc))
+            .args(ServerSettings::new("bench", data, http, grpc).arguments())
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -1,10 +1,8 @@
 //! Programs under test, and their command lines.
 
 use std::{
-    ffi::OsString,
     fs::{self, File},
     io::{self, Write},
-    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     thread,
@@ -157,28 +155,6 @@ impl Drop for Process {
             let _ = writeln!(io::stderr(), "---- {} ----\n{}", self.name, self.last_output());
         }
     }
-}
-
-/// Arguments that every server under test has. `mode` says which requests need a credential: `open` means none.
-pub fn server_arguments(
-    mode: &str,
-    name: &str,
-    data: &Path,
-    http: SocketAddr,
-    grpc: SocketAddr,
-) -> [OsString; 10] {
-    [
-        "--governance".into(),
-        mode.into(),
-        "--name".into(),
-        name.into(),
-        "--data-dir".into(),
-        data.into(),
-        "--http-addr".into(),
-        http.to_string().into(),
-        "--grpc-addr".into(),
-        grpc.to_string().into(),
-    ]
 }
 
 /// Command for a program whose flushes do nothing, because strace answers them in place of the kernel: a planted defect that

@@ -4,20 +4,27 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io::{BufRead, BufReader, Read, Write},
+    fs,
+    io::{Read, Write},
     net::{Ipv4Addr, TcpStream},
     os::unix::fs::PermissionsExt,
     path::Path,
-    process::{Child, ChildStdout, Command, Stdio},
+    process::{Command, Stdio},
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
 use spine_fixtures::cluster::own_host;
+use spine_testbed::{
+    server::{Peers, Server, ServerSettings, founders},
+    wait,
+};
 
 /// Time limit for an answer while a leader is elected.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Time limit for a start or an orderly stop, on a loaded machine.
+const START_OR_STOP: Duration = Duration::from_mins(2);
+/// End of the line that a server prints when it serves.
+const READY: &str = "· ready";
 /// Names of the servers.
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -29,6 +36,7 @@ pub fn hosts() -> BTreeMap<&'static str, Ipv4Addr> {
 /// Starts three servers that found a cluster, each with its options, and waits until they serve.
 pub fn start_three(
     directory: &Path,
+    governance: &'static str,
     options: [&[&str]; 3],
     variables: &[(&str, &str)],
 ) -> [ServerProcess; 3] {
@@ -36,7 +44,7 @@ pub fn start_three(
     let mut named = NAMES.into_iter().zip(options);
     let mut servers = [(); 3].map(|()| {
         let (name, options) = named.next().unwrap();
-        ServerProcess::start(directory, &hosts, name, options, variables)
+        ServerProcess::start(directory, &hosts, name, governance, options, variables)
     });
     servers.iter_mut().for_each(ServerProcess::until_ready);
     servers
@@ -50,9 +58,9 @@ pub fn write_key(path: &Path, key: [u8; 32]) {
 
 /// Server process, which is killed if the test ends first.
 pub struct ServerProcess {
-    child: Child,
-    out: BufReader<ChildStdout>,
-    host: Ipv4Addr,
+    server: Server,
+    /// Number of earlier runs in its log that became ready.
+    earlier_runs: usize,
 }
 
 impl ServerProcess {
@@ -61,42 +69,38 @@ impl ServerProcess {
         directory: &Path,
         hosts: &BTreeMap<&'static str, Ipv4Addr>,
         name: &'static str,
+        governance: &'static str,
         options: &[&str],
         variables: &[(&str, &str)],
     ) -> Self {
-        let host = hosts[name];
-        let founders = hosts.iter().map(|(name, host)| format!("{name}={host}:8300"));
-        let log = directory.join(format!("data/{name}.log"));
-        let child = Command::new(env!("CARGO_BIN_EXE_spine"))
-            .args(["serve", "--name", name, "--data-dir", &format!("data/{name}")])
-            .args(["--http-addr", &format!("{host}:8500"), "--grpc-addr", &format!("{host}:8502")])
-            .args(["--peer-addr", &format!("{host}:8300")])
-            .args(["--initial-cluster", &founders.collect::<Vec<_>>().join(",")])
-            .args(options)
-            .envs(variables.iter().copied())
-            .current_dir(directory)
-            .stdout(Stdio::piped())
-            .stderr(File::options().create(true).append(true).open(log).unwrap())
-            .spawn();
-        let mut child = child.unwrap();
-        let out = BufReader::new(child.stdout.take().unwrap());
-        Self { child, out, host }
+        let address = |port| (hosts[name], port).into();
+        let settings = ServerSettings {
+            peer: address(8300),
+            peers: Peers::Founders(founders(hosts.iter().map(|(name, host)| (name, format!("{host}:8300"))))),
+            governance,
+            ..ServerSettings::new(name, &Path::new("data").join(name), address(8500), address(8502))
+        };
+        let mut server = Server::new(settings, directory.join(format!("data/{name}.log")));
+        let earlier_runs = server.process.output().matches(READY).count();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
+        command.arg("serve").args(options).envs(variables.iter().copied()).current_dir(directory);
+        server.start(&mut command).unwrap();
+        Self { server, earlier_runs }
     }
 
     /// Stops the server in order.
     pub fn stop(mut self) {
-        let id = i32::try_from(self.child.id()).unwrap();
-        kill_process(Pid::from_raw(id).unwrap(), Signal::TERM).unwrap();
-        assert!(self.child.wait().unwrap().success());
+        assert!(self.server.process.stop(START_OR_STOP).unwrap().unwrap().success());
     }
 
     /// Waits until the server serves.
     pub fn until_ready(&mut self) {
-        let mut line = String::new();
-        while !line.contains("ready") {
-            line.clear();
-            assert!(self.out.read_line(&mut line).unwrap() > 0, "the server ended");
-        }
+        let process = &mut self.server.process;
+        let is_ready = wait::until_true(START_OR_STOP, || {
+            assert_eq!(process.await_end(Duration::ZERO).unwrap(), None, "the server ended");
+            process.output().matches(READY).count() > self.earlier_runs
+        });
+        assert!(is_ready, "the server isn't ready within {START_OR_STOP:?}");
     }
 
     /// Sends a request over HTTP, again while there is no leader. Returns the status and the body.
@@ -111,7 +115,7 @@ impl ServerProcess {
     }
 
     fn http_once(&self, line: &str, header: &str, body: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect((self.host, 8500)).unwrap();
+        let mut stream = TcpStream::connect(self.server.settings.http).unwrap();
         let length = body.len();
         let header = if header.is_empty() { "accept: */*" } else { header };
         let request = format!(
@@ -132,7 +136,7 @@ impl ServerProcess {
         let mut child = Command::new(env!("CARGO_BIN_EXE_spine"))
             .args(line.split(' '))
             .args(wait)
-            .env("SPINE_ADDR", format!("{}:8502", self.host))
+            .env("SPINE_ADDR", self.server.settings.grpc.to_string())
             .env("SPINE_TOKEN", token)
             .env("XDG_CACHE_HOME", directory.join("data/cache"))
             .current_dir(directory)
@@ -146,12 +150,5 @@ impl ServerProcess {
         let output = child.wait_with_output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8_lossy(&printed).into_owned())
-    }
-}
-
-impl Drop for ServerProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

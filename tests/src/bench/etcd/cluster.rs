@@ -11,7 +11,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use spine_etcd_proto::etcdserverpb::StatusResponse;
-use spine_testbed::process::server_arguments;
+use spine_testbed::server::{Peers, ServerSettings, founders};
 use spine_tests::{cluster::SERVERS, spine_process::free_address};
 
 use super::{
@@ -224,13 +224,13 @@ pub(super) struct Member<'a> {
 
 impl Member<'_> {
     pub(super) fn configure_spine(&self, command: &mut Command, http: SocketAddr) {
-        let mode = if self.credentials.is_some() { "writes" } else { "open" };
-        let name = format!("n{}", self.at);
-        command
-            .arg("serve")
-            .args(server_arguments(mode, &name, self.data, http, free_address()))
-            .args(["--peer-addr", &self.peers[self.at].to_string()])
-            .args(["--initial-cluster", &self.founders("")]);
+        let settings = ServerSettings {
+            peer: self.peers[self.at],
+            peers: Peers::Founders(self.founders("")),
+            governance: if self.credentials.is_some() { "writes" } else { "open" },
+            ..ServerSettings::new(&format!("n{}", self.at), self.data, http, free_address())
+        };
+        command.arg("serve").args(settings.arguments());
         if let Some(credentials) = self.credentials {
             credentials.configure_spine(command);
         }
@@ -253,7 +253,8 @@ impl Member<'_> {
     }
 
     fn founders(&self, scheme: &str) -> String {
-        let founders = self.peers.iter().enumerate().map(|(at, peer)| format!("n{at}={scheme}{peer}"));
-        founders.collect::<Vec<_>>().join(",")
+        founders(
+            self.peers.iter().enumerate().map(|(at, peer)| (format!("n{at}"), format!("{scheme}{peer}"))),
+        )
     }
 }
