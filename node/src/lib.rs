@@ -55,7 +55,14 @@ pub mod limits {
 #[doc(hidden)]
 pub mod storage {
     pub use spine_replica::log_directory as place;
-    pub use spine_storage::{checkpoint, log, memory, segment, sled, sled_log};
+    pub use spine_storage::{log, memory, segment, sled, sled_log};
+
+    pub mod checkpoint {
+        pub use spine_storage::checkpoint::*;
+
+        #[deprecated(since = "0.4.0", note = "renamed to `LoadedGeneration`")]
+        pub type Loaded = LoadedGeneration;
+    }
 }
 
 #[doc(hidden)]

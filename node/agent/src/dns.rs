@@ -2,7 +2,6 @@
 //! reached. It reads no more of a message than it needs to recognize an equal question.
 
 use std::{
-    collections::{BTreeMap, HashMap},
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
@@ -20,7 +19,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::listen::bind;
+use super::{cache::Cache, listen::bind};
 use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_DNS_QUESTIONS_MAX};
 
 /// Time for a server's response. Resolvers ask again after 5 s, and there may be three servers.
@@ -47,38 +46,21 @@ enum Transport {
 type QuestionKey = (Transport, Box<[u8]>);
 
 /// The last response to each question. The oldest ones make room.
-#[derive(Debug, Default)]
-struct KeptResponses {
-    responses: HashMap<QuestionKey, (u64, Box<[u8]>)>,
-    by_age: BTreeMap<u64, QuestionKey>,
-    count: u64,
-    bytes: usize,
-}
+#[derive(Debug)]
+struct KeptResponses(Cache<QuestionKey, Box<[u8]>>);
 
 impl KeptResponses {
-    fn keep(&mut self, key: QuestionKey, response: &[u8]) {
-        self.forget(&key);
-        self.count += 1;
-        self.bytes += entry_bytes(&key, response);
-        self.by_age.insert(self.count, key.clone());
-        self.responses.insert(key, (self.count, response.into()));
-        while self.bytes > AGENT_DNS_KEPT_BYTES_MAX
-            && let Some((_, oldest)) = self.by_age.first_key_value()
-        {
-            let oldest = oldest.clone();
-            self.forget(&oldest);
-        }
+    fn new() -> Self {
+        Self(Cache::new(AGENT_DNS_KEPT_BYTES_MAX))
     }
 
-    fn forget(&mut self, key: &QuestionKey) {
-        if let Some((age, response)) = self.responses.remove(key) {
-            self.by_age.remove(&age);
-            self.bytes -= entry_bytes(key, &response);
-        }
+    fn keep(&mut self, key: QuestionKey, response: &[u8]) {
+        let bytes = entry_bytes(&key, response);
+        self.0.insert(key, response.into(), bytes);
     }
 
     fn find(&self, key: &QuestionKey) -> Option<Vec<u8>> {
-        self.responses.get(key).map(|(_, response)| response.to_vec())
+        self.0.peek(key).map(|response| response.to_vec())
     }
 }
 
@@ -122,7 +104,7 @@ impl DnsRelay {
         Self {
             net,
             servers,
-            kept: Mutex::default(),
+            kept: Mutex::new(KeptResponses::new()),
             lost_until: Mutex::default(),
             questions: Arc::new(Semaphore::new(AGENT_DNS_QUESTIONS_MAX)),
         }
@@ -311,7 +293,7 @@ mod tests {
     use spine_replica::world::net::OsNet;
 
     use super::*;
-    use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_DNS_QUESTIONS_MAX};
+    use crate::limits::AGENT_DNS_QUESTIONS_MAX;
 
     fn message(id: u8, name: &str) -> Vec<u8> {
         let mut message = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
@@ -356,14 +338,14 @@ mod tests {
 
     #[test]
     fn the_kept_responses_have_a_limit() {
-        let mut kept = KeptResponses::default();
+        let mut kept = KeptResponses::new();
         let key = |n: usize| (Transport::Udp, Box::from(n.to_be_bytes().as_slice()));
         let response = vec![0; 60_000];
         for n in 0..20 {
             kept.keep(key(n), &response);
             kept.keep(key(n), &response);
         }
-        assert!(kept.bytes <= AGENT_DNS_KEPT_BYTES_MAX && kept.responses.len() == kept.by_age.len());
+        assert!(kept.0.is_within_limit());
         assert!(kept.find(&key(0)).is_none() && kept.find(&key(19)).is_some());
     }
 

@@ -150,7 +150,7 @@ impl Lease {
                 AgentCall::put("/v1/spine/host", self.registration.clone())
             };
             let answer = self.calls.send(call).await;
-            let pause = match judge(&answer) {
+            let pause = match renewal_outcome(&answer) {
                 Renewal::Done => {
                     is_registered = true;
                     self.report(Presence::Registered);
@@ -201,7 +201,7 @@ enum Renewal {
     Failed,
 }
 
-fn judge(answer: &Result<Answer, NoAnswer>) -> Renewal {
+fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
     match answer {
         Ok(answer) if answer.status.is_success() => Renewal::Done,
         Ok(answer) if answer.status == StatusCode::NOT_FOUND => Renewal::Missing,
@@ -276,9 +276,9 @@ mod tests {
             (500, Renewal::Failed),
         ];
         for (status, expected) in cases {
-            assert_eq!(judge(&answer(status)), expected, "{status}");
+            assert_eq!(renewal_outcome(&answer(status)), expected, "{status}");
         }
-        assert_eq!(judge(&Err(NoAnswer::Unreachable(String::new()))), Renewal::Failed);
+        assert_eq!(renewal_outcome(&Err(NoAnswer::Unreachable(String::new()))), Renewal::Failed);
     }
 
     #[tokio::test]

@@ -1,14 +1,11 @@
 //! Responses that are kept for the time when no server can be reached. Nothing here blocks.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    time::Duration,
-};
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use tokio::time::Instant;
 
-use super::{read::Question, servers::Answer};
+use super::{cache::Cache, read::Question, servers::Answer};
 
 /// Bytes that an entry takes beside its texts.
 const ENTRY_BYTES: usize = 512;
@@ -24,22 +21,13 @@ const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 
 /// The last response to each question, within a limit of bytes. The ones that were used the longest ago go first.
 #[derive(Debug)]
-pub(super) struct KeptAnswers {
-    bytes_max: usize,
-    bytes: usize,
-    answers: HashMap<Question, KeptAnswer>,
-    /// Questions by the number of their last use.
-    by_use: BTreeMap<u64, Question>,
-    uses: u64,
-}
+pub(super) struct KeptAnswers(Cache<Question, KeptAnswer>);
 
 #[derive(Debug)]
 struct KeptAnswer {
     answer: Answer,
     /// Time at which a server gave it.
     at: Instant,
-    used: u64,
-    bytes: usize,
 }
 
 /// Index of a response, by which a client waits for the next one.
@@ -49,7 +37,7 @@ pub(super) fn index_of(headers: &HeaderMap) -> Option<u64> {
 
 impl KeptAnswers {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: 0, answers: HashMap::new(), by_use: BTreeMap::new(), uses: 0 }
+        Self(Cache::new(bytes_max))
     }
 
     /// Keeps a response, if it says something about the content: the content itself, or that there is none.
@@ -57,54 +45,27 @@ impl KeptAnswers {
         if answer.status != StatusCode::OK && answer.status != StatusCode::NOT_FOUND {
             return;
         }
-        self.forget(question);
         let headers = answer.headers.iter();
         let headers: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
         let bytes = ENTRY_BYTES + 2 * question.content.len() + headers + answer.body.len();
-        if bytes > self.bytes_max {
-            return;
-        }
-        self.uses += 1;
-        let kept = KeptAnswer { answer: answer.clone(), at: now, used: self.uses, bytes };
-        self.by_use.insert(self.uses, question.clone());
-        self.answers.insert(question.clone(), kept);
-        self.bytes += bytes;
-        while self.bytes > self.bytes_max {
-            let Some((_, oldest)) = self.by_use.first_key_value() else {
-                break;
-            };
-            let oldest = oldest.clone();
-            self.forget(&oldest);
-        }
+        self.0.insert(question.clone(), KeptAnswer { answer: answer.clone(), at: now }, bytes);
     }
 
     /// Forgets the response to a question that a server has refused. If the credential itself has ended, all of its responses
     /// go.
     pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) {
-        self.forget(question);
+        self.0.remove(question);
         if refusal.body.starts_with(UNKNOWN_CREDENTIAL) {
-            let questions = self.by_use.values();
-            let ended = questions.filter(|kept| kept.credential == question.credential);
+            let ended = self.0.keys().filter(|kept| kept.credential == question.credential);
             for kept in ended.cloned().collect::<Vec<_>>() {
-                self.forget(&kept);
+                self.0.remove(&kept);
             }
-        }
-    }
-
-    fn forget(&mut self, question: &Question) {
-        if let Some(kept) = self.answers.remove(question) {
-            self.by_use.remove(&kept.used);
-            self.bytes -= kept.bytes;
         }
     }
 
     /// The last response to a question, with its age in the headers.
     pub(super) fn find(&mut self, question: &Question, now: Instant) -> Option<Answer> {
-        let kept = self.answers.get_mut(question)?;
-        self.by_use.remove(&kept.used);
-        self.uses += 1;
-        kept.used = self.uses;
-        self.by_use.insert(self.uses, question.clone());
+        let kept = self.0.get(question)?;
         let mut answer = kept.answer.clone();
         describe_age(&mut answer.headers, now - kept.at);
         Some(answer)
@@ -164,7 +125,7 @@ mod tests {
         kept.keep(&question("d"), &answer(&"x".repeat(100)), now);
         let there = ["a", "b", "c", "d"].map(|name| kept.find(&question(name), now).is_some());
         assert_eq!(there, [true, false, true, true]);
-        assert!(kept.bytes <= kept.bytes_max && kept.by_use.len() == kept.answers.len());
+        assert!(kept.0.is_within_limit());
         kept.keep(&question("a"), &answer(&"x".repeat(10_000)), now);
         assert!(kept.find(&question("a"), now).is_none(), "too large, and the old one is outdated");
     }

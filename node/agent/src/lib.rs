@@ -16,8 +16,9 @@
 //! [`read`] and [`kept`] decide and change nothing outside. Everything runs on one thread.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, and on `spine-replica` for
-//! probes. It starts no replica.
+//! probes and connections. It starts no replica.
 
+mod cache;
 mod checks;
 mod dns;
 mod host;
@@ -33,11 +34,12 @@ mod tokens;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use spine_core::NodeName;
 use spine_replica::{
+    connector::{self, SystemRoots},
     probe::{Guard, NetProber},
-    tls::{self, PemFile, TlsError},
+    tls::{PemFile, TlsError},
     world::World,
 };
 pub use spine_server::definitions::DefinitionError;
@@ -211,19 +213,11 @@ fn client_tls(settings: &Settings) -> Result<Option<Arc<ClientConfig>>, AgentErr
     if !settings.servers.iter().any(|server| server.tls) {
         return Ok(None);
     }
-    let roots = if let Some(file) = &settings.tls_ca {
-        PemFile::new("--tls-ca", file).authorities()?
-    } else {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Arc::new(roots)
+    let roots = match &settings.tls_ca {
+        Some(file) => PemFile::new("--tls-ca", file).authorities()?,
+        None => Arc::new(SystemRoots::load().usable),
     };
-    let config = ClientConfig::builder_with_provider(tls::provider())
-        .with_safe_default_protocol_versions()
-        .expect("ring has the ciphers of TLS 1.2 and 1.3")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Some(Arc::new(config)))
+    Ok(Some(connector::trusting(roots)))
 }
 
 /// Address of this host for the clients of its services.

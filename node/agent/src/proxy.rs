@@ -32,7 +32,7 @@ use crate::limits::{AGENT_KEPT_BYTES_MAX, AGENT_REQUEST_BYTES_MAX};
 
 /// Pause before the servers are asked again for a client that waits.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time for the response to a write: that of a server, and a second for the way.
+/// Timeout of a forwarded write: the server's deadline plus 1 s for the network.
 const WRITE_TIME: Duration = Duration::from_secs(6);
 
 const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");

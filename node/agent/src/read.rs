@@ -1,4 +1,4 @@
-//! Rules for reads: which of them are equal, which may be answered from an earlier response, and for how long one waits.
+//! Decisions about reads: which of them are equal, which may be answered from an earlier response, and for how long one waits.
 //! Nothing here blocks.
 
 use std::time::Duration;
@@ -23,7 +23,7 @@ const KEPT: &[&str] = &[
 ];
 /// Parameters that don't determine the content of a response.
 const ABOUT_READING: &[&str] = &["index", "hash", "wait", "token", "stale", "cached", "max_stale"];
-/// Time for the response to a read that doesn't wait: that of a server, and a second for the way.
+/// Timeout of a forwarded read that doesn't block: the server's deadline plus 1 s for the network.
 const ANSWER_TIME: Duration = Duration::from_secs(6);
 
 /// What a client asks for. Clients with equal requests and equal credentials get the same response.

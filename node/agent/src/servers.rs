@@ -22,9 +22,11 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
-use spine_replica::world::net::{Net, Stream};
+use spine_replica::{
+    connector::{self, DialError},
+    world::net::{Net, Stream},
+};
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 use super::options::ServerAddress;
 use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
@@ -226,30 +228,21 @@ impl Servers {
 
     async fn connect(&self, address: &ServerAddress) -> Result<SendRequest<Body>, String> {
         let host = address.at.host.as_str();
-        let found = self.net.resolve(host, address.at.port).await;
-        let mut failed = "the name has no address".to_owned();
-        for at in found.map_err(|error| error.to_string())? {
-            match self.net.connect(at).await {
-                Ok(stream) => return handshake(self.secured(stream, host, address.tls).await?).await,
-                Err(error) => failed = error.to_string(),
-            }
+        let mut stream = connector::dial(&*self.net, host, address.at.port, None).await.map_err(reason)?;
+        if let Some(config) = self.tls.as_ref().filter(|_| address.tls) {
+            let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+            stream = connector::secure(stream, name, config.clone()).await.map_err(reason)?;
         }
-        Err(failed)
+        handshake(stream).await
     }
+}
 
-    /// Makes the TLS handshake with a server, if its address asks for TLS.
-    async fn secured(
-        &self,
-        stream: Box<dyn Stream>,
-        host: &str,
-        tls: bool,
-    ) -> Result<Box<dyn Stream>, String> {
-        let Some(config) = self.tls.as_ref().filter(|_| tls) else {
-            return Ok(stream);
-        };
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-        let stream = TlsConnector::from(config.clone()).connect(name, stream).await;
-        Ok(Box::new(stream.map_err(|error| format!("TLS: {error}"))?))
+/// Text of an error without the server's address, which the caller adds.
+fn reason(error: DialError) -> String {
+    match error {
+        DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string(),
+        DialError::NoAddress(_) => "the name has no address".to_owned(),
+        DialError::Denied(_) | DialError::Tls(_) => error.to_string(),
     }
 }
 

@@ -4,7 +4,7 @@
 //! ```text
 //!  the log's thread ──► Flushes ──► Pace ──┬──► polls of other servers: `peers::ConditionService`
 //!                                          └──► decide::TransferDecider ──► leadership transfer
-//!  other servers ─────► Condition::peers ──┘
+//!  other servers ─────► PeerStatus::peers ──┘
 //! ```
 //!
 //! The condition has four uses:
@@ -12,7 +12,7 @@
 //! - A leader whose disk is far slower than those of the other servers [hands leadership over](decide), as long as that
 //!   has no cost. All writes go through the leader's log. They wait for its disk as soon as another server is away, or
 //!   more writes arrive than the disk takes.
-//! - The rules of a newer release wait until all servers have run it for some time. Each server reports since when it
+//! - The feature level of a newer release waits until all servers have run it for some time. Each server reports since when it
 //!   does ([`ReleaseRun`]).
 //! - Secrets are sealed with a new key only once all servers have it. Each server reports the ids of its sealing keys.
 
@@ -42,9 +42,9 @@ use crate::{
     world::clock::Clock,
 };
 
-/// Condition of this server and of the other members, as far as this server knows it.
+/// Status of this server and of the other members, as far as this server knows it: disk speed, clock, release and keys.
 #[derive(Debug)]
-pub struct Condition {
+pub struct PeerStatus {
     clock: Arc<dyn Clock>,
     timing: Timing,
     flushes: Flushes,
@@ -61,13 +61,17 @@ pub struct Condition {
     seal_keys: OnceLock<SealKeys>,
 }
 
-/// Release data of a server: since when it runs its release, and for how long it holds newer rules back.
+/// Earlier name of [`PeerStatus`].
+#[deprecated(note = "renamed to `PeerStatus`")]
+pub type Condition = PeerStatus;
+
+/// Release data of a server: since when it runs its release, and for how long it holds a newer feature level back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReleaseRun {
-    /// Cluster time at which the server first ran a release that knows the same rules, with no older release since.
+    /// Cluster time at which the server first ran a release that knows the same feature level, with no older release since.
     /// `None`: it hasn't recorded that yet, or its release doesn't report it.
     pub since: Option<Time>,
-    /// Time for which the server holds newer rules back while it leads. `None`: until an operator enables them, or its
+    /// Time for which the server holds a newer feature level back while it leads. `None`: until an operator enables it, or its
     /// release doesn't report it.
     pub hold: Option<Duration>,
 }
@@ -108,8 +112,8 @@ pub struct Answer {
     pub root_key: Option<RootKeyRequest>,
 }
 
-impl Condition {
-    /// Creates the condition of a server that judges other servers by `timing`. Nothing is known of them yet.
+impl PeerStatus {
+    /// Creates the condition of a server that expects responses of other servers within `timing`. Nothing is known of them yet.
     pub fn new(clock: Arc<dyn Clock>, timing: Timing) -> Self {
         Self {
             clock,
@@ -235,22 +239,22 @@ impl Condition {
     }
 }
 
-/// Measures the writes of the log, for the metrics and for [`Condition`].
+/// Measures the writes of the log, for the metrics and for [`PeerStatus`].
 pub(crate) struct FlushTimer {
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
     metrics: Arc<dyn NodeMetrics>,
     began: Mutex<Duration>,
 }
 
 impl FlushTimer {
-    pub(crate) fn new(condition: Arc<Condition>, metrics: Arc<dyn NodeMetrics>) -> Self {
+    pub(crate) fn new(condition: Arc<PeerStatus>, metrics: Arc<dyn NodeMetrics>) -> Self {
         Self { condition, metrics, began: Mutex::default() }
     }
 }
 
 impl LogObserver for FlushTimer {
     fn write_begins(&self) {
-        let Condition { clock, flushes, .. } = &*self.condition;
+        let PeerStatus { clock, flushes, .. } = &*self.condition;
         flushes.begins(clock.monotonic());
     }
 
@@ -268,4 +272,8 @@ impl LogObserver for FlushTimer {
     fn segment_unprepared(&self) {
         self.metrics.segment_unprepared();
     }
+}
+
+crate::renamed! {
+    Seen => KnownCondition,
 }

@@ -1,7 +1,7 @@
 //! Comparison of the servers' states by their digests. All servers should hold the same state, because it follows from
 //! the log. This module checks that they do.
 //!
-//! The task that applies entries records a [`Mark`] whenever the index passes a multiple of 1,000. That is after the
+//! The task that applies entries records a *mark*, a [`DigestAtIndex`], whenever the index passes a multiple of 1,000. That is after the
 //! same entry on every server. Each server asks the other servers for their marks about once a second ([`peers`]), and
 //! compares them with its own ([`compare`]). A server that a majority of the voters contradicts has a wrong state, and
 //! ends before more is read from it. A peer that differs is named in the log and counted.
@@ -22,21 +22,25 @@ const MARK_EVERY: u64 = 1_000;
 
 /// Digest of the state after an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct DigestAtIndex {
     /// Newest index in the state.
     pub index: Index,
     /// Digest of the state.
     pub digest: u128,
 }
 
-impl Mark {
+/// Earlier name of [`DigestAtIndex`].
+#[deprecated(note = "renamed to `DigestAtIndex`")]
+pub type Mark = DigestAtIndex;
+
+impl DigestAtIndex {
     /// Number of the mark. Servers record the marks of one number after the same entry.
     fn number(&self) -> u64 {
         self.index.0 / MARK_EVERY
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for DigestAtIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "digest {:032x} at index {}", self.digest, self.index)
     }
@@ -44,7 +48,7 @@ impl fmt::Display for Mark {
 
 /// Newest marks of this server, by index. The task that applies entries records them, other tasks read them.
 #[derive(Debug, Default)]
-pub struct Marks(Mutex<VecDeque<Mark>>);
+pub struct Marks(Mutex<VecDeque<DigestAtIndex>>);
 
 impl Marks {
     /// Records a mark if the entry that was just applied to `state` passed a multiple of 1,000. `before` is the index
@@ -61,11 +65,11 @@ impl Marks {
         if marks.len() == limits::DIGEST_MARKS_MAX {
             marks.pop_front();
         }
-        marks.push_back(Mark { index, digest });
+        marks.push_back(DigestAtIndex { index, digest });
     }
 
     /// Marks with greater indexes than this one.
-    pub fn after(&self, index: Index) -> Vec<Mark> {
+    pub fn after(&self, index: Index) -> Vec<DigestAtIndex> {
         let marks = self.0.lock();
         marks.iter().filter(|mark| mark.index > index).copied().collect()
     }

@@ -1,5 +1,5 @@
 //! Duties of a leader: it marks servers as failed or alive, ends what has expired, keeps cluster time in the log
-//! current, compacts history, and raises the rules.
+//! current, compacts history, and raises the feature level.
 //!
 //! The task that submits entries calls [`Duties::due`] many times a second. This module only decides, from what it is
 //! given.
@@ -26,7 +26,7 @@ pub use self::{
 use self::{
     history::Compaction,
     liveness::FailureDetector,
-    rules::{RulesRaiser, newer_rules_wait},
+    rules::{LevelRaiser, newer_level_waits},
 };
 use crate::{
     condition::{ReleaseRun, root_key::RootKeyRequest},
@@ -39,7 +39,7 @@ pub const ENTRY_EVERY: Duration = Duration::from_secs(5);
 /// Interval at which entries are made while old versions of keys are being deleted. Each entry deletes some of them, so
 /// empty ones are made if there are no others.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
-/// Longest time without an entry while newer rules wait. That wait is measured in cluster time, which continues from
+/// Longest time without an entry while a newer feature level waits. That wait is measured in cluster time, which continues from
 /// the last entry after a restart of all voters.
 const STAMP_EVERY: Duration = Duration::from_mins(10);
 
@@ -55,9 +55,9 @@ const TIME_PER_PULSE: Duration = Duration::from_millis(6);
 pub struct Policy {
     /// Part of the keys' history that is kept.
     pub history: HistoryKept,
-    /// Time for which newer rules are held back.
+    /// Time for which a newer feature level is held back.
     pub rules_hold: RulesHold,
-    /// Newest rules that all founders of the cluster know; 0 if unknown.
+    /// Newest feature level that all founders of the cluster know; 0 if unknown.
     pub founded_with: u32,
     /// Largest size of the state.
     pub quota: Quota,
@@ -97,7 +97,7 @@ pub struct View<'a> {
 pub enum Duty {
     /// Propose a command.
     Propose(Command),
-    /// Propose the first commands of a new cluster, in one entry: its rules, and what they allow.
+    /// Propose the first commands of a new cluster, in one entry: its feature level, and what that allows.
     Begin(Vec<Command>),
     /// Propose this number of pulses, in one entry.
     Pulses(usize),
@@ -120,8 +120,8 @@ pub struct Duties {
     command_pending: bool,
     /// Detects failed servers.
     failure_detector: FailureDetector,
-    /// Decides when newer rules are raised.
-    rules_raiser: RulesRaiser,
+    /// Decides when the feature level is raised.
+    level_raiser: LevelRaiser,
     /// Quota that this node is configured with.
     quota: Quota,
     governance: ConfiguredGovernance,
@@ -137,7 +137,7 @@ impl Duties {
             awaited_renewals: None,
             command_pending: false,
             failure_detector: FailureDetector::new(node, policy.timing, now),
-            rules_raiser: RulesRaiser::new(policy.rules_hold, policy.founded_with),
+            level_raiser: LevelRaiser::new(policy.rules_hold, policy.founded_with),
             quota: policy.quota,
             governance: policy.governance,
         }
@@ -174,7 +174,7 @@ impl Duties {
         let since = view.now.saturating_sub(self.entry_made);
         let stamp = view.state.next_deadline().is_some() && since >= ENTRY_EVERY;
         let sweep = !view.state.kv().is_swept() && since >= SWEEP_EVERY && !view.lags;
-        let wait = newer_rules_wait(view.state) && since >= STAMP_EVERY;
+        let wait = newer_level_waits(view.state) && since >= STAMP_EVERY;
         (stamp || sweep || wait).then_some(Duty::Stamp)
     }
 
@@ -190,7 +190,7 @@ impl Duties {
         if let Some(report) = report {
             return Some(Command::MemberStatus(report));
         }
-        if let Some(rules) = self.rules_raiser.due(view) {
+        if let Some(rules) = self.level_raiser.due(view) {
             return Some(Command::RulesRaise(rules));
         }
         if let Some(token) = self.governance.first_token(view.state, view.wall) {
@@ -218,12 +218,12 @@ impl Duties {
 
     /// Adds the mode of a new cluster to its first command, so that no client writes before it is in force.
     fn with_governance(&self, command: Command, view: View<'_>) -> Duty {
-        let first_rules = match command {
+        let first_level = match command {
             Command::RulesRaise(rules) if view.state.index() == Index(0) => rules,
             _ => 0,
         };
         let settings = self.governance.first_settings();
-        match settings.filter(|settings| first_rules >= settings.rules()) {
+        match settings.filter(|settings| first_level >= settings.rules()) {
             Some(settings) => Duty::Begin(vec![command, settings]),
             None => Duty::Propose(command),
         }
@@ -303,6 +303,10 @@ fn removed_member(view: View<'_>) -> Option<MemberName> {
         .filter(|member| !view.members.contains_key(&member.id))
         .filter(|member| view.members.values().all(|name| *name != member.name.as_str()));
     gone.next().map(|member| MemberName { name: member.name.clone(), id: member.id })
+}
+
+crate::renamed! {
+    Heard => LastContacts,
 }
 
 #[cfg(test)]
@@ -435,7 +439,7 @@ mod tests {
         assert_eq!(duties.due(view(&state, 9_999)), None);
     }
 
-    /// Without it, the wait for newer rules would begin anew with each restart of an idle cluster.
+    /// Without it, the wait for a newer feature level would begin anew with each restart of an idle cluster.
     #[test]
     fn an_entry_every_ten_minutes_while_newer_rules_wait() {
         let mut duties = duties();

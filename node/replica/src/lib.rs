@@ -9,6 +9,7 @@
 //! for clients, and no other crate knows openraft.
 
 pub mod condition;
+pub mod connector;
 pub mod digests;
 pub mod forward;
 pub mod leader;
@@ -24,14 +25,17 @@ pub mod preface;
 pub mod probe;
 pub mod raft;
 pub mod registry;
+mod renamed;
 pub mod startup;
 mod tasks;
 pub mod tls;
 pub mod trace;
 pub mod world;
 
+use self::renamed::renamed;
 pub use self::{
     malformed::Malformed,
     node::{Node, NodeSettings},
+    tasks::Task,
     world::World,
 };

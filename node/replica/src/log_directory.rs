@@ -122,3 +122,7 @@ impl LogDirectory {
         }
     }
 }
+
+crate::renamed! {
+    LogHome => LogDirectory,
+}

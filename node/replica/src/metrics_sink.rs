@@ -85,7 +85,7 @@ pub struct Request {
 pub enum Ended {
     /// The request was applied.
     Applied,
-    /// The cluster's rules rejected it.
+    /// The state machine rejected it.
     Refused,
     /// The request was not proposed.
     NotProposed,

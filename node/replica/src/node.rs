@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    condition::{self, Condition, ReleaseRun},
+    condition::{self, PeerStatus, ReleaseRun},
     digests::{
         Marks,
         peers::{self, DigestComparer},
@@ -36,10 +36,10 @@ use crate::{
         steward,
     },
     metrics_sink::NodeMetrics,
-    peer::{Links, PeerTlsSettings, Port, Services},
+    peer::{Links, PeerTlsSettings, Port},
     probe::peers::PeerProbes,
     raft::{
-        Applied, Consensus, ConsensusParts, Gate, Leader, Peer, Timing, TransferError,
+        Applied, Consensus, ConsensusParts, Leader, NodeBoot, Peer, Timing, TransferError,
         checkpoint_writer::{CheckpointWriter, NewestCheckpoint},
         roster::Roster,
     },
@@ -112,7 +112,7 @@ pub struct NodeSettings {
     pub addresses: Addresses,
     /// Part of the keys' history that is kept while this node leads.
     pub history: HistoryKept,
-    /// Time for which newer rules are held back while this node leads.
+    /// Time for which a newer feature level is held back while this node leads.
     pub rules_hold: RulesHold,
     /// Largest size of the state while this node leads.
     pub quota: Quota,
@@ -191,7 +191,7 @@ impl NodeSettings {
         &self,
         opened: &OpenedNode,
         world: &World,
-        condition: &Arc<Condition>,
+        condition: &Arc<PeerStatus>,
     ) -> Option<ReleaseStartRecorder> {
         let since = opened.boots.release_since();
         condition.runs_release(ReleaseRun { since, hold: self.rules_hold.duration() });
@@ -244,7 +244,7 @@ pub struct Node {
     /// Tasks that reads need: the rounds for read indexes, and the readiness check.
     read_tasks: [Task; 2],
     members: Arc<Members>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
     marks: Arc<Marks>,
     peer_probes: PeerProbes,
     peer_tls: Option<MemberTls>,
@@ -322,7 +322,7 @@ impl Node {
         wait_status: WaitStatus,
     ) -> Result<Self, StartError> {
         let fatal = NodeFailure::default();
-        let condition = Arc::new(Condition::new(world.clock.clone(), settings.timing));
+        let condition = Arc::new(PeerStatus::new(world.clock.clone(), settings.timing));
         let start = StartSequence {
             settings: &settings,
             world: &world,
@@ -336,7 +336,7 @@ impl Node {
         let replaced = settings.replaced(&prepared.opened);
         let recorder = settings.report_release(&prepared.opened, &world, &condition);
         let transition = prepared.tls_transition.take();
-        let begun = Self::begin(prepared, &settings, world, (metrics, condition), fatal);
+        let begun = Self::begin(prepared, &settings, world, metrics, condition, fatal);
         let mut node = Box::pin(begun).await?;
         let replacing = replaced.map(|replaced| node.replace_member(replaced));
         let recording = recorder.map(|recorder| {
@@ -351,8 +351,7 @@ impl Node {
     }
 
     fn replace_member(&self, replaced: Replaced) -> Task {
-        let (consensus, members) = (self.consensus.clone(), self.members.clone());
-        let taking = replace::run(consensus, members, self.identity, replaced);
+        let taking = replace::run(self.consensus.clone(), self.members.clone(), self.identity, replaced);
         self.fatal.spawn("replacing a member", taking)
     }
 
@@ -361,15 +360,17 @@ impl Node {
         prepared: PreparedNode,
         settings: &NodeSettings,
         world: World,
-        (metrics, condition): (Arc<dyn NodeMetrics>, Arc<Condition>),
+        metrics: Arc<dyn NodeMetrics>,
+        condition: Arc<PeerStatus>,
         fatal: NodeFailure,
     ) -> Result<Self, StartError> {
-        let (opened, links) = (prepared.opened, prepared.links);
-        let (services, gate, raft_runtime) = (prepared.services, prepared.gate, prepared.raft_runtime);
+        let PreparedNode { opened, links, services, gate, raft_runtime, .. } = prepared;
         let boot_number = opened.boots.current().number;
         let first_voters = first_voters(&opened, settings.peer());
-        let (about, marks) = (settings.registry_settings(&opened), Arc::new(Marks::default()));
-        let (identity, log, loaded) = (opened.identity, opened.log, opened.loaded);
+        let registry_settings = settings.registry_settings(&opened);
+        let marks = Arc::new(Marks::default());
+        let OpenedNode { identity, log, loaded, .. } = opened;
+
         let hub = Arc::new(Hub::new(loaded.applied.state.clone()));
         let (hand_over_state, received) = mpsc::channel(STATES_RECEIVED_MAX);
         let consensus = Consensus::start(ConsensusParts {
@@ -389,10 +390,13 @@ impl Node {
             metrics: metrics.clone(),
         })
         .await?;
-        let me = (identity, boot_number);
-        let comparing = DigestComparer::new(&links, me, &consensus, &marks, &metrics);
-        let looking = condition::steward::run(&links, me, &consensus, &condition, &metrics);
-        let members: Arc<_> = Members::new(consensus.clone(), links.clone(), me, world.clock.clone()).into();
+
+        let me = NodeBoot { identity, boot_number };
+        let comparing = DigestComparer::new(&links, (identity, boot_number), &consensus, &marks, &metrics);
+        let watching_disks = condition::steward::run(&links, me, &consensus, &condition, &metrics);
+        let members =
+            Members::new(consensus.clone(), links.clone(), (identity, boot_number), world.clock.clone());
+        let members = Arc::new(members);
         let (ask_checkpoint, requests) = mpsc::channel(CHECKPOINT_ASKS_MAX);
         let parts = RegistryParts {
             hub,
@@ -405,9 +409,16 @@ impl Node {
             rng: world.rng.clone(),
             metrics: metrics.clone(),
         };
-        let (registry, submitter, read_tasks) = NodeRegistry::new(about, parts);
-        let reported = (&consensus, &marks, &condition);
-        begin_peer_services(&services, identity, &gate, &registry, &members, reported);
+        let (registry, submitter, read_tasks) = NodeRegistry::new(registry_settings, parts);
+
+        // Until here, these services have answered UNAVAILABLE.
+        services.raft.begin(consensus.service());
+        services.membership.begin(members::service::service(members.clone(), identity, gate.clone()));
+        services.digests.begin(peers::service(identity, gate.clone(), marks.clone()));
+        services.condition.begin(condition::peers::service(identity, gate.clone(), condition.clone()));
+        let forward = ForwardHandler::new(registry.clone(), identity, gate.clone());
+        services.forward.begin(ForwardService::new(forward));
+
         let checkpoint_writer = CheckpointWriter {
             consensus: consensus.clone(),
             checkpoints: opened.checkpoints,
@@ -422,13 +433,13 @@ impl Node {
             home: world.raft_home,
         };
         let (stop_keeping, stop) = oneshot::channel();
-        let (member, addresses) = (settings.member(&identity), settings.addresses.clone());
-        let announcing = announce(registry.clone(), member, addresses, consensus.applied());
+        let member = settings.member(&identity);
+        let announcing = announce(registry.clone(), member, settings.addresses.clone(), consensus.applied());
         let tasks = NodeTasks {
             announcing: Some(fatal.spawn("announcing this node", announcing)),
             _watching: fatal.spawn("watching Raft", watch_raft(consensus.clone(), fatal.clone())),
             _comparing: fatal.spawn("comparing digests", compare(comparing, fatal.clone())),
-            _watching_disks: fatal.spawn("watching the disks", looking),
+            _watching_disks: fatal.spawn("watching the disks", watching_disks),
             _managing_members: fatal.spawn("managing the members", steward::run(members.clone())),
             _reporting: prepared
                 .reporter
@@ -437,7 +448,7 @@ impl Node {
         };
         Ok(Self {
             tasks,
-            peer_probes: PeerProbes::new(links.clone(), me, gate, services.probes),
+            peer_probes: PeerProbes::new(links.clone(), (identity, boot_number), gate, services.probes),
             shared: SharedHandles { registry, links },
             submitting: fatal.spawn("submitting writes", submitter),
             keeping: fatal.spawn("writing checkpoints", checkpoint_writer.run(stop)),
@@ -474,7 +485,7 @@ impl Node {
     }
 
     /// Condition of this node and of the other servers.
-    pub fn condition(&self) -> Arc<Condition> {
+    pub fn condition(&self) -> Arc<PeerStatus> {
         self.condition.clone()
     }
 
@@ -628,7 +639,7 @@ async fn close(
     closed.map_err(|error| StartError::Io { what: "closing the log", source: error })?.map_err(Into::into)
 }
 
-/// Newest rules that all founders of this node's cluster know. 0: unknown, or the node joined the cluster later.
+/// Newest feature level that all founders of this node's cluster know. 0: unknown, or the node joined the cluster later.
 fn founded_with(opened: &OpenedNode) -> u32 {
     match (&opened.bootstrap, &opened.joined) {
         (_, Some(_)) => 0,
@@ -647,26 +658,6 @@ fn first_voters(opened: &OpenedNode, this: Peer) -> Option<BTreeMap<u64, Peer>> 
         Some(bootstrap) => bootstrap.is_first(node).then(|| bootstrap.members.clone()),
         None => Some(BTreeMap::from([(node, this)])),
     }
-}
-
-/// Begins the services for peers that need a running node.
-fn begin_peer_services(
-    services: &Services,
-    identity: Identity,
-    gate: &Arc<dyn Gate>,
-    registry: &Arc<NodeRegistry>,
-    members: &Arc<Members>,
-    (consensus, marks, condition): (&Arc<Consensus>, &Arc<Marks>, &Arc<Condition>),
-) {
-    services.raft.begin(consensus.service());
-    let membership = members::service::service(members.clone(), identity, gate.clone());
-    services.membership.begin(membership);
-    let digests = peers::service(identity, gate.clone(), marks.clone());
-    services.digests.begin(digests);
-    let condition = condition::peers::service(identity, gate.clone(), condition.clone());
-    services.condition.begin(condition);
-    let forward = ForwardHandler::new(registry.clone(), identity, gate.clone());
-    services.forward.begin(ForwardService::new(forward));
 }
 
 fn log_opened(opened: &OpenedNode) {

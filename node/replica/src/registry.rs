@@ -57,7 +57,7 @@ use self::{
     ask::{AnswerReceiver, Envelope, Pending, PendingRequest, RequestQueue},
     barrier::{ReadBarrier, ReadRounds},
     follow::Forwarder,
-    governed::{GovernedRegistry, RefusalLog},
+    governed::{GovernanceAuthorizer, RefusalLog},
     lead::ENTRY_OVERHEAD,
     numbers::RequestNumbering,
     readiness::Readiness,
@@ -65,7 +65,7 @@ use self::{
     submit::Submitter,
 };
 use crate::{
-    condition::Condition,
+    condition::PeerStatus,
     forward::LeaderClient,
     leader::Policy,
     limits::{CHECKPOINT_ASKS_MAX, SUBMIT_SHARE_BYTES, SUBMIT_SHARES},
@@ -116,7 +116,7 @@ pub struct NodeRegistry {
     caught_up: Arc<AtomicBool>,
     checkpoints: mpsc::Sender<CheckpointRequest>,
     members: Arc<Members>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
     clock: Arc<dyn Clock>,
     metrics: Arc<dyn NodeMetrics>,
 }
@@ -134,7 +134,7 @@ pub struct RegistryParts {
     /// Interface to change the members.
     pub members: Arc<Members>,
     /// Condition of this node and of the other servers.
-    pub condition: Arc<Condition>,
+    pub condition: Arc<PeerStatus>,
     /// Clocks.
     pub clock: Arc<dyn Clock>,
     /// Random numbers for the pauses before retries.
@@ -183,7 +183,7 @@ impl NodeRegistry {
             condition: condition.clone(),
             policy: settings.policy,
             admission: Admission {
-                authorizer: Arc::new(GovernedRegistry(access.clone())),
+                authorizer: Arc::new(GovernanceAuthorizer(access.clone())),
                 request_bytes_max,
             },
             forwarder: Forwarder {
@@ -245,7 +245,7 @@ impl NodeRegistry {
     }
 
     async fn submit_command(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
-        let mut requester = self.screened(cx, Write::Command(&command))?;
+        let mut requester = self.checked_requester(cx, Write::Command(&command))?;
         self.check_named_session(cx).await?;
         let traced = SpanContext::of_next_write().map(|(request, write)| {
             requester.trace = Some(write);
@@ -272,7 +272,7 @@ impl NodeRegistry {
     }
 
     async fn submit_renewal(&self, cx: &Context, renewal: Renewal) -> Result<(Index, Renewed), Error> {
-        let requester = self.screened(cx, Write::Renewal(&renewal))?;
+        let requester = self.checked_requester(cx, Write::Renewal(&renewal))?;
         let request = RenewalRequest { authorization: requester.author().into(), renewal };
         self.submit_own(request, requester, cx.deadline).await
     }
@@ -297,7 +297,7 @@ impl NodeRegistry {
             received_at: self.hub.newest().index(),
             forwarded: false,
         };
-        self.submit_judged(content, envelope).await
+        self.submit_retrying_for_jwt_keys(content, envelope).await
     }
 
     /// Queues a request for the task that handles writes.
@@ -418,7 +418,7 @@ impl Registry for NodeRegistry {
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
         let (name, began) = (command.name(), self.clock.monotonic());
         let result = async {
-            self.check_agreement(cx, rights::is_governance(&command)).await?;
+            self.check_mode_matches_config(cx, rights::is_governance(&command)).await?;
             // The leader checks the command again. Here an invalid one costs no call, and needs no leader.
             admission::check(&command, &self.hub.newest())?;
             self.prepare(cx).await;
@@ -437,7 +437,7 @@ impl Registry for NodeRegistry {
     async fn renew(&self, cx: &Context, renewal: Renewal) -> Result<Renewed, Error> {
         let began = self.clock.monotonic();
         let result = async {
-            self.check_agreement(cx, false).await?;
+            self.check_mode_matches_config(cx, false).await?;
             self.prepare(cx).await;
             self.submit_renewal(cx, renewal).await
         }
@@ -594,4 +594,9 @@ impl Registry for NodeRegistry {
             }
         }
     }
+}
+
+crate::renamed! {
+    About => RegistrySettings,
+    Parts => RegistryParts,
 }

@@ -11,11 +11,11 @@ use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 /// A task that is aborted at its next await point when this is dropped.
 #[derive(Debug)]
 #[must_use = "dropped, the task ends"]
-pub(crate) struct Task(JoinHandle<()>);
+pub struct Task(JoinHandle<()>);
 
 impl Task {
     /// Spawns a task on the current runtime. It is boxed, so that tokio's code for tasks is compiled once for all of them.
-    pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
+    pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
         Self(tokio::spawn(task.boxed()))
     }
 
@@ -25,7 +25,7 @@ impl Task {
     }
 
     /// Waits until the task has finished by itself.
-    pub(crate) async fn finished(&mut self) {
+    pub async fn finished(&mut self) {
         let _ = (&mut self.0).await;
     }
 

@@ -99,7 +99,7 @@ pub struct Restored {
 
 /// Creates the data directory of a new cluster with one server, which begins with the `saved` state. Its index and
 /// revision skip `skipped` numbers: [as many](spine_replica::raft::recovery::NUMBERS_SKIPPED) as after a recovery, or more if
-/// another cluster that began with the same state has given out numbers already. The new cluster uses the newest rules,
+/// another cluster that began with the same state has given out numbers already. The new cluster uses the newest feature level,
 /// like every cluster that this release creates.
 ///
 /// The directory may be a mount point, so all work is done within it. A marker file exists from before the first byte

@@ -18,10 +18,10 @@ use spine_replica::world::World;
 /// Time that a follower waits for the root before it checks again which server leads.
 const ROOT_WAIT: Duration = Duration::from_secs(1);
 
-/// Number of times that a leader waits for newer rules before it makes the first root. A new cluster gets them within a
+/// Number of times that a leader waits for a newer feature level before it makes the first root. A new cluster gets it within a
 /// moment, once its servers have registered.
-const RULES_WAITS_MAX: u32 = 20;
-/// First rules under which a sealed private key names its sealing key. Release 0.3.0 can't read that form.
+const LEVEL_WAITS_MAX: u32 = 20;
+/// First feature level at which a sealed private key names its sealing key. Release 0.3.0 can't read that form.
 const SEALING_KEYS_NAMED: u32 = 4;
 
 /// Error while creating a CA root, or while opening its key.
@@ -62,9 +62,9 @@ pub async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), C
         let status = registry.status();
         if status.role == Role::Leader {
             let is_sealed = registry.seal_keys().newest().is_ok();
-            if is_sealed && status.rules < SEALING_KEYS_NAMED && waits < RULES_WAITS_MAX {
+            if is_sealed && status.rules < SEALING_KEYS_NAMED && waits < LEVEL_WAITS_MAX {
                 waits += 1;
-                tokio::time::sleep(ROOT_WAIT / RULES_WAITS_MAX).await;
+                tokio::time::sleep(ROOT_WAIT / LEVEL_WAITS_MAX).await;
                 continue;
             }
             let root = new_root(registry, world)?;
@@ -158,6 +158,10 @@ fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
     };
     Ok(first_root(&status.cluster_id, world.clock.wall(), seal)?)
 }
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "moved to `seal`")]
+pub type SealKeyError = crate::seal::SealKeyError;
 
 #[cfg(test)]
 mod tests {

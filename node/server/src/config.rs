@@ -60,8 +60,8 @@ pub mod defaults {
     pub const DNS_DOMAINS: [&str; 2] = ["consul", "spine"];
     /// Consul's port for servers.
     pub const PEER_PORT: u16 = 8300;
-    /// Time to live, in `dev`, of a registration that its service repeats. It is three times the 10 s interval of the
-    /// tutorial's services, so that a stopped service disappears within 40 s.
+    /// Time to live, in `dev`, of a registration that its service repeats. A service that registers every 10 s may
+    /// miss two turns, and one that has stopped disappears within 40 s.
     pub const DEV_SERVICE_TTL: Duration = Duration::from_secs(30);
     /// Shortest allowed age limit of the keys' history. A watcher that loses its connection comes back within this
     /// time.
@@ -126,7 +126,7 @@ pub struct Config {
     pub default_service_ttl: Option<Ttl>,
     /// History of the keys that this server keeps while it leads.
     pub history: HistoryKept,
-    /// Time that newer rules wait before this server enables them as leader.
+    /// Time that a newer feature level waits before this server enables it as leader.
     pub rules_hold: RulesHold,
     /// Size limit of the state that this server enforces while it leads.
     pub quota: Quota,

@@ -43,15 +43,12 @@ use spine_core::{State, access::AccessSettings};
 use spine_registry::Registry;
 pub use spine_replica::tls::TlsError;
 use spine_replica::{
-    Node, World,
+    Node, Task, World,
     leader::ConfiguredGovernance,
     probe::{Guard, NetProber, Probes},
     startup::{StartError, WaitStatus},
 };
-use tokio::{
-    sync::{mpsc, watch},
-    task::JoinHandle,
-};
+use tokio::sync::{mpsc, watch};
 
 pub use self::socket::SocketError;
 use self::{
@@ -59,7 +56,7 @@ use self::{
     dns::{ConnectionLimits, ReadyDns},
     listen::{ClientListener, Listeners},
     login::LoginClient,
-    ops::Ops,
+    ops::ServerHandles,
     port::{BoundPort, Protocol},
     router::PortRouters,
     tls::Acceptor,
@@ -183,11 +180,11 @@ pub struct Server {
     locations: ServerLocations,
     drain: Duration,
     definitions: DefinitionFiles,
-    _registering: AbortOnDrop,
-    _exporting: Option<AbortOnDrop>,
+    _registering: Task,
+    _exporting: Option<Task>,
     /// Data directory of a `dev` server. It is removed when the server has stopped.
     temporary: Option<tempfile::TempDir>,
-    _replacing_root: AbortOnDrop,
+    _replacing_root: Task,
 }
 
 /// Addresses and data directory of a running server.
@@ -242,7 +239,7 @@ impl Server {
         let locations = listeners.locations(data_dir);
         let (metrics, exporting) = start_telemetry(&config, &world)?;
         let wait_status = WaitStatus::default();
-        let _systemd_status = AbortOnDrop(tokio::spawn(systemd::waiting(wait_status.clone())));
+        let _systemd_status = Task::spawn(systemd::waiting(wait_status.clone()));
         let routers = PortRouters::default();
         let governance = config.governance.for_node(&*world.rng);
         let settings = settings::of_node(&config, &locations, listeners.peer.clone(), governance);
@@ -261,7 +258,7 @@ impl Server {
         wait_until_ready(&node, &*registry, &wait_status, hint.as_deref()).await?;
         report_mode(governance, &registry.hub().newest());
         ca::ensure_root(&*registry, &world).await?;
-        let replacing_root = AbortOnDrop(tokio::spawn(ca::replace_root(registry.clone(), world.clone())));
+        let replacing_root = Task::spawn(ca::replace_root(registry.clone(), world.clone()));
 
         let login_client = LoginClient::new(world.clone(), config.governance.kubernetes_token_file.clone());
         login::accept(&*registry, &config.datacenter, login_client);
@@ -270,7 +267,7 @@ impl Server {
 
         let clock = world.clock.clone();
         let process = ProcessControl::new(locations.data_dir.clone(), clock.clone());
-        let ops = Ops {
+        let handles = ServerHandles {
             process: Arc::new(process),
             registry: registry.clone(),
             condition: node.condition(),
@@ -283,12 +280,12 @@ impl Server {
             let schedule = Schedule {
                 backups,
                 registry: registry.clone(),
-                metrics: ops.metrics.clone(),
+                metrics: handles.metrics.clone(),
                 clock: world.clock.clone(),
             };
             schedule.start(stop).map_err(ServeError::Backups)?;
         }
-        let (ready, http) = dialects::routers(&node, &config, &ops);
+        let (ready, http) = dialects::routers(&node, &config, &handles);
         routers.set_ready(ready);
         let interface = dns::interface(&config.dns, &config.datacenter, registry);
         let is_first = dns.set(interface).is_ok();
@@ -296,8 +293,8 @@ impl Server {
         Ok(Self {
             ports,
             node,
-            process: ops.process,
-            metrics: ops.metrics,
+            process: handles.process,
+            metrics: handles.metrics,
             probes,
             stopping,
             https_tls,
@@ -486,10 +483,7 @@ impl Ports<'_> {
 }
 
 /// Creates the metrics, and starts the task that sends traces if there is a collector.
-fn start_telemetry(
-    config: &Config,
-    world: &World,
-) -> Result<(Arc<Metrics>, Option<AbortOnDrop>), ServeError> {
+fn start_telemetry(config: &Config, world: &World) -> Result<(Arc<Metrics>, Option<Task>), ServeError> {
     let mut metrics = Metrics::new(world.clock.clone());
     let Some(url) = config.otlp_endpoint.clone() else {
         return Ok((Arc::new(metrics), None));
@@ -497,7 +491,7 @@ fn start_telemetry(
     let collector = Collector::new(url, config.name.to_string(), world.clock.clone())
         .map_err(|error| ServeError::Traces(io::Error::other(error)))?;
     let tracer = metrics.tracer.insert(Arc::new(Tracer::new(world.rng.clone())));
-    let exporting = AbortOnDrop(tokio::spawn(tracer.clone().export(collector)));
+    let exporting = Task::spawn(tracer.clone().export(collector));
     Ok((Arc::new(metrics), Some(exporting)))
 }
 
@@ -590,15 +584,6 @@ fn peer_address_hint(config: &Config) -> Option<String> {
              {bind} (--peer-addr): check that the first address leads to the second"
         )
     })
-}
-
-/// Task that is aborted when this value is dropped.
-struct AbortOnDrop(JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 #[cfg(test)]

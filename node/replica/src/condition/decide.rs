@@ -24,7 +24,7 @@ pub const SLOW_FOR: Duration = Duration::from_secs(10);
 pub const STUCK: Duration = Duration::from_secs(5);
 /// Time after such a transfer in which the new leader keeps leadership, unless its disk is stuck.
 pub const NOT_AGAIN_WITHIN: Duration = Duration::from_mins(5);
-/// Fewest writes from which a disk is judged.
+/// Fewest writes from which a disk's speed is rated.
 pub const WRITES_MIN: u32 = 3;
 /// Longest pause between two checks. After a longer one, the time for which the disk was slow begins anew.
 const CHECK_GAP_MAX: Duration = Duration::from_secs(3);
@@ -100,7 +100,7 @@ impl TransferDecider {
     }
 }
 
-/// Voters with enough writes to judge their disks.
+/// Voters with enough writes to rate their disks.
 fn measured(view: &DiskView) -> impl Iterator<Item = &Voter> {
     view.others.iter().filter(|voter| voter.pace.writes >= WRITES_MIN)
 }
@@ -121,6 +121,12 @@ fn best<'a>(view: &DiskView, voters: impl Iterator<Item = &'a Voter>) -> Option<
     let best = voters.min_by_key(|voter| (voter.pace.slowness(), voter.id))?;
     let (own, other) = (view.own.slowness(), best.pace.slowness());
     (own > other * SLOWER_TIMES).then_some(LeadershipTransfer { to: best.id, own, other })
+}
+
+crate::renamed! {
+    Step => LeadershipTransfer,
+    Stepping => TransferDecider,
+    View => DiskView,
 }
 
 #[cfg(test)]

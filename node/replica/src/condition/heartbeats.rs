@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::Condition;
+use super::PeerStatus;
 use crate::raft::{Consensus, Timing};
 
 /// Sends the heartbeats until it is aborted. Returns at once if no member can need them.
-pub(crate) async fn run(consensus: Arc<Consensus>, condition: Arc<Condition>) {
+pub(crate) async fn run(consensus: Arc<Consensus>, condition: Arc<PeerStatus>) {
     let (own, least) = (consensus.timing().heartbeat(), Timing::default().heartbeat());
     if own <= least {
         return;

@@ -13,11 +13,11 @@ use spine_proto::internal::v1::{
 use spine_registry::seal::KeyId;
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Condition, Pace, ReleaseRun, root_key::RootKeyRequest};
+use super::{Answer, Pace, PeerStatus, ReleaseRun, root_key::RootKeyRequest};
 use crate::{
     limits,
     peer::{Lane, Links},
-    raft::{Consensus, Gate, Peer, Timing, admit, header},
+    raft::{Consensus, Gate, NodeBoot, Peer, Timing, admit},
     startup::identity::Identity,
 };
 
@@ -29,14 +29,14 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 pub struct ConditionService {
     identity: Identity,
     gate: Arc<dyn Gate>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
 }
 
 /// Creates the service for a node's port.
 pub fn service(
     identity: Identity,
     gate: Arc<dyn Gate>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
 ) -> ConditionServer<ConditionService> {
     let service = ConditionService { identity, gate, condition };
     ConditionServer::new(service).max_decoding_message_size(limits::CONDITION_BYTES_MAX)
@@ -66,31 +66,30 @@ impl ConditionApi for ConditionService {
 /// Polls the conditions of the other members.
 pub(super) struct ConditionPoller {
     links: Arc<Links>,
-    identity: Identity,
-    boot_number: u64,
+    me: NodeBoot,
     consensus: Arc<Consensus>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
 }
 
 impl ConditionPoller {
     /// Creates a poller that uses `links`, identifies itself as this server, and stores the responses in `condition`.
     pub(super) fn new(
         links: Arc<Links>,
-        (identity, boot_number): (Identity, u64),
+        me: NodeBoot,
         consensus: Arc<Consensus>,
-        condition: Arc<Condition>,
+        condition: Arc<PeerStatus>,
     ) -> Self {
-        Self { links, identity, boot_number, consensus, condition }
+        Self { links, me, consensus, condition }
     }
 
     /// Polls all other members once. Removes those that are no longer members.
     pub(super) async fn round(&self) {
-        let Some(roster) = self.consensus.roster(self.identity.cluster) else {
+        let Some(roster) = self.consensus.roster(self.me.identity.cluster) else {
             return;
         };
         self.condition.peers.lock().retain(|id, _| roster.member(*id).is_some());
         let mut answers: FuturesUnordered<_> = roster
-            .others(self.identity.node)
+            .others(self.me.identity.node)
             .map(|(id, member)| {
                 let peer = member.peer.clone();
                 async move { (id, self.ask(id, &peer).await, peer) }
@@ -112,7 +111,7 @@ impl ConditionPoller {
     /// Polls a member. Returns its answer, and the ids of its sealing keys if it reports them.
     async fn ask(&self, id: u64, peer: &Peer) -> Result<(Answer, Option<Vec<KeyId>>), String> {
         let address = self.links.addresses().current(id, &peer.address);
-        let request = proto::AskRequest { header: Some(header(self.identity, self.boot_number, id)) };
+        let request = proto::AskRequest { header: Some(self.me.header(id)) };
         let clock = &*self.condition.clock;
         let began = clock.monotonic();
         let ask = async |channel| {
@@ -187,6 +186,10 @@ fn millis(duration: Duration) -> u64 {
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+crate::renamed! {
+    Telling => ConditionService,
 }
 
 #[cfg(test)]

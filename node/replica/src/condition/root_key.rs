@@ -23,7 +23,7 @@ use spine_core::{Index, State};
 use spine_storage::{atomic_file::AtomicFile, files::Files};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::Condition;
+use super::PeerStatus;
 use crate::{raft::Consensus, world::RaftHome};
 
 const FILE: &str = "new-root-key";
@@ -107,7 +107,7 @@ pub(crate) fn agreed(
 }
 
 /// Reports the key that is requested in the data directory, until it is in force. Then removes the file.
-pub(super) async fn run(consensus: Arc<Consensus>, condition: Arc<Condition>) {
+pub(super) async fn run(consensus: Arc<Consensus>, condition: Arc<PeerStatus>) {
     let Some(file) = condition.root_key_file.get().cloned() else {
         return;
     };

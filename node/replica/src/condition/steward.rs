@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
-    Condition,
+    PeerStatus,
     decide::{DiskView, LeadershipTransfer, TransferDecider, Voter},
     heartbeats,
     peers::ConditionPoller,
@@ -14,8 +14,7 @@ use super::{
 use crate::{
     metrics_sink::NodeMetrics,
     peer::Links,
-    raft::{Consensus, MembersView},
-    startup::identity::Identity,
+    raft::{Consensus, MembersView, NodeBoot},
 };
 
 /// Interval between two rounds of polls.
@@ -26,12 +25,12 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Polls the other servers, hands leadership over when that is due, sends the additional [heartbeats] that other servers
-/// expect, and reports a requested [root key](root_key), until it is aborted. `me` is the identity of this server and the number of its present start.
+/// expect, and reports a requested [root key](root_key), until it is aborted.
 pub(crate) fn run(
     links: &Arc<Links>,
-    me: (Identity, u64),
+    me: NodeBoot,
     consensus: &Arc<Consensus>,
-    condition: &Arc<Condition>,
+    condition: &Arc<PeerStatus>,
     metrics: &Arc<dyn NodeMetrics>,
 ) -> impl Future<Output = ()> + use<> {
     let (consensus, condition) = (consensus.clone(), condition.clone());
@@ -47,7 +46,7 @@ pub(crate) fn run(
 struct DiskMonitor {
     poller: ConditionPoller,
     consensus: Arc<Consensus>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
     metrics: Arc<dyn NodeMetrics>,
 }
 

@@ -7,16 +7,16 @@ use std::{
 
 use spine_core::Index;
 
-use super::Mark;
+use super::DigestAtIndex;
 use crate::limits::DIGEST_MARKS_MAX;
 
 /// Two marks of the same number that should be equal and are not. One of the two servers has applied something else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// Mark of this server.
-    pub own: Mark,
+    pub own: DigestAtIndex,
     /// Mark of the peer.
-    pub theirs: Mark,
+    pub theirs: DigestAtIndex,
 }
 
 impl fmt::Display for Difference {
@@ -42,12 +42,12 @@ impl Comparison {
     }
 
     /// Compares a peer's marks with this server's. Returns the differences that were not known yet.
-    pub fn take(&mut self, peer: u64, own: &[Mark], theirs: &[Mark]) -> Vec<Difference> {
+    pub fn take(&mut self, peer: u64, own: &[DigestAtIndex], theirs: &[DigestAtIndex]) -> Vec<Difference> {
         let compared = self.compared(peer);
         let mut differences = Vec::new();
         for mark in theirs.iter().filter(|mark| mark.index > compared) {
             // Without a mark of its own this server can't compare: it was not running, or hasn't come that far yet.
-            let Ok(position) = own.binary_search_by_key(&mark.number(), Mark::number) else {
+            let Ok(position) = own.binary_search_by_key(&mark.number(), DigestAtIndex::number) else {
                 continue;
             };
             self.compared.insert(peer, mark.index);
@@ -78,8 +78,8 @@ impl Comparison {
 mod tests {
     use super::*;
 
-    fn marks(marks: &[(u64, u128)]) -> Vec<Mark> {
-        let mark = |(index, digest): &(u64, u128)| Mark { index: Index(*index), digest: *digest };
+    fn marks(marks: &[(u64, u128)]) -> Vec<DigestAtIndex> {
+        let mark = |(index, digest): &(u64, u128)| DigestAtIndex { index: Index(*index), digest: *digest };
         marks.iter().map(mark).collect()
     }
 

@@ -13,12 +13,12 @@ use spine_proto::internal::v1::{
 use tokio::time::{MissedTickBehavior, interval};
 use tonic::{Request, Response, Status};
 
-use super::{Comparison, Difference, Mark, Marks};
+use super::{Comparison, Difference, DigestAtIndex, Marks};
 use crate::{
     limits::DIGESTS_BYTES_MAX,
     metrics_sink::NodeMetrics,
     peer::{Lane, Links},
-    raft::{Consensus, Gate, Peer, admit, header},
+    raft::{Consensus, Gate, NodeBoot, Peer, admit},
     startup::identity::Identity,
 };
 
@@ -62,16 +62,14 @@ impl Digests for DigestService {
 #[derive(Debug)]
 struct DigestClient {
     links: Arc<Links>,
-    identity: Identity,
-    boot_number: u64,
+    me: NodeBoot,
 }
 
 impl DigestClient {
     /// Marks of a peer; none if it doesn't answer.
-    async fn ask(&self, id: u64, peer: &Peer, after: Index) -> Vec<Mark> {
+    async fn ask(&self, id: u64, peer: &Peer, after: Index) -> Vec<DigestAtIndex> {
         let address = self.links.addresses().current(id, &peer.address);
-        let request =
-            proto::MarksRequest { header: Some(header(self.identity, self.boot_number, id)), after: after.0 };
+        let request = proto::MarksRequest { header: Some(self.me.header(id)), after: after.0 };
         let marks = async |channel| {
             let mut client = DigestsClient::new(channel).max_decoding_message_size(DIGESTS_BYTES_MAX);
             client.marks(request).await
@@ -111,7 +109,7 @@ impl DigestComparer {
         metrics: &Arc<dyn NodeMetrics>,
     ) -> Self {
         Self {
-            client: DigestClient { links: links.clone(), identity, boot_number },
+            client: DigestClient { links: links.clone(), me: NodeBoot { identity, boot_number } },
             consensus: consensus.clone(),
             marks: marks.clone(),
             metrics: metrics.clone(),
@@ -141,7 +139,7 @@ impl DigestComparer {
         let own = self.marks.after(Index(0));
         let newest = own.last()?.index;
         let others: BTreeSet<u64> =
-            voters.keys().copied().filter(|id| *id != self.client.identity.node).collect();
+            voters.keys().copied().filter(|id| *id != self.client.me.identity.node).collect();
         let asked = voters.iter().filter(|(id, _)| others.contains(id));
         let asked = asked.filter(|(id, _)| comparison.compared(**id) < newest);
         let mut answers: FuturesUnordered<_> = asked
@@ -160,9 +158,14 @@ impl DigestComparer {
     }
 }
 
-fn mark(message: &proto::DigestMark) -> Option<Mark> {
-    Some(Mark {
+fn mark(message: &proto::DigestMark) -> Option<DigestAtIndex> {
+    Some(DigestAtIndex {
         index: Index(message.index),
         digest: u128::from_be_bytes((*message.digest).try_into().ok()?),
     })
+}
+
+crate::renamed! {
+    Comparing => DigestComparer,
+    Telling => DigestService,
 }

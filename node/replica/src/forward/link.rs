@@ -124,6 +124,10 @@ impl LeaderClient for LeaderConnection {
     }
 }
 
+crate::renamed! {
+    Remote => LeaderConnection,
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;

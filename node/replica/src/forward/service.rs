@@ -149,3 +149,7 @@ impl Forward for ForwardHandler {
         self.run_on_node_runtime(permit, work).await
     }
 }
+
+crate::renamed! {
+    Service => ForwardHandler,
+}

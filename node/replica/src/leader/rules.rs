@@ -1,11 +1,11 @@
-//! Raise of the replicated rules. It is due once every member has run a release that knows newer ones for some days, or
+//! Raise of the feature level. It is due once every member has run a release that knows a newer one for some days, or
 //! when an operator asks for it.
 //!
-//! After a raise, a downgrade is no longer possible: a release that doesn't know the new rules can't read the log. The
+//! After a raise, a downgrade is no longer possible: a release that doesn't know the new level can't read the log. The
 //! wait before it is measured in cluster time, from the moment when the last member first ran its release. Each member
 //! records that moment on its own disk and reports it to the other servers ([`condition`](crate::condition)). So the
 //! wait continues if the leader changes, or a member is restarted or away. A cluster that this release founds was never
-//! run by an older one, so its first entry raises the rules. `node/decisions/0015-upgrades.md` explains the reasons.
+//! run by an older one, so its first entry raises the feature level. `node/decisions/0015-upgrades.md` explains the reasons.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -15,12 +15,12 @@ use spine_registry::upgrade::UpgradeStatus;
 use super::View;
 use crate::condition::ReleaseRun;
 
-/// Time for which newer rules are held back although all members know them.
+/// Time for which a newer feature level is held back although all members know it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RulesHold {
-    /// The rules are raised when all members have run a release that knows them for this time.
+    /// The level is raised when all members have run a release that knows it for this time.
     For(Duration),
-    /// The rules are not raised while this node leads, unless an operator asks for it.
+    /// The level is not raised while this node leads, unless an operator asks for it.
     Always,
 }
 
@@ -32,7 +32,7 @@ impl Default for RulesHold {
 }
 
 impl RulesHold {
-    /// Time for which the rules are held back; `None`: until an operator raises them.
+    /// Time for which the feature level is held back; `None`: until an operator raises it.
     pub fn duration(self) -> Option<Duration> {
         match self {
             Self::For(hold) => Some(hold),
@@ -41,20 +41,20 @@ impl RulesHold {
     }
 }
 
-/// Decides when a leader raises the rules.
+/// Decides when a leader raises the feature level.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RulesRaiser {
+pub(super) struct LevelRaiser {
     hold: RulesHold,
-    /// Newest rules that all founders of the cluster know; 0 if unknown.
+    /// Newest feature level that all founders of the cluster know; 0 if unknown.
     founded_with: u32,
 }
 
-impl RulesRaiser {
+impl LevelRaiser {
     pub(super) fn new(hold: RulesHold, founded_with: u32) -> Self {
         Self { hold, founded_with }
     }
 
-    /// Rules to raise now, if there are any.
+    /// Feature level to raise to now, if there is one.
     pub(super) fn due(self, view: View<'_>) -> Option<u32> {
         let in_force = view.state.rules();
         if view.state.index() == Index(0) {
@@ -64,7 +64,7 @@ impl RulesRaiser {
         let RulesHold::For(hold) = self.hold else {
             return None;
         };
-        if !newer_rules_wait(view.state) {
+        if !newer_level_waits(view.state) {
             return None;
         }
         let servers = Servers { state: view.state, members: view.members, releases: view.releases };
@@ -74,15 +74,15 @@ impl RulesRaiser {
     }
 }
 
-/// Returns whether this release knows newer rules than those in force.
-pub(super) fn newer_rules_wait(state: &State) -> bool {
+/// Returns whether this release knows a newer feature level than the one in force.
+pub(super) fn newer_level_waits(state: &State) -> bool {
     state.rules() < RULES_KNOWN
 }
 
-/// Members and their releases, which decide whether newer rules can be raised.
+/// Members and their releases, which decide whether the feature level can be raised.
 #[derive(Clone, Copy, Debug)]
 pub struct Servers<'a> {
-    /// State in which each member has recorded the rules that it knows.
+    /// State in which each member has recorded the feature level that it knows.
     pub state: &'a State,
     /// Names of the members by the log.
     pub members: &'a BTreeMap<u64, String>,
@@ -90,12 +90,12 @@ pub struct Servers<'a> {
     pub releases: &'a BTreeMap<u64, ReleaseRun>,
 }
 
-/// Reason why newer rules wait for a member.
+/// Reason why a newer feature level waits for a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RaiseBlocker<'a> {
     /// The member's release doesn't know them.
     OlderRelease(&'a Member),
-    /// The member has joined and not announced yet which rules it knows.
+    /// The member has joined and not announced yet which feature level it knows.
     NotAnnounced,
     /// The member has failed, and may return with an older release.
     NotAlive,
@@ -104,14 +104,14 @@ enum RaiseBlocker<'a> {
 }
 
 impl<'a> Servers<'a> {
-    /// Newest rules that every member knows; 0 while one hasn't announced yet which it knows.
+    /// Newest feature level that every member knows; 0 while one hasn't announced yet which it knows.
     pub fn known_by_all(self) -> u32 {
         let known = self.members.keys().map(|id| self.known_by(*id));
         known.min().unwrap_or(0)
     }
 
-    /// Status of the upgrade at `now`. The leader holds newer rules back for `hold`; `None`: until an operator raises
-    /// them.
+    /// Status of the upgrade at `now`. The leader holds a newer feature level back for `hold`; `None`: until an operator raises
+    /// it.
     pub fn status(self, hold: Option<Duration>, now: Time) -> UpgradeStatus {
         let rules = self.state.rules();
         let mut next_rules = self.known_by_all();
@@ -135,7 +135,7 @@ impl<'a> Servers<'a> {
         status
     }
 
-    /// Cluster time at which the last member first ran a release that knows these rules; `None` while they wait for a
+    /// Cluster time at which the last member first ran a release that knows this feature level; `None` while it waits for a
     /// member.
     fn run_since(self, rules: u32) -> Option<Time> {
         if self.members.keys().any(|id| self.blocker(*id, rules).is_some()) {
@@ -145,7 +145,7 @@ impl<'a> Servers<'a> {
         since.max()
     }
 
-    /// Reason why these rules wait for a member, if they do.
+    /// Reason why this feature level waits for a member, if it does.
     fn blocker(self, id: u64, rules: u32) -> Option<RaiseBlocker<'a>> {
         let Some(member) = self.member(id) else {
             return Some(RaiseBlocker::NotAnnounced);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     impl Cluster {
-        /// Creates a cluster in which all members know rules 2, which are in force.
+        /// Creates a cluster in which all members know feature level 2, which is in force.
         fn new() -> Self {
             let mut cluster = Self {
                 state: State::new(),
@@ -221,7 +221,7 @@ mod tests {
             cluster
         }
 
-        /// Starts a server that announces which rules it knows, and reports since when it runs its release.
+        /// Starts a server that announces which feature level it knows, and reports since when it runs its release.
         fn runs(&mut self, id: u64, rules: u32, since: Option<Time>) {
             let member = Member {
                 name: name(id),
@@ -244,7 +244,7 @@ mod tests {
         }
 
         fn due(&self, hold: RulesHold, time: Time) -> Option<u32> {
-            RulesRaiser::new(hold, 0).due(View {
+            LevelRaiser::new(hold, 0).due(View {
                 state: &self.state,
                 time,
                 wall: WallTime(0),
@@ -332,7 +332,7 @@ mod tests {
     fn a_cluster_begins_with_the_rules_of_its_founders() {
         let (state, members) = (State::new(), BTreeMap::new());
         let due = |state: &State, hold, founded_with| {
-            RulesRaiser::new(hold, founded_with).due(View {
+            LevelRaiser::new(hold, founded_with).due(View {
                 state,
                 time: Time(0),
                 wall: WallTime(0),

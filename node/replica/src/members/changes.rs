@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     peer::Links,
-    raft::{Change, ChangeError, Consensus, MembersView, Peer, wire},
+    raft::{Change, ChangeError, Consensus, MembersView, NodeBoot, Peer, wire},
     startup::{identity::Identity, release::Release},
     world::clock::Clock,
 };
@@ -42,8 +42,7 @@ const UNSAFE_RETRY_TIMEOUTS: u32 = 2;
 pub struct Members {
     pub(super) consensus: Arc<Consensus>,
     pub(super) links: Arc<Links>,
-    pub(super) identity: Identity,
-    pub(super) boot_number: u64,
+    pub(super) me: NodeBoot,
     pub(super) clock: Arc<dyn Clock>,
     /// Memory of this node as the leader.
     pub(super) steward: Mutex<Steward>,
@@ -52,7 +51,7 @@ pub struct Members {
 
 impl fmt::Debug for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Members").field(&self.identity).finish()
+        f.debug_tuple("Members").field(&self.me.identity).finish()
     }
 }
 
@@ -97,8 +96,7 @@ impl Members {
         Self {
             consensus,
             links,
-            identity,
-            boot_number,
+            me: NodeBoot { identity, boot_number },
             clock,
             steward: Mutex::default(),
             departure: Arc::default(),
@@ -123,7 +121,7 @@ impl Members {
         }
         let leader = self.consensus.leader().borrow().clone();
         Ok(match leader {
-            Some(leader) if leader.id != self.identity.node && !request.forwarded => {
+            Some(leader) if leader.id != self.me.identity.node && !request.forwarded => {
                 let request = proto::JoinRequest { forwarded: true, ..request };
                 let answer = link::ask_join(&self.links, &leader.peer_address, request).await;
                 answer.unwrap_or_else(|why| Joined::NotNow(format!("the leader, {}: {why}", leader.name)))
@@ -153,7 +151,7 @@ impl Members {
         match decided {
             Ok(Ok(()) | Err(JoinDecision::AlreadyMember)) => {
                 // A committed change is visible here a moment later.
-                let roster = self.consensus.roster(self.identity.cluster);
+                let roster = self.consensus.roster(self.me.identity.cluster);
                 match roster.filter(|roster| roster.member(node).is_some()) {
                     Some(roster) => Joined::Member(roster),
                     None => Joined::NotNow("it is being admitted".to_owned()),
@@ -172,7 +170,7 @@ impl Members {
     /// # Errors
     /// No member has this name, the removal would be unsafe, or it was not done before the deadline.
     pub async fn remove(&self, name: &str, forced: bool, deadline: Instant) -> Result<u64, Error> {
-        let roster = self.consensus.roster(self.identity.cluster);
+        let roster = self.consensus.roster(self.me.identity.cluster);
         let members = roster.map(|roster| roster.members).unwrap_or_default();
         let named = members.iter().filter(|(_, member)| member.peer.name == name);
         let counts = named.clone().max_by_key(|(_, member)| member.votes);
@@ -186,7 +184,7 @@ impl Members {
     /// # Errors
     /// The same as for [`remove`](Self::remove).
     pub async fn remove_by_id(&self, node: u64, deadline: Instant) -> Result<u64, Error> {
-        let roster = self.consensus.newest_roster(self.identity.cluster);
+        let roster = self.consensus.newest_roster(self.me.identity.cluster);
         let name = roster.and_then(|roster| Some(roster.member(node)?.peer.name.clone()));
         let name = name.ok_or_else(|| Error::NoMember(node.to_string().into()))?;
         self.remove_one(&name, node, deadline).await
@@ -215,14 +213,11 @@ impl Members {
             let leader = self.consensus.leader().borrow().clone();
             let removed = match &leader {
                 None => Ok(Removed::NotNow("no leader is known".to_owned())),
-                Some(leader) if leader.id == self.identity.node => {
+                Some(leader) if leader.id == self.me.identity.node => {
                     let removed = timeout_at(deadline, self.remove_here(wish)).await;
                     removed.unwrap_or_else(|_| Err("it was not committed in time".to_owned()))
                 }
-                Some(leader) => {
-                    let me = (self.identity, self.boot_number);
-                    link::remove(&self.links, me, leader, wish).await
-                }
+                Some(leader) => link::remove(&self.links, self.me, leader, wish).await,
             };
             let why = match (removed, counts) {
                 (Ok(Removed::Done(id)), _) => return Ok(id),
@@ -304,7 +299,7 @@ impl Members {
         // Whichever comes first: the leader's answer, or a report from another server that this one was removed.
         let left = tokio::select! {
             biased;
-            removed = self.remove_one(name, self.identity.node, deadline) => removed.map(drop),
+            removed = self.remove_one(name, self.me.identity.node, deadline) => removed.map(drop),
             () = self.departure.left() => Ok(()),
         };
         match &left {

@@ -13,8 +13,7 @@ use super::{decide::RemovalRequest, transfer::Transferred};
 use crate::{
     limits::MEMBERSHIP_BYTES_MAX,
     peer::{Lane, Links, NoAnswer},
-    raft::{Leader, Peer, header, roster::Roster, wire},
-    startup::identity::Identity,
+    raft::{Leader, NodeBoot, Peer, roster::Roster, wire},
 };
 
 /// Timeout of a request. A change takes one entry or two, and a hop to the leader before that.
@@ -110,18 +109,18 @@ pub(super) fn joined_message(joined: Joined) -> proto::JoinResponse {
     }
 }
 
-/// Asks the leader to remove a server, on behalf of the server `identity` in its present start.
+/// Asks the leader to remove a server, on behalf of the server `me`.
 ///
 /// # Errors
 /// A short reason why the result is unknown.
 pub(super) async fn remove(
     links: &Links,
-    (identity, boot_number): (Identity, u64),
+    me: NodeBoot,
     leader: &Leader,
     wish: &RemovalRequest,
 ) -> Result<Removed, String> {
     let request = proto::RemoveRequest {
-        header: Some(header(identity, boot_number, leader.id)),
+        header: Some(me.header(leader.id)),
         name: wish.name.clone(),
         force: wish.forced,
         node_ids: wish.nodes.iter().copied().collect(),
@@ -148,18 +147,18 @@ pub(super) fn removed_message(removed: Removed) -> proto::RemoveResponse {
     }
 }
 
-/// Asks the leader to transfer leadership, on behalf of the server `identity` in its present start.
+/// Asks the leader to transfer leadership, on behalf of the server `me`.
 ///
 /// # Errors
 /// A short reason why the result is unknown.
 pub(super) async fn transfer(
     links: &Links,
-    (identity, boot_number): (Identity, u64),
+    me: NodeBoot,
     leader: &Leader,
     name: Option<&str>,
 ) -> Result<Transferred, String> {
     let request = proto::TransferRequest {
-        header: Some(header(identity, boot_number, leader.id)),
+        header: Some(me.header(leader.id)),
         name: name.unwrap_or_default().to_owned(),
     };
     let answer = ask(links, &leader.peer_address, async |mut client| client.transfer(request).await).await?;
@@ -190,9 +189,9 @@ pub(super) fn transferred_message(transferred: Transferred) -> proto::TransferRe
 /// A short reason why there is no answer.
 pub(super) async fn report(
     links: &Links,
-    (identity, boot_number): (Identity, u64),
+    me: NodeBoot,
     leader: &Leader,
 ) -> Result<proto::ReportResponse, String> {
-    let request = proto::ReportRequest { header: Some(header(identity, boot_number, leader.id)) };
+    let request = proto::ReportRequest { header: Some(me.header(leader.id)) };
     ask(links, &leader.peer_address, async |mut client| client.report(request).await).await
 }

@@ -29,10 +29,9 @@ impl Members {
         loop {
             let leader = self.consensus.leader().borrow().clone();
             let report = match leader {
-                Some(leader) if leader.id == self.identity.node => self.report_here(),
+                Some(leader) if leader.id == self.me.identity.node => self.report_here(),
                 Some(leader) => {
-                    let me = (self.identity, self.boot_number);
-                    let answer = link::report(&self.links, me, &leader).await.ok();
+                    let answer = link::report(&self.links, self.me, &leader).await.ok();
                     answer.map(|answer| self.read_report(answer))
                 }
                 None => None,
@@ -78,7 +77,7 @@ impl Members {
     pub fn known(&self) -> ServersReport {
         let status = self.consensus.status();
         let leader = self.consensus.leader().borrow().as_ref().map(|leader| leader.id);
-        let roster = self.consensus.newest_roster(self.identity.cluster);
+        let roster = self.consensus.newest_roster(self.me.identity.cluster);
         let members_index = roster.as_ref().and_then(|roster| roster.at).map_or(0, |at| at.index);
         let members = roster.into_iter().flat_map(|roster| roster.members);
         let servers = members.map(|(id, member)| ServerReport {
@@ -88,7 +87,7 @@ impl Members {
             peer_address: member.peer.address.into(),
             votes: member.votes,
             leads: leader == Some(id),
-            last_log: (id == self.identity.node).then_some(status.last_log),
+            last_log: (id == self.me.identity.node).then_some(status.last_log),
             ..ServerReport::default()
         });
         ServersReport { term: status.term, members_index, servers: servers.collect() }
@@ -119,7 +118,7 @@ impl Members {
     }
 
     fn uuid_of(&self, node: u64) -> std::sync::Arc<str> {
-        let cluster = self.identity.cluster;
+        let cluster = self.me.identity.cluster;
         Identity { cluster, node }.catalog_uuid()
     }
 }

@@ -108,3 +108,7 @@ impl MembershipHandler {
         }
     }
 }
+
+crate::renamed! {
+    Service => MembershipHandler,
+}

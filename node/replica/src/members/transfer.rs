@@ -39,10 +39,9 @@ impl Members {
             let leader = self.consensus.leader().borrow().clone();
             let transferred = match &leader {
                 None => Transferred::NotLeader,
-                Some(leader) if leader.id == self.identity.node => self.transfer_here(name).await?,
+                Some(leader) if leader.id == self.me.identity.node => self.transfer_here(name).await?,
                 Some(leader) => {
-                    let me = (self.identity, self.boot_number);
-                    let answer = link::transfer(&self.links, me, leader, name).await;
+                    let answer = link::transfer(&self.links, self.me, leader, name).await;
                     answer
                         .map_err(|why| Error::Unknown(format!("the leader, {}: {why}", leader.name).into()))?
                 }
@@ -77,7 +76,7 @@ impl Members {
             }
         };
         if let Some(name) = name
-            && voter == Some(self.identity.node)
+            && voter == Some(self.me.identity.node)
             && self.consensus.leads()
         {
             return Ok(Transferred::To(name.to_owned()));

@@ -59,3 +59,7 @@ where
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `LateService`")]
+pub type Late<S> = LateService<S>;

@@ -35,3 +35,53 @@ pub use self::{
 /// Earlier name of [`WaitStatus`](crate::startup::WaitStatus).
 #[deprecated(since = "0.4.0", note = "moved to `startup::WaitStatus`")]
 pub type Waiting = crate::startup::WaitStatus;
+
+crate::renamed! {
+    Places => PeerAddresses,
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `LateService`")]
+pub type Late<S> = LateService<S>;
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup`")]
+pub mod hello {
+    use crate::startup;
+
+    crate::renamed! {
+        Answer => startup::hello::HelloAnswer,
+        Presence => startup::hello::HelloService,
+    }
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup`")]
+pub mod meet {
+    use crate::startup;
+
+    crate::renamed! {
+        Meeting => startup::cluster_formation::ClusterFormation,
+        Waiting => startup::WaitStatus,
+    }
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `peer`")]
+pub mod places {
+    use crate::peer;
+
+    crate::renamed! {
+        Places => peer::PeerAddresses,
+    }
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup`")]
+pub mod recognized {
+    use crate::startup;
+
+    crate::renamed! {
+        Recognized => startup::reporter::DurabilityReporter,
+    }
+}

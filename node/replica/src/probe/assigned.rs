@@ -1,4 +1,4 @@
-//! A check that this server runs, and the rules for the results of its runs. Nothing here blocks.
+//! A check that this server runs, and the decisions about the results of its runs. Nothing here blocks.
 
 use std::{sync::Arc, time::Duration};
 

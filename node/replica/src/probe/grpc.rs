@@ -8,11 +8,8 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use super::{
-    ProbeOptions, ProbeResult,
-    net::{DialError, NetProber},
-};
-use crate::{limits::PROBE_ANSWER_BYTES_MAX, world::net::host_and_port};
+use super::{ProbeOptions, ProbeResult, net::NetProber};
+use crate::{connector::DialError, limits::PROBE_ANSWER_BYTES_MAX, world::net::host_and_port};
 
 #[derive(Debug, thiserror::Error)]
 enum GrpcProbeError {
@@ -61,7 +58,7 @@ async fn connect(
     let mut stream = prober.dial(host, port).await?;
     if probe.tls {
         let handshake = options.handshake(host, b"h2");
-        stream = Box::new(prober.tls.handshake(stream, handshake).await?);
+        stream = prober.tls.handshake(stream, handshake).await?;
     }
     // The connector is called only once. There is a single stream, and the probe ends with it.
     let mut stream = Some(TokioIo::new(stream));

@@ -10,18 +10,19 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use spine_core::{HttpProbe, Status, health::without_password, limits::OUTPUT_BYTES_MAX};
 use spine_registry::PROBE_HEADER;
-use tokio::io::{AsyncRead, AsyncWrite};
 use url::Url;
 
 use super::{
     ProbeOptions, ProbeResult,
-    net::{DialError, NetProber},
+    net::NetProber,
     redirect::{ProbeRequest, location},
 };
-use crate::limits::{PROBE_HEAD_BYTES_MAX, PROBE_REDIRECTS_MAX};
+use crate::{
+    connector::{self, DialError},
+    limits::PROBE_REDIRECTS_MAX,
+};
 
 /// User agent of probes whose definition names none.
 pub const USER_AGENT: &str = "Spine Health Check";
@@ -146,12 +147,11 @@ async fn send(prober: &NetProber, request: &ProbeRequest) -> Result<TargetRespon
     let host = url.host_str().ok_or(HttpProbeError::NoHost)?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let port = url.port_or_known_default().ok_or(HttpProbeError::NoHost)?;
-    let stream = prober.dial(host, port).await?;
-    if !tls {
-        return exchange(stream, message, follows).await;
+    let mut stream = prober.dial(host, port).await?;
+    if tls {
+        stream = prober.tls.handshake(stream, request.options.handshake(host, b"http/1.1")).await?;
     }
-    let handshake = request.options.handshake(host, b"http/1.1");
-    exchange(prober.tls.handshake(stream, handshake).await?, message, follows).await
+    Ok(connector::exchange(stream, message, move |response| read(response, follows)).await?)
 }
 
 fn message(request: &ProbeRequest) -> Result<Request<Full<Bytes>>, HttpProbeError> {
@@ -194,33 +194,14 @@ fn headers(request: &ProbeRequest) -> Result<HeaderMap, HttpProbeError> {
     Ok(headers)
 }
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
-    follows: bool,
-) -> Result<TargetResponse, HttpProbeError> {
-    let mut builder = hyper::client::conn::http1::Builder::new();
-    builder.max_buf_size(PROBE_HEAD_BYTES_MAX);
-    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
-    let answer = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let location = location(status, response.headers()).filter(|_| follows);
-        let body = match location {
-            Some(_) => Bytes::new(),
-            None => beginning(response).await,
-        };
-        Ok(TargetResponse { status, location, body })
+async fn read(response: Response<Incoming>, follows: bool) -> TargetResponse {
+    let status = response.status();
+    let location = location(status, response.headers()).filter(|_| follows);
+    let body = match location {
+        Some(_) => Bytes::new(),
+        None => beginning(response).await,
     };
-    tokio::pin!(answer, connection);
-    // The connection transfers the response, so both are polled here, without a separate task.
-    tokio::select! {
-        biased;
-        answer = &mut answer => return answer,
-        // The connection may end when the response has already arrived.
-        _ = &mut connection => {}
-    }
-    answer.await
+    TargetResponse { status, location, body }
 }
 
 /// Reads as much of the body as fits into the output. The rest isn't read, and an error in it doesn't matter, because

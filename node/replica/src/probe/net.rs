@@ -1,6 +1,6 @@
 //! Probes over the real or simulated network.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use spine_core::{CheckKind, GrpcProbe, HttpProbe, TcpProbe};
@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::{Guard, ProbeOptions, ProbeResult, Prober, grpc, http, tcp, tls::Tls};
 use crate::{
+    connector::{self, DialError},
     limits::PROBE_TIME_MAX,
     world::net::{Net, Stream},
 };
@@ -23,50 +24,15 @@ pub struct NetProber {
     pub(super) tls: Tls,
 }
 
-/// Error while connecting to a target.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum DialError {
-    #[error("can't resolve {0:?}: {1}")]
-    Unresolved(String, io::Error),
-    #[error("{0:?} has no address")]
-    NoAddress(String),
-    #[error(transparent)]
-    Denied(#[from] super::Denied),
-    #[error("{0}: {1}")]
-    Connect(SocketAddr, io::Error),
-    #[error("TLS: {0}")]
-    Tls(io::Error),
-}
-
-impl DialError {
-    /// Returns true if this server may not connect to the target. The error says nothing about the target then.
-    pub(super) fn is_denied(&self) -> bool {
-        matches!(self, Self::Denied(_))
-    }
-}
-
 impl NetProber {
     /// Creates a prober that uses `net`, and connects only to addresses that `guard` allows.
     pub fn new(net: Arc<dyn Net>, guard: Guard) -> Self {
         Self { net, guard, tls: Tls::default() }
     }
 
-    /// Connects to a host. The name is resolved once, and the same addresses are checked and connected to. So a name
-    /// that later resolves to something else can't bypass the check.
+    /// Connects to a host, at an address that the guard allows.
     pub(super) async fn dial(&self, host: &str, port: u16) -> Result<Box<dyn Stream>, DialError> {
-        let mut refused = None;
-        let found = self.net.resolve(host, port).await;
-        for address in found.map_err(|error| DialError::Unresolved(host.to_owned(), error))? {
-            if let Err(denied) = self.guard.check(address) {
-                refused.get_or_insert(DialError::Denied(denied));
-                continue;
-            }
-            match self.net.connect(address).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => refused = Some(DialError::Connect(address, error)),
-            }
-        }
-        Err(refused.unwrap_or_else(|| DialError::NoAddress(host.to_owned())))
+        connector::dial(&*self.net, host, port, Some(&self.guard)).await
     }
 }
 

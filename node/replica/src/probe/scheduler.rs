@@ -26,7 +26,7 @@ use spine_core::{
 use spine_registry::{Context, Error, Registry};
 use tokio::{
     sync::mpsc,
-    task::{JoinHandle, JoinSet},
+    task::JoinSet,
     time::{Instant, sleep_until},
 };
 
@@ -39,6 +39,7 @@ use super::{
 };
 use crate::{
     limits::{PROBE_QUESTIONS_MAX, PROBE_REPORTS_MAX, PROBE_RUNS_MAX},
+    tasks::Task,
     world::rng::Rng,
 };
 
@@ -53,14 +54,14 @@ const REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Shortest interval between two log lines about contradictions by other servers. Each line gives their number. A
 /// server that has lost its route to the services gets one for each of its runs.
 const CONTRADICTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// Capacity of the channel from the catalog's follower to the scheduler, in updates.
+/// Capacity of the channel from the task that watches the catalog to the scheduler, in updates.
 const UPDATES_MAX: usize = 16;
 
 /// Running probes of this server. They end when the registry's hub closes, or when this is dropped.
 #[derive(Debug)]
 pub struct Probes {
-    follower: JoinHandle<()>,
-    scheduler: JoinHandle<()>,
+    _watcher: Task,
+    scheduler: Task,
 }
 
 impl Probes {
@@ -73,7 +74,7 @@ impl Probes {
         rng: Arc<dyn Rng>,
         metrics: Arc<dyn ProbeMetrics>,
     ) -> Self {
-        let (updates, from_follower) = mpsc::channel(UPDATES_MAX);
+        let (updates, from_watcher) = mpsc::channel(UPDATES_MAX);
         let scheduler = Scheduler {
             me: registry.status().name,
             registry: registry.clone(),
@@ -93,22 +94,15 @@ impl Probes {
             to_report: VecDeque::new(),
         };
         Self {
-            follower: tokio::spawn(follow(registry, updates)),
-            scheduler: tokio::spawn(scheduler.run(from_follower)),
+            _watcher: Task::spawn(follow(registry, updates)),
+            scheduler: Task::spawn(scheduler.run(from_watcher)),
         }
     }
 
     /// Waits until the probes have ended.
     pub async fn ended(mut self) {
         // An aborted task and one that panicked have ended as well.
-        let _ = (&mut self.scheduler).await;
-    }
-}
-
-impl Drop for Probes {
-    fn drop(&mut self) {
-        self.follower.abort();
-        self.scheduler.abort();
+        self.scheduler.finished().await;
     }
 }
 
@@ -417,11 +411,11 @@ impl Scheduler {
             match answer {
                 Ok(Applied { result: Ok(_), .. }) => {
                     probe.output_at = now() + OUTPUT_REPORT_INTERVAL;
-                    // The change is already applied on this server. The follower will notice it too, but perhaps only
+                    // The change is already applied on this server. The catalog's watcher will notice it too, but perhaps only
                     // after the next run.
                     self.refresh(&[key].into());
                 }
-                // The check has changed, or another server runs it now. The follower will notice that.
+                // The check has changed, or another server runs it now. The catalog's watcher will notice that.
                 Ok(Applied { result: Err(refusal), .. }) | Err(Error::Refused(refusal)) => {
                     tracing::debug!(node = %key.node, check = %key.id, %refusal, "a probe's report was rejected");
                     probe.latest = None;

@@ -2,11 +2,8 @@
 
 use spine_core::{Status, TcpProbe};
 
-use super::{
-    ProbeOptions, ProbeResult,
-    net::{DialError, NetProber},
-};
-use crate::world::net::host_and_port;
+use super::{ProbeOptions, ProbeResult, net::NetProber};
+use crate::{connector::DialError, world::net::host_and_port};
 
 pub(super) async fn run(prober: &NetProber, probe: &TcpProbe, options: &ProbeOptions) -> ProbeResult {
     let address = &probe.address;

@@ -6,15 +6,16 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring},
+    crypto::{WebPkiSupportedAlgorithms, ring},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
-use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::net::DialError;
-use crate::world::net::Stream;
+use crate::{
+    connector::{self, DialError, SystemRoots},
+    world::net::Stream,
+};
 
 /// TLS configurations. Each is created when the first probe needs it.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +40,7 @@ impl Tls {
         &self,
         stream: Box<dyn Stream>,
         handshake: Handshake<'_>,
-    ) -> Result<TlsStream<Box<dyn Stream>>, DialError> {
+    ) -> Result<Box<dyn Stream>, DialError> {
         let name = ServerName::try_from(handshake.name.to_owned()).map_err(|_| {
             DialError::Tls(io::Error::other(format!("{:?} is not a server name", handshake.name)))
         })?;
@@ -50,30 +51,27 @@ impl Tls {
         };
         let mut config = ClientConfig::clone(config);
         config.alpn_protocols = vec![handshake.protocol.to_vec()];
-        TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(DialError::Tls)
+        connector::secure(stream, name, Arc::new(config)).await
     }
 }
 
 fn verified() -> Arc<ClientConfig> {
-    let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    let (_, unusable) = roots.add_parsable_certificates(found.certs);
-    if roots.is_empty() || !found.errors.is_empty() {
-        tracing::warn!(usable = roots.len(), unusable, errors = ?found.errors, "some root certificates for TLS probes can't be used");
+    let SystemRoots { usable, unusable, errors } = SystemRoots::load();
+    if usable.is_empty() || !errors.is_empty() {
+        tracing::warn!(
+            usable = usable.len(),
+            unusable,
+            ?errors,
+            "some root certificates for TLS probes can't be used"
+        );
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("ring has the ciphers of TLS 1.2 and 1.3");
-    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
+    connector::trusting(usable)
 }
 
 fn unverified() -> Arc<ClientConfig> {
-    let provider = ring::default_provider();
-    let verifier = AcceptAnyCertificate(provider.signature_verification_algorithms);
-    let builder = ClientConfig::builder_with_provider(Arc::<CryptoProvider>::new(provider))
-        .with_safe_default_protocol_versions()
-        .expect("ring has the ciphers of TLS 1.2 and 1.3");
-    Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
+    let verifier = Arc::new(AcceptAnyCertificate(ring::default_provider().signature_verification_algorithms));
+    let builder = connector::config_builder().dangerous().with_custom_certificate_verifier(verifier);
+    Arc::new(builder.with_no_client_auth())
 }
 
 /// Verifier that accepts any certificate, for checks with `TLSSkipVerify`. The target still has to prove that it has

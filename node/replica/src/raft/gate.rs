@@ -16,7 +16,7 @@ use crate::startup::identity::Identity;
 #[error("{0}")]
 pub struct PeerRefusal(pub String);
 
-/// Decides which peers are accepted. Also receives the current members and rules, which may exclude a peer or this
+/// Decides which peers are accepted. Also receives the current members and feature level, which may exclude a peer or this
 /// node.
 pub trait Gate: Send + Sync + Debug {
     /// Accepts a sender that is known, unless its boot number is lower than the last one received. Called for each
@@ -26,7 +26,7 @@ pub trait Gate: Send + Sync + Debug {
     /// Receives the members after this node's log has changed them. Must not block.
     fn members_are(&self, rosters: Rosters);
 
-    /// Receives the rules version in force. A server that doesn't support it can't take part. Must not block.
+    /// Receives the feature level in force. A server that doesn't support it can't take part. Must not block.
     fn rules_are(&self, rules: u32);
 }
 
@@ -34,6 +34,21 @@ pub trait Gate: Send + Sync + Debug {
 /// [`admit`].
 pub fn header(own: Identity, boot_number: u64, to: u64) -> proto::Header {
     proto::Header { cluster_id: own.cluster.to_bytes(), from: own.node, to, boot: boot_number }
+}
+
+/// One start of a node. It is the sender of the node's requests to peers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NodeBoot {
+    pub(crate) identity: Identity,
+    /// Number of starts on the node's data, this one included.
+    pub(crate) boot_number: u64,
+}
+
+impl NodeBoot {
+    /// Creates the header of a request to the node `to`.
+    pub(crate) fn header(self, to: u64) -> proto::Header {
+        header(self.identity, self.boot_number, to)
+    }
 }
 
 /// Checks that a request is addressed to `identity` and that `gate` accepts its sender.
@@ -51,8 +66,7 @@ pub fn admit(identity: Identity, gate: &dyn Gate, header: Option<&proto::Header>
             header.to
         )));
     }
-    let judged = gate.admit(header);
-    judged.map_err(|refusal| Status::failed_precondition(refusal.to_string()))
+    gate.admit(header).map_err(|refusal| Status::failed_precondition(refusal.to_string()))
 }
 
 /// Gate that accepts every sender. For a node that has no peers.

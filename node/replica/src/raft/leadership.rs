@@ -298,7 +298,7 @@ pub(super) struct LeadershipPublisher {
     pub(super) contact: Arc<LeaderContact>,
     pub(super) links: Arc<Links>,
     pub(super) observer: Arc<dyn NodeMetrics>,
-    /// Receives the members and the rules version in force.
+    /// Receives the members and the feature level in force.
     pub(super) gate: Arc<dyn Gate>,
     pub(super) applied: watch::Receiver<super::Applied>,
     /// Receives the current leader.
@@ -315,7 +315,7 @@ pub(super) async fn follow(publisher: LeadershipPublisher) {
     }
 }
 
-/// Publishes the leader, the members and the rules version until Raft ends. Runs after each change in Raft, and at
+/// Publishes the leader, the members and the feature level until Raft ends. Runs after each change in Raft, and at
 /// least once per heartbeat interval, because a silent leader causes no change.
 async fn publish(publisher: LeadershipPublisher) {
     let LeadershipPublisher { raft, cluster, contact, links, observer, gate, applied, leader_sender } =

@@ -49,7 +49,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
 };
 
-pub(crate) use self::apply_progress::ApplyProgress;
+pub(crate) use self::{apply_progress::ApplyProgress, gate::NodeBoot};
 pub use self::{
     gate::{Gate, OpenGate, PeerRefusal, admit, header},
     leadership::{Leader, TransferError},
@@ -75,30 +75,6 @@ use crate::{
     tasks::Task,
     world::{RaftHome, rng::Rng},
 };
-
-/// Earlier path of the error of a start.
-#[deprecated(since = "0.4.0", note = "moved to `startup`")]
-pub mod bootstrap {
-    pub use crate::startup::StartError;
-}
-
-/// Earlier path of a node's identity.
-#[deprecated(since = "0.4.0", note = "moved to `startup::identity`")]
-pub mod identity {
-    pub use crate::startup::identity::{ClusterId, Identity};
-}
-
-/// Earlier path of two parts of [`StartError`].
-#[deprecated(since = "0.4.0", note = "moved to `startup`")]
-pub mod founding {
-    pub use crate::startup::{StartRefusal as Refusal, founders::FoundersError as ListError};
-}
-
-/// Earlier path of a part of [`StartError`].
-#[deprecated(since = "0.4.0", note = "moved to `startup::old_disk`")]
-pub mod recall {
-    pub use crate::startup::old_disk::{MissingData, OldDisk};
-}
 
 /// Maximum number of entries in one message to a follower.
 const MESSAGE_ENTRIES_MAX: u64 = 2048;
@@ -544,5 +520,104 @@ fn propose_error(error: &ClientWriteError<Types>) -> ProposeError {
         ClientWriteError::LogEntryDiscarded(_)
         | ClientWriteError::ChangeMembershipError(_)
         | ClientWriteError::PreconditionFailed(_) => ProposeError::Unknown,
+    }
+}
+
+crate::renamed! {
+    Answering => RaftHandler,
+    Composition => MembersView,
+    Ground => ConsensusParts,
+    Standing => MemberState,
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `PeerRefusal`")]
+pub use self::PeerRefusal as Refusal;
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup`")]
+pub mod bootstrap {
+    use crate::startup;
+    pub use crate::startup::{
+        StartError,
+        data_directory::{FirstStart, open},
+    };
+
+    crate::renamed! {
+        Beginning => startup::data_directory::EmptyDirectory,
+        Found => startup::data_directory::DirectoryContent,
+        Opened => startup::data_directory::OpenedNode,
+    }
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup`")]
+pub mod founding {
+    use crate::startup;
+    pub use crate::startup::{
+        StartRefusal as Refusal,
+        bootstrap::{list_missing as name_missing, next_step as step},
+        founders::{FOUNDERS_MAX, Founders, FoundersError as ListError},
+        introduction::Introduction,
+    };
+
+    crate::renamed! {
+        Founder => startup::bootstrap::EmptyServer,
+        Founding => startup::bootstrap::ClusterBootstrap,
+        Missing => startup::bootstrap::MissingServer,
+        Step => startup::bootstrap::BootstrapStep,
+    }
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup`")]
+pub mod identity {
+    pub use crate::startup::{
+        boot_history::{boot_number, raise_boot_number},
+        identity::{ClusterId, Identity, NoClusterId},
+    };
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `raft::checkpoint_writer`")]
+pub mod keeper {
+    use crate::raft::checkpoint_writer;
+
+    crate::renamed! {
+        CheckpointAsk => checkpoint_writer::CheckpointRequest,
+        Keeper => checkpoint_writer::CheckpointWriter,
+        Newest => checkpoint_writer::NewestCheckpoint,
+        Received => checkpoint_writer::ReceivedState,
+    }
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup`")]
+pub mod recall {
+    use crate::startup;
+    pub use crate::startup::old_disk::{MissingData, OldDisk, check_disk as judge};
+
+    crate::renamed! {
+        Ballot => startup::old_disk::VoteRecord,
+        Durable => startup::old_disk::DurabilityReport,
+        Less => MissingData,
+        Recall => startup::peer_reports::PeerReports,
+    }
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup::release`")]
+pub mod release {
+    pub use crate::startup::release::Release;
+}
+
+/// Path of release 0.3.0.
+#[deprecated(since = "0.4.0", note = "moved to `startup::boot_history`")]
+pub mod starts {
+    use crate::startup::boot_history;
+    pub use crate::startup::boot_history::Boot;
+
+    crate::renamed! {
+        Starts => boot_history::BootHistory,
     }
 }

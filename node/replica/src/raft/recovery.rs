@@ -42,7 +42,6 @@ use crate::{
         boot_history::boot_number,
         data_directory::{self, StoppedServer},
         identity::{ClusterId, Identity},
-        lineage::Lineage,
         peer_reports::PeerReports,
     },
     world::World,
@@ -346,3 +345,17 @@ mod node_id {
         u64::from_str_radix(&text, 16).map_err(D::Error::custom)
     }
 }
+
+crate::renamed! {
+    Loss => ExpectedLoss,
+    Place => LogEnd,
+    Said => ReportedState,
+    Surveyed => InspectedServer,
+    Unsafe => UnsafeRecovery,
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `assess` and `inspect`")]
+pub use self::{assess as judge, inspect as survey};
+#[doc(hidden)]
+pub use crate::startup::lineage::Lineage;

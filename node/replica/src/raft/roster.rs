@@ -179,6 +179,10 @@ impl Roster {
     }
 }
 
+crate::renamed! {
+    Seat => RosterMember,
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -1,9 +1,9 @@
 //! Admission of writes. Every write passes [`Admission::admit`] on the leader before it gets into an entry, whether a
 //! client of this server sent it or another server forwarded it.
 //!
-//! | judged | where |
+//! | checked | where |
 //! |---|---|
-//! | content, size, rules in force | on the leader; before that also on the server that received the request, so that an invalid one costs no call and needs no leader |
+//! | content, size, feature level in force | on the leader; before that also on the server that received the request, so that an invalid one costs no call and needs no leader |
 //! | author and rights, and the owner of a request session | only on the leader |
 //! | that a client names no server's request session | on the server that received the request, which alone knows who chose the number |
 //! | pause near the quota | on the server that received the request. The leader answers all requests of a call together, so a pause there would also delay those that never wait |
@@ -83,7 +83,7 @@ impl Authorized for RenewalRequest {
     }
 }
 
-/// Judges the writes of all clients while this node leads.
+/// Validates and authorizes the writes of all clients while this node leads.
 #[derive(Clone, Debug)]
 pub(super) struct Admission {
     pub(super) authorizer: Arc<dyn Authorizer>,
@@ -92,9 +92,9 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Judges requests that get into the next entry. Answers the clients of those that are refused, and returns the
+    /// Checks requests that get into the next entry. Answers the clients of those that are refused, and returns the
     /// others with their authors and rights. Those beyond the work of one entry return to `waiting`. A request that returns
-    /// to the queue is judged again.
+    /// to the queue is checked again.
     pub(super) fn admit<Q: Authorized, A>(
         &self,
         batch: Vec<Pending<Q, A>>,
@@ -104,7 +104,7 @@ impl Admission {
         let (mut admitted, mut entry_work) = (Vec::with_capacity(batch.len()), EntryWork::default());
         let mut batch = batch.into_iter();
         while let Some(mut pending) = batch.next() {
-            match self.judge(&pending, state) {
+            match self.check(&pending, state) {
                 Ok((authorization, work)) if entry_work.admit(work) => {
                     pending.content.set_authorization(authorization);
                     admitted.push(pending);
@@ -123,7 +123,7 @@ impl Admission {
         admitted
     }
 
-    fn judge<Q: Authorized, A>(
+    fn check<Q: Authorized, A>(
         &self,
         Pending { content, client }: &Pending<Q, A>,
         state: &State,
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_of_own_clients_and_forwarded_ones_are_judged_alike() {
+    async fn requests_of_own_clients_and_forwarded_ones_are_checked_alike() {
         let too_low = Command::HoldRelease;
         let invalid = Command::QuotaSet(0);
         for forwarded in [false, true] {

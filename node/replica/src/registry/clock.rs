@@ -1,4 +1,4 @@
-//! Cluster time: the only time that the replicated rules know, made from the leader's monotonic clock.
+//! Cluster time: the only time that the state machine knows, made from the leader's monotonic clock.
 //!
 //! It continues from the greatest timestamp in the log and never goes back. Time in which the leader could not have
 //! answered a renewal is not counted, so a client that was about to renew loses nothing. That is the case during a

@@ -340,7 +340,7 @@ fn with_verdicts<Q, A>(
 ) -> Vec<(Pending<Q, A>, RequestVerdict)> {
     let not_sent = matches!(answers, Err(CallError::NotSent(_)));
     let mut answers = answers.unwrap_or_default().into_iter();
-    let judge = |mut pending: Pending<Q, A>| {
+    let settle = |mut pending: Pending<Q, A>| {
         let verdict = match answers.next().and_then(|answer| answer.result) {
             Some(Answered::Applied(bytes)) => RequestVerdict::Applied(bytes),
             Some(Answered::Refused(bytes)) => RequestVerdict::Refused(refusal(&bytes)),
@@ -363,7 +363,7 @@ fn with_verdicts<Q, A>(
         };
         (pending, verdict)
     };
-    batch.into_iter().map(judge).collect()
+    batch.into_iter().map(settle).collect()
 }
 
 fn refusal(bytes: &[u8]) -> Error {

@@ -58,8 +58,8 @@ impl NodeRegistry {
         self.consensus.leader().borrow().as_ref().map_or(0, |leader| leader.id)
     }
 
-    /// Begins to fetch what this node needs to judge the credentials of forwarded requests. They don't wait for it, because a
-    /// call is answered as a whole: one that can't be judged yet is refused, and can be sent again.
+    /// Begins to fetch what this node needs to verify the credentials of forwarded requests. They don't wait for it, because a
+    /// call is answered as a whole: one that can't be verified yet is refused, and can be sent again.
     fn begin_to_prepare(&self, requests: &[proto::Forwarded]) {
         let requesters = requests.iter().filter_map(|request| request.requester.as_ref());
         for credential in requesters.filter_map(|requester| requester.credential.as_deref()) {

@@ -15,7 +15,7 @@ const SILENCE_MIN: Duration = Duration::from_millis(3);
 /// Bounds for the wait of one kind of requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitLimits {
-    /// Number of clients from which on a batch waits.
+    /// Smallest number of clients at which a batch waits.
     clients_min: usize,
     /// Time that it waits for each client, and for all together.
     per_client: Duration,

@@ -1,4 +1,4 @@
-//! Authorizer of the leader, the report of refusals, and writes whose credential the leader can't judge yet.
+//! Authorizer of the leader, the report of refusals, and writes whose credential the leader can't verify yet.
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
@@ -33,9 +33,9 @@ const KEYS_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// Authorizes writes by the governance tables.
 #[derive(Debug)]
-pub(super) struct GovernedRegistry(pub(super) Arc<AccessControl>);
+pub(super) struct GovernanceAuthorizer(pub(super) Arc<AccessControl>);
 
-impl Authorizer for GovernedRegistry {
+impl Authorizer for GovernanceAuthorizer {
     fn authorize(
         &self,
         requester: &Requester,
@@ -71,7 +71,7 @@ impl NodeRegistry {
             state = self.view(&cx).await?;
         }
         state.check_clients_session(session)?;
-        // Under rules before 8, the leader may not know the owner.
+        // Before feature level 8, the leader may not know the owner.
         let author = self.access.author(&state, Sender::from(cx));
         Ok(state.check_session_owner(session, &author)?)
     }
@@ -80,7 +80,11 @@ impl NodeRegistry {
     ///
     /// Another node that leads may lack the keys with which this one has verified the client's JWT. It refuses the request
     /// then, without proposing it, and begins to fetch them. So the request is sent again until it has them.
-    pub(super) async fn submit_judged<Q: Clone, A>(&self, content: Q, envelope: Envelope) -> Result<A, Error>
+    pub(super) async fn submit_retrying_for_jwt_keys<Q: Clone, A>(
+        &self,
+        content: Q,
+        envelope: Envelope,
+    ) -> Result<A, Error>
     where
         PendingRequest: From<Pending<Q, A>>,
     {

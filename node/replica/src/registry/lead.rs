@@ -18,15 +18,15 @@ use super::{
     batcher::Batcher,
     clock::{ClusterClock, Lag},
     numbers::{self, CommandFate, RequestNumbering},
-    submit::StopReason,
+    submit::{StopReason, Submitter},
 };
 use crate::{
     condition::{
-        Condition, ReleaseRun,
+        PeerStatus, ReleaseRun,
         root_key::{RootKeyRequest, agreed},
     },
     forward::session::Session,
-    leader::{self, Duties, Duty, LastContacts, Policy, View},
+    leader::{self, Duties, Duty, LastContacts, View},
     limits::ENTRIES_IN_FLIGHT_MAX,
     raft::{Consensus, Leader, Phase, ProposeError},
     world::clock::Clock,
@@ -34,7 +34,7 @@ use crate::{
 
 /// Bytes of an entry besides its requests.
 pub(super) const ENTRY_OVERHEAD: u64 = 64;
-/// Entries in flight from which on the next one waits a moment: one is flushed while another is applied.
+/// Number of entries in flight at which the next one waits a moment: one is flushed while another is applied.
 const BUSY_ENTRIES: usize = 2;
 /// Pause after openraft refused an entry although this node still seems to lead. Leadership is being handed over, or
 /// its lease has run out.
@@ -77,7 +77,7 @@ pub(super) struct LeaderWriter {
     consensus: Arc<Consensus>,
     hub: Arc<Hub>,
     clock: Arc<dyn Clock>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
     time: ClusterClock,
     lag: Lag,
     duties: Duties,
@@ -101,22 +101,15 @@ pub(super) struct LeaderWriter {
 
 impl LeaderWriter {
     /// Begins to lead in `term`, at the cluster time `time`.
-    pub(super) fn begin(
-        consensus: Arc<Consensus>,
-        hub: Arc<Hub>,
-        (clock, condition): (Arc<dyn Clock>, Arc<Condition>),
-        time: ClusterClock,
-        (node, term): (u64, u64),
-        policy: Policy,
-        admission: Admission,
-    ) -> Self {
+    pub(super) fn begin(submitter: &Submitter, term: u64, time: ClusterClock) -> Self {
+        let Submitter { node, policy, .. } = *submitter;
         let (landed_sender, landed_entries) = mpsc::unbounded_channel();
-        let now = clock.monotonic();
+        let now = submitter.clock.monotonic();
         Self {
-            consensus,
-            hub,
-            clock,
-            condition,
+            consensus: submitter.consensus.clone(),
+            hub: submitter.hub.clone(),
+            clock: submitter.clock.clone(),
+            condition: submitter.condition.clone(),
             time,
             lag: Lag::default(),
             duties: Duties::new(node, policy, now),
@@ -127,7 +120,7 @@ impl LeaderWriter {
             refresh_at: now,
             node,
             term,
-            admission,
+            admission: submitter.admission.clone(),
             in_flight: 0,
             opening: None,
             landed_sender,
@@ -146,7 +139,7 @@ impl LeaderWriter {
         numbering: &mut RequestNumbering,
     ) -> StopReason {
         if self.hub.newest().index() == Index(0) {
-            // A new cluster gets its rules before anything else.
+            // A new cluster gets its feature level before anything else.
             self.do_duties(&batcher).await;
         }
         loop {

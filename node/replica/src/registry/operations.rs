@@ -15,7 +15,7 @@ use super::NodeRegistry;
 const TRANSFER_RECORD_TIME: Duration = Duration::from_secs(1);
 
 impl NodeRegistry {
-    /// Records who has asked for an operation, if changes are recorded and the rules in force allow it.
+    /// Records who has asked for an operation, if changes are recorded and the feature level in force allow it.
     pub(super) async fn record_operation(&self, cx: &Context, command: &AdminCommand) -> Result<(), Error> {
         let Some(operation) = self.operation(cx, command) else {
             return Ok(());

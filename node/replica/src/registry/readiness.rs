@@ -19,7 +19,7 @@ use tokio::{
 
 use super::barrier::ReadBarrier;
 use crate::{
-    condition::Condition,
+    condition::PeerStatus,
     raft::{self, Consensus, Leader, ReadError},
 };
 
@@ -31,7 +31,7 @@ pub(super) struct Readiness {
     pub(super) consensus: Arc<Consensus>,
     pub(super) barrier: ReadBarrier,
     pub(super) leader_watch: watch::Receiver<Option<Leader>>,
-    pub(super) condition: Arc<Condition>,
+    pub(super) condition: Arc<PeerStatus>,
     pub(super) applied: watch::Receiver<raft::Applied>,
     /// Set while this node has applied what a leader had committed after its start, and there is a leader with a
     /// majority.

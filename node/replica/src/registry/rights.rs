@@ -17,7 +17,11 @@ const KEYS_AWAITED_FOR: Duration = Duration::from_secs(1);
 impl NodeRegistry {
     /// Refuses a client's write while this server is configured more strictly than its cluster. Changes of the governance
     /// tables are allowed, because one of them ends the difference.
-    pub(super) async fn check_agreement(&self, cx: &Context, is_governance: bool) -> Result<(), Error> {
+    pub(super) async fn check_mode_matches_config(
+        &self,
+        cx: &Context,
+        is_governance: bool,
+    ) -> Result<(), Error> {
         let configured = self.settings.policy.governance;
         if configured.mode == Mode::Open || is_governance || cx.dialect.is_cluster() {
             return Ok(());
@@ -39,7 +43,7 @@ impl NodeRegistry {
     }
 
     /// Client of a write, as the leader gets it. A forged credential never gets there.
-    pub(super) fn screened(&self, cx: &Context, write: Write<'_>) -> Result<Requester, Error> {
+    pub(super) fn checked_requester(&self, cx: &Context, write: Write<'_>) -> Result<Requester, Error> {
         let mut requester = Requester::from(cx);
         if !self.access.screen(&self.hub.newest(), Sender::from(cx), write)? {
             requester.credential = None;
@@ -47,7 +51,7 @@ impl NodeRegistry {
         Ok(requester)
     }
 
-    /// Fetches what this server needs to judge the credential of a request.
+    /// Fetches what this server needs to verify the credential of a request.
     pub(super) async fn prepare(&self, cx: &Context) {
         let state = self.hub.newest();
         self.access.prepare(&state, cx.credential.as_ref()).await;

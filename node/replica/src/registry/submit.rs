@@ -17,7 +17,7 @@ use super::{
     lead::LeaderWriter,
 };
 use crate::{
-    condition::Condition,
+    condition::PeerStatus,
     leader::Policy,
     raft::{Consensus, Leader},
     world::clock::Clock,
@@ -46,7 +46,7 @@ pub(super) struct Submitter {
     pub(super) consensus: Arc<Consensus>,
     pub(super) hub: Arc<Hub>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) condition: Arc<Condition>,
+    pub(super) condition: Arc<PeerStatus>,
     pub(super) policy: Policy,
     pub(super) admission: Admission,
     pub(super) forwarder: Forwarder,
@@ -115,15 +115,7 @@ impl Submitter {
         // here, so that no deadline comes earlier than they expect.
         let time = state.time().max(self.consensus.heard_time());
         tracing::info!(index = %state.index(), time_ms = time.0, "this node leads");
-        Ok(LeaderWriter::begin(
-            self.consensus.clone(),
-            self.hub.clone(),
-            (self.clock.clone(), self.condition.clone()),
-            ClusterClock::start(time, self.clock.monotonic()),
-            (self.node, term),
-            self.policy,
-            self.admission.clone(),
-        ))
+        Ok(LeaderWriter::begin(self, term, ClusterClock::start(time, self.clock.monotonic())))
     }
 }
 

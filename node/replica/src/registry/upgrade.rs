@@ -22,7 +22,7 @@ impl NodeRegistry {
         servers.status(hold, self.cluster_time())
     }
 
-    /// Raises the rules to the newest ones that all servers know.
+    /// Raises the feature level to the newest one that all servers know.
     pub(super) async fn finalize_upgrade(&self, cx: &Context) -> Result<UpgradeStatus, Error> {
         let cx = Context { consistency: Consistency::Linearizable, ..cx.clone() };
         let state = self.view(&cx).await?;

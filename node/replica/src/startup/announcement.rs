@@ -23,7 +23,7 @@ pub(crate) async fn announce(
     propose_until_answered(&registry, Command::MemberUp(member)).await;
     let name = own.name.clone();
     let command = Command::MemberAddresses(MemberAddresses { member: own, addresses: addresses.clone() });
-    // The rules that admit this command may come into force long after this start.
+    // The feature level that admits this command may come into force long after this start.
     let admitted = applied.wait_for(|applied| applied.state.admits(&command).is_ok()).await;
     if admitted.is_ok_and(|applied| applied.state.addresses_of(&name) != addresses) {
         propose_until_answered(&registry, command).await;

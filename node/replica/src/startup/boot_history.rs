@@ -6,7 +6,7 @@
 //! start 7 isn't the one that the peer was in contact with.
 //!
 //! The file `boot` contains the number, the file `starts` the random values. `starts` also says since when the
-//! directory has been used only by releases that support the same rules as the current one. Each start writes the file
+//! directory has been used only by releases that support the same feature level as the current one. Each start writes the file
 //! anew, and an older release drops the fields that it doesn't know. So that time begins anew after a downgrade.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
@@ -66,7 +66,7 @@ impl BootHistory {
         Ok(history)
     }
 
-    /// Cluster time since which only releases that support the same rules as this one have used this directory. `None`
+    /// Cluster time since which only releases that support the same feature level as this one have used this directory. `None`
     /// if it isn't stored.
     pub fn release_since(&self) -> Option<Time> {
         self.release_since
@@ -129,10 +129,10 @@ struct HistoryMessage {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 struct ReleaseMessage {
-    /// Newest rules version that the release supports.
+    /// Newest feature level that the release supports.
     #[prost(uint32, tag = "1")]
     rules: u32,
-    /// Cluster time since which only releases with these rules have run.
+    /// Cluster time since which only releases with this feature level have run.
     #[prost(uint64, tag = "2")]
     since_ms: u64,
 }
@@ -254,7 +254,7 @@ mod tests {
         assert_eq!(back.release_since(), None);
         assert!(back.contains(first.current()));
 
-        // A newer release stores its own rules version.
+        // A newer release stores its own feature level.
         back.record_release(&files, directory.path(), Time(9)).unwrap();
         let mut newer = HistoryMessage::decode(file.read().unwrap().unwrap()).unwrap();
         newer.release.as_mut().unwrap().rules += 1;

@@ -38,14 +38,14 @@ use super::{
 };
 use crate::raft::Peer;
 
-/// Result of a bootstrap: cluster id, first voters and rules version. One founder decides it, and the others adopt it.
+/// Result of a bootstrap: cluster id, first voters and feature level. One founder decides it, and the others adopt it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterBootstrap {
     /// Cluster id.
     pub cluster: ClusterId,
     /// First voters, by node id.
     pub members: BTreeMap<u64, Peer>,
-    /// Rules version that the cluster starts with: the newest one that all founders support. 0 if the release that
+    /// Feature level that the cluster starts with: the newest one that all founders support. 0 if the release that
     /// decided the bootstrap doesn't store it.
     pub rules: u32,
 }
@@ -140,7 +140,7 @@ pub fn next_step(own: &EmptyServer, answers: &FounderAnswers) -> BootstrapStep {
     }
 }
 
-/// Newest rules version that this server and all founders that responded support.
+/// Newest feature level that this server and all founders that responded support.
 pub fn common_rules(answers: &FounderAnswers) -> u32 {
     let known = answers.values().flatten().map(|other| other.rules);
     known.fold(RULES_KNOWN, u32::min)

@@ -61,7 +61,7 @@ struct HelloState {
     /// Cluster of this server, once its membership is durable here.
     cluster: RwLock<Option<ClusterMembership>>,
     peer_reports: PeerReports,
-    /// Rules in force, as far as this server knows.
+    /// Feature level in force, as far as this server knows.
     rules: AtomicU32,
     links: Arc<Links>,
     home: RaftHome,

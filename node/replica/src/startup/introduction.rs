@@ -28,7 +28,7 @@ pub struct Introduction {
     pub roster: Option<Roster>,
     /// Earlier clusters that its cluster was recovered from.
     pub lineage: Lineage,
-    /// Newest rules version that its release supports.
+    /// Newest feature level that its release supports.
     pub rules: u32,
 }
 

@@ -64,7 +64,8 @@ impl DurabilityReport {
         })
     }
 
-    /// Combines the report with an earlier one: the greater vote, the greater commit position, and the start of `self`.
+    /// Merges an earlier report of the same server into this one. The vote and the commit position never go back; `boot`
+    /// is always that of this report.
     pub(super) fn merge(self, before: Self) -> Self {
         let vote = match (self.vote, before.vote) {
             (Some(now), Some(then)) if then.rank() > now.rank() => Some(then),
@@ -87,7 +88,7 @@ pub struct OldDisk {
     pub what: MissingData,
 }
 
-/// Data of which a server has less than another one remembers.
+/// Data that a server has lost, according to its earlier report that a peer remembers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingData {
     /// The server had a start that this directory doesn't know.

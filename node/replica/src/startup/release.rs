@@ -1,4 +1,4 @@
-//! Release of a server: its version and the newest rules version that it supports.
+//! Release of a server: its version and the newest feature level that it supports.
 
 use spine_core::RULES_KNOWN;
 
@@ -7,7 +7,7 @@ use spine_core::RULES_KNOWN;
 pub struct Release {
     /// Version number. Empty if the server didn't send one.
     pub version: String,
-    /// Newest rules version that it supports.
+    /// Newest feature level that it supports.
     pub rules: u32,
 }
 
@@ -17,12 +17,12 @@ impl Release {
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), rules: RULES_KNOWN }
     }
 
-    /// Release from a server's message. Releases before 0.3.0 don't send theirs, and support rules 1.
+    /// Release from a server's message. Releases before 0.3.0 don't send theirs, and support feature level 1.
     pub fn reported(version: String, rules: u32) -> Self {
         Self { version, rules: rules.max(1) }
     }
 
-    /// Checks that the server `name` can take part in a cluster with the rules version `in_force`.
+    /// Checks that the server `name` can take part in a cluster with the feature level `in_force`.
     ///
     /// # Errors
     /// The reason, and what to do.

@@ -1,4 +1,4 @@
-//! Records in the data directory since when this server runs its release. Newer rules wait until all servers have run a
+//! Records in the data directory since when this server runs its release. A newer feature level waits until all servers have run a
 //! release that knows them for some time.
 
 use std::{path::PathBuf, sync::Arc};
@@ -9,14 +9,14 @@ use spine_storage::{files::Files, lock::DirLock};
 
 use super::boot_history::BootHistory;
 use crate::{
-    condition::{Condition, ReleaseRun},
+    condition::{PeerStatus, ReleaseRun},
     registry::NodeRegistry,
     world::RaftHome,
 };
 
 /// Records the start of a release, once the server has caught up. The server doesn't know the cluster time before.
 pub(crate) struct ReleaseStartRecorder {
-    pub(crate) condition: Arc<Condition>,
+    pub(crate) condition: Arc<PeerStatus>,
     pub(crate) boots: BootHistory,
     pub(crate) files: Arc<dyn Files>,
     pub(crate) directory: PathBuf,
@@ -26,7 +26,7 @@ pub(crate) struct ReleaseStartRecorder {
 }
 
 impl ReleaseStartRecorder {
-    /// Waits until the server has caught up, and records the time, unless the newest rules are in force already.
+    /// Waits until the server has caught up, and records the time, unless the newest feature level is in force already.
     pub(crate) async fn run(self, registry: Arc<NodeRegistry>) {
         let is_ready = registry.ready().wait_for(|ready| *ready).await.is_ok();
         if is_ready && registry.hub().newest().rules() < RULES_KNOWN {

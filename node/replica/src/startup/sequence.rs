@@ -21,7 +21,7 @@ use super::{
     tls_transition::{MemberTls, TlsTransition},
 };
 use crate::{
-    condition::{Condition, FlushTimer, root_key::RootKeyFile},
+    condition::{FlushTimer, PeerStatus, root_key::RootKeyFile},
     members::changes::Members,
     metrics_sink::NodeMetrics,
     node::{NodeSettings, PeerPort},
@@ -79,7 +79,7 @@ pub(crate) struct StartSequence<'a> {
     pub(crate) settings: &'a NodeSettings,
     pub(crate) world: &'a World,
     pub(crate) metrics: &'a Arc<dyn NodeMetrics>,
-    pub(crate) condition: &'a Arc<Condition>,
+    pub(crate) condition: &'a Arc<PeerStatus>,
     pub(crate) fatal: &'a NodeFailure,
     pub(crate) wait_status: &'a WaitStatus,
 }
@@ -302,7 +302,7 @@ impl StartSequence<'_> {
         read.map_err(StartError::io("reading the members in the log"))?
     }
 
-    /// Puts a restored state behind the entry that creates its cluster, before Raft begins.
+    /// Puts a restored state after the entry that creates its cluster, before Raft begins.
     async fn place_restored_state(&self, opened: OpenedNode) -> Result<OpenedNode, StartError> {
         let own = self.settings.peer();
         let done = self.world.raft_home.blocking(move || opened.place_restored_state(own));

@@ -78,3 +78,7 @@ impl RaftRuntime {
         }
     }
 }
+
+crate::renamed! {
+    Lodging => RaftRuntime,
+}

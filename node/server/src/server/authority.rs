@@ -46,8 +46,8 @@ fn find(beginning: &[u8]) -> Option<usize> {
             return None;
         };
         // The highest bit says how the path is encoded. The greatest length would continue in the next byte.
-        let behind = path.get(usize::from(length & 0x7f)..).filter(|_| length & 0x7f != 0x7f)?;
-        return (behind.first() == Some(&AUTHORITY)).then_some(beginning.len() - behind.len());
+        let after = path.get(usize::from(length & 0x7f)..).filter(|_| length & 0x7f != 0x7f)?;
+        return (after.first() == Some(&AUTHORITY)).then_some(beginning.len() - after.len());
     }
 }
 

@@ -1,6 +1,6 @@
 //! Connections of etcd's port, which send everything of one turn with one system call.
 //!
-//! The library of HTTP/2 flushes behind each frame of 256 bytes or more. So the response to a read would take two packets, and
+//! The library of HTTP/2 flushes after each frame of 256 bytes or more. So the response to a read would take two packets, and
 //! several responses would never share one. Here its flushes do nothing, and the bytes are sent when it has no more work.
 
 use std::{
@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::AuthorityFilter;
 
-/// Size from which on the collected bytes are sent before more are taken.
+/// Size at which the collected bytes are sent before more are taken.
 const COLLECTED_BYTES: usize = 64 << 10;
 
 /// Connection that collects its writes. Clones share it, and must be used by one task.

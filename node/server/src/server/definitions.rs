@@ -1,4 +1,4 @@
-//! Definition files of a server. They pass through its Consul dialect, so they are judged like the requests of any client.
+//! Definition files of a server. They pass through its Consul dialect, so they are validated and authorized like the requests of any client.
 
 use async_trait::async_trait;
 use axum::{
@@ -7,14 +7,14 @@ use axum::{
     extract::ConnectInfo,
 };
 use http::{Request, StatusCode};
+use spine_replica::Task;
 use tower::ServiceExt;
 
-use super::AbortOnDrop;
 use crate::definitions::registrar::{AgentEndpoints, DefinitionFiles};
 
 /// Keeps the definitions registered on this server's node.
-pub(super) fn keep_registered(files: DefinitionFiles, http: Router) -> AbortOnDrop {
-    AbortOnDrop(tokio::spawn(async move { files.keep_registered(&http).await }))
+pub(super) fn keep_registered(files: DefinitionFiles, http: Router) -> Task {
+    Task::spawn(async move { files.keep_registered(&http).await })
 }
 
 #[async_trait]

@@ -11,22 +11,22 @@ use spine_replica::{
 };
 use tokio::sync::watch;
 
-use super::ops::Ops;
+use super::ops::ServerHandles;
 use crate::config::Config;
 
 pub(super) struct EtcdHost {
     consensus: Arc<Consensus>,
     leader: watch::Receiver<Option<Leader>>,
-    ops: Ops,
+    handles: ServerHandles,
     unprotected_ports: Vec<String>,
 }
 
 impl EtcdHost {
-    pub(super) fn new(node: &Node, config: &Config, ops: &Ops) -> Self {
+    pub(super) fn new(node: &Node, config: &Config, handles: &ServerHandles) -> Self {
         Self {
             consensus: node.consensus(),
             leader: node.leader(),
-            ops: ops.clone(),
+            handles: handles.clone(),
             unprotected_ports: config.unprotected_ports().into_iter().map(str::to_owned).collect(),
         }
     }
@@ -43,7 +43,7 @@ impl spine_etcd::Host for EtcdHost {
     }
 
     fn is_stuck(&self) -> bool {
-        self.ops.condition.obstacle().is_some()
+        self.handles.condition.obstacle().is_some()
     }
 
     fn cluster_time(&self) -> Time {
@@ -51,7 +51,7 @@ impl spine_etcd::Host for EtcdHost {
     }
 
     fn random_bits(&self) -> u128 {
-        self.ops.rng.wide_bits()
+        self.handles.rng.wide_bits()
     }
 
     fn unprotected_ports(&self) -> &[String] {
@@ -59,11 +59,11 @@ impl spine_etcd::Host for EtcdHost {
     }
 
     fn register_metrics(&self, registry: &mut Registry) {
-        let (state, own) = (self.ops.registry.hub().newest(), self.ops.registry.status().name);
+        let (state, own) = (self.handles.registry.hub().newest(), self.handles.registry.status().name);
         let peers = state.members().filter(|member| member.name != own);
         let alive = peers.map(|peer| i64::from(state.liveness_of(&peer.name).status == MemberStatus::Alive));
         let help = "Other servers that the leader last reported as alive";
         registry.register("etcd_network_active_peers", help, ConstGauge::new(alive.sum::<i64>()));
-        self.ops.metrics.register_for_etcd(registry);
+        self.handles.metrics.register_for_etcd(registry);
     }
 }

@@ -8,7 +8,7 @@ use spine_proto::v1;
 use spine_registry::{Registry, Role, login};
 use spine_replica::{
     Node,
-    condition::{Condition, KnownCondition, Pace},
+    condition::{KnownCondition, Pace, PeerStatus},
     digests::Marks,
     startup::MemberTls,
     world::clock::Clock,
@@ -33,7 +33,7 @@ pub(super) struct Host {
     registry: Arc<dyn Registry>,
     metrics: Arc<Metrics>,
     clock: Arc<dyn Clock>,
-    condition: Arc<Condition>,
+    condition: Arc<PeerStatus>,
     marks: Arc<Marks>,
     peer_tls: Option<MemberTls>,
     data_dir: PathBuf,
@@ -137,7 +137,7 @@ impl spine_native::Host for Host {
                 available_bytes: disk.available_bytes,
             }),
             open_files: machine::open_files().map(|(open, limit)| v1::OpenFiles { open, limit }),
-            peers: self.condition.peers().into_iter().map(peer).collect(),
+            peers: self.condition.peers().into_iter().map(|(id, seen, ago)| peer(id, seen, ago)).collect(),
             marks: marks
                 .map(|mark| v1::StateMark {
                     index: mark.index.0,
@@ -216,7 +216,7 @@ fn log_pace(pace: Pace) -> v1::LogPace {
     }
 }
 
-fn peer((id, seen, ago): (u64, KnownCondition, Option<Duration>)) -> v1::PeerCondition {
+fn peer(id: u64, seen: KnownCondition, ago: Option<Duration>) -> v1::PeerCondition {
     v1::PeerCondition {
         name: seen.name,
         id,

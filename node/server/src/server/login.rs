@@ -15,8 +15,9 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{TryFutureExt, future::BoxFuture};
-use http::{HeaderValue, Method, Request, Uri, header};
+use http::{HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use hyper_util::{
     client::{
         legacy::connect::proxy::Tunnel,
@@ -34,17 +35,14 @@ use spine_registry::{
     login::{Identities, LoginHost, LoginRequest},
 };
 use spine_replica::{
-    limits, tls,
+    connector::{self, DialError, SystemRoots},
+    limits,
     world::{
         World,
         net::{Net, Stream},
     },
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    time::timeout,
-};
-use tokio_rustls::TlsConnector;
+use tokio::time::timeout;
 use tower::{ServiceExt, service_fn};
 use url::{Host, Position};
 
@@ -73,19 +71,18 @@ impl LoginClient {
         let url = &request.url;
         let host = url.host_str().ok_or("the address has no host")?;
         let port = url.port_or_known_default().ok_or("the address has no port")?;
-        let stream = match self.proxy_for(request) {
+        let mut stream = match self.proxy_for(request) {
             Some(proxy) => self.tunnel(&proxy, host, port).await?,
             None => connect(&*self.world.net, host, port).await?,
         };
         let message = message(request)?;
-        if url.scheme() == "http" {
-            return send(stream, message).await;
+        if url.scheme() != "http" {
+            let name =
+                ServerName::try_from(without_brackets(host).to_owned()).map_err(|error| error.to_string())?;
+            let secured = connector::secure(stream, name, self.tls(&request.ca)?).await;
+            stream = secured.map_err(|error| error.to_string())?;
         }
-        let name =
-            ServerName::try_from(without_brackets(host).to_owned()).map_err(|error| error.to_string())?;
-        let connector = TlsConnector::from(self.tls(&request.ca)?);
-        let stream = connector.connect(name, stream).await;
-        send(stream.map_err(|error| format!("TLS: {error}"))?, message).await
+        connector::exchange(stream, message, read_body).await.map_err(|error| error.to_string())?
     }
 
     /// Proxy for a request. There is none for plain HTTP, where a proxy could replace the keys, and none for requests with this
@@ -123,27 +120,22 @@ impl LoginClient {
     /// TLS with these root certificates, or with those of this machine.
     fn tls(&self, ca: &str) -> Result<Arc<ClientConfig>, String> {
         if ca.is_empty() {
-            let system = self.system.get_or_init(|| {
-                let found = rustls_native_certs::load_native_certs();
-                config(found.certs)
-            });
-            return Ok(system.clone());
+            return Ok(self.system.get_or_init(|| connector::trusting(SystemRoots::load().usable)).clone());
         }
         let certificates = CertificateDer::pem_slice_iter(ca.as_bytes()).collect::<Result<Vec<_>, _>>();
-        Ok(config(certificates.map_err(|error| format!("the CA certificate: {error}"))?))
+        let mut roots = RootCertStore::empty();
+        roots
+            .add_parsable_certificates(certificates.map_err(|error| format!("the CA certificate: {error}"))?);
+        Ok(connector::trusting(roots))
     }
 }
 
 async fn connect(net: &dyn Net, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
-    let addresses = net.resolve(without_brackets(host), port).await;
-    let mut failed = format!("{host} has no address");
-    for address in addresses.map_err(|error| format!("can't resolve {host}: {error}"))? {
-        match net.connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failed = format!("{address}: {error}"),
-        }
-    }
-    Err(failed)
+    connector::dial(net, without_brackets(host), port, None).await.map_err(|error| match error {
+        DialError::Unresolved(_, error) => format!("can't resolve {host}: {error}"),
+        DialError::NoAddress(_) => format!("{host} has no address"),
+        DialError::Denied(_) | DialError::Connect(..) | DialError::Tls(_) => error.to_string(),
+    })
 }
 
 /// Asks a proxy to connect the stream to a target. As an `async fn`, the compiler couldn't prove that it is `Send`.
@@ -168,15 +160,6 @@ fn without_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-fn config(certificates: Vec<CertificateDer<'static>>) -> Arc<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
-    let builder = ClientConfig::builder_with_provider(tls::provider())
-        .with_safe_default_protocol_versions()
-        .expect("ring has the ciphers of TLS 1.2 and 1.3");
-    Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
-}
-
 fn message(request: &LoginRequest) -> Result<Request<Full<Bytes>>, String> {
     let url = &request.url;
     let body = request.body.clone().unwrap_or_default();
@@ -199,32 +182,13 @@ fn message(request: &LoginRequest) -> Result<Request<Full<Bytes>>, String> {
     builder.body(Full::new(body)).map_err(|error| error.to_string())
 }
 
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
-) -> Result<Bytes, String> {
-    let mut builder = hyper::client::conn::http1::Builder::new();
-    builder.max_buf_size(limits::PROBE_HEAD_BYTES_MAX);
-    let (mut sender, connection) =
-        builder.handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let answer = async {
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
-        let status = response.status();
-        if !status.is_success() {
-            return Err(format!("the response has the status {status}"));
-        }
-        let body = Limited::new(response.into_body(), crate::limits::LOGIN_ANSWER_BYTES_MAX).collect().await;
-        Ok(body.map_err(|error| format!("the response can't be read: {error}"))?.to_bytes())
-    };
-    tokio::pin!(answer, connection);
-    // The connection transfers the response, so both are polled here, without a separate task.
-    tokio::select! {
-        biased;
-        answer = &mut answer => return answer,
-        // The connection may end when the response has already arrived.
-        _ = &mut connection => {}
+async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
+    let status = response.status();
+    if !status.is_success() {
+        return Err(format!("the response has the status {status}"));
     }
-    answer.await
+    let body = Limited::new(response.into_body(), crate::limits::LOGIN_ANSWER_BYTES_MAX).collect().await;
+    Ok(body.map_err(|error| format!("the response can't be read: {error}"))?.to_bytes())
 }
 
 #[async_trait]
@@ -264,6 +228,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use rustls::{ServerConfig, pki_types::PrivateKeyDer};
+    use spine_replica::tls;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::TlsAcceptor;
     use url::Url;

@@ -12,17 +12,17 @@ use axum::{
 use spine_core::WallTime;
 use spine_registry::{NodeStatus, Registry};
 use spine_replica::{
-    condition::Condition,
+    condition::PeerStatus,
     world::{clock::Clock, rng::Rng},
 };
 
 use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
 
-/// Sources of the responses.
+/// Handles to the parts of a running server, for its dialects and for the endpoints of this module.
 #[derive(Clone)]
-pub(super) struct Ops {
+pub(super) struct ServerHandles {
     pub(super) registry: Arc<dyn Registry>,
-    pub(super) condition: Arc<Condition>,
+    pub(super) condition: Arc<PeerStatus>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) rng: Arc<dyn Rng>,
@@ -33,7 +33,7 @@ pub(super) struct Ops {
 /// File in the data directory with the number that allows another first management token. Its name is that of Consul.
 const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
 
-impl Ops {
+impl ServerHandles {
     /// Traces the requests of a router, if this server sends traces.
     pub(super) fn traced(&self, router: Router) -> Router {
         match self.metrics.tracer.clone() {
@@ -58,7 +58,7 @@ impl Ops {
     }
 }
 
-impl spine_ui::Host for Ops {
+impl spine_ui::Host for ServerHandles {
     fn disk_space(&self) -> Option<(u64, u64)> {
         let disk = Disk::of(&self.data_dir).ok()?;
         Some((disk.available_bytes, disk.total_bytes))
@@ -66,7 +66,7 @@ impl spine_ui::Host for Ops {
 }
 
 /// The Consul dialect's access to the metrics, the wall clock and random numbers.
-impl spine_consul::Host for Ops {
+impl spine_consul::Host for ServerHandles {
     fn metrics(&self) -> String {
         self.metrics_text()
     }
@@ -105,12 +105,12 @@ impl spine_consul::Host for Ops {
     }
 }
 
-async fn readyz(State(ops): State<Ops>) -> Response {
-    let status = ops.registry.status();
+async fn readyz(State(handles): State<ServerHandles>) -> Response {
+    let status = handles.registry.status();
     if status.ready {
         return "ready\n".into_response();
     }
-    let reason = ops.condition.obstacle().unwrap_or_else(|| missing(&status));
+    let reason = handles.condition.obstacle().unwrap_or_else(|| missing(&status));
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response()
 }
 
@@ -127,7 +127,7 @@ pub(super) fn missing(status: &NodeStatus) -> String {
     }
 }
 
-async fn metrics(State(ops): State<Ops>) -> Response {
+async fn metrics(State(handles): State<ServerHandles>) -> Response {
     let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, media_type)], ops.metrics_text()).into_response()
+    ([(header::CONTENT_TYPE, media_type)], handles.metrics_text()).into_response()
 }

@@ -39,13 +39,22 @@ use self::{etcd::EtcdMetrics, labelled::Labelled, registration::RegisteredMetric
 use crate::telemetry::traces::Tracer;
 
 /// From 0.1 ms to 6.5 s in steps of factor 2. A good disk flushes within a millisecond.
-const FLUSH_BUCKETS: (f64, f64, u16) = (0.000_1, 2.0, 17);
+const FLUSH_BUCKETS: Buckets = Buckets { start: 0.000_1, factor: 2.0, count: 17 };
 /// From 0.1 ms, the time of a read in memory, to beyond the deadline of a request.
-const REQUEST_BUCKETS: (f64, f64, u16) = (0.000_1, 2.5, 13);
+const REQUEST_BUCKETS: Buckets = Buckets { start: 0.000_1, factor: 2.5, count: 13 };
 /// From 1 ms, for a small state, to a few minutes, for gigabytes.
-const CHECKPOINT_BUCKETS: (f64, f64, u16) = (0.001, 3.0, 12);
+const CHECKPOINT_BUCKETS: Buckets = Buckets { start: 0.001, factor: 3.0, count: 12 };
 
-fn histogram((start, factor, count): (f64, f64, u16)) -> Histogram {
+/// Exponential buckets of a histogram.
+#[derive(Clone, Copy)]
+struct Buckets {
+    /// Upper bound of the first bucket, in seconds.
+    start: f64,
+    factor: f64,
+    count: u16,
+}
+
+fn histogram(Buckets { start, factor, count }: Buckets) -> Histogram {
     Histogram::new(prometheus_client::metrics::histogram::exponential_buckets(start, factor, count))
 }
 

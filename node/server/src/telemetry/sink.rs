@@ -90,7 +90,7 @@ mod tests {
 
     use super::*;
 
-    /// Trap 17 of etcd.
+    /// If nobody reads the pipe of the log, writing a line must not block the server.
     #[test]
     fn an_unread_log_holds_nobody_up_and_keeps_its_first_lines() {
         let (mut reader, writer) = io::pipe().unwrap();

@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(
             offers.offer(&applied(20), Some(11)).position.index(),
             Some(20),
-            "the log behind the old one is gone"
+            "the log after the old one is gone"
         );
         tokio::time::advance(OFFER_TIMEOUT / 2).await;
         offers.in_use();

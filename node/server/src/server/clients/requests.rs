@@ -17,7 +17,7 @@ use super::{
     GuardedBody, counted_address,
     usage::{Client, ClientUsage},
 };
-use crate::{config::ClientLimits, server::ops::Ops};
+use crate::{config::ClientLimits, server::ops::ServerHandles};
 
 /// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as heartbeats, renewals
 /// of leases and sessions, and what monitoring asks.
@@ -45,7 +45,7 @@ const EXEMPT: [&str; 16] = [
 pub(in crate::server) struct ClientRequests {
     limits: ClientLimits,
     usage: Arc<Mutex<ClientUsage>>,
-    ops: Ops,
+    handles: ServerHandles,
 }
 
 /// Limits in front of one dialect.
@@ -68,8 +68,8 @@ impl Drop for OpenRequest {
 }
 
 impl ClientRequests {
-    pub(in crate::server) fn new(limits: ClientLimits, ops: &Ops) -> Self {
-        Self { limits, usage: Arc::new(Mutex::new(ClientUsage::new(limits))), ops: ops.clone() }
+    pub(in crate::server) fn new(limits: ClientLimits, handles: &ServerHandles) -> Self {
+        Self { limits, usage: Arc::new(Mutex::new(ClientUsage::new(limits))), handles: handles.clone() }
     }
 
     pub(in crate::server) fn has_limits(&self) -> bool {
@@ -93,14 +93,14 @@ impl LimitedDialect {
         if EXEMPT.iter().any(|exempt| path.starts_with(exempt)) {
             return Ok(None);
         }
-        let ClientRequests { usage, ops, .. } = &self.requests;
-        let client = client(&*ops.registry, self.dialect, request);
-        let client = usage.lock().begin(client, ops.clock.monotonic())?;
+        let ClientRequests { usage, handles, .. } = &self.requests;
+        let client = client(&*handles.registry, self.dialect, request);
+        let client = usage.lock().begin(client, handles.clock.monotonic())?;
         Ok(Some(OpenRequest { usage: usage.clone(), client }))
     }
 
     fn refuse(&self, request: &Request, excess: &Excess) -> Response {
-        self.requests.ops.metrics.client_refused(excess.name);
+        self.requests.handles.metrics.client_refused(excess.name);
         match self.dialect {
             Dialect::Native => spine_native::client_limit(excess).into_http(),
             Dialect::Etcd => spine_etcd::too_many_requests(request),

@@ -15,7 +15,7 @@ use spine_replica::metrics_sink::{Ended, RaftEvent};
 
 use super::{FLUSH_BUCKETS, Metrics, histogram};
 
-/// Times from which on etcd counts these steps as slow.
+/// Durations above which etcd counts these steps as slow.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
