@@ -111,7 +111,7 @@ fn rules_without_isolation_are_a_warning_with_the_next_step() {
         }
         answer(|answer| answer.rules_known = known)(&mut facts.servers[1]);
         assert_eq!(problems(&facts), [all("rules", Warn)]);
-        let finding = &rules::isolation(&facts)[0];
+        let finding = &feature_level::isolation(&facts)[0];
         assert!(finding.measured.contains("request sessions have owners"), "{finding:?}");
         assert!(finding.remedy.starts_with(advice), "{finding:?}");
     }
