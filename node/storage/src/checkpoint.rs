@@ -91,7 +91,7 @@ pub struct LoadedGeneration {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CheckpointError {
-    /// The caller's chunks or header break the rules.
+    /// The caller's chunks or header are invalid.
     #[error("checkpoint refused: {0}")]
     Refused(String),
     /// A generation doesn't contain the data that was written.

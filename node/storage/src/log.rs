@@ -7,7 +7,7 @@
 //! A failure is final. After a failed write or flush, the content of the disk is unknown. So each later submit fails
 //! too, and the fatal hook ends the node. A retry could acknowledge data that the disk has already dropped.
 //!
-//! The parts that all engines share are here as well: the rules of the stream (`record`), the queue of writes (`queue`)
+//! The parts that all engines share are here as well: the records of the stream (`record`), the queue of writes (`queue`)
 //! and the newest entries in memory (`tail`). An engine adds the code that writes a group of records to the disk and
 //! reads it back.
 

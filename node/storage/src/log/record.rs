@@ -1,7 +1,7 @@
-//! Records of a log's stream, and the rules by which they change the log. The same for every engine.
+//! Records of a log's stream, and how they change the log. The same for every engine.
 //!
-//! The same rules check a write when it is submitted, update the state once it is flushed, and check the records that
-//! are read at open. So a stream that was accepted can be read again, and a stream that breaks the rules is damaged.
+//! The same code checks a write when it is submitted, updates the state once it is flushed, and checks the records that
+//! are read at open. So a stream that was accepted can be read again, and a stream that fails the check is damaged.
 //! The encodings here have no checksum, because they are parts of larger structures that have one.
 
 use bytes::{Buf, BufMut, Bytes};

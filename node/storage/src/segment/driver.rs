@@ -267,7 +267,7 @@ impl Driver {
         }
         let written = self.written.as_mut().expect("it was set above");
         for record in &written.records {
-            self.summary.step(record).expect("the same rules judged it when it was submitted");
+            self.summary.step(record).expect("it passed the same check when it was submitted");
         }
         let header = GroupHeader {
             body_bytes: 0,
@@ -321,7 +321,7 @@ impl Driver {
                 flushed
                     .contents
                     .step(record, location)
-                    .expect("the same rules judged it when it was written");
+                    .expect("it passed the same check when it was written");
             }
             let needed = flushed.contents.oldest_generation().unwrap_or(generation);
             let kept = flushed.segments.split_off(&needed);

@@ -31,7 +31,7 @@ use std::{
     ops::{Range, RangeInclusive},
     path::PathBuf,
     sync::Arc,
-    thread::{self, JoinHandle},
+    thread::{self, JoinHandle, ThreadId},
 };
 
 use bytes::Bytes;
@@ -204,6 +204,8 @@ const SEGMENT_BYTES: RangeInclusive<u64> = 64 * 1024..=CAPACITY_MAX;
 
 impl Opened {
     /// Starts the log with two threads. One writes and flushes, the other prepares spare files.
+    ///
+    /// [`close`](LogStore::close) waits until all purged segments are recycled, unless the log has failed.
     pub fn start(mut self) -> Result<SegmentLog, LogError> {
         let spares = Arc::clone(&self.allocator.spares);
         let held = self.hooks.held.take();
@@ -214,28 +216,26 @@ impl Opened {
             spares.have_one().map_err(LogError::io("make room for the log"))?;
         }
         let (log, driver) = self.assemble(None)?;
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the log owns these two threads and joins them in close()"
-        )]
-        let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
-            thread::Builder::new()
-                .name(name.to_owned())
-                .spawn(body)
-                .map_err(LogError::io("start the log's threads"))
-        };
-        let server = Arc::clone(&spares);
-        let serve_spares = move || {
-            let _held = also_held;
-            server.serve();
-        };
-        let serve = move || {
+        let writer = spawn("spine-log", move || {
             let _held = held;
             driver.serve();
-        };
-        let helper = spawn("spine-log-spare", Box::new(serve_spares))?;
-        let writer = spawn("spine-log", Box::new(serve))?;
-        *log.threads.lock() = Some(Threads { writer, helper, spares });
+        })?;
+        let writer_id = writer.thread().id();
+        let helper = spawn("spine-log-spare", {
+            let spares = Arc::clone(&spares);
+            let shared = Arc::clone(&log.shared);
+            move || {
+                let _held = also_held;
+                spares.serve();
+                // The writer's last groups may free more segments. Its panic is recorded as the log's failure.
+                let _ = writer.join();
+                // After a failure the disk is left alone. The next open recycles the segments.
+                if shared.failure().is_none() {
+                    spares.finish();
+                }
+            }
+        })?;
+        *log.threads.lock() = Some(Threads { writer: writer_id, helper, spares });
         Ok(log)
     }
 
@@ -261,6 +261,11 @@ impl Opened {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the log owns its two threads and joins them in close()")]
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, LogError> {
+    thread::Builder::new().name(name.to_owned()).spawn(body).map_err(LogError::io("start the log's threads"))
+}
+
 /// Log in segment files. See the module's documentation.
 #[derive(Debug)]
 pub struct SegmentLog {
@@ -272,7 +277,8 @@ pub struct SegmentLog {
 
 #[derive(Debug)]
 struct Threads {
-    writer: JoinHandle<()>,
+    writer: ThreadId,
+    /// Spares' thread. It joins the writer before it ends.
     helper: JoinHandle<()>,
     spares: Arc<Spares>,
 }
@@ -350,10 +356,8 @@ impl LogStore for SegmentLog {
         if let Some(threads) = self.threads.lock().take() {
             threads.spares.close();
             // A callback may drop the last reference to the log. Then this is the log's own thread, which can't wait
-            // for itself.
-            if threads.writer.thread().id() != thread::current().id() {
-                // A panic of the thread is already recorded as the log's failure.
-                let _ = threads.writer.join();
+            // for itself. Both threads still finish their work, and hold the directory's lock until then.
+            if threads.writer != thread::current().id() {
                 assert!(threads.helper.join().is_ok(), "the thread that makes spares panicked");
             }
         }

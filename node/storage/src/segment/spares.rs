@@ -206,15 +206,20 @@ impl Spares {
         }
     }
 
-    /// Ends [`serve`](Self::serve), even while it is filling a file.
+    /// Ends [`serve`](Self::serve), even while it is filling a file. Queued jobs stay for [`finish`](Self::finish).
     pub(super) fn close(&self) {
         self.state.lock().closed = true;
         self.work.notify_all();
     }
 
+    /// Recycles the segments that are still queued, and fills no new file. The log's writer must have ended.
+    pub(super) fn finish(&self) {
+        self.state.lock().jobs.retain(|job| *job != SpareJob::Prepare);
+        self.run_jobs();
+    }
+
     fn next_job(&self) -> Option<SpareJob> {
-        let mut state = self.state.lock();
-        if state.closed { None } else { state.jobs.pop_front() }
+        self.state.lock().jobs.pop_front()
     }
 
     fn run(&self, job: SpareJob, pause: Duration) {

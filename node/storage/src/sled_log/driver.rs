@@ -158,7 +158,7 @@ impl Driver {
         }
         self.shared.with(|view| {
             for record in &records {
-                view.flushed.step(record).expect("the same rules judged it when it was submitted");
+                view.flushed.step(record).expect("it passed the same check when it was submitted");
             }
         });
         self.shared.release(queued_bytes);
@@ -184,7 +184,7 @@ impl Driver {
     /// Writes the group to sled. The row with the state is the last one.
     fn put_all(&mut self, records: &[Record]) -> Result<(), LogError> {
         for record in records {
-            self.state.summary.step(record).expect("the same rules judged it when it was submitted");
+            self.state.summary.step(record).expect("it passed the same check when it was submitted");
             self.state.stream_end += record.bytes() as u64;
             match record {
                 Record::Entry(entry) => {

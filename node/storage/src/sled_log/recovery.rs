@@ -118,7 +118,7 @@ fn read_entries(
     let (Some(first), Some(last)) = (summary.first, summary.last) else {
         return Ok((tail, lengths));
     };
-    // The rules of the stream apply: in order, without gaps, and no term below the one before.
+    // The invariants of the stream apply: in order, without gaps, and no term below the one before.
     let mut replayed = Summary::default();
     let mut rows = trees.entries.range(rows::first_key(first)..rows::first_key(last.index + 1));
     for index in first..=last.index {
