@@ -5,6 +5,9 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
+#[path = "../../consul/tests/consul/echo.rs"]
+mod echo;
+
 use std::{error::Error, fmt::Write as _, net::IpAddr, path::Path, str::FromStr, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body};
@@ -33,6 +36,8 @@ use spine_registry::{Context as Call, Registry, local::Local, registry::Credenti
 use tokio::{runtime::Runtime, time::Instant};
 use tower::ServiceExt;
 
+use crate::echo::Echo;
+
 #[test]
 fn scripts_match_their_output() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
@@ -41,7 +46,7 @@ fn scripts_match_their_output() {
     assert!(found.len() > 3, "{found:?}");
     for path in found {
         println!("{}", path.display());
-        goldenscript::run(&mut Script::default(), &path).unwrap();
+        goldenscript::run(&mut Echo::new(Script::default()), &path).unwrap();
     }
 }
 
@@ -70,7 +75,7 @@ impl Default for Script {
             local,
         };
         script.member("n1", "10.0.0.1").unwrap();
-        // Prepared queries came with rules 5.
+        // Prepared queries came with feature level 5.
         script.change(Change::RulesRaise(5)).unwrap();
         script
     }

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod certificates;
+mod echo;
 mod scripts;
 mod strangers;
 mod watchers;

@@ -31,6 +31,8 @@ use spine_registry::{Context as Call, Registry, local::Local, login::Identities}
 use tokio::{runtime::Runtime, task::JoinHandle};
 use tower::ServiceExt;
 
+use crate::echo::Echo;
+
 fn scripts(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("a directory of scripts") {
         let path = entry.expect("an entry").path();
@@ -50,7 +52,7 @@ fn scripts_match_their_output() {
     assert!(!found.is_empty(), "no scripts");
     for path in found {
         println!("{}", path.display());
-        goldenscript::run(&mut Script::default(), &path).expect("the script runs");
+        goldenscript::run(&mut Echo::new(Script::default()), &path).expect("the script runs");
     }
 }
 
@@ -148,11 +150,11 @@ impl Runner for Script {
                 args.reject_next()?;
                 self.member(&name)
             }
-            // Enables a newer rules version: raise RULES
+            // Raises the feature level: raise LEVEL
             "raise" => {
-                let rules = args.next_pos().ok_or("rules not given")?.parse()?;
+                let level = args.next_pos().ok_or("level not given")?.parse()?;
                 args.reject_next()?;
-                self.change(Change::RulesRaise(rules))
+                self.change(Change::RulesRaise(level))
             }
             // Requires credentials, or no longer: governance open|writes|all
             "governance" => {

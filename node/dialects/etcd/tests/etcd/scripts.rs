@@ -2,7 +2,7 @@
 //!
 //! A command is a path with fields, as in `kv/txn success.0.request_put.key=a`. Bytes are written and shown as text, and `x*9`
 //! is nine letters. `as=USER` sends the user's last token. `on=NAME` keeps the call open under this name, and sends further
-//! requests to it. Open calls print their responses behind the command that caused them.
+//! requests to it. Open calls print their responses after the command that caused them.
 
 use std::{collections::BTreeMap, convert::Infallible, error::Error, fmt::Write, fs, sync::atomic::Ordering};
 
@@ -20,7 +20,10 @@ use spine_core::Ttl;
 use spine_registry::Registry;
 use tower::ServiceExt;
 
-use crate::server::{TestServer, paused_runtime, settled, text};
+use crate::{
+    echo::Echo,
+    server::{TestServer, paused_runtime, settled, text},
+};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -36,7 +39,7 @@ fn scripts_match_their_output() {
             tokens: BTreeMap::new(),
             calls: BTreeMap::new(),
         };
-        goldenscript::run(&mut ScriptRunner(&runtime, script), entry.unwrap().path()).unwrap();
+        goldenscript::run(&mut Echo::new(ScriptRunner(&runtime, script)), entry.unwrap().path()).unwrap();
     }
 }
 

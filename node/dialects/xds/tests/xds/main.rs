@@ -7,6 +7,8 @@
 
 mod bounds;
 mod client;
+#[path = "../../../consul/tests/consul/echo.rs"]
+mod echo;
 mod json;
 mod random;
 mod scripts;

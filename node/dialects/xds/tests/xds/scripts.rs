@@ -14,6 +14,7 @@ use spine_xds::{
 
 use crate::{
     client::{ClientSettings, FakeClient},
+    echo::Echo,
     json::{find, print},
     server::{TestServer, gateway, sidecar_of},
 };
@@ -23,9 +24,8 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 #[test]
 fn scripts_match_their_output() {
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts")).unwrap() {
-        let mut script =
-            Script { clients: BTreeMap::new(), tokens: BTreeMap::new(), server: TestServer::new() };
-        goldenscript::run(&mut script, entry.unwrap().path()).unwrap();
+        let script = Script { clients: BTreeMap::new(), tokens: BTreeMap::new(), server: TestServer::new() };
+        goldenscript::run(&mut Echo::new(script), entry.unwrap().path()).unwrap();
     }
 }
 
