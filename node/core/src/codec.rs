@@ -9,11 +9,11 @@ use bincode::Options;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::formats::{EncodedEntry, Entry1, Entry2};
-use crate::{command::Entry, limits, rules::ENTRIES_HOLD_AUTHORIZATIONS};
+use crate::{command::Entry, feature::Feature, limits};
 
 /// Newest format of entries that this release reads and writes.
 pub const ENTRY_FORMAT: u16 = 2;
-/// Format of entries before rules 4. Requests that servers forward to the leader always have it.
+/// Format of entries before feature level 4. Requests that servers forward to the leader always have it.
 pub const REQUEST_FORMAT: u16 = 1;
 
 /// Reason why bytes can't be decoded.
@@ -40,9 +40,10 @@ fn options() -> impl Options {
         .reject_trailing_bytes()
 }
 
-/// Encodes an entry in the format that belongs to the rules in force.
-pub fn encode_entry(entry: &Entry, rules: u32) -> Vec<u8> {
-    let format = if rules < ENTRIES_HOLD_AUTHORIZATIONS { REQUEST_FORMAT } else { ENTRY_FORMAT };
+/// Encodes an entry in the format that belongs to the feature level in force.
+pub fn encode_entry(entry: &Entry, level: u32) -> Vec<u8> {
+    let format =
+        if level < Feature::EntriesHoldAuthorizations.level() { REQUEST_FORMAT } else { ENTRY_FORMAT };
     let mut bytes = format.to_le_bytes().to_vec();
     let encoded = if format == REQUEST_FORMAT {
         options().serialize_into(&mut bytes, &EncodedEntry::format_1(entry))

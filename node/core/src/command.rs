@@ -51,7 +51,7 @@ pub use crate::{
 /// Content of one entry of the replicated log. [`crate::codec`] has its encoded forms.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// Cluster time. All rules use this time.
+    /// Cluster time. The state machine uses no other time.
     pub time: Time,
     /// Wall time, for display and audit.
     pub wall: WallTime,
@@ -155,7 +155,7 @@ pub enum Command {
     MemberUp(Member),
     /// Store a CA root and make it the active one.
     CaRootSet(CaRoot),
-    /// Raise the rules in force to this number. Proposed once every server supports them.
+    /// Raise the feature level to this number. Proposed once every server supports it.
     RulesRaise(u32),
     /// Set a member's status. The leader proposes it when it loses contact to a server or receives from it again.
     MemberStatus(MemberReport),

@@ -55,11 +55,11 @@ pub struct Sessions {
     pub(crate) rows: Table<SessionId, Session>,
     /// Outcomes of the requests after `answered_up_to`, by sequence number.
     pub(crate) outcomes: Table<(SessionId, u64), Applied>,
-    /// Needs of the requests that have these outcomes, in the sessions of clients. Since rules 8.
+    /// Needs of the requests that have these outcomes, in the sessions of clients. Since level 8.
     pub(crate) outcome_needs: Table<(SessionId, u64), Arc<[Need]>>,
-    /// Owners, since rules 8.
+    /// Owners, since level 8.
     pub(crate) owners: Table<SessionId, Owner>,
-    /// Owners under older rules. They aren't replicated, so no entry's result may depend on them.
+    /// Owners at older feature levels. They aren't replicated, so no entry's result may depend on them.
     pub(crate) local_owners: Tree<SessionId, Owner>,
     by_deadline: Tree<(Time, SessionId), ()>,
 }

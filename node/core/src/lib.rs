@@ -49,6 +49,7 @@ pub mod dedup;
 mod detailed_row;
 pub mod etcd;
 pub mod event;
+mod feature;
 pub mod health;
 pub mod id;
 pub mod kv;
@@ -78,6 +79,7 @@ pub use self::{
     catalog::{Instance, Node},
     command::*,
     event::{Change, Delta, Event, Interest, RowId, Topic},
+    feature::Feature,
     health::Check,
     id::{
         CheckId, CheckKey, Index, InstanceId, InstanceKey, Key, LeaseId, NameError, NodeName, Revision,

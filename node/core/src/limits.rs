@@ -1,7 +1,7 @@
 //! Limits of the replicated state. A command beyond a limit is rejected with
 //! [`Rejection::TooLarge`](crate::Rejection::TooLarge) or [`Rejection::TooMany`](crate::Rejection::TooMany), which name
-//! the limit. The limits are part of the rules: they must be the same on every node, and can't change for entries that
-//! were judged by them. Limits outside the state, for bodies, connections and queues, are in the `limits` modules of
+//! the limit. The limits belong to the feature level: they must be the same on every node, and can't change for entries that
+//! were validated against them. Limits outside the state, for bodies, connections and queues, are in the `limits` modules of
 //! `spine-api` and of the node.
 
 use crate::time::Ttl;
@@ -88,7 +88,7 @@ pub const LOG_BYTES_MAX: u64 = bound(256 << 20, 4 << 10) as u64;
 pub const TOMBSTONES_MAX: usize = bound(100_000, 4);
 /// Greatest number of rows that one `Pulse` examines. The next pulse continues.
 pub const PULSE_ROWS_MAX: usize = bound(1_000, 6);
-/// Number of examined rows for which an ended one counts since rules 7. Writes behind a pulse wait for its work.
+/// Number of examined rows for which an ended one counts since level 7. Writes behind a pulse wait for its work.
 pub(crate) const PULSE_ROW_COST: usize = bound(8, 1);
 /// Number of compacted versions that an entry drops, in addition to twice the number of its own changes.
 pub const COMPACT_VERSIONS_PER_ENTRY: usize = bound(256, 4);
@@ -100,7 +100,7 @@ pub const DELETE_ARCHIVED_AT_ONCE_MAX: usize = bound(256, 4);
 /// Greatest number of deletions whose rows are not all in the history yet. A further deletion moves its rows there
 /// itself. The number is small because every read of keys looks at each of these deletions.
 pub const DELETIONS_UNARCHIVED_MAX: usize = bound(64, 2);
-/// Greatest number of keys of such a further deletion, since rules 8. A larger one leaves its rows to later entries all the
+/// Greatest number of keys of such a further deletion, since level 8. A larger one leaves its rows to later entries all the
 /// same. Few of those can wait, because their rows count towards the quota.
 pub const DELETE_ARCHIVED_IN_BACKLOG_MAX: usize = bound(10_000, 6);
 /// Greatest number of requests in one entry.
@@ -221,11 +221,11 @@ pub const COMMAND_WORK_MAX: u64 = 500_000;
 pub const ENTRY_WORK_MAX: u64 = 500_000;
 /// Greatest work of a plain transaction without writes, in steps. It is no rule.
 pub const READ_TXN_WORK_MAX: u64 = 20_000_000;
-/// Greatest number of targets of the resolvers in a discovery chain, failover included. Since rules 8.
+/// Greatest number of targets of the resolvers in a discovery chain, failover included. Since level 8.
 pub const CHAIN_TARGETS_MAX: usize = 10_000;
-/// Greatest work of a discovery chain that may share its services with any number of other chains, in steps. Since rules 8.
+/// Greatest work of a discovery chain that may share its services with any number of other chains, in steps. Since level 8.
 pub const SMALL_CHAIN_WORK_MAX: u64 = 500;
-/// Greatest length of a regular expression, in bytes. This limit and the next four are no rules: the server that gets a
+/// Greatest length of a regular expression, in bytes. This limit and the next four aren't replicated: the server that gets a
 /// request checks them.
 pub const REGEX_BYTES_MAX: usize = 8 << 10;
 /// Greatest number of capture groups of a regular expression. A match needs memory for each of them in each state.

@@ -29,7 +29,7 @@ pub struct Member {
     pub grpc_address: Arc<str>,
     /// Release that the server runs.
     pub version: Arc<str>,
-    /// Newest rules that the server supports.
+    /// Highest feature level that the server supports.
     pub rules: u32,
 }
 

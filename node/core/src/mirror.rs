@@ -25,9 +25,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     command::Txn,
+    feature::Feature,
     id::{Key, LeaseId},
     kv::KeyRange,
-    rules::MIRROR_KEEPS_SAFEGUARDS,
     time::WallTime,
 };
 
@@ -223,16 +223,18 @@ pub struct MirrorStart {
 }
 
 impl MirrorUpdate {
-    /// First rules that support the request.
-    pub(crate) const fn rules(&self) -> u32 {
+    /// Newest feature that the request needs.
+    pub(crate) const fn feature(&self) -> Feature {
         match self {
             Self::Start(_)
             | Self::Copy { .. }
             | Self::Report { .. }
             | Self::BeginCutover(_)
             | Self::FinishCutover { .. }
-            | Self::End => 6,
-            Self::Remember { .. } | Self::Confirm { .. } | Self::ForceCutover(_) => MIRROR_KEEPS_SAFEGUARDS,
+            | Self::End => Feature::Mirror,
+            Self::Remember { .. } | Self::Confirm { .. } | Self::ForceCutover(_) => {
+                Feature::MirrorKeepsSafeguards
+            }
         }
     }
 

@@ -91,7 +91,7 @@ pub enum Outcome {
     MemberUp,
     /// The CA root was stored and is now the active one.
     CaRootSet,
-    /// These rules are now in force.
+    /// This feature level is now in force.
     RulesRaised(u32),
     /// The request was applied before, at the index given. Its outcome was too large to keep.
     AlreadyApplied,
@@ -343,15 +343,15 @@ pub enum Rejection {
         /// Sequence number of the request.
         sequence: u64,
     },
-    /// The rules can't be raised to this number: this release doesn't know it, or the rules in force are not older.
+    /// The feature level can't be raised to this number: this release doesn't know it, or it isn't above the level in force.
     #[error("rules {asked} can't follow rules {current}")]
     RulesUnsupported {
-        /// Requested rules.
+        /// Requested feature level.
         asked: u32,
-        /// Rules in force.
+        /// Feature level in force.
         current: u32,
-        /// Rules in force, repeated. The newest rules that a release knows must not be part of an outcome, because they
-        /// differ between releases.
+        /// Feature level in force, repeated. The newest level that a release knows must not be part of an outcome, because it
+        /// differs between releases.
         known: u32,
     },
     /// The member does not exist, or its name belongs to a server with another id.
@@ -365,14 +365,14 @@ pub enum Rejection {
     /// A new lease names a check that is critical.
     #[error("check {0:?} is in critical state")]
     CheckCritical(CheckId),
-    /// The command needs newer rules than those in force.
+    /// The command needs a higher feature level than the one in force.
     #[error("this needs rules {needed}; the cluster is at {current} {}", upgrade_advice(.older))]
     RulesTooLow {
-        /// Rules that the command needs.
+        /// Feature level that the command needs.
         needed: u32,
-        /// Rules in force.
+        /// Feature level in force.
         current: u32,
-        /// Servers that don't support the needed rules, each with its release.
+        /// Servers that don't support the needed level, each with its release.
         older: Vec<(NodeName, Arc<str>)>,
     },
     /// The author may not do this. The leader refuses such a request before it is proposed.

@@ -25,7 +25,7 @@ pub const CHUNK_BYTES: usize = 64 << 10;
 pub struct Header {
     /// Format of the rows.
     pub format: u16,
-    /// Rules in force.
+    /// Feature level in force.
     pub rules: u32,
     /// Index of the last applied request.
     pub index: Index,
@@ -82,7 +82,7 @@ pub enum RestoreError {
     Newer {
         /// Format of the snapshot.
         format: u16,
-        /// Rules of the snapshot.
+        /// Feature level of the snapshot.
         rules: u32,
     },
     /// A row can't be decoded.

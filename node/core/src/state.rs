@@ -50,8 +50,8 @@ use crate::{
     command::{CaRoot, Command, Entry, Member, Put, Register, Registration, Request, RequestId},
     deadline::{DeadlineKey, Deadlines},
     dedup::Sessions,
-    etcd::ETCD_RULES,
     event::{Change, Delta, Event, Topic},
+    feature::Feature,
     health::{CheckFailures, Health},
     id::{Index, InstanceKey, LeaseId, NodeName, Revision, ServiceName},
     kv::{Kv, OpenRevision},
@@ -59,9 +59,6 @@ use crate::{
     limits,
     member::Liveness,
     outcome::{Applied, Outcome, Rejection},
-    rules::{
-        CLIENT_COMMANDS_INTERPRETED, DELETES_ARCHIVE_LATER, LARGE_DELETIONS_ALWAYS_WAIT, SWEEP_FOLLOWS_WRITES,
-    },
     secret::Secrets,
     stored::Stored,
     table::Table,
@@ -76,7 +73,7 @@ use crate::{
 pub struct State {
     index: Index,
     time: Time,
-    pub(crate) rules: u32,
+    pub(crate) feature_level: u32,
     /// Quota in bytes, if it is smaller than the default.
     quota: Option<u64>,
     late: LateScalars,
@@ -145,7 +142,7 @@ impl Default for State {
         Self {
             index: Index(0),
             time: Time(0),
-            rules: 1,
+            feature_level: Feature::Base.level(),
             quota: None,
             late: LateScalars::default(),
             kv: Kv::default(),
@@ -187,7 +184,7 @@ impl State {
             batch.events.extend(events);
         }
         // An entry without requests keeps nobody waiting, so it drops as many versions as a full one.
-        let is_idle = entry.requests.is_empty() && self.rules >= ETCD_RULES;
+        let is_idle = entry.requests.is_empty() && self.has(Feature::IdleEntriesSweepMore);
         let changes = if is_idle { limits::ENTRY_REQUESTS_MAX } else { batch.events.len() };
         let archived = self.kv.archive(self.sweep_budget(changes));
         self.kv.sweep(self.sweep_budget(changes + archived));
@@ -199,7 +196,7 @@ impl State {
     /// makes, so that the sweep keeps up with any load. A rewritten key leaves two rows to drop: its old version and
     /// its entry in `revisions`.
     fn sweep_budget(&self, changes: usize) -> usize {
-        let pace = if self.rules < SWEEP_FOLLOWS_WRITES { 0 } else { 2 * changes };
+        let pace = if self.has(Feature::SweepFollowsWrites) { 2 * changes } else { 0 };
         (limits::COMPACT_VERSIONS_PER_ENTRY + pace).min(limits::COMPACT_VERSIONS_MAX)
     }
 
@@ -211,8 +208,8 @@ impl State {
         };
         self.index = self.index.next();
         let mut w = Writer::new(self.index, self.time, wall);
-        w.archives_later = self.rules >= DELETES_ARCHIVE_LATER;
-        w.extends_backlog = self.rules >= LARGE_DELETIONS_ALWAYS_WAIT;
+        w.archives_later = self.has(Feature::DeletesArchiveLater);
+        w.extends_backlog = self.has(Feature::LargeDeletionsAlwaysWait);
         // A request that the session check rejects isn't recorded and doesn't extend the session.
         let admitted = first_time.is_ok();
         let was_governed = self.is_governed();
@@ -252,7 +249,7 @@ impl State {
         })?;
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
-        if command.grows(self.rules) {
+        if command.grows(self.feature_level) {
             self.check_quota()?;
         }
         match command {
@@ -275,7 +272,7 @@ impl State {
             Command::LeaseOpen(open) => self.open_lease(w, open),
             Command::CaRootInitial(_) if !self.ca_roots.is_empty() => Ok(Outcome::CaRootExists),
             Command::CaRootSet(root) | Command::CaRootInitial(root) => self.set_ca_root(w, root),
-            Command::RulesRaise(rules) => self.raise_rules(*rules),
+            Command::RulesRaise(level) => self.raise_level(*level),
             Command::MemberStatus(report) => self.member_status(w, report),
             Command::MemberRemove(member) => self.member_remove(w, member),
             Command::CatalogTxn(txn) => self.catalog_txn(w, txn),
@@ -333,10 +330,10 @@ impl State {
         }
     }
 
-    /// Converts a topic to the form in which its index is stored. Before rules 3, names were compared with regard to
+    /// Converts a topic to the form in which its index is stored. Before feature level 3, names were compared with regard to
     /// case.
     fn topic_key(&self, topic: Topic) -> Topic {
-        if self.rules < CLIENT_COMMANDS_INTERPRETED { topic } else { topic.folded() }
+        if self.has(Feature::NamesIgnoreCase) { topic.folded() } else { topic }
     }
 
     /// Moves the topics of removed nodes and services to the removed topics, of which a bounded number is kept.
@@ -363,18 +360,18 @@ impl State {
         }
     }
 
-    /// Records that rules 3 begin with the present request.
-    pub(crate) fn begin_rules_3(&mut self) {
-        self.late.rules_3_since = self.index;
+    /// Records that feature level 3 begins with the present request.
+    pub(crate) fn begin_level_3(&mut self) {
+        self.late.level_3_since = self.index;
         self.touched.fold();
     }
 
     /// True if a node with this name exists, so that its topics are still in use.
     fn has_node(&self, name: &NodeName) -> bool {
-        if self.rules < CLIENT_COMMANDS_INTERPRETED {
-            self.catalog.node(name).is_some()
-        } else {
+        if self.has(Feature::NamesIgnoreCase) {
             self.catalog.node_called(name).is_some()
+        } else {
+            self.catalog.node(name).is_some()
         }
     }
 
@@ -383,9 +380,9 @@ impl State {
         self.instances_of(name).next().is_some()
     }
 
-    /// True if both names mean the same service. Before rules 3, names were compared with regard to case.
+    /// True if both names mean the same service. Before feature level 3, names were compared with regard to case.
     pub(crate) fn is_same_service(&self, name: &ServiceName, asked: &ServiceName) -> bool {
-        name == asked || (self.rules >= CLIENT_COMMANDS_INTERPRETED && name.folded() == asked.folded())
+        name == asked || (self.has(Feature::NamesIgnoreCase) && name.folded() == asked.folded())
     }
 
     /// Instances of a service, by node and id.
@@ -411,9 +408,9 @@ impl State {
         self.time
     }
 
-    /// Rules in force.
+    /// Feature level in force. [`State::has`] asks for a single feature.
     pub fn rules(&self) -> u32 {
-        self.rules
+        self.feature_level
     }
 
     /// Quota in bytes. Above it, commands that make the state grow are rejected.

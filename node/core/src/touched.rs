@@ -25,7 +25,7 @@ pub struct Touched {
 impl Touched {
     /// Records a change of `topic` at `index`.
     pub fn touch(&mut self, topic: Topic, index: Index) {
-        // Their indexes follow from other rows. Storing them would change the digest of states under all rules.
+        // Their indexes follow from other rows. Storing them would change the digest of states at every feature level.
         if matches!(topic, Topic::ConfigEntry(_) | Topic::ConfigKind(_)) {
             return;
         }
@@ -33,7 +33,7 @@ impl Touched {
         self.live.put(topic, index);
     }
 
-    /// Merges topics whose names differ only in case. From rules 3 on, names are compared without regard to case.
+    /// Merges topics whose names differ only in case. From feature level 3 on, names are compared without regard to case.
     pub(crate) fn fold(&mut self) {
         let spelled = |topic: &Topic| topic.folded() != *topic;
         let live: Vec<_> = self.live.iter().map(|(topic, index)| (topic.clone(), *index)).collect();

@@ -3,11 +3,11 @@
 //! [`State::check_work`](crate::State::check_work) counts the steps of a command before they are done. The tables know the
 //! number of rows of any interval, so counting is much cheaper than executing. The count is used twice:
 //!
-//! - A command above [`limits::COMMAND_WORK_MAX`] is refused: by the leader, and since rules 8 also when it is applied. Steps
+//! - A command above [`limits::COMMAND_WORK_MAX`] is refused: by the leader, and since level 8 also when it is applied. Steps
 //!   that delete something never count towards this limit.
 //! - The leader ends an entry before its requests exceed [`limits::ENTRY_WORK_MAX`]: see [`EntryWork`].
 //!
-//! The weights below are part of the rules.
+//! The weights below decide the results of entries, so changing one needs a new feature level.
 
 use crate::{limits, outcome::Rejection};
 

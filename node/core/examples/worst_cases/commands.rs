@@ -456,7 +456,7 @@ fn governance_changes(f: &Fixture) -> [Case; 3] {
     ]
 }
 
-/// Rules 3 look at the topics of all nodes once.
+/// Feature level 3 looks at the topics of all nodes once.
 fn rules_raise(f: &Fixture) -> Case {
     let mut state = State::new();
     let registration = |n| Command::Register(register(&node_of(n), n, 0).into());

@@ -2,7 +2,7 @@
 //!
 //! Needs depend on the state. A registration that replaces an instance also needs the replaced instance's service, and
 //! the end of a lease needs the keys that end with it. So the needs are worked out twice: by the leader, and again when
-//! the command is applied. The leader always asks for the needs of the newest rules. They include those of older rules,
+//! the command is applied. The leader always asks for the needs of the newest feature level. They include those of older levels,
 //! by which old entries are still checked.
 //!
 //! A command without needs is one of two kinds. Commands of the cluster itself are never sent by clients. The others,
@@ -20,10 +20,10 @@ use crate::{
         ReadKeys, Renewal, RequestId, SecretDelete, SecretPut, SecretUpdate, Txn, TxnOp,
     },
     etcd::{EtcdUpdate, KeyOp, LeaseChoice, NestedTxn},
+    feature::Feature,
     id::{Key, LeaseId},
     kv::KeyRange,
     mirror::MirrorUpdate,
-    rules::NEEDS_FOLLOW_EFFECTS,
     state::State,
     stored::{ConfigChange, PreparedQuery},
 };
@@ -75,7 +75,7 @@ fn etcd_need(update: &EtcdUpdate) -> Option<Need> {
 pub struct Needs<'a> {
     state: &'a State,
     author: Option<&'a RequestAuthor>,
-    /// False for the needs of rules before 8, which miss some of the rows that a command affects.
+    /// False for the needs of feature levels before 8, which miss some of the rows that a command affects.
     follows_effects: bool,
     found: Vec<Need>,
     /// Leases to which the request ties keys. A transaction may tie thousands of keys to one.
@@ -88,12 +88,12 @@ impl<'a> Needs<'a> {
         Self::new(state, Some(author))
     }
 
-    /// Begins with the needs that the rules in force check when a request is applied.
+    /// Begins with the needs that the feature level in force checks when a request is applied.
     pub(crate) fn at_apply(author: &'a RequestAuthor, state: &'a State) -> Self {
-        Self { follows_effects: state.rules() >= NEEDS_FOLLOW_EFFECTS, ..Self::of(author, state) }
+        Self { follows_effects: state.has(Feature::NeedsFollowEffects), ..Self::of(author, state) }
     }
 
-    /// Begins with the needs of rules before 8. They name no key that the command doesn't write or tie to others.
+    /// Begins with the needs of feature levels before 8. They name no key that the command doesn't write or tie to others.
     pub(crate) fn of_written_keys(state: &'a State) -> Self {
         Self { follows_effects: false, ..Self::new(state, None) }
     }

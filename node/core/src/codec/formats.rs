@@ -1,6 +1,6 @@
 //! Encoded forms of entries, requests and renewals.
 //!
-//! | format | rules | authorization |
+//! | format | feature level | authorization |
 //! |---|---|---|
 //! | 1 | 1 to 3 | API and address of the client. The other fields have always been empty, because the registry was open. They are skipped when an entry is read |
 //! | 2 | from 4 on | the complete [`Authorization`], for each renewal as well |

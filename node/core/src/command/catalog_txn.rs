@@ -7,9 +7,8 @@ use super::{
     Registration, Service, ServiceDetails, TxnOp,
 };
 use crate::{
+    feature::Feature,
     id::{CheckKey, InstanceKey, LeaseId, NodeName},
-    mesh::MESH_RULES,
-    rules::REGISTRATION_DETAILS,
 };
 
 /// Operations that are executed in order and atomically. Each operation sees the effects of those before it. An unmet
@@ -75,26 +74,26 @@ impl CatalogTxn {
         })
     }
 
-    /// Converts the transaction for the given rules. Rules before 3 don't support details, so the details are left out.
+    /// Converts the transaction for a feature level. Levels before 3 don't support details, so the details are left out.
     /// A row with empty details becomes a row without details.
     #[must_use]
-    pub fn for_rules(self, rules: u32) -> Self {
+    pub fn for_rules(self, level: u32) -> Self {
         let known = |op| match op {
-            CatalogOp::Set(row, guard) => CatalogOp::Set(row.for_rules(rules), guard),
+            CatalogOp::Set(row, guard) => CatalogOp::Set(row.for_level(level), guard),
             other => other,
         };
         Self { ops: self.ops.into_iter().map(known).collect() }
     }
 
-    /// First rules that support all operations of the transaction.
-    pub(super) fn rules(&self) -> u32 {
+    /// Newest feature that an operation of the transaction needs.
+    pub(super) fn feature(&self) -> Feature {
         let is_in_mesh = |op: &CatalogOp| matches!(op, CatalogOp::Set(row, _) if row.is_in_mesh());
         if self.ops.iter().any(is_in_mesh) {
-            MESH_RULES
+            Feature::Mesh
         } else if self.has_details() {
-            REGISTRATION_DETAILS
+            Feature::RegistrationDetails
         } else {
-            2
+            Feature::CatalogTxn
         }
     }
 
@@ -126,8 +125,8 @@ impl CatalogRow {
         matches!(self, Self::DetailedInstance(.., details) if details.is_in_mesh())
     }
 
-    fn for_rules(self, rules: u32) -> Self {
-        let knows = rules >= REGISTRATION_DETAILS || self.is_in_mesh();
+    fn for_level(self, level: u32) -> Self {
+        let knows = level >= Feature::RegistrationDetails.level() || self.is_in_mesh();
         match self {
             Self::DetailedNode(node, definition, details) if !knows || details.is_empty() => {
                 Self::Node(node, definition)

@@ -1,4 +1,4 @@
-//! Details of a registration: fields that came with rules 3, beside those of [`Register`].
+//! Details of a registration: fields that came with feature level 3, beside those of [`Register`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,15 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::{CheckDefinition, Command, Register};
 use crate::{
     codec,
+    feature::Feature,
     id::{CheckId, InstanceId, NodeName},
-    mesh::{MESH_RULES, Proxy},
-    rules::REGISTRATION_DETAILS,
+    mesh::Proxy,
     tagged::tagged_fields,
 };
-
-/// First rules under which agents on the hosts of services run checks, and hold a lease for their node. Alias checks need them,
-/// too.
-const HOST_AGENTS: u32 = 5;
 
 tagged_fields! {
     /// Details of a node.
@@ -32,9 +28,9 @@ tagged_fields! {
         ports: Vec<ServicePort> => Ports,
         /// Locality of the instance, if it differs from that of its node.
         locality: Locality => Locality,
-        /// Settings of the proxy, if the instance is one. Since rules 6.
+        /// Settings of the proxy, if the instance is one. Since level 6.
         proxy: Option<Arc<Proxy>> => Proxy,
-        /// True if the instance speaks the mesh's mutual TLS itself. Since rules 6.
+        /// True if the instance speaks the mesh's mutual TLS itself. Since level 6.
         is_mesh_native: bool => MeshNative,
     }
 }
@@ -54,14 +50,14 @@ tagged_fields! {
         monitor: Arc<str> => Monitor,
         /// Type of the check, as the external monitor calls it.
         monitor_kind: Arc<str> => MonitorKind,
-        /// True if the agent on the check's node runs the probe, and no server does. Since rules 5.
+        /// True if the agent on the check's node runs the probe, and no server does. Since level 5.
         on_host: bool => OnHost,
         /// True if the check is the lease of a host agent. If it is critical for longer than its definition allows, its
-        /// node is removed. Since rules 5.
+        /// node is removed. Since level 5.
         host_lease: bool => HostLease,
-        /// Instance whose health the check copies. Since rules 5.
+        /// Instance whose health the check copies. Since level 5.
         alias_service: Option<InstanceId> => AliasService,
-        /// Node whose health the check copies, or the node of that instance if it isn't the check's own. Since rules 5.
+        /// Node whose health the check copies, or the node of that instance if it isn't the check's own. Since level 5.
         alias_node: Option<NodeName> => AliasNode,
     }
 }
@@ -103,7 +99,7 @@ pub struct ServicePort {
 /// Registration with details.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Registration {
-    /// Part of the registration that all rules support.
+    /// Part of the registration that all feature levels support.
     pub register: Register,
     /// Details of the node. They are stored together with [`Register::node_update`].
     pub node: NodeDetails,
@@ -137,25 +133,25 @@ impl Registration {
         self
     }
 
-    /// Command for this registration under the given rules. Rules before 3 don't support details, so the details are
-    /// left out. An instance of the mesh would be useless without them, so its command is refused under such rules.
-    pub fn into_command(self, rules: u32) -> Command {
-        if rules < REGISTRATION_DETAILS && !self.service.is_in_mesh() || !self.has_details() {
+    /// Command for this registration at a feature level. Levels before 3 don't support details, so the details are
+    /// left out. An instance of the mesh would be useless without them, so its command is refused at such a level.
+    pub fn into_command(self, level: u32) -> Command {
+        if level < Feature::RegistrationDetails.level() && !self.service.is_in_mesh() || !self.has_details() {
             Command::Register(Box::new(self.register))
         } else {
             Command::Registration(Box::new(self))
         }
     }
 
-    /// First rules that support the registration with all its details.
-    pub(super) fn rules(&self) -> u32 {
+    /// Newest feature that the registration or its details need.
+    pub(super) fn feature(&self) -> Feature {
         let is_new = |details: &CheckDetails| details.on_host || details.host_lease || details.is_alias();
         if self.service.is_in_mesh() {
-            MESH_RULES
+            Feature::Mesh
         } else if self.checks.values().any(is_new) {
-            HOST_AGENTS
+            Feature::HostAgents
         } else {
-            REGISTRATION_DETAILS
+            Feature::RegistrationDetails
         }
     }
 

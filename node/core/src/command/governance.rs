@@ -11,7 +11,7 @@ use crate::{
         AccessSettings, AuthChange, AuthMethod, Authority, BindingRule, Login, Policy, Role, RoleChange,
         SecretHash, Token, User, UserChange, UserRole,
     },
-    etcd::ETCD_RULES,
+    feature::Feature,
     id::Index,
     time::WallTime,
 };
@@ -196,9 +196,9 @@ impl GovernanceChange {
         })
     }
 
-    /// First rules that support the change.
-    pub(crate) fn rules(&self) -> u32 {
-        if matches!(self, Self::Auth(_)) { ETCD_RULES } else { 4 }
+    /// Newest feature that the change needs.
+    pub(crate) fn feature(&self) -> Feature {
+        if matches!(self, Self::Auth(_)) { Feature::Etcd } else { Feature::Governance }
     }
 
     /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and revocations

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{etcd::ETCD_RULES, id::Key, kv::KeyRange, limits};
+use crate::{feature::Feature, id::Key, kv::KeyRange, limits};
 
 /// Replace all keys of an interval by those of a snapshot. Afterwards none of them is locked or ends with a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +29,9 @@ pub struct RestoredKey {
 }
 
 impl KeysRestore {
-    /// First rules that support all its values.
-    pub(crate) fn rules(&self) -> u32 {
+    /// Newest feature that its values need.
+    pub(crate) fn feature(&self) -> Feature {
         let has_large = self.keys.iter().any(|key| key.value.len() > limits::VALUE_BYTES_MAX);
-        if has_large { ETCD_RULES } else { 5 }
+        if has_large { Feature::LargeValues } else { Feature::KeysRestore }
     }
 }

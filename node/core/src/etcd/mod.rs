@@ -17,13 +17,14 @@ use crate::{
     access::{SecretHash, UserLogin},
     codec,
     command::LeaseGrant,
+    feature::Feature,
     limits,
     outcome::Rejection,
     time::Ttl,
 };
 
-/// First rules with the commands of etcd's API.
-pub const ETCD_RULES: u32 = 7;
+/// First feature level with the commands of etcd's API.
+pub const ETCD_RULES: u32 = Feature::Etcd.level();
 
 /// Change that only etcd's API asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

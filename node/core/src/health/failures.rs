@@ -44,7 +44,7 @@ impl Stamped for ServiceName {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckFailures {
     pub(crate) rows: Table<CheckKey, CheckFailure>,
-    /// Service that each failed instance had at its first failure. Since rules 8.
+    /// Service that each failed instance had at its first failure. Since level 8.
     pub(crate) services: Table<InstanceKey, ServiceName>,
     by_time: Tree<(Time, CheckKey), ()>,
     by_instance: Tree<(InstanceKey, CheckId), ()>,

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_very_large_deletion_past_the_limit_waits_since_rules_8() {
+    fn a_very_large_deletion_past_the_limit_waits_since_level_8() {
         let (waiting, large) = (limits::DELETIONS_UNARCHIVED_MAX, limits::DELETE_ARCHIVED_IN_BACKLOG_MAX);
         let mut state = State::new();
         apply(&mut state, [Command::RulesRaise(7)]);

@@ -59,7 +59,7 @@ pub struct Leases {
     pub(crate) rows: Table<LeaseId, Lease>,
     /// Terms of the leases that were created with any.
     pub(crate) terms: Table<LeaseId, Arc<StoredTerms>>,
-    /// Creators of the leases that were created with a credential, since rules 8.
+    /// Creators of the leases that were created with a credential, since level 8.
     pub(crate) creators: Table<LeaseId, LeaseCreator>,
     by_node: Tree<(NodeName, LeaseId), ()>,
     by_check: Tree<(CheckKey, LeaseId), ()>,

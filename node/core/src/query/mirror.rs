@@ -6,8 +6,8 @@ use super::{Answer, Query};
 use crate::{
     access::{Access, Need, Reader, Resource},
     event::Topic,
+    feature::Feature,
     mirror::{Mirror, Safeguards},
-    rules::MIRROR_KEEPS_SAFEGUARDS,
     state::State,
     time::Time,
 };
@@ -49,7 +49,7 @@ pub struct MirrorSafeguards;
 /// Safeguards of the mirror, with the time by which it counts deletions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SafeguardsView {
-    /// Stored safeguards. `None` while the rules in force can't store them.
+    /// Stored safeguards. `None` while the feature level in force can't store them.
     pub safeguards: Option<Arc<Safeguards>>,
     /// Cluster time.
     pub time: Time,
@@ -60,7 +60,7 @@ impl Query for MirrorSafeguards {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let view = SafeguardsView {
-            safeguards: (state.rules() >= MIRROR_KEEPS_SAFEGUARDS).then(|| state.mirror_safeguards().clone()),
+            safeguards: state.has(Feature::MirrorKeepsSafeguards).then(|| state.mirror_safeguards().clone()),
             time: state.time(),
         };
         Answer::new(state, vec![Topic::All], view)

@@ -1,4 +1,4 @@
-//! Interpretation of clients' commands on the catalog, since rules 3.
+//! Interpretation of clients' commands on the catalog, since level 3.
 //!
 //! - A node is found by its name in any case.
 //! - A member's own rows are its node's address, the node's check and the service `consul`. A client that changes or
@@ -10,9 +10,9 @@
 use super::{State, member};
 use crate::{
     command::{CatalogKey, ExistingChecks, Register, Registration, Weights},
+    feature::Feature,
     id::{CheckKey, InstanceKey, NodeName},
     outcome::{Outcome, Rejection},
-    rules::CLIENT_COMMANDS_INTERPRETED,
     writer::Writer,
 };
 
@@ -26,7 +26,7 @@ impl State {
         w: &mut Writer,
         mut registration: Registration,
     ) -> Result<Outcome, Rejection> {
-        if self.rules >= CLIENT_COMMANDS_INTERPRETED {
+        if self.has(Feature::ClientCommandsInterpreted) {
             self.interpret_registration(&mut registration);
         }
         self.register(w, &registration)
@@ -51,7 +51,7 @@ impl State {
     /// Node that a client's name means: the exact match, or else the oldest match in another case, or else a new node.
     pub(super) fn resolve_node(&self, name: &NodeName) -> NodeName {
         let known = self.catalog.node_called(name);
-        let known = known.filter(|_| self.rules >= CLIENT_COMMANDS_INTERPRETED);
+        let known = known.filter(|_| self.has(Feature::NamesIgnoreCase));
         known.map_or_else(|| name.clone(), |node| node.name.clone())
     }
 
@@ -70,7 +70,7 @@ impl State {
 
     /// True if a row is a member's own, so that clients can't remove it.
     pub(super) fn is_members_own_row(&self, key: &CatalogKey) -> bool {
-        let of_member = |node| self.rules >= CLIENT_COMMANDS_INTERPRETED && self.members.contains(node);
+        let of_member = |node| self.has(Feature::ClientCommandsInterpreted) && self.members.contains(node);
         match key {
             CatalogKey::Node(node) => of_member(node),
             CatalogKey::Instance(key) => key.id.as_str() == member::SERVER_INSTANCE && of_member(&key.node),
@@ -95,13 +95,13 @@ impl State {
         });
     }
 
-    /// Weights of an instance whose registration has none. Before rules 3 such a registration stored 0 and 0, so the
+    /// Weights of an instance whose registration has none. Before feature level 3 such a registration stored 0 and 0, so the
     /// instance got no traffic.
     fn weights_of(&self, key: &InstanceKey) -> Weights {
         let Some(instance) = self.catalog.instance(key) else {
             return Weights::default();
         };
-        let is_old = instance.modify_index <= self.late.rules_3_since;
+        let is_old = instance.modify_index <= self.late.level_3_since;
         let weights = instance.service.weights;
         if is_old && weights == NO_WEIGHTS { Weights::default() } else { weights }
     }

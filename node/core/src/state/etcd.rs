@@ -142,7 +142,7 @@ impl State {
             return Ok(());
         }
         self.check_not_corrupt()?;
-        if self.late.etcd.has_alarm(AlarmKind::NoSpace) && request.command.grows(self.rules) {
+        if self.late.etcd.has_alarm(AlarmKind::NoSpace) && request.command.grows(self.feature_level) {
             return Err(EtcdRejection::NoSpace.into());
         }
         Ok(())

@@ -4,13 +4,12 @@ use super::State;
 use crate::{
     command::Status,
     deadline::DeadlineKey,
-    etcd::ETCD_RULES,
+    feature::Feature,
     health::Check,
     id::{CheckKey, InstanceKey},
     kv::OpenRevision,
     limits,
     outcome::Outcome,
-    rules::NEEDS_FOLLOW_EFFECTS,
     time::Time,
     writer::Writer,
 };
@@ -18,7 +17,7 @@ use crate::{
 impl State {
     /// Part of [`limits::PULSE_ROWS_MAX`] that a pulse spends on each row that it ends.
     pub fn pulse_row_cost(&self) -> usize {
-        if self.rules < ETCD_RULES { 1 } else { limits::PULSE_ROW_COST }
+        if self.has(Feature::PulsesEndFewerRows) { limits::PULSE_ROW_COST } else { 1 }
     }
 
     pub(super) fn pulse(&mut self, w: &mut Writer) -> Outcome {
@@ -96,7 +95,7 @@ impl State {
             return;
         }
         // Whoever writes the check of an instance may have no right to its node.
-        let judges_node = check.definition.service.is_none() || self.rules < NEEDS_FOLLOW_EFFECTS;
+        let judges_node = check.definition.service.is_none() || !self.has(Feature::OnlyNodeChecksRemoveNodes);
         if check.details.host_lease && judges_node {
             self.remove_node(w, &key.node);
         } else if let Some(id) = check.definition.service.clone() {

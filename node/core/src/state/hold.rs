@@ -21,13 +21,13 @@ use crate::{
     command::Status,
     deadline::DeadlineKey,
     event::Change,
+    feature::Feature,
     health::{Check, CheckFailure, CheckFailures},
     id::{CheckKey, InstanceKey, ServiceName},
     limits,
     mesh::SIDECAR_SUFFIX,
     outcome::Outcome,
     query::Endpoint,
-    rules::{HOLDS_HAVE_A_SCOPE, MASS_FAILURES_ARE_HELD},
     time::{Time, Ttl},
     writer::Writer,
 };
@@ -93,12 +93,12 @@ impl State {
         let Some(instance) = check.definition.service.clone() else {
             return;
         };
-        if self.rules < MASS_FAILURES_ARE_HELD || self.hold_limit() == Ttl(0) {
+        if !self.has(Feature::MassFailuresAreHeld) || self.hold_limit() == Ttl(0) {
             return;
         }
         self.drop_old_failures(Time(w.time.0.saturating_sub(limits::MASS_FAILURE_WITHIN.0)));
         self.check_failures.add(check.key(), CheckFailure { at: w.time, instance });
-        if self.rules >= HOLDS_HAVE_A_SCOPE
+        if self.has(Feature::HoldsHaveAScope)
             && let (Some(instance), Some(service)) = (check.judged(), self.service_of(check))
         {
             self.check_failures.set_service(instance, with_sidecars(&service));

@@ -1,4 +1,4 @@
-//! Values of the state that are not in a table and came with rules 3 or later.
+//! Values of the state that are not in a table and came with feature level 3 or later.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,10 +14,10 @@ use crate::{
 };
 
 tagged_fields! {
-    /// Additions to `Scalars`, which can't get more fields. No value is set before rules 3.
+    /// Additions to `Scalars`, which can't get more fields. No value is set before feature level 3.
     pub(crate) LateScalars encoded as LateScalar {
-        /// Index of the request that raised the rules to 3 or more.
-        rules_3_since: Index => Rules3Since,
+        /// Index of the request that raised the feature level to 3 or more.
+        level_3_since: Index => Level3Since,
         /// Longest hold of a mass failure, if it isn't the default. 0 disables holding.
         hold_limit: Option<Ttl> => HoldLimit,
         /// Time at which the present hold of a mass failure began.
@@ -32,7 +32,7 @@ tagged_fields! {
         mirror: Option<Arc<Mirror>> => Mirror,
         /// Announced members and alarms of etcd's API.
         etcd: Arc<EtcdCluster> => Etcd,
-        /// Service to which the present hold is limited. Since rules 8.
+        /// Service to which the present hold is limited. Since level 8.
         held_service: Option<HeldService> => HeldService,
         /// Safeguards of the mirror.
         mirror_safeguards: Arc<Safeguards> => MirrorSafeguards,

@@ -7,12 +7,12 @@ use crate::{
     command::{LeaseEnd, LeaseGrant, LeaseOpen, LeaseTerms, MemberStatus, Request, Status},
     deadline::DeadlineKey,
     event::{Change, Delta, Event},
+    feature::Feature,
     id::{CheckKey, LeaseId, NodeName},
     kv::OpenRevision,
     lease::{Lease, LeaseCreator, StoredTerms},
     limits,
     outcome::{Outcome, Rejection},
-    rules::{DOOMED_LEASES_ARE_NO_ORPHANS, LEASES_HAVE_CREATORS},
     time::Ttl,
     writer::Writer,
 };
@@ -87,7 +87,7 @@ impl State {
 
     /// Records who has created a lease by a request, or has tied a key to somebody else's.
     pub(super) fn record_lease_users(&mut self, request: &Request, events: &[Event]) {
-        if self.rules < LEASES_HAVE_CREATORS {
+        if !self.has(Feature::LeasesHaveCreators) {
             return;
         }
         let author = &request.authorization.author;
@@ -194,9 +194,9 @@ impl State {
     }
 
     /// Leases on a node without a time to live. Doomed leases are not included, because they end at the next pulse
-    /// anyway. Under rules 1 they were, which ended the leases of a later node of the same name.
+    /// anyway. At feature level 1 they were, which ended the leases of a later node of the same name.
     fn orphans(&self, node: &NodeName) -> impl Iterator<Item = LeaseId> {
-        let ends = |id| self.rules >= DOOMED_LEASES_ARE_NO_ORPHANS && self.leases.is_doomed(id);
+        let ends = |id| self.has(Feature::DoomedLeasesAreNoOrphans) && self.leases.is_doomed(id);
         let waits = move |id| !ends(id) && self.leases.get(id).is_some_and(|row| row.lives().is_none());
         self.leases.on_node(node).filter(move |id| waits(*id))
     }

@@ -15,12 +15,12 @@ use crate::{
         Thresholds, Weights,
     },
     event::{Change, Delta},
+    feature::Feature,
     health::Check,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName, ServiceName},
     limits,
     member::Liveness,
     outcome::{Outcome, Rejection},
-    rules::{JOINING_REPLACES_ASSIGNMENTS, NODES_TAGGED_BY_IP_VERSION, REMOVED_SERVERS_NODES_KEPT},
     writer::Writer,
 };
 
@@ -121,7 +121,7 @@ impl State {
         if !self.members.contains(&member.name) && self.members.len() >= limits::MEMBERS_MAX {
             return Err(Rejection::too_many("members", limits::MEMBERS_MAX));
         }
-        self.register(w, &registration(member, self.rules)?.into())?;
+        self.register(w, &registration(member, self.feature_level)?.into())?;
         let before = self.members.get(&member.name).cloned();
         let after = Arc::new(member.clone());
         let joins = before.is_none();
@@ -137,7 +137,7 @@ impl State {
             w.emit(Change::Member(member.name.clone(), Delta { before, after: Some(after.clone()) }));
         }
         self.set_liveness(w, &after, MemberStatus::Alive)?;
-        if joins && self.rules >= JOINING_REPLACES_ASSIGNMENTS {
+        if joins && self.has(Feature::JoiningReplacesAssignments) {
             self.replace_assignments_of(w, &member.name);
         }
         Ok(Outcome::MemberUp)
@@ -177,7 +177,7 @@ impl State {
         }
         self.members.remove(name);
         self.set_addresses(name, Addresses::new());
-        if !is_node_empty && self.rules >= REMOVED_SERVERS_NODES_KEPT {
+        if !is_node_empty && self.has(Feature::RemovedServersNodesKept) {
             // This row distinguishes the node from one that never belonged to a server.
             let row = Liveness { status: MemberStatus::Failed, since: w.time, wall: w.wall, index: w.index };
             self.liveness.put(name.clone(), row);
@@ -269,13 +269,14 @@ impl State {
 }
 
 /// Registration of a server's own node, check and instance.
-fn registration(member: &Member, rules: u32) -> Result<Register, Rejection> {
+fn registration(member: &Member, level: u32) -> Result<Register, Rejection> {
     let text = |text: &str| -> Arc<str> { text.into() };
     let port = member.peer_address.rsplit_once(':');
     let port = port.and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
+    let is_tagged = level >= Feature::NodesTaggedByIpVersion.level();
     let by_version: &[&str] = match member.host.parse() {
-        Ok(IpAddr::V4(_)) if rules >= NODES_TAGGED_BY_IP_VERSION => &["lan_ipv4", "wan_ipv4"],
-        Ok(IpAddr::V6(_)) if rules >= NODES_TAGGED_BY_IP_VERSION => &["lan_ipv6", "wan_ipv6"],
+        Ok(IpAddr::V4(_)) if is_tagged => &["lan_ipv4", "wan_ipv4"],
+        Ok(IpAddr::V6(_)) if is_tagged => &["lan_ipv6", "wan_ipv6"],
         _ => &[],
     };
     let tags = ["lan", "wan"].iter().chain(by_version);

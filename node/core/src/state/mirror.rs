@@ -1,4 +1,4 @@
-//! Rules for the time in which another registry is mirrored: the mirror's lock, the protection of copied keys, and the
+//! Behaviour while another registry is mirrored: the mirror's lock, the protection of copied keys, and the
 //! replacement of copied instances.
 
 use std::{collections::BTreeSet, sync::Arc};

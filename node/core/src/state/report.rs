@@ -9,11 +9,11 @@ use crate::{
         UpdateSource,
     },
     deadline::DeadlineKey,
+    feature::Feature,
     health::{Check, ranking},
     id::{CheckId, CheckKey, InstanceId, InstanceKey},
     limits,
     outcome::{Outcome, Rejection},
-    rules::{NEEDS_FOLLOW_EFFECTS, OUTPUT_EVENTS_DELAYED},
     time::Ttl,
     writer::Writer,
 };
@@ -40,7 +40,7 @@ impl State {
         let after = Check::clone(&check).with_report(w, update.status, &update.output);
         if after == *check && !created {
             self.set_check_deadlines(w, &check.key(), &check);
-        } else if after.status == check.status && !created && self.rules >= OUTPUT_EVENTS_DELAYED {
+        } else if after.status == check.status && !created && self.has(Feature::OutputEventsDelayed) {
             self.store_output(w, after);
         } else {
             let after = Check { modify_index: w.index, ..after };
@@ -92,7 +92,7 @@ impl State {
         Ok(match self.health.check(&key) {
             // The second check of the instance `web` is `service:web:2`, as is the only check of an instance `web:2`.
             Some(check)
-                if self.rules >= NEEDS_FOLLOW_EFFECTS && check.judged().as_ref() != Some(&instance) =>
+                if self.has(Feature::ReportsReachOwnChecks) && check.judged().as_ref() != Some(&instance) =>
             {
                 return Err(unknown());
             }

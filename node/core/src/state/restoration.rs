@@ -7,12 +7,12 @@ use crate::{
         CheckDefinition, Command, Deregister, ExistingChecks, Guard, KeysRestore, Register, Registration,
         RestoredKey, Scope, Target,
     },
+    feature::Feature,
     health::Check,
     id::{Key, NodeName},
     kv::KeyRange,
     limits,
     outcome::Rejection,
-    rules::WORK_IS_BOUNDED,
     stored::{ConfigChange, ConfigEntry, ConfigKind, ConfigUpdate, PreparedQueryUpdate},
 };
 
@@ -42,8 +42,8 @@ impl State {
     /// servers, and what the cluster registers there itself, stay as they are.
     ///
     /// # Errors
-    /// The rules in force don't support a command, or the saved keys and services need more than the quota. Config
-    /// entries beyond the limits on work need rules 8.
+    /// The feature level in force doesn't support a command, or the saved keys and services need more than the quota. Config
+    /// entries beyond the limits on work need feature level 8.
     pub fn restoration(&self, saved: &Self) -> Result<Restoration, Rejection> {
         let (used, limit) = (
             saved.kv.rows.bytes() + saved.catalog.instances.bytes() + saved.health.checks.bytes(),
@@ -261,11 +261,11 @@ impl State {
         [removed.collect(), changed.collect()]
     }
 
-    /// Commands for the config entries. Rules before 8 get plain writes, unless the leader would refuse one for its work:
+    /// Commands for the config entries. Feature levels before 8 get plain writes, unless the leader would refuse one for its work:
     /// a restore mustn't fail halfway.
     fn config_to_restore(&self, saved: &Self) -> Vec<Vec<Command>> {
         let mut steps = self.config_changes(saved, ConfigChange::Set);
-        if self.rules >= WORK_IS_BOUNDED || self.stored.config.exceeds_limits(steps.iter().flatten()) {
+        if self.has(Feature::ConfigRestore) || self.stored.config.exceeds_limits(steps.iter().flatten()) {
             steps = self.config_changes(saved, ConfigChange::Restore);
         }
         let command = |change| Command::ConfigEntry(Box::new(ConfigUpdate { change, guard: Guard::Always }));
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn older_rules_refuse_a_restore_before_anything_is_changed() {
+    fn an_older_feature_level_refuses_a_restore_before_anything_is_changed() {
         let mut saved = cluster();
         apply(&mut saved, put("a", "x", None));
         let refused = State::new().restoration(&saved);

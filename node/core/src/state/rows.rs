@@ -28,7 +28,7 @@ use crate::{
 pub(super) struct Scalars {
     index: Index,
     time: Time,
-    rules: u32,
+    feature_level: u32,
     revision: Revision,
     compacted: Revision,
     swept: (Revision, u32),
@@ -227,7 +227,7 @@ impl HeaderBuilder {
         let scalars = self.scalars?;
         Some(Header {
             format: SNAPSHOT_FORMAT,
-            rules: scalars.rules,
+            rules: scalars.feature_level,
             index: scalars.index,
             revision: scalars.revision,
             time: scalars.time,
@@ -308,7 +308,7 @@ impl State {
         Scalars {
             index: self.index,
             time: self.time,
-            rules: self.rules,
+            feature_level: self.feature_level,
             revision: self.kv.revision,
             compacted: self.kv.compacted,
             swept: self.kv.swept,
@@ -321,7 +321,7 @@ impl State {
     pub(super) fn load_scalars(&mut self, scalars: Scalars) {
         self.index = scalars.index;
         self.time = scalars.time;
-        self.rules = scalars.rules;
+        self.feature_level = scalars.feature_level;
         self.kv.revision = scalars.revision;
         self.kv.compacted = scalars.compacted;
         self.kv.swept = scalars.swept;

@@ -4,7 +4,7 @@
 //! so an entry can't tell whether the server or the client chose that number. The server that receives a request can:
 //! it lets a client name only sessions of clients ([`State::check_clients_session`]).
 //!
-//! Under rules before 8, owners aren't replicated. Each server knows those of the sessions whose opening it has applied
+//! Before feature level 8, owners aren't replicated. Each server knows those of the sessions whose opening it has applied
 //! since its start, and uses them only for refusals before a request is proposed.
 
 use super::State;
@@ -14,10 +14,10 @@ use crate::{
     command::{Dialect, Request, RequestId},
     deadline::DeadlineKey,
     dedup::Sessions,
+    feature::Feature,
     id::SessionId,
     limits,
     outcome::{Applied, Outcome, Rejection},
-    rules::{SESSIONS_HAVE_OWNERS, SESSIONS_RESERVED_FOR_SERVERS},
     time::Ttl,
     writer::Writer,
 };
@@ -76,7 +76,8 @@ impl State {
             return Ok(Recalled::New(None));
         };
         let author = &request.authorization.author;
-        let is_clients = self.rules >= SESSIONS_HAVE_OWNERS && self.is_authors_session(id.session, author)?;
+        let is_clients =
+            self.has(Feature::SessionsHaveOwners) && self.is_authors_session(id.session, author)?;
         let Some(applied) = self.sessions.recall(id)? else {
             let needs = || Needs::at_apply(author, self).command(&request.command);
             return Ok(Recalled::New((is_clients && self.is_governed()).then(needs)));
@@ -90,7 +91,7 @@ impl State {
 
     pub(super) fn open_session(&mut self, w: &Writer, author: &RequestAuthor) -> Result<Outcome, Rejection> {
         let id = SessionId(w.index.0);
-        let limit = if author.dialect == Dialect::Internal || self.rules < SESSIONS_RESERVED_FOR_SERVERS {
+        let limit = if author.dialect == Dialect::Internal || !self.has(Feature::SessionsReservedForServers) {
             limits::SESSIONS_MAX
         } else {
             limits::CLIENT_SESSIONS_MAX
@@ -100,7 +101,7 @@ impl State {
         }
         self.sessions.open(id);
         let owner = Owner::of(author, &self.governance);
-        if self.rules >= SESSIONS_HAVE_OWNERS {
+        if self.has(Feature::SessionsHaveOwners) {
             self.sessions.owners.put(id, owner);
         } else {
             self.sessions.local_owners.insert(id, owner);

@@ -4,10 +4,10 @@ use super::State;
 use crate::{
     command::Guard,
     event::{Change, Topic},
+    feature::Feature,
     id::{Index, LeaseId},
     limits,
     outcome::{Outcome, Rejection},
-    rules::WORK_IS_BOUNDED,
     stored::{
         ConfigChange, ConfigUpdate, PreparedQuery, PreparedQueryUpdate, Stored, StoredDone, StoredItem,
         UserEvent,
@@ -88,7 +88,8 @@ impl State {
             return Ok(Outcome::Stored(StoredDone::GuardFailed));
         }
         let changes_chains = config.changes_chains(&update.change);
-        let is_bounded = self.rules >= WORK_IS_BOUNDED && !matches!(update.change, ConfigChange::Restore(_));
+        let is_bounded =
+            self.has(Feature::WorkIsBounded) && !matches!(update.change, ConfigChange::Restore(_));
         let done = match update.change.entry() {
             Some(entry) if before.is_some_and(|row| row.content == *entry) => {
                 return Ok(Outcome::Stored(StoredDone::Stored));

@@ -11,11 +11,11 @@ use crate::{
         GovernanceChange, Register, Target, Txn,
     },
     etcd::NestedTxn,
+    feature::Feature,
     id::{CheckId, CheckKey, InstanceId, LeaseId, NodeName},
     limits,
     mirror::MirrorUpdate,
     outcome::Rejection,
-    rules::WORK_IS_BOUNDED,
     stored::{ConfigChange, ConfigUpdate},
     work::{self, CATALOG_WRITE, LOOKUP, ROW_READ, ROW_WRITE, Work},
 };
@@ -38,7 +38,7 @@ pub(super) struct WorkCounter<'a> {
 
 impl State {
     /// Counts the work that a valid command would cause in this state. The leader calls this before it proposes the command,
-    /// under all rules.
+    /// at every feature level.
     ///
     /// # Errors
     /// The work exceeds [`limits::COMMAND_WORK_MAX`], or a discovery chain would exceed [`limits::CHAIN_TARGETS_MAX`].
@@ -49,12 +49,12 @@ impl State {
         Ok(Work(counter.steps + counter.exempt))
     }
 
-    /// Refuses a transaction that is being applied, if the rules in force limit its work.
+    /// Refuses a transaction that is being applied, if the feature level in force limits its work.
     pub(super) fn bound_work(
         &self,
         count: impl FnOnce(&mut WorkCounter<'_>) -> Result<(), Rejection>,
     ) -> Result<(), Rejection> {
-        if self.rules < WORK_IS_BOUNDED {
+        if !self.has(Feature::WorkIsBounded) {
             return Ok(());
         }
         count(&mut WorkCounter::new(self, limits::COMMAND_WORK_MAX))

@@ -27,7 +27,7 @@ type Services = BTreeSet<Arc<str>>;
 /// State of the check of several chains.
 #[derive(Default)]
 pub(super) struct ChainCheck {
-    /// True if the limits on work and targets hold. Rules before 8 have none.
+    /// True if the limits on work and targets hold. Feature levels before 8 have none.
     is_bounded: bool,
     /// True for chains that the change leaves as they are. Only their work counts: their defects aren't its author's.
     counts_only: bool,

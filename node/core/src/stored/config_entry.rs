@@ -13,11 +13,11 @@ use crate::{
     access::{Access, Need, Reader, Resource},
     codec,
     command::Guard,
+    feature::Feature,
     id::{Index, check_name},
     limits,
-    mesh::{ANY_SERVICE, Intention, MESH_RULES},
+    mesh::{ANY_SERVICE, Intention},
     outcome::Rejection,
-    rules::WORK_IS_BOUNDED,
     table::Table,
     tagged::tagged_fields,
     time::Ttl,
@@ -186,7 +186,7 @@ tagged_fields! {
         text: Arc<str> => Text,
         /// Part of the text that discovery chains are compiled from.
         part: ChainPart => Part,
-        /// Sources in the text of `service-intentions`, in their order. Since rules 6.
+        /// Sources in the text of `service-intentions`, in their order. Since level 6.
         intentions: Vec<Intention> => Intentions,
     }
 }
@@ -280,7 +280,7 @@ pub enum ConfigChange {
     /// Remove an entry.
     Remove(ConfigKey),
     /// Create or replace an entry from a snapshot. The limits on work and targets don't hold for it, because an earlier release
-    /// may have stored it. It needs the right to restore snapshots. Since rules 8.
+    /// may have stored it. It needs the right to restore snapshots. Since level 8.
     Restore(ConfigEntry),
 }
 
@@ -301,12 +301,12 @@ impl ConfigChange {
         }
     }
 
-    /// First rules that support the change.
-    pub(crate) fn rules(&self) -> u32 {
+    /// Newest feature that the change needs.
+    pub(crate) fn feature(&self) -> Feature {
         match self {
-            Self::Set(entry) if !entry.intentions.is_empty() => MESH_RULES,
-            Self::Set(_) | Self::Remove(_) => 5,
-            Self::Restore(_) => WORK_IS_BOUNDED,
+            Self::Set(entry) if !entry.intentions.is_empty() => Feature::Mesh,
+            Self::Set(_) | Self::Remove(_) => Feature::ConfigEntries,
+            Self::Restore(_) => Feature::ConfigRestore,
         }
     }
 

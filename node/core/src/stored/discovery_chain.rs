@@ -300,7 +300,7 @@ impl<'a> Compiler<'a> {
         Ok(id)
     }
 
-    /// Refers to a node once more. By the rules, that needs room for a node as well.
+    /// Refers to a node once more. That needs room for a node as well, and the results of entries depend on it.
     fn reuse(&self, id: &Arc<str>) -> Result<Arc<str>, String> {
         self.check_room().map(|()| id.clone())
     }

@@ -35,9 +35,9 @@ fn entry(bytes: &[u8]) {
     let Ok(entry) = codec::decode_entry(bytes) else {
         return;
     };
-    // Each format belongs to other rules.
-    let rules = if bytes[0] == 1 { 1 } else { RULES_KNOWN };
-    let written = codec::encode_entry(&entry, rules);
+    // Each format belongs to other feature levels.
+    let level = if bytes[0] == 1 { 1 } else { RULES_KNOWN };
+    let written = codec::encode_entry(&entry, level);
     assert!(written.len() <= bytes.len());
     assert_eq!(codec::decode_entry(&written).as_ref(), Ok(&entry));
     // Applying any decodable entry must not stop the node.
@@ -143,12 +143,12 @@ fn mutated(corpus: &[Vec<u8>], rng: &mut TestRng) -> Vec<u8> {
 #[test]
 fn entries() {
     let mut corpus = Vec::new();
-    for (command, rules) in
+    for (command, level) in
         commands().into_iter().flat_map(|command| [(command.clone(), 1), (command, RULES_KNOWN)])
     {
-        let bytes = codec::encode_entry(&entry_of(vec![command]), rules);
+        let bytes = codec::encode_entry(&entry_of(vec![command]), level);
         let entry = codec::decode_entry(&bytes).expect("honest bytes");
-        assert_eq!(codec::encode_entry(&entry, rules), bytes, "honest bytes come back as they were");
+        assert_eq!(codec::encode_entry(&entry, level), bytes, "honest bytes come back as they were");
         corpus.push(bytes);
     }
     fuzz("entry", &corpus, entry);

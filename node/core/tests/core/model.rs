@@ -25,8 +25,8 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_core_behaves_like_its_model(rules in 1..=RULES_KNOWN, steps in steps::steps(), range in steps::range()) {
-        run(rules, &steps, &range);
+    fn the_core_behaves_like_its_model(level in 1..=RULES_KNOWN, steps in steps::steps(), range in steps::range()) {
+        run(level, &steps, &range);
     }
 }
 
@@ -41,14 +41,14 @@ proptest! {
     }
 }
 
-fn run(rules: u32, steps: &[Step], range: &KeyRange) {
+fn run(level: u32, steps: &[Step], range: &KeyRange) {
     let mut state = State::new();
     let mut model = Model::default();
     let mut log = Vec::new();
     let mut answers = answers::all(&state);
     let mut issued = BTreeMap::new();
     // The first request of a cluster is the leader's own, before any query. So no answer has an index below 1.
-    let first = [Command::Pulse, Command::RulesRaise(rules)]
+    let first = [Command::Pulse, Command::RulesRaise(level)]
         .map(|command| PlannedRequest { session: None, command: PlannedCommand::Do(command) });
     let first = Step::Entry(0, first.into());
     for step in std::iter::once(&first).chain(steps) {
@@ -61,7 +61,7 @@ fn run(rules: u32, steps: &[Step], range: &KeyRange) {
                 if let [request] = &entry.requests[..] {
                     check_renewal_has_the_same_effect(&state, time, request);
                 }
-                let (since, rules) = (state.index(), state.rules());
+                let (since, level) = (state.index(), state.rules());
                 let batch = state.apply(&entry);
                 for (request, applied) in entry.requests.iter().zip(&batch.applied) {
                     let told = model.apply(time, request);
@@ -73,7 +73,7 @@ fn run(rules: u32, steps: &[Step], range: &KeyRange) {
                 let now = answers::all(&state);
                 answers::compare(&answers, &now, &batch.events, since, &state);
                 answers = now;
-                log.push(codec::encode_entry(&entry, rules));
+                log.push(codec::encode_entry(&entry, level));
             }
         }
     }
@@ -277,7 +277,7 @@ fn compare(state: &State, model: &Model) {
 }
 
 /// Checks that an assignment stays the same as long as the same server probes the same definition, and that it is never
-/// used again later. Under rules 1 a joining server may get an assignment that an earlier server of its name had.
+/// used again later. At feature level 1 a joining server may get an assignment that an earlier server of its name had.
 fn check_assignments(state: &State, model: &Model, issued: &mut BTreeMap<(RowKey, Assignment), u64>) {
     for check in state.health().checks() {
         let place = (check.node.to_string(), check.definition.id.to_string());
@@ -286,7 +286,7 @@ fn check_assignments(state: &State, model: &Model, issued: &mut BTreeMap<(RowKey
         assert_eq!(assignment.as_ref().map(|now| &now.member), term.map(|term| &term.0));
         if let (Some(assignment), Some((.., number))) = (assignment, term) {
             let first = issued.entry((place, assignment)).or_insert(*number);
-            if model.rules() < 2 {
+            if model.level() < 2 {
                 *first = *number;
             }
             assert_eq!(first, number, "an assignment of an earlier term");

@@ -332,12 +332,12 @@ impl Script {
     }
 }
 
-/// Encoded entry with one command, in hexadecimal. `rules=N` are the rules in force.
+/// Encoded entry with one command, in hexadecimal. `rules=N` is the feature level.
 fn bytes(args: &mut ArgumentConsumer<'_>) -> CommandOutput {
-    let rules = args.take_key("rules").unwrap_or("1").parse()?;
+    let level = args.take_key("rules").unwrap_or("1").parse()?;
     let requests = vec![request(pos(args)?, args)?];
     let entry = Entry { time: Time(1), wall: WallTime(2), requests };
-    let bytes = codec::encode_entry(&entry, rules);
+    let bytes = codec::encode_entry(&entry, level);
     assert_eq!(codec::decode_entry(&bytes)?, entry, "an entry comes back");
     Ok(hex(&bytes))
 }

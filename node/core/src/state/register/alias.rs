@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     command::Status,
+    feature::Feature,
     health::Check,
     id::{InstanceId, InstanceKey, NodeName},
-    rules::ALIASES_COPY_READABLE_TEXTS,
     state::State,
     writer::Writer,
 };
@@ -30,8 +30,8 @@ impl State {
         if self.health.aliases_of(node, instance).next().is_none() {
             return;
         }
-        // The aliases at the place of a changed alias are updated before the next one. The order of the events is part of
-        // the rules. Each place has one list of those that are left, so none is looked at again and again.
+        // The aliases at the place of a changed alias are updated before the next one. The order of the events is
+        // replicated. Each place has one list of those that are left, so none is looked at again and again.
         let (mut left, mut worst) = (BTreeMap::new(), WorstChecks::new());
         let mut open: Vec<Place> = vec![(node.clone(), instance.cloned())];
         while let Some(place) = open.last() {
@@ -70,7 +70,7 @@ impl State {
     /// True if the needs of an alias check have included the right to read another check. They haven't for an instance
     /// that was registered later, nor for the alias's own node.
     fn may_copy_texts(&self, alias: &Check, check: &Check) -> bool {
-        if self.rules < ALIASES_COPY_READABLE_TEXTS {
+        if !self.has(Feature::AliasesCopyReadableTexts) {
             return true;
         }
         match check.judged() {

@@ -57,7 +57,7 @@ pub(crate) struct Model {
     pub(crate) assignments: BTreeMap<RowKey, (NodeName, Index, u64)>,
     assignments_begun: u64,
     rooted: bool,
-    /// Rules in force, if they were raised.
+    /// Feature level, if it was raised.
     raised: Option<u32>,
     pub(crate) sessions: BTreeMap<SessionId, Session>,
     /// All sessions that were ever opened.
@@ -162,24 +162,24 @@ impl Model {
                 self.rooted = true;
                 Ok(Outcome::CaRootSet)
             }
-            Command::RulesRaise(rules) if *rules > self.rules() && *rules <= RULES_KNOWN => {
-                if self.rules() < 8 && *rules >= 8 {
+            Command::RulesRaise(level) if *level > self.level() && *level <= RULES_KNOWN => {
+                if self.level() < 8 && *level >= 8 {
                     self.sessions.clear();
                 }
-                self.raised = Some(*rules);
-                Ok(Outcome::RulesRaised(*rules))
+                self.raised = Some(*level);
+                Ok(Outcome::RulesRaised(*level))
             }
             Command::RulesRaise(_) => Err("rules_unsupported"),
             Command::CatalogTxn(txn) => self.catalog_txn(txn),
             // All valid quotas are far larger than the state of a test.
             Command::QuotaSet(bytes) if !QUOTAS.contains(bytes) => Err("invalid"),
-            Command::QuotaSet(_) if self.rules() < 2 => Err("rules_too_low"),
+            Command::QuotaSet(_) if self.level() < 2 => Err("rules_too_low"),
             Command::QuotaSet(bytes) => Ok(Outcome::QuotaSet(*bytes)),
             Command::Registration(_)
             | Command::HoldLimitSet(_)
             | Command::HoldRelease
             | Command::MemberAddresses(_)
-                if self.rules() < 3 =>
+                if self.level() < 3 =>
             {
                 Err("rules_too_low")
             }
@@ -211,7 +211,7 @@ impl Model {
         }
     }
 
-    pub(crate) fn rules(&self) -> u32 {
+    pub(crate) fn level(&self) -> u32 {
         self.raised.unwrap_or(1)
     }
 

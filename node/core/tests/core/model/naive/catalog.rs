@@ -46,7 +46,7 @@ impl Model {
         }
         let mut register = register.clone();
         let node = &register.node;
-        if self.rules() >= 3 && self.members.contains_key(node) {
+        if self.level() >= 3 && self.members.contains_key(node) {
             if let Some(update) = &mut register.node_update {
                 let own = &self.nodes[node].definition;
                 *update = NodeDefinition { meta: update.meta.clone(), ..own.clone() };
@@ -64,7 +64,7 @@ impl Model {
     /// True if the row is a member's own.
     pub(super) fn is_members_own(&self, (node, id): &RowKey) -> bool {
         let is_member = self.members.keys().any(|name| name.as_str() == node);
-        self.rules() >= 3 && is_member && ["", "consul", "serfHealth"].contains(&id.as_str())
+        self.level() >= 3 && is_member && ["", "consul", "serfHealth"].contains(&id.as_str())
     }
 
     /// Returns true if anything changed.

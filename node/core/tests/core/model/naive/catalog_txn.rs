@@ -14,7 +14,7 @@ impl Model {
         if !txn.ops.iter().all(is_valid) {
             return Err("invalid");
         }
-        if self.rules() < 2 {
+        if self.level() < 2 {
             return Err("rules_too_low");
         }
         let before = self.clone();

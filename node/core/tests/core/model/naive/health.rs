@@ -175,7 +175,7 @@ impl Model {
                 self.checks.insert(key.clone(), row);
             }
             key = key
-                .filter(|key| self.rules() < 8 || self.checks[key].definition.service.as_ref() == Some(&id));
+                .filter(|key| self.level() < 8 || self.checks[key].definition.service.as_ref() == Some(&id));
         }
         let key = key.ok_or("unknown_check")?;
         let mut row = self.checks[&key].clone();
@@ -192,7 +192,7 @@ impl Model {
         if row == *before && !created {
             row.set_deadlines(self.now);
             self.checks.insert(key, row);
-        } else if self.rules() >= 3 && row.status == before.status && !created {
+        } else if self.level() >= 3 && row.status == before.status && !created {
             row.set_deadlines(self.now);
             row.untold.get_or_insert(self.now + 300_000);
             self.checks.insert(key, row);

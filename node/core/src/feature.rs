@@ -1,0 +1,175 @@
+//! Table of the state machine's features and their feature levels. [`crate::rules`] says how the level is raised.
+
+use crate::state::State;
+
+/// Command or behaviour of the state machine that exists from some feature level on.
+///
+/// A change of an entry's effect gets a variant of its own, at a level that no release has yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Keys, the catalog, checks, leases and members, as in the first release.
+    Base,
+
+    /// Transactions over the catalog.
+    CatalogTxn,
+    /// A quota other than the default.
+    Quota,
+    /// The node of a removed server is recorded as such while something is registered on it.
+    RemovedServersNodesKept,
+    /// A joining server never gets an assignment that an earlier server of its name had.
+    JoiningReplacesAssignments,
+    /// Request sessions can be opened when the quota is used up.
+    SessionsExemptFromQuota,
+    /// Some request sessions are reserved for servers.
+    SessionsReservedForServers,
+    /// A lease that ends at the next pulse doesn't wait for its lost server.
+    DoomedLeasesAreNoOrphans,
+    /// An entry drops more old versions than it makes.
+    SweepFollowsWrites,
+
+    /// Details of nodes, instances and checks.
+    RegistrationDetails,
+    /// Named addresses of servers.
+    MemberAddresses,
+    /// Names of nodes and services are compared without regard to case.
+    NamesIgnoreCase,
+    /// Commands of clients on the catalog are interpreted: the servers' own rows are protected, and a
+    /// registration may leave out its weights.
+    ClientCommandsInterpreted,
+    /// A changed output of a check without a changed status is stored at once and published later.
+    OutputEventsDelayed,
+    /// Mass failures are held.
+    MassFailuresAreHeld,
+    /// A deletion of many keys leaves the archiving of their rows to later entries.
+    DeletesArchiveLater,
+    /// The node of a server has `lan_ipv4` and `wan_ipv4`, or the same for IPv6, as Consul's agents have.
+    NodesTaggedByIpVersion,
+
+    /// Governance tables, logins, and modes other than `open`.
+    Governance,
+    /// Audit records of changes.
+    Audit,
+    /// Secrets for services, and the resealing of stored keys.
+    Secrets,
+    /// A sealed private key names its sealing key. Release 0.3.0 can't read that form.
+    SealingKeysNamed,
+    /// Entries are written in format 2, with the authorizations of their requests.
+    EntriesHoldAuthorizations,
+
+    /// Agents on the hosts of services run checks, and hold a lease for their node. Alias checks, too.
+    HostAgents,
+    /// Config entries.
+    ConfigEntries,
+    /// Prepared queries.
+    PreparedQueries,
+    /// Events that users fire.
+    UserEvents,
+    /// Settings of the autopilot.
+    Autopilot,
+    /// Restoring keys from a snapshot into a running cluster.
+    KeysRestore,
+
+    /// Service mesh: proxies, intentions, and the rotation and settings of its CA.
+    Mesh,
+    /// Mirror of another registry.
+    Mirror,
+
+    /// Commands of etcd's API: nested transactions, long leases, announced members, alarms, changes of users.
+    Etcd,
+    /// Values larger than [`VALUE_BYTES_MAX`](crate::limits::VALUE_BYTES_MAX).
+    LargeValues,
+    /// An entry without requests drops as many old versions as a full one.
+    IdleEntriesSweepMore,
+    /// A pulse ends fewer rows than it examines.
+    PulsesEndFewerRows,
+
+    /// A request session belongs to whoever opened it. Older sessions end when this feature begins.
+    SessionsHaveOwners,
+    /// A lease records who created it.
+    LeasesHaveCreators,
+    /// The needs of an entry include the leases that it uses and the rows that its names resolve to.
+    NeedsFollowEffects,
+    /// A report to an instance reaches only a check of that instance.
+    ReportsReachOwnChecks,
+    /// A host's lease removes its node only if it is a check of the node, not of an instance.
+    OnlyNodeChecksRemoveNodes,
+    /// The mass failure of one service holds no other service.
+    HoldsHaveAScope,
+    /// An alias check doesn't copy name and output of a check that its author may be unable to read.
+    AliasesCopyReadableTexts,
+    /// A command is refused if its [work](crate::work) exceeds a limit.
+    WorkIsBounded,
+    /// Restoring config entries from a snapshot, without the limits on work.
+    ConfigRestore,
+    /// A very large deletion leaves its rows to later entries, however many other deletions wait.
+    LargeDeletionsAlwaysWait,
+    /// Removals of servers, leadership transfers and new sealing keys are recorded with their operator.
+    OperationsAudited,
+    /// The mirror's safeguards are stored, and an operator can confirm deletions or force a cutover.
+    MirrorKeepsSafeguards,
+}
+
+impl Feature {
+    /// Any feature of the highest level.
+    pub(crate) const NEWEST: Self = Self::MirrorKeepsSafeguards;
+
+    /// First feature level that has this feature. It never changes after a release.
+    pub const fn level(self) -> u32 {
+        match self {
+            // Release 0.1.0.
+            Self::Base => 1,
+            // Release 0.3.0.
+            Self::CatalogTxn
+            | Self::Quota
+            | Self::RemovedServersNodesKept
+            | Self::JoiningReplacesAssignments
+            | Self::SessionsExemptFromQuota
+            | Self::SessionsReservedForServers
+            | Self::DoomedLeasesAreNoOrphans
+            | Self::SweepFollowsWrites => 2,
+            // Release 0.4.0 brought levels 3 to 7.
+            Self::RegistrationDetails
+            | Self::MemberAddresses
+            | Self::NamesIgnoreCase
+            | Self::ClientCommandsInterpreted
+            | Self::OutputEventsDelayed
+            | Self::MassFailuresAreHeld
+            | Self::DeletesArchiveLater
+            | Self::NodesTaggedByIpVersion => 3,
+            Self::Governance
+            | Self::Audit
+            | Self::Secrets
+            | Self::SealingKeysNamed
+            | Self::EntriesHoldAuthorizations => 4,
+            Self::HostAgents
+            | Self::ConfigEntries
+            | Self::PreparedQueries
+            | Self::UserEvents
+            | Self::Autopilot
+            | Self::KeysRestore => 5,
+            Self::Mesh | Self::Mirror => 6,
+            Self::Etcd | Self::LargeValues | Self::IdleEntriesSweepMore | Self::PulsesEndFewerRows => 7,
+            // Release 0.5.0.
+            Self::SessionsHaveOwners
+            | Self::LeasesHaveCreators
+            | Self::NeedsFollowEffects
+            | Self::ReportsReachOwnChecks
+            | Self::OnlyNodeChecksRemoveNodes
+            | Self::HoldsHaveAScope
+            | Self::AliasesCopyReadableTexts
+            | Self::WorkIsBounded
+            | Self::ConfigRestore
+            | Self::LargeDeletionsAlwaysWait
+            | Self::OperationsAudited
+            | Self::MirrorKeepsSafeguards => 8,
+        }
+    }
+}
+
+impl State {
+    /// True if the feature level in force has the feature.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.feature_level >= feature.level()
+    }
+}
