@@ -1,4 +1,4 @@
-//! Benchmark of deletions of many keys: measures the delay that a deletion causes for the entries behind it.
+//! Benchmark of deletions of many keys: measures the delay that a deletion causes for the entries after it.
 //!
 //! `cargo run --release -p spine-core --example delete_bench` deletes ranges of several sizes from a state with twice
 //! as many keys, and publishes the state after each entry as the node does. It prints the time of the deletion itself,
@@ -21,7 +21,7 @@ const RUNS: usize = 3;
 fn main() {
     for rules in [2, RULES_KNOWN] {
         println!("rules {rules}: milliseconds, best of {RUNS} runs");
-        println!("   keys  leased    deletion  publication  behind it  entries");
+        println!("   keys  leased    deletion  publication   after it  entries");
         for (keys, leased) in [(10_000, false), (50_000, false), (100_000, false), (100_000, true)] {
             let runs: Vec<_> = (0..RUNS).map(|_| measure(rules, keys, leased)).collect();
             let best = runs.iter().min_by_key(|run| run.deletion).expect("some runs");
@@ -29,7 +29,7 @@ fn main() {
                 "{keys:>7} {leased:>7} {:>11.1} {:>12.1} {:>10.1} {:>8}",
                 millis(best.deletion),
                 millis(best.publication),
-                millis(best.behind),
+                millis(best.after),
                 best.entries
             );
         }
@@ -42,7 +42,7 @@ struct Run {
     /// Time to publish the state after the deletion, and to drop the previous one.
     publication: Duration,
     /// Time of the slowest entry with 64 puts after the deletion, including its publication.
-    behind: Duration,
+    after: Duration,
     /// Number of entries until all rows were archived and the change log had dropped the deletion.
     entries: usize,
 }
@@ -64,7 +64,7 @@ fn measure(rules: u32, keys: u64, leased: bool) -> Run {
     drop(batch);
     let publication = spent().saturating_sub(begin);
 
-    let (mut behind, mut entries) = (Duration::ZERO, 0);
+    let (mut after, mut entries) = (Duration::ZERO, 0);
     // Runs until all rows are archived and the change log has dropped the deletion.
     for number in 0.. {
         if state.kv().is_swept() && state.changes().oldest() > deleted {
@@ -75,10 +75,10 @@ fn measure(rules: u32, keys: u64, leased: bool) -> Run {
         let begin = spent();
         state.apply(&puts);
         drop(std::mem::replace(&mut published, state.clone()));
-        behind = behind.max(spent().saturating_sub(begin));
+        after = after.max(spent().saturating_sub(begin));
         entries += 1;
     }
-    Run { deletion, publication, behind, entries }
+    Run { deletion, publication, after, entries }
 }
 
 /// Creates a state with this number of keys to delete, and as many others.

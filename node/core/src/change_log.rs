@@ -18,7 +18,7 @@ use crate::{
 pub struct ChangeLog {
     requests: Tree<Index, LoggedRequest>,
     /// Totals of the dropped events.
-    behind: EventTotals,
+    dropped_totals: EventTotals,
     pub(crate) dropped: Index,
     /// Dropped requests that still take memory. A few are freed with each new request, because freeing all at once can
     /// take as long as thousands of writes.
@@ -94,12 +94,12 @@ impl ChangeLog {
     }
 
     fn totals(&self) -> EventTotals {
-        self.through().since(self.behind)
+        self.through().since(self.dropped_totals)
     }
 
     /// Totals of all events since the log began.
     fn through(&self) -> EventTotals {
-        self.requests.last().map_or(self.behind, |(_, last)| last.through)
+        self.requests.last().map_or(self.dropped_totals, |(_, last)| last.through)
     }
 
     /// Events from index `from` on that touch `interest`, about `max` at most. The events of one request are never
@@ -185,15 +185,15 @@ impl ChangeLog {
     /// Drops the events of the oldest requests until the log is within its limits.
     fn trim(&mut self, quota: u64) {
         let through = self.through();
-        let behind = |count: usize| match count.checked_sub(1) {
-            None => (self.dropped, self.behind),
+        let dropped_with = |count: usize| match count.checked_sub(1) {
+            None => (self.dropped, self.dropped_totals),
             Some(rank) => {
                 let (index, last) =
                     self.requests.nth(rank).expect("`count` is at most the number of requests");
                 (*index, last.through)
             }
         };
-        let enough = |count| through.since(behind(count).1).is_kept(quota);
+        let enough = |count| through.since(dropped_with(count).1).is_kept(quota);
         // Finds the number of requests to drop. It is nearly always 0 or 1, but a large request may push out many.
         let (mut too_few, mut count) = (0, 0);
         while !enough(count) {
@@ -209,14 +209,14 @@ impl ChangeLog {
             }
         }
         if count > 0 {
-            let (last, totals) = behind(count);
+            let (last, totals) = dropped_with(count);
             self.drop_through(last, totals);
         }
     }
 
     /// Drops all requests up to and including this one.
-    fn drop_through(&mut self, last: Index, behind: EventTotals) {
-        (self.dropped, self.behind) = (last, behind);
+    fn drop_through(&mut self, last: Index, totals: EventTotals) {
+        (self.dropped, self.dropped_totals) = (last, totals);
         if self.requests.first().is_some_and(|(first, _)| *first == last) {
             // This is the usual case, and much cheaper than taking a range.
             self.requests.remove(&last);

@@ -8,8 +8,8 @@ mod autopilot;
 mod catalog_txn;
 mod details;
 mod governance;
+mod keys_restore;
 mod operation;
-mod restore;
 mod row;
 mod secret;
 
@@ -24,8 +24,8 @@ pub use self::{
     catalog_txn::{CatalogKey, CatalogOp, CatalogRow, CatalogTxn},
     details::{CheckDetails, Locality, NodeDetails, Registration, ServiceDetails, ServicePort},
     governance::{AccessBootstrap, GovernanceChange, GovernanceRowId, GovernanceUpdate, GrantRevocation},
+    keys_restore::{KeysRestore, RestoredKey},
     operation::Operation,
-    restore::{KeysRestore, RestoredKey},
     secret::{EncryptedValue, NewDataKey, ResealedKey, SecretDelete, SecretPut, SecretUpdate},
 };
 use crate::{
@@ -194,7 +194,7 @@ pub enum Command {
     ConfigEntry(Box<ConfigUpdate>),
     /// Send an event to all clients that wait for it.
     EventFire(Box<UserEvent>),
-    /// Set how the leader judges the servers and changes the members.
+    /// Set how the leader assesses the servers and changes the members.
     AutopilotSet(AutopilotUpdate),
     /// Replace all keys of an interval by those of a snapshot.
     KeysRestore(KeysRestore),
@@ -362,7 +362,7 @@ pub struct CheckDefinition {
     pub name: Arc<str>,
     /// Note for display.
     pub notes: Arc<str>,
-    /// Instance that the check judges. `None` if it judges the node.
+    /// Instance that the check monitors. `None` if it monitors the node.
     pub service: Option<InstanceId>,
     /// Initial status. `None` means critical.
     pub status: Option<Status>,

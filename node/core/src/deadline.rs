@@ -100,8 +100,8 @@ impl Deadlines {
     /// Number of running lock delays.
     pub(crate) fn lock_delays(&self) -> usize {
         let first = DeadlineKey::LockDelay(Key::new());
-        let behind = DeadlineKey::Orphans(NodeName::least());
-        self.rows.count(first..behind)
+        let after = DeadlineKey::Orphans(NodeName::least());
+        self.rows.count(first..after)
     }
 
     /// Earliest position in the queue. Nothing is due before it.

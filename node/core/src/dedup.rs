@@ -172,7 +172,7 @@ impl RequestId {
 }
 
 /// Form in which an outcome is stored. If a success or its needs are too large, only the fact that it was applied is
-/// kept. A rejection that is too large isn't stored at all: it wrote nothing, so a repeat can be judged again.
+/// kept. A rejection that is too large isn't stored at all: it wrote nothing, so a repeat can be executed again.
 ///
 /// A request with an outdated authorization is authorized afresh and proposed again under the same number, so its rejection
 /// isn't its outcome.

@@ -49,7 +49,7 @@ pub enum Change {
     Node(NodeName, Delta<Arc<Node>>),
     /// Instance.
     Instance(InstanceKey, Delta<Arc<Instance>>),
-    /// Check. The service is the one whose instance it judges.
+    /// Check. The service is the one whose instance it monitors.
     Check(CheckKey, Option<ServiceName>, Delta<Arc<Check>>),
     /// A lease was created (`true`) or ended.
     Lease(LeaseId, bool),

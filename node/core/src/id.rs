@@ -141,7 +141,7 @@ name! {
     ServiceName, "service name"
 }
 impl ServiceName {
-    /// Next possible name. It sorts behind this name and before all longer names with this prefix.
+    /// Next possible name. It sorts after this name and before all longer names with this prefix.
     pub(crate) fn next(&self) -> Self {
         Self(format!("{}\0", self.0).into())
     }

@@ -74,7 +74,7 @@ pub const SESSION_OUTCOMES_MAX: usize = bound(1_024, 3);
 /// Greatest size of an outcome that a session stores completely, in bytes. Of a larger one it stores only that it was
 /// applied.
 pub const SESSION_OUTCOME_BYTES_MAX: usize = bound(1 << 10, 64);
-/// Time after its last use from which on a request session can be replaced. When all sessions are in use, a new one
+/// Idle time after which a request session can be replaced. When all sessions are in use, a new one
 /// replaces the least recently used one. This time is longer than any request is retried.
 pub const SESSION_REPLACEABLE_AFTER: Ttl = Ttl::seconds(60);
 /// Time after its last request at which a request session ends.
@@ -88,7 +88,7 @@ pub const LOG_BYTES_MAX: u64 = bound(256 << 20, 4 << 10) as u64;
 pub const TOMBSTONES_MAX: usize = bound(100_000, 4);
 /// Greatest number of rows that one `Pulse` examines. The next pulse continues.
 pub const PULSE_ROWS_MAX: usize = bound(1_000, 6);
-/// Number of examined rows for which an ended one counts since level 7. Writes behind a pulse wait for its work.
+/// Number of examined rows for which an ended one counts since level 7. Writes after a pulse wait for its work.
 pub(crate) const PULSE_ROW_COST: usize = bound(8, 1);
 /// Number of compacted versions that an entry drops, in addition to twice the number of its own changes.
 pub const COMPACT_VERSIONS_PER_ENTRY: usize = bound(256, 4);
@@ -241,7 +241,7 @@ pub const REGEX_COMPILED_BYTES_MAX: usize = 2 << 20;
 pub const CONFIG_ENTRIES_MAX: usize = bound(10_000, 5);
 /// Greatest encoded size of a config entry, in bytes.
 pub const CONFIG_ENTRY_BYTES_MAX: usize = bound(256 << 10, 256);
-/// Greatest number of nodes in a discovery chain, and of shares of one splitter with those behind it.
+/// Greatest number of nodes in a discovery chain, and of shares of one splitter with those that it leads to.
 pub const CHAIN_NODES_MAX: usize = bound(1_000, 4);
 /// Greatest number of splitters, or of redirects, that follow one another in a discovery chain.
 pub const CHAIN_DEPTH_MAX: usize = bound(32, 2);

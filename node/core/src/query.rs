@@ -280,7 +280,7 @@ impl Query for Services {
     }
 }
 
-/// Instance with its node and all checks that judge it.
+/// Instance with its node and all checks that monitor it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Endpoint {
     /// Node of the instance.

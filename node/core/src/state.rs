@@ -14,20 +14,20 @@ mod etcd;
 mod expire;
 mod governance;
 mod hold;
-mod late;
 mod lease;
+mod lost_revocations;
 mod member;
 mod mirror;
 mod nested_txn;
+mod new_cluster;
 mod register;
 mod renew;
 mod report;
-mod restoration;
-mod restored;
-mod resumed;
+mod restore_plan;
 mod rows;
 mod secret;
 mod session;
+mod settings;
 mod sidecar;
 mod stored;
 mod tables;
@@ -39,9 +39,9 @@ use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{hold::Hold, restoration::Restoration};
-use self::{late::LateScalars, session::Recalled};
+pub use self::{hold::Hold, restore_plan::Restoration};
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
+use self::{session::Recalled, settings::ClusterSettings};
 use crate::{
     access::{Governance, Need, Needs, SecretHash, UserLogin},
     audit::AuditTrail,
@@ -76,7 +76,7 @@ pub struct State {
     pub(crate) feature_level: u32,
     /// Quota in bytes, if it is smaller than the default.
     quota: Option<u64>,
-    late: LateScalars,
+    settings: ClusterSettings,
     kv: Kv,
     catalog: Catalog,
     health: Health,
@@ -144,7 +144,7 @@ impl Default for State {
             time: Time(0),
             feature_level: Feature::Base.level(),
             quota: None,
-            late: LateScalars::default(),
+            settings: ClusterSettings::default(),
             kv: Kv::default(),
             catalog: Catalog::default(),
             health: Health::default(),
@@ -326,7 +326,7 @@ impl State {
             }
         }
         for event in events {
-            self.bury_topics(&event.change);
+            self.remove_topics(&event.change);
         }
     }
 
@@ -337,24 +337,24 @@ impl State {
     }
 
     /// Moves the topics of removed nodes and services to the removed topics, of which a bounded number is kept.
-    fn bury_topics(&mut self, change: &Change) {
+    fn remove_topics(&mut self, change: &Change) {
         if let Change::Instance(_, Delta { before: Some(before), .. }) = change
             && let Some(service) = before.proxied_service()
             && self.catalog.proxies_of(&service).next().is_none()
         {
-            self.touched.bury(&Topic::Proxies(service));
+            self.touched.remove(&Topic::Proxies(service));
         }
         match change {
             Change::Node(name, Delta { after: None, .. }) if !self.has_node(name) => {
                 for topic in [Topic::Node(name.clone()), Topic::NodeServices(name.clone())] {
-                    self.touched.bury(&self.topic_key(topic));
+                    self.touched.remove(&self.topic_key(topic));
                 }
             }
             Change::Instance(_, Delta { before: Some(before), .. })
                 if !self.has_service(&before.service.name) =>
             {
                 let topic = Topic::Service(before.service.name.clone());
-                self.touched.bury(&self.topic_key(topic));
+                self.touched.remove(&self.topic_key(topic));
             }
             _ => {}
         }
@@ -362,7 +362,7 @@ impl State {
 
     /// Records that feature level 3 begins with the present request.
     pub(crate) fn begin_level_3(&mut self) {
-        self.late.level_3_since = self.index;
+        self.settings.level_3_since = self.index;
         self.touched.fold();
     }
 

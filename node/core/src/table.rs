@@ -134,37 +134,53 @@ pub fn row_digest(row: &[u8]) -> u128 {
 /// from falling after a removal. Their number is bounded. Dropping the oldest one raises `floor`, which then counts as
 /// a removal in every interval. This can cause a needless wake-up, but never a missed one.
 #[derive(Clone, Debug)]
-pub struct Graves<K> {
+pub struct Tombstones<K> {
     pub(crate) by_key: Tree<K, Index>,
     by_age: Tree<(Index, K), ()>,
     pub(crate) floor: Index,
 }
 
-impl<K> Default for Graves<K> {
+/// Earlier name of [`Tombstones`].
+#[deprecated(since = "0.5.0", note = "renamed to `Tombstones`")]
+pub type Graves<K> = Tombstones<K>;
+
+impl<K> Default for Tombstones<K> {
     fn default() -> Self {
         Self { by_key: Tree::new(), by_age: Tree::new(), floor: Index(0) }
     }
 }
 
-impl<K: Ord + Clone> Graves<K> {
+impl<K: Ord + Clone> Tombstones<K> {
     /// Records the removal of `key` at `index`.
-    pub fn bury(&mut self, key: K, index: Index) {
-        self.raise(&key);
+    pub fn insert(&mut self, key: K, index: Index) {
+        self.remove(&key);
         self.by_age.insert((index, key.clone()), ());
         self.by_key.insert(key, index);
         while self.by_key.len() > crate::limits::TOMBSTONES_MAX {
             let ((index, oldest), ()) = self.by_age.first().expect("both maps hold the same");
             let (index, oldest) = (*index, oldest.clone());
-            self.raise(&oldest);
+            self.remove(&oldest);
             self.floor = self.floor.max(index);
         }
     }
 
     /// Drops the tombstone of `key`, because the key exists again and its row has a newer index.
-    pub fn raise(&mut self, key: &K) {
+    pub fn remove(&mut self, key: &K) {
         if let Some(index) = self.by_key.remove(key) {
             self.by_age.remove(&(index, key.clone()));
         }
+    }
+
+    /// Earlier name of [`insert`](Self::insert).
+    #[deprecated(since = "0.5.0", note = "renamed to `insert`")]
+    pub fn bury(&mut self, key: K, index: Index) {
+        self.insert(key, index);
+    }
+
+    /// Earlier name of [`remove`](Self::remove).
+    #[deprecated(since = "0.5.0", note = "renamed to `remove`")]
+    pub fn raise(&mut self, key: &K) {
+        self.remove(key);
     }
 
     /// Index of the newest removal in an interval.

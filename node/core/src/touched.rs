@@ -3,7 +3,7 @@
 use crate::{
     event::Topic,
     id::Index,
-    table::{Graves, Table},
+    table::{Table, Tombstones},
     tree::Stamped,
 };
 
@@ -19,7 +19,7 @@ impl Stamped for Index {
 #[derive(Clone, Debug, Default)]
 pub struct Touched {
     pub(crate) live: Table<Topic, Index>,
-    pub(crate) gone: Graves<Topic>,
+    pub(crate) gone: Tombstones<Topic>,
 }
 
 impl Touched {
@@ -29,7 +29,7 @@ impl Touched {
         if matches!(topic, Topic::ConfigEntry(_) | Topic::ConfigKind(_)) {
             return;
         }
-        self.gone.raise(&topic);
+        self.gone.remove(&topic);
         self.live.put(topic, index);
     }
 
@@ -45,22 +45,28 @@ impl Touched {
         }
         let gone: Vec<_> = self.gone.by_key.iter().map(|(topic, index)| (topic.clone(), *index)).collect();
         for (topic, index) in gone.into_iter().filter(|(topic, _)| spelled(topic)) {
-            self.gone.raise(&topic);
+            self.gone.remove(&topic);
             let folded = topic.folded();
             let index = index.max(self.newest(&folded));
             if self.live.contains(&folded) {
                 self.live.put(folded, index);
             } else {
-                self.gone.bury(folded, index);
+                self.gone.insert(folded, index);
             }
         }
     }
 
     /// Moves `topic` to the removed topics, because its service or node was removed.
-    pub fn bury(&mut self, topic: &Topic) {
+    pub fn remove(&mut self, topic: &Topic) {
         if let Some(index) = self.live.remove(topic) {
-            self.gone.bury(topic.clone(), index);
+            self.gone.insert(topic.clone(), index);
         }
+    }
+
+    /// Earlier name of [`remove`](Self::remove).
+    #[deprecated(since = "0.5.0", note = "renamed to `remove`")]
+    pub fn bury(&mut self, topic: &Topic) {
+        self.remove(topic);
     }
 
     /// Index of the last change of `topic`.

@@ -52,7 +52,7 @@ impl<T: Stamped + ?Sized> Stamped for Arc<T> {
 
 /// Persistent ordered map from `K` to `V`. It also gives the number of entries and the newest [`Index`] of any range.
 ///
-/// `clone` is O(1). A range whose start is behind its end is empty and doesn't panic, because ranges come from clients.
+/// `clone` is O(1). A range whose start is after its end is empty and doesn't panic, because ranges come from clients.
 pub struct Tree<K, V> {
     root: Arc<TreeNode<K, V>>,
     summary: Summary,

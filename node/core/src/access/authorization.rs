@@ -102,7 +102,7 @@ impl AuthorizedRange {
     fn contains(&self, names: &NamePattern) -> bool {
         let ignores_case = self.resource.ignores_case();
         let begins = compare(&self.names.start, names.first(), ignores_case).is_le();
-        // The first name behind the interval must also be behind all needed names.
+        // The first name after the interval must also be after all needed names.
         begins
             && self.names.end.as_ref().is_none_or(|end| {
                 compare(end, names.first(), ignores_case).is_gt() && !names.reaches(end, ignores_case)

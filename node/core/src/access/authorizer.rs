@@ -39,7 +39,7 @@ impl Authorizer {
         AuthorizedRange::merged(ranges.collect())
     }
 
-    /// Judges the times of a credential.
+    /// Validates the times of a credential.
     ///
     /// # Errors
     /// [`Reason::Expired`] or [`Reason::NotYetValid`].
@@ -62,7 +62,7 @@ impl Principal {
     fn decide<'a>(&self, needs: impl Iterator<Item = &'a Need>) -> Decision {
         let mut first = None;
         for need in needs {
-            let verdict = self.rules.judge(need);
+            let verdict = self.rules.evaluate(need);
             if !verdict.allowed {
                 let reason = match verdict.rule {
                     _ if self.is_anonymous() => Reason::NoCredential,

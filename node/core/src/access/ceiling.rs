@@ -14,8 +14,8 @@ impl RuleSet {
         self.intervals(ceiling).into_iter().find_map(|(resource, names)| {
             NEEDED.into_iter().find_map(|access| {
                 let need = Need::one(access, resource, names.start.clone());
-                let verdict = self.judge(&need);
-                verdict.rule.filter(|_| verdict.allowed && !ceiling.judge(&need).allowed)
+                let verdict = self.evaluate(&need);
+                verdict.rule.filter(|_| verdict.allowed && !ceiling.evaluate(&need).allowed)
             })
         })
     }
@@ -29,7 +29,7 @@ impl RuleSet {
         for (resource, names) in self.intervals(other) {
             let allowed = NEEDED.map(|access| {
                 let need = Need::one(access, resource, names.start.clone());
-                self.judge(&need).allowed && other.judge(&need).allowed
+                self.evaluate(&need).allowed && other.evaluate(&need).allowed
             });
             match kept.last_mut() {
                 Some((last, before, same)) if (*last, *same) == (resource, allowed) => before.end = names.end,

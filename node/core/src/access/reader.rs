@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// The need, if it isn't met.
     pub fn require(&self, need: Need) -> Result<(), Need> {
-        if !self.mode.requires(&need) || self.rules.is_some_and(|rules| rules.judge(&need).allowed) {
+        if !self.mode.requires(&need) || self.rules.is_some_and(|rules| rules.evaluate(&need).allowed) {
             Ok(())
         } else {
             Err(need)

@@ -200,7 +200,7 @@ impl Governance {
     }
 }
 
-/// Version of the rows and settings by which grants are judged. Unlike the governance revision, it doesn't change with each
+/// Version of the rows and settings by which grants are validated. Unlike the governance revision, it doesn't change with each
 /// login, token or policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantRulesVersion {

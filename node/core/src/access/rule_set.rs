@@ -71,9 +71,15 @@ impl RuleSet {
         &self.rules
     }
 
-    /// Judges a need. An interval without names counts as its first name. Copies nothing.
+    /// Decides whether the rules meet a need. An interval without names counts as its first name. Copies nothing.
+    pub fn evaluate(&self, need: &Need) -> Verdict<'_> {
+        self.evaluate_steps(&self.steps[self.steps_of(need)], need.access)
+    }
+
+    /// Earlier name of [`evaluate`](Self::evaluate).
+    #[deprecated(since = "0.5.0", note = "renamed to `evaluate`")]
     pub fn judge(&self, need: &Need) -> Verdict<'_> {
-        self.judge_steps(&self.steps[self.steps_of(need)], need.access)
+        self.evaluate(need)
     }
 
     /// True if an access to one item is allowed. Copies nothing.
@@ -81,24 +87,24 @@ impl RuleSet {
         let position = steps::find(&self.steps, resource, name);
         position.is_some_and(|position| {
             let step = std::slice::from_ref(&self.steps[position]);
-            self.judge_steps(step, access).allowed
+            self.evaluate_steps(step, access).allowed
         })
     }
 
     /// Interval in which every name is allowed and which contains the needed names. `None` if the need isn't met.
     pub fn authorized(&self, need: &Need) -> Option<AuthorizedRange> {
         let touched = self.steps_of(need);
-        if !self.judge_steps(&self.steps[touched.clone()], need.access).allowed {
+        if !self.evaluate_steps(&self.steps[touched.clone()], need.access).allowed {
             return None;
         }
-        let behind = self.steps.get(touched.end);
-        let behind = behind.filter(|step| step.resource == need.resource);
+        let next = self.steps.get(touched.end);
+        let next = next.filter(|step| step.resource == need.resource);
         Some(AuthorizedRange {
             resource: need.resource,
             access: need.access,
             names: KeyRange {
                 start: self.steps[touched.start].start.clone(),
-                end: behind.map(|step| step.start.clone()),
+                end: next.map(|step| step.start.clone()),
             },
         })
     }
@@ -120,7 +126,7 @@ impl RuleSet {
         first..first + 1 + others.count()
     }
 
-    fn judge_steps(&self, steps: &[Step], needed: Access) -> Verdict<'_> {
+    fn evaluate_steps(&self, steps: &[Step], needed: Access) -> Verdict<'_> {
         let mut first = None;
         for step in steps {
             let rule = step.decider(needed).map(|position| &self.rules[position]);

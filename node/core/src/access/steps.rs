@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The precedence of the rules is worked out when the steps are made. Finding the rule of a name is then a binary
-//! search, and an interval of names is judged by the steps that it touches.
+//! search, and an interval of names is decided by the steps that it touches.
 
 use std::{
     cmp::Ordering,
@@ -49,11 +49,11 @@ impl Step {
 
 /// Position of the step that contains a name. `None` if the resource has no rules.
 pub(super) fn find(steps: &[Step], resource: Resource, name: &[u8]) -> Option<usize> {
-    let behind = steps.partition_point(|step| {
+    let after = steps.partition_point(|step| {
         let order = step.resource.cmp(&resource);
         order.then_with(|| compare(&step.start, name, resource.ignores_case())).is_le()
     });
-    let position = behind.checked_sub(1)?;
+    let position = after.checked_sub(1)?;
     (steps[position].resource == resource).then_some(position)
 }
 
@@ -160,9 +160,9 @@ fn cover(pieces: &mut BTreeMap<Bytes, Deciders>, range: KeyRange, position: usiz
     if let Some(end) = &range.end
         && !pieces.contains_key(end)
     {
-        let (_, behind) =
+        let (_, after) =
             pieces.range::<Bytes, _>(..=end).next_back().expect("the first piece begins at the empty name");
-        pieces.insert(end.clone(), *behind);
+        pieces.insert(end.clone(), *after);
     }
     let end = range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
     let covered: Vec<Bytes> = pieces

@@ -52,7 +52,7 @@ pub enum BrokenLink {
     Missing {
         /// Index of the last record before the break.
         last: Index,
-        /// Index of the first record behind the break.
+        /// Index of the first record after the break.
         next: Index,
     },
 }

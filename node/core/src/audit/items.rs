@@ -55,12 +55,42 @@ fn changed_setting(command: &Command) -> Option<&'static str> {
         Command::HoldRelease => Some("hold"),
         Command::AutopilotSet(_) => Some("autopilot"),
         Command::Ca(_) => Some("ca"),
-        Command::Mirror(update) if update.changes_ownership() => Some("mirror"),
+        Command::Mirror(update) => update.changes_ownership().then_some("mirror"),
         Command::Etcd(update) => update.setting(),
         Command::AuditKeep(_) => Some("audit"),
         Command::Operation(Operation::Transfer(_)) => Some("leader"),
         Command::Operation(Operation::RotateSeal) => Some("seal"),
-        _ => None,
+        // These change no setting, or have an event that names it.
+        Command::Operation(
+            Operation::Remove(_) | Operation::ForceRemove(_) | Operation::Leave(_) | Operation::AgentLeave(_),
+        )
+        | Command::Put(_)
+        | Command::Delete(_)
+        | Command::Txn(_)
+        | Command::NestedTxn(_)
+        | Command::KeysRestore(_)
+        | Command::Register(_)
+        | Command::Registration(_)
+        | Command::Deregister(_)
+        | Command::CatalogTxn(_)
+        | Command::CheckUpdate(_)
+        | Command::LeaseGrant(_)
+        | Command::LeaseOpen(_)
+        | Command::LeaseRevoke(_)
+        | Command::Renew(_)
+        | Command::Pulse
+        | Command::OpenSession
+        | Command::MemberUp(_)
+        | Command::MemberStatus(_)
+        | Command::MemberAddresses(_)
+        | Command::MemberRemove(_)
+        | Command::CaRootSet(_)
+        | Command::CaRootInitial(_)
+        | Command::Governance(_)
+        | Command::Secret(_)
+        | Command::PreparedQuery(_)
+        | Command::ConfigEntry(_)
+        | Command::EventFire(_) => None,
     }
 }
 

@@ -204,7 +204,7 @@ impl Catalog {
             .map(|((_, key), ())| key)
     }
 
-    /// Instances of the services behind the given one, by service, node and id.
+    /// Instances of the services after the given one, by service, node and id.
     pub fn instances_after(&self, service: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
         let least = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
         let first = (service.folded().next(), least);

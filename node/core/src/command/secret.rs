@@ -59,7 +59,7 @@ pub struct NewDataKey {
     pub id: Arc<str>,
     /// Key, sealed with the sealing key of a server.
     pub sealed: Bytes,
-    /// Id of the newest data key that the author knows. If there is a newer one, nothing is stored.
+    /// Id of the newest data key that the author knows. The key is stored only if that is still the newest.
     pub after: Option<Arc<str>>,
 }
 
@@ -68,7 +68,7 @@ pub struct NewDataKey {
 pub struct ResealedKey {
     /// Id of the data key or of the CA root.
     pub id: Arc<str>,
-    /// Present sealed form. If it is another one, nothing is replaced.
+    /// Sealed form that the author has read. The key is replaced only if the stored form still equals it.
     pub before: Bytes,
     /// New sealed form.
     pub after: Bytes,

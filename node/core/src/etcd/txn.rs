@@ -1,7 +1,7 @@
 //! Nested transactions on keys.
 //!
 //! They differ from [`Txn`](crate::Txn) as etcd's differ from Consul's: an operation may be a transaction itself, may return the
-//! rows that it replaces, and has no condition of its own. All conditions, those of inner transactions too, are judged on the
+//! rows that it replaces, and has no condition of its own. All conditions, those of inner transactions too, are evaluated on the
 //! keys as they were before the request. No key is written twice.
 
 use std::{

@@ -17,7 +17,7 @@ use crate::{
 pub(crate) struct CheckFailure {
     /// Time at which the check became critical.
     pub(crate) at: Time,
-    /// Instance that the check judges. It is on the check's node.
+    /// Instance that the check monitors. It is on the check's node.
     pub(crate) instance: InstanceId,
 }
 

@@ -62,11 +62,17 @@ impl Check {
         self.details.is_alias().then_some(node)
     }
 
-    /// Instance that the check judges. `None` if it judges the node.
-    pub fn judged(&self) -> Option<InstanceKey> {
+    /// Instance that the check monitors. `None` if it monitors the node.
+    pub fn instance_key(&self) -> Option<InstanceKey> {
         let id = self.definition.service.clone()?;
         let node = self.node.clone();
         Some(InstanceKey { node, id })
+    }
+
+    /// Earlier name of [`instance_key`](Self::instance_key).
+    #[deprecated(since = "0.5.0", note = "renamed to `instance_key`")]
+    pub fn judged(&self) -> Option<InstanceKey> {
+        self.instance_key()
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Health {
-    /// Writes or removes a row, and emits the event. `service` is the one whose instance the check judges.
+    /// Writes or removes a row, and emits the event. `service` is the one whose instance the check monitors.
     pub(crate) fn write(
         &mut self,
         w: &mut Writer,

@@ -197,9 +197,9 @@ impl Kv {
             self.history.put(tombstone, Version(None));
         }
         self.history.put((key.clone(), row.mod_revision), Version(Some(row)));
-        let deleted_again = self.graves.by_key.get(&key).is_some_and(|later| *later > index);
+        let deleted_again = self.tombstones.by_key.get(&key).is_some_and(|later| *later > index);
         if !self.rows.contains(&key) && !deleted_again {
-            self.graves.bury(key.clone(), index);
+            self.tombstones.insert(key.clone(), index);
         }
         self.revisions.insert(position, key);
     }
@@ -343,8 +343,8 @@ mod tests {
         assert_eq!(later.archive(usize::MAX), 1);
         assert_eq!(sums(&later), sums(&at_once));
         assert_eq!(later.revisions, at_once.revisions);
-        assert_eq!(later.graves.by_key, at_once.graves.by_key);
-        assert_eq!(later.graves.floor, at_once.graves.floor);
+        assert_eq!(later.tombstones.by_key, at_once.tombstones.by_key);
+        assert_eq!(later.tombstones.floor, at_once.tombstones.floor);
     }
 
     #[test]
@@ -470,10 +470,10 @@ mod tests {
         fn check_newest(&self, changed: &BTreeMap<Key, Index>) {
             for (key, index) in changed {
                 let newest = self.kv.newest(&KeyRange::one(key.clone()));
-                assert_eq!(newest, self.kv.graves.floor.max(*index), "{key:?}");
+                assert_eq!(newest, self.kv.tombstones.floor.max(*index), "{key:?}");
             }
-            let buried = self.kv.graves.by_key.iter();
-            assert!(buried.map(|(key, _)| key).all(|key| self.kv.get(key).is_none()));
+            let deleted = self.kv.tombstones.by_key.iter();
+            assert!(deleted.map(|(key, _)| key).all(|key| self.kv.get(key).is_none()));
         }
     }
 

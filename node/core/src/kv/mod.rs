@@ -6,7 +6,7 @@ mod mvcc;
 mod past;
 mod past_index;
 mod range;
-mod restored;
+mod replace_range;
 mod selection;
 mod txn;
 

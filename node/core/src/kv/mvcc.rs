@@ -2,7 +2,7 @@
 //!
 //! `rows` holds the present rows. `history` holds versions that a later put replaced, and tombstones. `revisions` holds
 //! the key that each revision changed, in order. A compaction raises the floor of readable revisions at once. Later
-//! entries drop the versions behind it, a bounded number each. Rows of a deletion of many keys are first moved to
+//! entries drop the versions below it, a bounded number each. Rows of a deletion of many keys are first moved to
 //! `deletions`: see [`Deletion`].
 
 use std::{ops::Bound, sync::Arc};
@@ -16,7 +16,7 @@ use crate::{
     event::{Change, Delta},
     id::{Index, Key, LeaseId, Revision},
     outcome::{Outcome, Rejection, Unmet},
-    table::{Graves, Table},
+    table::{Table, Tombstones},
     tree::{Stamped, Tree},
     writer::Writer,
 };
@@ -59,7 +59,7 @@ pub struct Kv {
     /// and the number of the change within it.
     pub(crate) deletions: Tree<(Revision, u32), Deletion>,
     pub(crate) revisions: Tree<(Revision, u32), Key>,
-    pub(crate) graves: Graves<Key>,
+    pub(crate) tombstones: Tombstones<Key>,
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
     /// Position in `revisions` at which the sweep of compacted versions continues.
@@ -90,7 +90,7 @@ impl Default for Kv {
             history: Table::default(),
             deletions: Tree::new(),
             revisions: Tree::new(),
-            graves: Graves::default(),
+            tombstones: Tombstones::default(),
             // A new store of etcd is at revision 1.
             revision: Revision(1),
             compacted: Revision(0),
@@ -145,7 +145,7 @@ impl Kv {
         self.rows
             .newest(range.bounds())
             .unwrap_or_default()
-            .max(self.graves.newest(range.bounds()))
+            .max(self.tombstones.newest(range.bounds()))
             .max(deleted.map(|deletion| deletion.index).max().unwrap_or_default())
     }
 
@@ -160,7 +160,7 @@ impl Kv {
         Page { more: count > rows.len() as u64, rows, count, revision: self.revision }
     }
 
-    /// Names of the keys with a prefix. With a separator, each name is cut after the first separator behind the prefix.
+    /// Names of the keys with a prefix. With a separator, each name is cut after the first separator after the prefix.
     pub fn names(&self, prefix: &Key, separator: Option<&[u8]>) -> Vec<Key> {
         let range = KeyRange::prefix(prefix.clone());
         let Some(separator) = separator.filter(|separator| !separator.is_empty()) else {
@@ -385,12 +385,12 @@ impl Kv {
             self.by_lease.remove(&(lease, key.clone()));
         }
         if let Some(row) = &after {
-            self.graves.raise(key);
+            self.tombstones.remove(key);
             self.load_row(key.clone(), row.clone());
         } else {
             self.history.put((key.clone(), self.revision), Version(None));
             self.rows.remove(key);
-            self.graves.bury(key.clone(), w.index);
+            self.tombstones.insert(key.clone(), w.index);
         }
         w.emit(Change::Key(key.clone(), Delta { before, after }));
     }

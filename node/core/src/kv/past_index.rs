@@ -10,7 +10,7 @@ use std::{ops::Range, sync::Arc};
 use super::{KeyRange, Kv, KvRow, RangeRead};
 use crate::id::{Key, Revision};
 
-/// Number of scans of all their keys from which on reads are cheaper with an index.
+/// Reads are cheaper with an index if they would scan all their keys at least this often.
 const SCANS_PER_INDEX: u64 = 4;
 
 /// Rows of a store at the revisions of some reads.

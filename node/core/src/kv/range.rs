@@ -12,7 +12,7 @@ use crate::id::Key;
 pub struct KeyRange {
     /// First key of the interval.
     pub start: Key,
-    /// First key behind the interval.
+    /// First key after the interval.
     pub end: Option<Key>,
 }
 
@@ -67,7 +67,7 @@ impl KeyRange {
     /// Converts the interval to the bounds that ordered maps take.
     pub fn bounds(&self) -> (Bound<Key>, Bound<Key>) {
         if self.is_empty() {
-            // A map may panic if the start is behind the end.
+            // A map may panic if the start is after the end.
             return (Bound::Included(self.start.clone()), Bound::Excluded(self.start.clone()));
         }
         let end = self.end.clone().map_or(Bound::Unbounded, Bound::Excluded);

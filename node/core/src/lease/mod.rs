@@ -77,9 +77,15 @@ impl Leases {
     }
 
     /// Ids of the leases with an id greater than `after`, or of all leases.
-    pub fn behind(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
+    pub fn ids_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.rows.range((start, Bound::Unbounded)).map(|(id, _)| *id)
+    }
+
+    /// Earlier name of [`ids_after`](Self::ids_after).
+    #[deprecated(since = "0.5.0", note = "renamed to `ids_after`")]
+    pub fn behind(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
+        self.ids_after(after)
     }
 
     /// Terms of a lease. `None` for a plain lease, which only has a time to live.

@@ -21,7 +21,7 @@ pub enum CatalogDone {
     Node(Arc<Node>),
     /// An instance was read or registered.
     Instance(Arc<Instance>),
-    /// A check was read or registered. The second field is the instance that it judges, if any.
+    /// A check was read or registered. The second field is the instance that it monitors, if any.
     Check(Arc<Check>, Option<Arc<Instance>>),
     /// A row was removed.
     Removed {

@@ -48,7 +48,7 @@ pub struct AuditPage {
     pub records: Vec<LinkedRecord>,
     /// Index from which the next page is read.
     pub next: Index,
-    /// True if there are records behind this page. They needn't be accepted by the filter.
+    /// True if there are records after this page. They needn't be accepted by the filter.
     pub more: bool,
     /// Part of the records that is kept.
     pub retention: AuditRetention,

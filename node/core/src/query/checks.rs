@@ -13,12 +13,12 @@ use crate::{
     state::State,
 };
 
-/// Check with its node and the instance that it judges.
+/// Check with its node and the instance that it monitors.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckView {
     /// Check.
     pub check: Arc<Check>,
-    /// Instance that the check judges. `None` if it judges the node. In answers of [`AllChecks`] the index covers only
+    /// Instance that the check monitors. `None` if it monitors the node. In answers of [`AllChecks`] the index covers only
     /// the name and the tags of the instance.
     pub instance: Option<Arc<Instance>>,
     /// Node of the check.
@@ -38,8 +38,7 @@ impl CheckView {
     }
 
     fn of(state: &State, check: &Arc<Check>) -> Self {
-        let judged = check.judged();
-        let instance = judged.and_then(|key| state.catalog().instance(&key).cloned());
+        let instance = check.instance_key().and_then(|key| state.catalog().instance(&key).cloned());
         let node = state.catalog().node(&check.node).expect("a check's node has a row").clone();
         Self { check: check.clone(), instance, node }
     }

@@ -130,7 +130,7 @@ impl Query for TimedLeases {
                 keys: keys.cloned().collect(),
             })
         };
-        let all = state.leases().behind(None).take_while(|id| u64::try_from(id.0).is_ok());
+        let all = state.leases().ids_after(None).take_while(|id| u64::try_from(id.0).is_ok());
         let leases = match self.only {
             Some(id) => timed(id).into_iter().collect(),
             None => all.filter_map(timed).collect(),

@@ -10,7 +10,7 @@ use crate::{
     outcome::{CatalogDone, Outcome},
 };
 
-/// Function that may replace a check. It also gets the service that the check judges, if there is one and it is known.
+/// Function that may replace a check. It also gets the service that the check monitors, if there is one and it is known.
 pub type CheckVisitor<'a> = dyn FnMut(&mut Arc<Check>, Option<&ServiceName>) + 'a;
 
 /// Function that shows a visitor all checks in a value.
@@ -74,7 +74,7 @@ impl HoldsChecks for Event {
         };
         if let Some(before) = before {
             // The event names only the new service of a check that has moved to another instance.
-            let has_moved = after.as_ref().is_some_and(|after| after.judged() != before.judged());
+            let has_moved = after.as_ref().is_some_and(|after| after.instance_key() != before.instance_key());
             visit(before, service.as_ref().filter(|_| !has_moved));
         }
         if let Some(after) = after {

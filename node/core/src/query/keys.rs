@@ -159,7 +159,7 @@ impl Query for CountKeys {
     }
 }
 
-/// Names of the keys with a prefix. With a separator, each name is cut after the first separator behind the prefix, and
+/// Names of the keys with a prefix. With a separator, each name is cut after the first separator after the prefix, and
 /// listed once.
 #[derive(Clone, Debug)]
 pub struct KeyNames {

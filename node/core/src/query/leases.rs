@@ -130,7 +130,7 @@ impl Query for AllLeases {
                 let of_node = state.leases().on_node(node);
                 Box::new(of_node.filter(|id| self.after.is_none_or(|after| *id > after)))
             }
-            None => Box::new(state.leases().behind(self.after)),
+            None => Box::new(state.leases().ids_after(self.after)),
         };
         let found =
             ids.take(self.limit.unwrap_or(usize::MAX)).filter_map(|id| LeaseView::of(state, id)).collect();
@@ -142,7 +142,8 @@ impl Query for AllLeases {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        self.limit.is_none_or(|limit| limit > LARGE_ROWS) && has_many_rows(state.leases().behind(self.after))
+        self.limit.is_none_or(|limit| limit > LARGE_ROWS)
+            && has_many_rows(state.leases().ids_after(self.after))
     }
 
     fn restrict(&self, mut leases: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {

@@ -76,8 +76,8 @@ impl KeyQueue {
                 let Some(slash) = slash.filter(|_| !includes_deeper) else {
                     return Some((key, row));
                 };
-                let behind = [&key[..name + slash], &[b'/' + 1]].concat();
-                rest = rows_from(behind.into());
+                let after = [&key[..name + slash], &[b'/' + 1]].concat();
+                rest = rows_from(after.into());
             }
         })
     }
@@ -102,12 +102,12 @@ impl KeyQueue {
 #[derive(Clone, Debug)]
 pub struct FirstInQueue(pub KeyQueue);
 
-/// First place of a queue, and the length of the queue behind it.
+/// First place of a queue, and the length of the queue after it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QueueFront {
     /// First place. `None` if the queue is empty.
     pub first: Option<QueuePlace>,
-    /// Number of places behind the first.
+    /// Number of places after the first.
     pub waiting: usize,
 }
 

@@ -39,8 +39,8 @@ impl State {
         CaView {
             trusted_for: trusted_for.collect(),
             roots,
-            leaf_ttl: self.late.ca.leaf_ttl(),
-            rotated: self.late.ca.rotated.clone(),
+            leaf_ttl: self.settings.ca.leaf_ttl(),
+            rotated: self.settings.ca.rotated.clone(),
         }
     }
 
@@ -59,10 +59,10 @@ impl State {
             return Ok(Outcome::Stored(StoredDone::Missing));
         };
         match update {
-            CaUpdate::SetLeafTtl(ttl) if *ttl == self.late.ca.leaf_ttl() => {}
+            CaUpdate::SetLeafTtl(ttl) if *ttl == self.settings.ca.leaf_ttl() => {}
             CaUpdate::SetLeafTtl(ttl) => {
-                self.late.ca.earlier_leaf_ttl = self.late.ca.longest_leaf_ttl();
-                self.late.ca.leaf_ttl = Some(*ttl);
+                self.settings.ca.earlier_leaf_ttl = self.settings.ca.longest_leaf_ttl();
+                self.settings.ca.leaf_ttl = Some(*ttl);
                 w.emit(Change::CaRoots(active));
             }
             CaUpdate::Rotate(rotation) => {
@@ -87,10 +87,10 @@ impl State {
     ) -> Result<(), Rejection> {
         self.set_ca_root(w, root)?;
         // The second lifetime is for a server that is cut off, and goes on signing with the old root.
-        let overlap = Ttl(2 * self.late.ca.longest_leaf_ttl().0);
+        let overlap = Ttl(2 * self.settings.ca.longest_leaf_ttl().0);
         self.deadlines.set(DeadlineKey::CaRoot(link.replaced.clone()), w.time.after(overlap));
-        self.late.ca.earlier_leaf_ttl = Ttl(0);
-        Arc::make_mut(&mut self.late.ca.rotated).insert(root.id.clone(), link.clone());
+        self.settings.ca.earlier_leaf_ttl = Ttl(0);
+        Arc::make_mut(&mut self.settings.ca.rotated).insert(root.id.clone(), link.clone());
         Ok(())
     }
 
@@ -101,7 +101,7 @@ impl State {
         };
         self.ca_roots.remove(id);
         self.deadlines.clear(&DeadlineKey::CaRoot(id.clone()));
-        Arc::make_mut(&mut self.late.ca.rotated).remove(id);
+        Arc::make_mut(&mut self.settings.ca.rotated).remove(id);
         w.emit(Change::CaRoots(active));
     }
 

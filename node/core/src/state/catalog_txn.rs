@@ -146,8 +146,7 @@ impl State {
             CatalogKey::Instance(key) => CatalogDone::Instance(self.catalog.instance(key)?.clone()),
             CatalogKey::Check(key) => {
                 let check = self.health.check(key)?.clone();
-                let judged = check.judged();
-                let instance = judged.and_then(|key| self.catalog.instance(&key).cloned());
+                let instance = check.instance_key().and_then(|key| self.catalog.instance(&key).cloned());
                 CatalogDone::Check(check, instance)
             }
         })

@@ -101,7 +101,7 @@ impl State {
         let Some(instance) = self.catalog.instance(key) else {
             return Weights::default();
         };
-        let is_old = instance.modify_index <= self.late.level_3_since;
+        let is_old = instance.modify_index <= self.settings.level_3_since;
         let weights = instance.service.weights;
         if is_old && weights == NO_WEIGHTS { Weights::default() } else { weights }
     }

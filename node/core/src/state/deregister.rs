@@ -150,9 +150,9 @@ impl State {
     }
 
     pub(super) fn remove_check(&mut self, w: &mut Writer, key: &CheckKey) -> bool {
-        let judged = self.health.check(key).and_then(|check| check.definition.service.clone());
+        let instance = self.health.check(key).and_then(|check| check.definition.service.clone());
         let found = self.drop_check(w, key);
-        self.update_aliases(w, &key.node, judged.as_ref());
+        self.update_aliases(w, &key.node, instance.as_ref());
         found
     }
 

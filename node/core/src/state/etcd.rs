@@ -18,7 +18,7 @@ use crate::{
 impl State {
     /// Announced members and alarms.
     pub fn etcd_cluster(&self) -> &Arc<EtcdCluster> {
-        &self.late.etcd
+        &self.settings.etcd
     }
 
     /// Holder of a user's token, and the time at which the token ends.
@@ -47,23 +47,23 @@ impl State {
                     return Err(EtcdRejection::NotLearner.into());
                 }
                 announcement.node.ok_or(EtcdRejection::LearnerNotReady)?;
-                Arc::make_mut(&mut self.late.etcd).announced.insert(*id, announcement);
+                Arc::make_mut(&mut self.settings.etcd).announced.insert(*id, announcement);
             }
             EtcdUpdate::WithdrawMember(id) => {
                 if self.announcement(*id)?.node.is_some() {
                     return Err(Rejection::invalid("the member has joined meanwhile; remove it again"));
                 }
-                Arc::make_mut(&mut self.late.etcd).announced.remove(id);
+                Arc::make_mut(&mut self.settings.etcd).announced.remove(id);
             }
             EtcdUpdate::RaiseAlarm(alarm) => {
-                let alarms = &mut Arc::make_mut(&mut self.late.etcd).alarms;
+                let alarms = &mut Arc::make_mut(&mut self.settings.etcd).alarms;
                 if !alarms.contains(alarm) && alarms.len() >= limits::ALARMS_MAX {
                     return Err(Rejection::too_many("alarms", limits::ALARMS_MAX));
                 }
                 alarms.insert(*alarm);
             }
             EtcdUpdate::DisarmAlarm(alarm) => {
-                Arc::make_mut(&mut self.late.etcd).alarms.remove(alarm);
+                Arc::make_mut(&mut self.settings.etcd).alarms.remove(alarm);
             }
             EtcdUpdate::KeepToken { secret, login, ttl } => {
                 if !self.user_tokens.contains(secret) && self.user_tokens.len() >= limits::TOKENS_MAX {
@@ -78,7 +78,7 @@ impl State {
 
     /// Announcement of a member. A server that joined without one gets an empty one.
     fn announcement(&self, id: u64) -> Result<Announcement, EtcdRejection> {
-        let cluster = &self.late.etcd;
+        let cluster = &self.settings.etcd;
         let unannounced = || {
             let member = self.members().find(|member| cluster.member_id(member.id) == id)?;
             Some(Announcement { node: Some(member.id), ..Announcement::default() })
@@ -88,7 +88,7 @@ impl State {
     }
 
     fn check_new_member(&self, id: u64, is_learner: bool) -> Result<(), Rejection> {
-        let announced = &self.late.etcd.announced;
+        let announced = &self.settings.etcd.announced;
         if self.announcement(id).is_ok() {
             return Err(EtcdRejection::MemberExists.into());
         }
@@ -107,7 +107,7 @@ impl State {
 
     /// Stores an announcement, unless another member has one of its addresses.
     fn announce(&mut self, id: u64, announcement: Announcement) -> Result<(), EtcdRejection> {
-        let announced = self.late.etcd.announced.iter().filter(|(other, _)| **other != id);
+        let announced = self.settings.etcd.announced.iter().filter(|(other, _)| **other != id);
         let running = self.members().filter(|member| Some(member.id) != announcement.node);
         let is_taken = announced
             .flat_map(|(_, other)| other.addresses())
@@ -116,18 +116,18 @@ impl State {
         if is_taken {
             return Err(EtcdRejection::PeerUrlExists);
         }
-        Arc::make_mut(&mut self.late.etcd).announced.insert(id, announcement);
+        Arc::make_mut(&mut self.settings.etcd).announced.insert(id, announcement);
         Ok(())
     }
 
     /// Updates the announcements of the servers that have joined, moved or left.
     pub(super) fn follow_members(&mut self, events: &[Event]) {
-        if self.late.etcd.announced.is_empty() {
+        if self.settings.etcd.announced.is_empty() {
             return;
         }
         for event in events {
             if let Change::Member(_, Delta { before, after }) = &event.change {
-                Arc::make_mut(&mut self.late.etcd).record_member(before.as_deref(), after.as_deref());
+                Arc::make_mut(&mut self.settings.etcd).record_member(before.as_deref(), after.as_deref());
             }
         }
     }
@@ -142,14 +142,14 @@ impl State {
             return Ok(());
         }
         self.check_not_corrupt()?;
-        if self.late.etcd.has_alarm(AlarmKind::NoSpace) && request.command.grows(self.feature_level) {
+        if self.settings.etcd.has_alarm(AlarmKind::NoSpace) && request.command.grows(self.feature_level) {
             return Err(EtcdRejection::NoSpace.into());
         }
         Ok(())
     }
 
     pub(crate) fn check_not_corrupt(&self) -> Result<(), Rejection> {
-        if self.late.etcd.has_alarm(AlarmKind::Corrupt) {
+        if self.settings.etcd.has_alarm(AlarmKind::Corrupt) {
             return Err(EtcdRejection::Corrupt.into());
         }
         Ok(())

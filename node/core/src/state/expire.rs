@@ -95,8 +95,9 @@ impl State {
             return;
         }
         // Whoever writes the check of an instance may have no right to its node.
-        let judges_node = check.definition.service.is_none() || !self.has(Feature::OnlyNodeChecksRemoveNodes);
-        if check.details.host_lease && judges_node {
+        let removes_node =
+            check.definition.service.is_none() || !self.has(Feature::OnlyNodeChecksRemoveNodes);
+        if check.details.host_lease && removes_node {
             self.remove_node(w, &key.node);
         } else if let Some(id) = check.definition.service.clone() {
             self.remove_instance(w, &InstanceKey { node: key.node.clone(), id });

@@ -59,9 +59,9 @@ enum HoldScope {
 impl State {
     /// Mass failure that is held now, if any.
     pub fn hold(&self) -> Option<Hold> {
-        self.late.held_since.map(|since| Hold {
+        self.settings.held_since.map(|since| Hold {
             since,
-            suspects: match &self.late.held_service {
+            suspects: match &self.settings.held_service {
                 Some(service) => self.check_failures.count(&service.name),
                 None => self.check_failures.instances(),
             },
@@ -70,11 +70,11 @@ impl State {
 
     /// Longest hold of a mass failure. 0 disables holding.
     pub fn hold_limit(&self) -> Ttl {
-        self.late.hold_limit.unwrap_or(limits::HOLD_LIMIT_DEFAULT)
+        self.settings.hold_limit.unwrap_or(limits::HOLD_LIMIT_DEFAULT)
     }
 
     pub(super) fn set_hold_limit(&mut self, w: &mut Writer, limit: Ttl) -> Outcome {
-        self.late.hold_limit = (limit != limits::HOLD_LIMIT_DEFAULT).then_some(limit);
+        self.settings.hold_limit = (limit != limits::HOLD_LIMIT_DEFAULT).then_some(limit);
         if limit == Ttl(0) {
             self.end_hold(w);
         }
@@ -99,7 +99,7 @@ impl State {
         self.drop_old_failures(Time(w.time.0.saturating_sub(limits::MASS_FAILURE_WITHIN.0)));
         self.check_failures.add(check.key(), CheckFailure { at: w.time, instance });
         if self.has(Feature::HoldsHaveAScope)
-            && let (Some(instance), Some(service)) = (check.judged(), self.service_of(check))
+            && let (Some(instance), Some(service)) = (check.instance_key(), self.service_of(check))
         {
             self.check_failures.set_service(instance, with_sidecars(&service));
         }
@@ -114,12 +114,12 @@ impl State {
 
     /// Drops the failures before a time, except for those that are held.
     fn drop_old_failures(&mut self, before: Time) {
-        match &mut self.late.held_service {
+        match &mut self.settings.held_service {
             Some(service) => {
                 let since = std::mem::replace(&mut service.dropped_before, before);
                 self.check_failures.remove_others(&service.name, since..before);
             }
-            None if self.late.held_since.is_none() => self.check_failures.remove_before(before),
+            None if self.settings.held_since.is_none() => self.check_failures.remove_before(before),
             None => {}
         }
     }
@@ -142,7 +142,7 @@ impl State {
     /// Begins a hold, or changes the services that it protects.
     fn set_hold_scope(&mut self, w: &mut Writer, scope: HoldScope) {
         let before = self.held_services();
-        let since = *self.late.held_since.get_or_insert(w.time);
+        let since = *self.settings.held_since.get_or_insert(w.time);
         // The hold of the cluster gets its full time, however long one service was held before. It gets it only once, so that
         // this service can't prolong it for ever.
         let first_end = since.after(self.hold_limit());
@@ -150,7 +150,7 @@ impl State {
         if end.is_none() || (scope == HoldScope::Cluster && end == Some(first_end)) {
             self.deadlines.set(DeadlineKey::Hold, w.time.after(self.hold_limit()));
         }
-        self.late.held_service = match scope {
+        self.settings.held_service = match scope {
             HoldScope::Cluster => None,
             HoldScope::Service(name) => Some(HeldService { name, dropped_before: Time(0) }),
         };
@@ -163,23 +163,23 @@ impl State {
     /// Ends the hold, if there is one. Suspects that are still critical don't count any more: only a new mass failure
     /// begins another hold.
     pub(super) fn end_hold(&mut self, w: &mut Writer) {
-        if self.late.held_since.is_none() {
+        if self.settings.held_since.is_none() {
             return;
         }
         for service in self.held_services() {
             w.emit(Change::Hold(service, false));
         }
-        self.late.held_since = None;
+        self.settings.held_since = None;
         self.deadlines.clear(&DeadlineKey::Hold);
-        self.check_failures = match self.late.held_service.take() {
+        self.check_failures = match self.settings.held_service.take() {
             Some(service) => self.check_failures.without(&service.name),
             None => CheckFailures::default(),
         };
     }
 
     fn hold_scope(&self) -> Option<HoldScope> {
-        self.late.held_since?;
-        let service = self.late.held_service.as_ref();
+        self.settings.held_since?;
+        let service = self.settings.held_service.as_ref();
         Some(service.map_or(HoldScope::Cluster, |service| HoldScope::Service(service.name.clone())))
     }
 
@@ -198,12 +198,12 @@ impl State {
 
     /// Services with suspects. Their answers depend on the hold.
     fn held_services(&self) -> BTreeSet<ServiceName> {
-        let is_held = |key: &&InstanceKey| match &self.late.held_service {
+        let is_held = |key: &&InstanceKey| match &self.settings.held_service {
             Some(service) => self.check_failures.services.get(key) == Some(&service.name),
             None => true,
         };
         let service = |key: &InstanceKey| self.catalog.instance(key).map(|row| row.service.name.clone());
-        if self.late.held_since.is_none() {
+        if self.settings.held_since.is_none() {
             return BTreeSet::new();
         }
         let failed = self.check_failures.failed_instances();
@@ -212,8 +212,8 @@ impl State {
 
     /// True if a check's instance is a suspect, so that it isn't deregistered for being critical.
     pub(super) fn is_suspect(&self, check: &CheckKey) -> bool {
-        self.late.held_since.is_some()
-            && match &self.late.held_service {
+        self.settings.held_since.is_some()
+            && match &self.settings.held_service {
                 Some(service) => self.check_failures.service_of(check) == Some(&service.name),
                 None => self.check_failures.rows.contains(check),
             }
@@ -231,7 +231,7 @@ impl State {
     }
 
     fn hold_suspects(&self, mut endpoints: Vec<Endpoint>, through_aliases: bool) -> Vec<Endpoint> {
-        if self.late.held_since.is_none() {
+        if self.settings.held_since.is_none() {
             return endpoints;
         }
         let left = endpoints.iter().filter(|endpoint| endpoint.status() != Status::Critical);

@@ -36,20 +36,20 @@ const OUTPUT_DOWN: &str = "Agent not live or unreachable";
 impl State {
     /// Further addresses of a server.
     pub fn addresses_of(&self, member: &NodeName) -> Addresses {
-        self.late.member_addresses.get(member).cloned().unwrap_or_default()
+        self.settings.member_addresses.get(member).cloned().unwrap_or_default()
     }
 
-    /// Settings by which the leader judges the servers and changes the members.
+    /// Settings by which the leader assesses the servers and changes the members.
     pub fn autopilot(&self) -> StoredAutopilot {
-        self.late.autopilot.unwrap_or_default()
+        self.settings.autopilot.unwrap_or_default()
     }
 
     pub(super) fn set_autopilot(&mut self, w: &Writer, update: AutopilotUpdate) -> Outcome {
         let before = self.autopilot();
         let written = update.guard.is_none_or(|guard| guard == before.modify_index);
         if written {
-            let is_first = self.late.autopilot.is_none();
-            self.late.autopilot = Some(StoredAutopilot {
+            let is_first = self.settings.autopilot.is_none();
+            self.settings.autopilot = Some(StoredAutopilot {
                 settings: update.settings,
                 create_index: if is_first { w.index } else { before.create_index },
                 modify_index: w.index,
@@ -66,7 +66,7 @@ impl State {
     }
 
     fn set_addresses(&mut self, member: &NodeName, addresses: Addresses) {
-        let all = Arc::make_mut(&mut self.late.member_addresses);
+        let all = Arc::make_mut(&mut self.settings.member_addresses);
         if addresses.is_empty() {
             all.remove(member);
         } else {

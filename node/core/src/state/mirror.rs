@@ -25,16 +25,16 @@ use crate::{
 impl State {
     /// Record of the mirror. `None` if no registry is mirrored.
     pub(crate) fn mirror(&self) -> Option<&Arc<Mirror>> {
-        self.late.mirror.as_ref()
+        self.settings.mirror.as_ref()
     }
 
     pub(crate) fn mirror_safeguards(&self) -> &Arc<Safeguards> {
-        &self.late.mirror_safeguards
+        &self.settings.mirror_safeguards
     }
 
     /// Record of the mirror, if one holds the lock.
     pub(crate) fn running_mirror(&self) -> Option<&Mirror> {
-        self.late.mirror.as_deref().filter(|mirror| self.leases.holds(mirror.lease))
+        self.settings.mirror.as_deref().filter(|mirror| self.leases.holds(mirror.lease))
     }
 
     pub(super) fn update_mirror(
@@ -81,18 +81,18 @@ impl State {
         }
         match &next {
             Some(next) => {
-                let safeguards = Arc::make_mut(&mut self.late.mirror_safeguards);
+                let safeguards = Arc::make_mut(&mut self.settings.mirror_safeguards);
                 safeguards.is_cutover_forced |= matches!(update, MirrorUpdate::ForceCutover(_));
                 safeguards.is_cutover_forced &= next.ownership.cutover.is_some();
             }
-            None => self.late.mirror_safeguards = Arc::default(),
+            None => self.settings.mirror_safeguards = Arc::default(),
         }
-        self.late.mirror = next.map(Arc::new);
+        self.settings.mirror = next.map(Arc::new);
         Ok(Outcome::MirrorUpdated)
     }
 
     fn remember(&mut self, subject: &Subject, safeguard: &Safeguard) -> Result<Outcome, Rejection> {
-        let mut next = Safeguards::clone(&self.late.mirror_safeguards);
+        let mut next = Safeguards::clone(&self.settings.mirror_safeguards);
         let before = if *safeguard == Safeguard::default() {
             next.by_subject.remove(subject)
         } else {
@@ -112,16 +112,16 @@ impl State {
             let what = "the mirror's memory".into();
             return Err(Rejection::TooLarge { what, size, limit });
         }
-        self.late.mirror_safeguards = Arc::new(next);
+        self.settings.mirror_safeguards = Arc::new(next);
         Ok(Outcome::MirrorUpdated)
     }
 
     fn confirm(&mut self, subject: &Subject, plan: &str) -> Result<Outcome, Rejection> {
-        let held = self.late.mirror_safeguards.by_subject.get(subject);
+        let held = self.settings.mirror_safeguards.by_subject.get(subject);
         if held.and_then(|held| held.plan.as_deref()) != Some(plan) {
             return Err(conflict(format!("no plan {plan:?} is held; it may have changed")));
         }
-        Arc::make_mut(&mut self.late.mirror_safeguards).confirmed.insert(subject.clone());
+        Arc::make_mut(&mut self.settings.mirror_safeguards).confirmed.insert(subject.clone());
         Ok(Outcome::MirrorUpdated)
     }
 
@@ -211,7 +211,7 @@ impl State {
         }
         let changed = w.events.iter().filter_map(|event| match &event.change {
             Change::Instance(key, _) => Some(key.clone()),
-            Change::Check(_, _, check) => check.after.as_ref().or(check.before.as_ref())?.judged(),
+            Change::Check(_, _, check) => check.after.as_ref().or(check.before.as_ref())?.instance_key(),
             _ => None,
         });
         for key in changed.collect::<BTreeSet<_>>() {

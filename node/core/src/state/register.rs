@@ -185,7 +185,7 @@ impl State {
         let before = self.health.check(&key).cloned();
         let mut affected = check.definition.service.clone();
         if let Some(before) = before.filter(|row| row.definition.service != check.definition.service) {
-            // The check now judges another instance or the node. Watchers of the previous one must see it removed.
+            // The check now monitors another instance or the node. Watchers of the previous one must see it removed.
             let left = self.service_of(&before);
             self.health.write(w, &key, left, None);
             affected = None;
@@ -219,9 +219,9 @@ impl State {
         set(self, DeadlineKey::Implicit(key.clone()), forgotten);
     }
 
-    /// Service whose instance a check judges.
+    /// Service whose instance a check monitors.
     pub(super) fn service_of(&self, check: &Check) -> Option<ServiceName> {
-        let instance = self.catalog.instance(&check.judged()?)?;
+        let instance = self.catalog.instance(&check.instance_key()?)?;
         Some(instance.service.name.clone())
     }
 

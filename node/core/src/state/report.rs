@@ -92,7 +92,8 @@ impl State {
         Ok(match self.health.check(&key) {
             // The second check of the instance `web` is `service:web:2`, as is the only check of an instance `web:2`.
             Some(check)
-                if self.has(Feature::ReportsReachOwnChecks) && check.judged().as_ref() != Some(&instance) =>
+                if self.has(Feature::ReportsReachOwnChecks)
+                    && check.instance_key().as_ref() != Some(&instance) =>
             {
                 return Err(unknown());
             }

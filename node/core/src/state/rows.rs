@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{State, late::LateScalars, tables::TableNumber};
+use super::{State, settings::ClusterSettings, tables::TableNumber};
 use crate::{
     access::Governance,
     change_log::ChangeLog,
@@ -176,7 +176,7 @@ impl Rows for Governance {
     }
 }
 
-impl Rows for LateScalars {
+impl Rows for ClusterSettings {
     fn count(&self) -> usize {
         usize::from(!self.is_empty())
     }
@@ -201,7 +201,7 @@ pub(crate) struct HeaderBuilder {
     scalars: Option<Scalars>,
     tables: TableDigests,
     quota: Option<u64>,
-    late: LateScalars,
+    settings: ClusterSettings,
 }
 
 impl HeaderBuilder {
@@ -214,8 +214,8 @@ impl HeaderBuilder {
         } else if table == TableNumber::Quota {
             let ((), quota) = decode_pair(body)?;
             self.quota = Some(known_quota(quota)?);
-        } else if table == TableNumber::LateScalars {
-            ((), self.late) = decode_pair(body)?;
+        } else if table == TableNumber::ClusterSettings {
+            ((), self.settings) = decode_pair(body)?;
         } else {
             self.tables.add(table.digest_part(), || row_digest(body));
         }
@@ -231,7 +231,7 @@ impl HeaderBuilder {
             index: scalars.index,
             revision: scalars.revision,
             time: scalars.time,
-            digest: digest(&scalars, &self.tables, self.quota, &self.late),
+            digest: digest(&scalars, &self.tables, self.quota, &self.settings),
         })
     }
 }
@@ -261,13 +261,13 @@ impl TableDigests {
 
 /// Digest of the state. Everything that came after the first release only changes it if it is set or has rows. So a
 /// state without it has the same digest as in older releases.
-fn digest(scalars: &Scalars, tables: &TableDigests, quota: Option<u64>, late: &LateScalars) -> u128 {
+fn digest(scalars: &Scalars, tables: &TableDigests, quota: Option<u64>, settings: &ClusterSettings) -> u128 {
     let mut digest = row_digest(&codec::encode_row(&(scalars, tables.first)));
     if let Some(quota) = quota {
         digest = row_digest(&codec::encode_row(&(digest, quota)));
     }
-    if !late.is_empty() {
-        digest = row_digest(&codec::encode_row(&(digest, late)));
+    if !settings.is_empty() {
+        digest = row_digest(&codec::encode_row(&(digest, settings)));
     }
     for later in tables.later.iter().filter(|(_, sum)| **sum != 0) {
         digest = row_digest(&codec::encode_row(&(digest, later)));
@@ -288,7 +288,7 @@ impl State {
     ///
     /// It doesn't include the change log, whose events repeat earlier content of the rows.
     pub fn digest(&self) -> u128 {
-        digest(&self.scalars(), &self.table_digests(), self.quota, &self.late)
+        digest(&self.scalars(), &self.table_digests(), self.quota, &self.settings)
     }
 
     /// Numbers of rows for display, with the names of the tables.
@@ -312,7 +312,7 @@ impl State {
             revision: self.kv.revision,
             compacted: self.kv.compacted,
             swept: self.kv.swept,
-            key_floor: self.kv.graves.floor,
+            key_floor: self.kv.tombstones.floor,
             topic_floor: self.touched.gone.floor,
             log_dropped: self.changes.dropped,
         }
@@ -325,7 +325,7 @@ impl State {
         self.kv.revision = scalars.revision;
         self.kv.compacted = scalars.compacted;
         self.kv.swept = scalars.swept;
-        self.kv.graves.floor = scalars.key_floor;
+        self.kv.tombstones.floor = scalars.key_floor;
         self.touched.gone.floor = scalars.topic_floor;
         self.changes.dropped = scalars.log_dropped;
     }
@@ -350,7 +350,7 @@ mod tests {
             for (part, sum) in parts {
                 tables.add(Some(*part), || *sum);
             }
-            digest(&State::new().scalars(), &tables, None, &LateScalars::default())
+            digest(&State::new().scalars(), &tables, None, &ClusterSettings::default())
         };
         assert_eq!(digest_with(&[(12, 0), (13, 0)]), State::new().digest());
         let digests = [&[(12, 1)][..], &[(13, 1)], &[(12, 1), (13, 1)], &[(11, 1)]].map(digest_with);

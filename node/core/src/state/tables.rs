@@ -99,13 +99,14 @@ macro_rules! load_row {
 // - its rows
 // - the function that loads a row, if there are derived indexes
 //
-// This is the order of a snapshot. Checks must come after the instances that they judge.
+// This is the order of a snapshot. Checks must come after the instances that they monitor.
 tables! { state:
     Scalars = 0, None, None, *state, |(), scalars| state.load_scalars(scalars);
     Keys = 1, Some(0), Some("keys"), state.kv.rows, |key, row| state.kv.load_row(key, row);
     History = 2, Some(1), Some("old versions of keys"), state.kv.history;
     Revisions = 3, None, None, state.kv.revisions, |at, key| state.kv.revisions.insert(at, key);
-    KeyGraves = 4, None, None, state.kv.graves.by_key, |key, index| state.kv.graves.bury(key, index);
+    KeyTombstones = 4, None, None, state.kv.tombstones.by_key,
+        |key, index| state.kv.tombstones.insert(key, index);
     Nodes = 5, Some(2), Some("nodes"), state.catalog.nodes,
         |NodeName { .. }, row| state.catalog.load_node(row);
     Instances = 6, Some(3), Some("service instances"), state.catalog.instances,
@@ -121,14 +122,14 @@ tables! { state:
     Members = 12, Some(9), Some("servers"), state.members;
     CaRoots = 13, Some(10), Some("CA roots"), state.ca_roots;
     Touched = 14, Some(11), None, state.touched.live;
-    TopicGraves = 15, None, None, state.touched.gone.by_key,
-        |topic, index| state.touched.gone.bury(topic, index);
+    TopicTombstones = 15, None, None, state.touched.gone.by_key,
+        |topic, index| state.touched.gone.insert(topic, index);
     Events = 16, None, Some("events"), state.changes, |at, event| state.changes.load(at, event);
     Liveness = 18, Some(9), None, state.liveness;
     LeaseTerms = 19, Some(5), None, state.leases.terms, |id, row| state.leases.load_terms(id, row);
     Fences = 20, Some(0), None, state.kv.fences;
     Quota = 21, None, None, state.quota, |(), quota| state.quota = Some(known_quota(quota)?);
-    LateScalars = 22, None, None, state.late, |(), late| state.late = late;
+    ClusterSettings = 22, None, None, state.settings, |(), settings| state.settings = settings;
     CheckFailures = 23, Some(4), None, state.check_failures.rows,
         |key, row| state.check_failures.add(key, row);
     Deletions = 24, Some(1), Some("old versions of keys"), state.kv.deletions,

@@ -352,7 +352,7 @@ impl<'a> Compiler<'a> {
         self.add(ChainNode::Splitter { service, splits })
     }
 
-    /// Shares of a service's splitter. Those of further splitters behind it are multiplied with its own. Empty if there is no
+    /// Shares of a service's splitter. Those of further splitters that it leads to are multiplied with its own. Empty if there is no
     /// splitter.
     fn splits(&mut self, service: &Arc<str>) -> Result<Vec<ChainSplit>, String> {
         let Some(ChainPart::Splitter(splits)) = self.part(ConfigKind::ServiceSplitter, service)? else {
@@ -380,15 +380,15 @@ impl<'a> Compiler<'a> {
         let mut found = Vec::new();
         for ServiceSplit { weight, to } in splits {
             let is_other = !to.service.is_empty() && !to.service.eq_ignore_ascii_case(service);
-            let behind =
+            let nested =
                 if is_other && to.subset.is_empty() { self.splits(&to.service)? } else { Vec::new() };
-            if behind.is_empty() {
+            if nested.is_empty() {
                 let to_service = if to.service.is_empty() { service } else { &to.service };
                 let next = self.resolver(self.target(to_service, &to.subset))?;
                 found.push(ChainSplit { weight: *weight, next });
             }
             found.extend(
-                behind
+                nested
                     .into_iter()
                     .map(|split| ChainSplit { weight: (split.weight * weight + WHOLE / 2) / WHOLE, ..split }),
             );

@@ -471,7 +471,7 @@ fn insert_entry<K: Clone, V: Stamped>(
     Some((right_keys[0].clone(), Child::new(TreeNode::Leaf { keys: right_keys, values: right_values })))
 }
 
-/// Inserts the upper part of child `at` behind it. If the branch is then too wide, it is split, and the upper part is
+/// Inserts the upper part of child `at` after it. If the branch is then too wide, it is split, and the upper part is
 /// returned. The branch is split like a leaf.
 fn insert_child<K, V: Stamped>(
     lows: &mut Vec<K>,

@@ -176,7 +176,7 @@ proptest! {
 }
 
 #[test]
-fn a_range_whose_start_is_behind_its_end_is_empty() {
+fn a_range_whose_start_is_after_its_end_is_empty() {
     let tree: Tree<_, _> = (0..100).map(|key| (key, ())).collect();
     let (start, end) = (50, 10);
     assert_eq!(tree.range(start..end).next(), None);

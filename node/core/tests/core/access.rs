@@ -1,7 +1,7 @@
-//! Access rules against a naive evaluator, which judges every name of a small alphabet by the definition.
+//! Access rules against a naive evaluator, which evaluates every name of a small alphabet by the definition.
 //!
 //! The names of the rules and needs are at most two letters long. All names of up to three letters, with letters just
-//! before and behind those of the rules, contain at least one name of each interval that rules can cut.
+//! before and after those of the rules, contain at least one name of each interval that rules can cut.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -20,18 +20,18 @@ use crate::{fuzz::fuzz, script::access::with};
 
 /// Letters of rules and needs.
 const WRITTEN: &[u8] = b"abB\xff";
-/// Letters of the judged names.
-const JUDGED: &[u8] = b"\0abcBC\xff";
+/// Letters of the tested names.
+const TESTED: &[u8] = b"\0abcBC\xff";
 const RESOURCES: [Resource; 3] = [Resource::Service, Resource::Key, Resource::Operator];
 const NEEDED: [Access; 3] = [Access::Read, Access::List, Access::Write];
 
-/// All names that are judged. Those of resources that ignore the case are in lower case.
+/// All names that are tested. Those of resources that ignore the case are in lower case.
 fn names(resource: Resource) -> Vec<Vec<u8>> {
     let mut names = vec![Vec::new()];
     let mut longest = names.clone();
     for _ in 0..3 {
         let longer = longest.iter().flat_map(|name| {
-            JUDGED.iter().map(|letter| {
+            TESTED.iter().map(|letter| {
                 let mut name = name.clone();
                 name.push(*letter);
                 name
@@ -78,7 +78,7 @@ fn rules_of(rules: &[Rule], resource: Resource) -> Vec<Rule> {
     rules.map(compared).collect()
 }
 
-/// Judges one name by the definition. The rules are those of its resource.
+/// Evaluates one name by the definition. The rules are those of its resource.
 fn allows(rules: &[Rule], name: &[u8], needed: Access) -> bool {
     let matching = || rules.iter().filter(|rule| matches(&rule.names, name));
     let best = matching().map(|rule| precedence(&rule.names)).max();
@@ -121,7 +121,7 @@ fn need() -> impl Strategy<Value = Need> {
     })
 }
 
-/// All judged names that a need includes. An empty interval counts as its first name.
+/// All tested names that a need includes. An empty interval counts as its first name.
 fn needed_names(need: &Need) -> Vec<Vec<u8>> {
     let pattern = if need.resource.ignores_case() { need.names.clone().folded() } else { need.names.clone() };
     let first = match &pattern {
@@ -137,11 +137,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn needs_are_judged_by_the_definition(rules in rules(), need in need()) {
+    fn needs_are_evaluated_by_the_definition(rules in rules(), need in need()) {
         let set = RuleSet::new(rules.clone()).unwrap();
         let rules = rules_of(&rules, need.resource);
         let expected = needed_names(&need).iter().all(|name| allows(&rules, name, need.access));
-        prop_assert_eq!(set.judge(&need).allowed, expected, "{:?}", set);
+        prop_assert_eq!(set.evaluate(&need).allowed, expected, "{:?}", set);
         let authorized = set.authorized(&need);
         prop_assert_eq!(authorized.is_some(), expected);
         if let Some(range) = authorized {
@@ -183,7 +183,7 @@ proptest! {
         let mut authorizer = Authorizer::default();
         authorizer.settings.mode = Mode::All;
         let ranges = authorizer.ranges(&principal(&set), &needs);
-        for need in needs.iter().filter(|need| set.judge(need).allowed) {
+        for need in needs.iter().filter(|need| set.evaluate(need).allowed) {
             prop_assert!(ranges.iter().any(|range| range.covers(need)), "{} {:?}", need, ranges);
         }
         for range in &ranges {
@@ -215,7 +215,7 @@ proptest! {
                 let allowed = [0, 1].map(|set| allows(&rules[set], &name, access));
                 exceeds |= allowed == [true, false];
                 let need = Need::one(access, resource, name);
-                let found = narrowed.judge(&need).allowed;
+                let found = narrowed.evaluate(&need).allowed;
                 prop_assert_eq!(found, allowed == [true, true], "{} {:?}", need, narrowed);
             }
         }

@@ -1,7 +1,7 @@
 //! Rights follow effects: whatever a command changes, its author may write.
 //!
 //! Principals with random rights send random commands, each authorized as the leader does it. The rows that a command has
-//! changed are found by comparing the tables, and judged by [`permitted`], which doesn't know the needs of commands. The
+//! changed are found by comparing the tables, and checked by [`permitted`], which doesn't know the needs of commands. The
 //! same is done for what the command changes later, when deadlines pass.
 //!
 //! A failure prints its steps in the language of the scripts. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` give other plays.
@@ -152,7 +152,7 @@ impl Play {
             }
             Author::Token(token) => {
                 if let Some(request) = self.authorize(token, request) {
-                    self.judge(token, request, &step.line);
+                    self.check_changes(token, request, &step.line);
                 }
             }
         }
@@ -199,8 +199,8 @@ impl Play {
         })
     }
 
-    /// Applies a token's request, and judges what it has changed.
-    fn judge(&mut self, token: usize, request: Request, line: &str) {
+    /// Applies a token's request, and checks what it has changed.
+    fn check_changes(&mut self, token: usize, request: Request, line: &str) {
         let (before, id) = (self.state.clone(), request.id);
         let applied = apply(&mut self.state, Ttl(0), request);
         let code = applied.result.as_ref().err().map(|rejection| rejection.row().code);

@@ -1,7 +1,7 @@
 //! Revocation: no write takes effect after the right to it was taken away.
 //!
 //! Random plays change the governance tables while authorized requests are on their way. Each request that is applied must be
-//! allowed by the tables of that moment, judged afresh. And a request that is applied right after its authorization is never
+//! allowed by the tables of that moment, evaluated afresh. And a request that is applied right after its authorization is never
 //! stale, so that a leader that authorizes it again makes progress.
 
 use std::sync::Arc;

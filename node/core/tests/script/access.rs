@@ -296,7 +296,7 @@ fn stored_form<T: Serialize + DeserializeOwned + PartialEq + Debug>(row: Option<
 }
 
 fn verdict(rules: &RuleSet, need: &Need) -> String {
-    let verdict = rules.judge(need);
+    let verdict = rules.evaluate(need);
     let answer = if verdict.allowed { "yes" } else { "no" };
     let rule = verdict.rule.map_or("no rule".into(), ToString::to_string);
     format!("{answer}: {rule}")

@@ -312,7 +312,7 @@ pub(crate) fn service_definition(
     })
 }
 
-/// `ID@SERVICE:KIND[:LENGTH][,status=S][,deregister=D]`. Without `@SERVICE` the check judges the node.
+/// `ID@SERVICE:KIND[:LENGTH][,status=S][,deregister=D]`. Without `@SERVICE` the check monitors the node.
 pub(crate) fn check_definition(text: &str) -> Result<CheckDefinition, Box<dyn Error>> {
     let mut parts = text.split(',');
     let place = parts.next().unwrap_or_default();

@@ -48,12 +48,12 @@ impl Needs<'_> {
 
     /// Adds the needs for the rows that calls by id reach now, and would miss once a new check has this id. A report
     /// names a check, or an instance whose check `service:ID` it means.
-    fn add_rows_hidden_by(&mut self, check: &CheckKey, judges_node: bool) {
+    fn add_rows_hidden_by(&mut self, check: &CheckKey, is_node_check: bool) {
         let id = check.id.as_str();
         for node in self.state.nodes_sharing_ids(&check.node) {
             let other = check_key(node, &check.id);
             // Servers have the same checks of their machines, such as `disk`, and each reports to its own.
-            let is_twin = |other: &Arc<Check>| judges_node && other.judged().is_none();
+            let is_twin = |other: &Arc<Check>| is_node_check && other.instance_key().is_none();
             if !self.state.health().check(&other).is_some_and(is_twin) {
                 self.add_check(Access::Write, &other);
             }
@@ -174,9 +174,9 @@ impl Needs<'_> {
         }
     }
 
-    /// Adds the need for a check, if it exists: access to the service or the node that it judges.
+    /// Adds the need for a check, if it exists: access to the service or the node that it monitors.
     pub(super) fn add_check(&mut self, access: Access, key: &CheckKey) {
-        match self.state.health().check(key).map(|check| check.judged()) {
+        match self.state.health().check(key).map(|check| check.instance_key()) {
             Some(Some(instance)) => self.add_instance(access, &instance),
             Some(None) => self.add_node(access, &key.node),
             None => {}

@@ -73,7 +73,7 @@ impl State {
         if !self.has(Feature::AliasesCopyReadableTexts) {
             return true;
         }
-        match check.judged() {
+        match check.instance_key() {
             Some(key) => self
                 .catalog
                 .instance(&key)

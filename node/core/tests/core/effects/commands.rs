@@ -20,7 +20,7 @@ pub(super) struct Step {
 pub(super) enum Author {
     /// Client with the token of this number.
     Token(usize),
-    /// The cluster itself, after some time has passed. Its commands aren't judged.
+    /// The cluster itself, after some time has passed. Its commands aren't checked.
     Cluster { after: Ttl },
 }
 
@@ -30,7 +30,7 @@ impl Step {
     }
 }
 
-/// Parts of the expressions, by their placeholders. A part may use those behind it.
+/// Parts of the expressions, by their placeholders. A part may use those after it.
 const PARTS: [(&str, &str); 15] = [
     (
         "<catalog op>",

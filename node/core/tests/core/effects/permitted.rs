@@ -61,7 +61,7 @@ impl Effect<'_> {
             LEASES | 19 | 46 => self.lease(row.read()),
             10 => self.deadline(&row.read()),
             11 | 17 | 44 | 45 => self.session(row.read()),
-            // The services that a hold affects are judged by their answers.
+            // The services that a hold affects are checked by their answers.
             22 if self.old.hold() != self.new.hold() => Ok(()),
             12 | 13 | 21 | 22 | 37 => unnamed(Resource::Operator),
             26..=33 | 38 | 39 | 43 => unnamed(Resource::Governance),
@@ -83,7 +83,7 @@ impl Effect<'_> {
     }
 
     pub(super) fn may(&self, access: Access, resource: Resource, name: &str) -> bool {
-        self.author.rules.judge(&Need::named(access, resource, name)).allowed
+        self.author.rules.evaluate(&Need::named(access, resource, name)).allowed
     }
 
     fn may_write_key(&self, key: &Key) -> bool {
@@ -128,7 +128,7 @@ impl Effect<'_> {
         let kv = self.before.kv();
         let keys: Vec<_> = kv.of_lease(id).chain(kv.locked_by(id)).collect();
         self.own_leases.contains(&id)
-            || self.author.rules.judge(&Need::all(Access::Write, Resource::Key)).allowed
+            || self.author.rules.evaluate(&Need::all(Access::Write, Resource::Key)).allowed
             || (!keys.is_empty() && keys.into_iter().all(|key| self.may_write_key(key)))
     }
 
@@ -212,7 +212,7 @@ impl Effect<'_> {
         }
         let may_write = |state: &State| {
             let check = state.health().check(key)?;
-            Some(match check.judged().and_then(|key| state.catalog().instance(&key)) {
+            Some(match check.instance_key().and_then(|key| state.catalog().instance(&key)) {
                 Some(instance) => self.may_write_instance(instance),
                 None => {
                     self.may(Access::Write, Resource::Node, key.node.as_str())
@@ -248,7 +248,7 @@ impl Effect<'_> {
             DeadlineKey::Heartbeat(instance) => self.instance(instance),
             DeadlineKey::Session(id) => self.session(*id),
             DeadlineKey::LockDelay(key) => self.key(key),
-            // Their effects are judged when they are due.
+            // Their effects are checked when they are due.
             DeadlineKey::Orphans(_) | DeadlineKey::Hold => Ok(()),
             DeadlineKey::CaRoot(_) => self.named(Resource::Operator, ""),
             DeadlineKey::UserToken(_) => self.named(Resource::Governance, ""),

@@ -60,7 +60,7 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..40)
 }
 
-/// Number of keys that [`many_keys`] writes: more than a deletion and the entry behind it archive.
+/// Number of keys that [`many_keys`] writes: more than a deletion and the entry after it archive.
 const MANY: usize = 5 * TXN_OPS_MAX;
 
 /// Steps that write many keys below `a/`, delete them at once, and read them in between.

@@ -83,9 +83,9 @@ impl Model {
             CatalogKey::Instance(_) => CatalogDone::Instance(self.instance(&row_key(key))?),
             CatalogKey::Check(id) => {
                 let check = self.checks.get(&row_key(key))?.to_core(&id.node);
-                let judged = check.definition.service.as_ref();
-                let judged = judged.map(|service| (id.node.to_string(), service.to_string()));
-                CatalogDone::Check(Arc::new(check), judged.and_then(|judged| self.instance(&judged)))
+                let monitored = check.definition.service.as_ref();
+                let monitored = monitored.map(|service| (id.node.to_string(), service.to_string()));
+                CatalogDone::Check(Arc::new(check), monitored.and_then(|monitored| self.instance(&monitored)))
             }
         })
     }

@@ -77,10 +77,10 @@ impl Check {
 }
 
 impl Model {
-    /// Checks that judge an instance.
+    /// Checks that monitor an instance.
     pub(super) fn checks_of(&self, (node, id): &RowKey) -> Vec<RowKey> {
-        let judges = |row: &Check| row.definition.service.as_ref().is_some_and(|of| of.as_str() == id);
-        let checks = self.checks.iter().filter(|(key, row)| key.0 == *node && judges(row));
+        let monitors = |row: &Check| row.definition.service.as_ref().is_some_and(|of| of.as_str() == id);
+        let checks = self.checks.iter().filter(|(key, row)| key.0 == *node && monitors(row));
         checks.map(|(key, _)| key.clone()).collect()
     }
 
@@ -106,8 +106,8 @@ impl Model {
                 continue;
             }
             changed = true;
-            let judged = before.and_then(|row| row.definition.service);
-            for id in judged.iter().chain(&definition.service) {
+            let monitored = before.and_then(|row| row.definition.service);
+            for id in monitored.iter().chain(&definition.service) {
                 if own != Some(id) {
                     let instance = (register.node.to_string(), id.to_string());
                     self.forget_registration(&instance);

@@ -1,4 +1,4 @@
-//! Restoring keys from a snapshot into a running cluster.
+//! Command that restores keys from a snapshot into a running cluster.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

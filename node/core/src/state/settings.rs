@@ -1,4 +1,4 @@
-//! Values of the state that are not in a table and came with feature level 3 or later.
+//! Settings of the cluster, and other single values of the state that are not in a table.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,8 +14,9 @@ use crate::{
 };
 
 tagged_fields! {
-    /// Additions to `Scalars`, which can't get more fields. No value is set before feature level 3.
-    pub(crate) LateScalars encoded as LateScalar {
+    /// Settings of the cluster, and the state of its hold and its mirror. New single values go here, because
+    /// `Scalars` can't get more fields. No value is set before feature level 3.
+    pub(crate) ClusterSettings encoded as ClusterSetting {
         /// Index of the request that raised the feature level to 3 or more.
         level_3_since: Index => Level3Since,
         /// Longest hold of a mass failure, if it isn't the default. 0 disables holding.

@@ -7,7 +7,7 @@ use crate::{
     deadline::DeadlineKey,
     id::{CheckKey, Index, Revision},
     limits,
-    table::Graves,
+    table::Tombstones,
     time::Ttl,
     touched::Touched,
 };
@@ -32,8 +32,8 @@ impl State {
         next.kv.swept = (Revision(0), 0);
         next.kv.archive(usize::MAX);
         next.kv.sweep(usize::MAX);
-        next.kv.graves = Graves::default();
-        next.kv.graves.floor = next.index;
+        next.kv.tombstones = Tombstones::default();
+        next.kv.tombstones.floor = next.index;
         next.restart_deadlines();
         next
     }

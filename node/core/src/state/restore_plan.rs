@@ -1,4 +1,4 @@
-//! Restoring a saved state into a running cluster, by commands that change what differs.
+//! Plan for restoring a saved state into a running cluster: the commands that change what differs.
 
 use super::{State, member};
 use crate::{
@@ -129,8 +129,9 @@ impl State {
             );
             let checks = self.health.on_node(&node.name).filter(|check| {
                 // The others go with their instance.
-                let judges_saved = check.judged().is_none_or(|key| saved.catalog.instance(&key).is_some());
-                saved.health.check(&check.key()).is_none() && judges_saved && !is_clusters_check(check)
+                let is_target_saved =
+                    check.instance_key().is_none_or(|key| saved.catalog.instance(&key).is_some());
+                saved.health.check(&check.key()).is_none() && is_target_saved && !is_clusters_check(check)
             });
             commands
                 .extend(checks.map(|check| remove(&node.name, Target::Check(check.definition.id.clone()))));

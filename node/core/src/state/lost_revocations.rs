@@ -1,4 +1,4 @@
-//! Credentials of a state that is restored from a snapshot.
+//! Revocations that a state from a snapshot may lack, and the credentials that they would have ended.
 
 use super::State;
 use crate::time::WallTime;

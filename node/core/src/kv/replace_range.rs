@@ -1,4 +1,4 @@
-//! Keys that a snapshot brings back into a running cluster.
+//! Execution of [`KeysRestore`]: replaces the keys of an interval by those of a snapshot.
 
 use std::{collections::BTreeSet, sync::Arc};
 
