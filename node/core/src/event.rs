@@ -17,6 +17,7 @@ use crate::{
     member::Liveness,
     state::State,
     stored::{ConfigKey, ConfigKind, StoredItem},
+    tree::Stamped,
 };
 
 /// Number of events of the change log that are scanned before looking at every node of a service instead.
@@ -29,6 +30,12 @@ pub struct Event {
     pub index: Index,
     /// Changed row.
     pub change: Change,
+}
+
+impl Stamped for Event {
+    fn index(&self) -> Index {
+        self.index
+    }
 }
 
 /// Row before and after a change. A new row has no `before`, and a removed row has no `after`.
