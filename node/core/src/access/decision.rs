@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Need, Rule};
+use super::{Access, Need, Resource, Rule};
 use crate::outcome::RejectionRow;
 
 /// Decision about a request.
@@ -61,6 +61,10 @@ impl fmt::Display for Refusal {
         }
         if !self.principal.is_empty() {
             write!(f, " for {:?}", self.principal)?;
+        }
+        // A refusal doesn't say what the need was for, and the client may have named no key at all.
+        if self.need == Some(Need::all(Access::Write, Resource::Key)) {
+            f.write_str("; a lease that belongs to somebody else and has no keys needs this right, too")?;
         }
         Ok(())
     }
@@ -260,5 +264,23 @@ impl Reason {
                 "try again later; the log of the server has the error",
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_for_all_keys_mentions_leases_of_others() {
+        let text =
+            |need| Refusal { reason: Reason::NoRule, principal: "ci".into(), need: Some(need) }.to_string();
+        assert_eq!(
+            text(Need::all(Access::Write, Resource::Key)),
+            "no rule of the credential allows the access: write key prefix \"\" for \"ci\"; \
+             a lease that belongs to somebody else and has no keys needs this right, too"
+        );
+        assert!(!text(Need::named(Access::Write, Resource::Key, "a")).contains("lease"));
+        assert!(!text(Need::all(Access::List, Resource::Key)).contains("lease"));
     }
 }
