@@ -46,6 +46,8 @@ fn every_command_and_every_rejection_is_in_a_script() {
 fn first_column(source: &str) -> Vec<String> {
     let (_, body) = source.split_once("fn row(&self)").expect("the function is there");
     let (body, _) = body.split_once("\n    }\n").expect("the function ends");
-    let rows = body.split("=> (").skip(1);
+    // A long row stands in a block.
+    let arms = body.split("=>").skip(1);
+    let rows = arms.filter_map(|arm| arm.trim_start_matches([' ', '\n', '{']).strip_prefix('('));
     rows.map(|row| row.split('"').nth(1).unwrap_or_default().to_owned()).collect()
 }
