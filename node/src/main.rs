@@ -12,7 +12,7 @@ use clap::{
 use indicatif::ProgressDrawTarget;
 use mimalloc::MiMalloc;
 use spine_agent::Agent;
-use spine_cli::{ClientCommand, Streams, habits};
+use spine_cli::{ClientCommand, Streams, aliases};
 use spine_core::access::{self, AccessSettings};
 use spine_replica::World;
 use spine_server::{
@@ -81,7 +81,7 @@ impl JoinArgs {
 fn main() -> ExitCode {
     spine_cli::completion::answer_shell(|| without_empty_variables(Program::command()));
     let command = without_empty_variables(Program::command());
-    let line = habits::understood(&command, std::env::args_os());
+    let line = aliases::rewrite(&command, std::env::args_os());
     let program = command.try_get_matches_from(line);
     let program = match program.and_then(|matches| Program::from_arg_matches(&matches)) {
         Ok(program) => program,
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
             // clap treats help and version as errors with exit code 0. An invalid command line has exit code 2.
             let _ = error.print();
             if let Some(ContextValue::String(command)) = error.get(ContextKind::InvalidSubcommand)
-                && let Some(hint) = habits::hint(command)
+                && let Some(hint) = aliases::hint(command)
             {
                 eprintln!("\n{hint}");
             }

@@ -63,6 +63,7 @@ pub use self::exit::Exit;
 use self::{exit::Failure, known_servers::KnownServers};
 
 /// Former name of [`aliases`].
+#[doc(hidden)]
 pub mod habits {
     pub use crate::aliases::{hint, rewrite as understood};
 }

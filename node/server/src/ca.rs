@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use spine_core::{CaRoot, CaRoots, Command, Dialect, Outcome};
+use spine_core::{CaRoot, CaRoots, Command, Dialect, Feature, Outcome};
 use spine_registry::{
     Blocking, Context, Error, Read, Registry, Role,
     mesh::ca::first_root,
@@ -21,8 +21,6 @@ const ROOT_WAIT: Duration = Duration::from_secs(1);
 /// Number of times that a leader waits for a newer feature level before it makes the first root. A new cluster gets it within a
 /// moment, once its servers have registered.
 const LEVEL_WAITS_MAX: u32 = 20;
-/// First feature level at which a sealed private key names its sealing key. Release 0.3.0 can't read that form.
-const SEALING_KEYS_NAMED: u32 = 4;
 
 /// Error while creating a CA root, or while opening its key.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +60,7 @@ pub async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), C
         let status = registry.status();
         if status.role == Role::Leader {
             let is_sealed = registry.seal_keys().newest().is_ok();
-            if is_sealed && status.rules < SEALING_KEYS_NAMED && waits < LEVEL_WAITS_MAX {
+            if is_sealed && status.rules < Feature::SealingKeysNamed.level() && waits < LEVEL_WAITS_MAX {
                 waits += 1;
                 tokio::time::sleep(ROOT_WAIT / LEVEL_WAITS_MAX).await;
                 continue;
@@ -150,7 +148,7 @@ fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
     let keys = registry.seal_keys();
     let seal = |root: &str, plain: &[u8]| {
         let by = keys.common(&registry.member_seal_keys()).ok()?;
-        Some(if status.rules < SEALING_KEYS_NAMED {
+        Some(if status.rules < Feature::SealingKeysNamed.level() {
             keys.seal_for_0_3(by, root, plain)
         } else {
             keys.seal(by, Sealed::CaKey(root), plain)

@@ -31,7 +31,7 @@ use spine_api::{
     seal::SealKeys,
 };
 use spine_core::{Command as Change, Dialect, Member, NodeName, RULES_KNOWN, Ttl};
-use spine_node::cli::{self, ClientCommand, Exit, Streams, habits};
+use spine_node::cli::{self, ClientCommand, Exit, Streams, aliases};
 use tokio::{
     net::TcpListener,
     runtime::Runtime,
@@ -484,7 +484,7 @@ impl Script {
             let (name, rest) = words.split_at(named);
             let line = ["spine".to_owned()].into_iter().chain(name.to_vec());
             let line = line.chain(place).chain(rest.to_vec());
-            let line = habits::understood(&Program::command(), line.map(Into::into));
+            let line = aliases::rewrite(&Program::command(), line.map(Into::into));
             let program = match Program::try_parse_from(line) {
                 Ok(program) => program,
                 Err(error) => {

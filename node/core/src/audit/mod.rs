@@ -1,4 +1,4 @@
-//! Audit trail: which requests changed something, when, and by whose leave.
+//! Audit trail: which requests changed something, when, and with which credential.
 //!
 //! In the modes `writes` and `all`, each request that changed something gets an [`AuditRecord`]. The records form a hash
 //! chain. The hash of a record covers the hash before it, so a record can't be changed, removed or inserted without

@@ -131,8 +131,8 @@ proptest! {
             for name in NAMES {
                 for access in [Access::Read, Access::List, Access::Write] {
                     let need = Need::one(access, resource, *name);
-                    let expected = sets.iter().all(|rules| rules.judge(&need).allowed);
-                    prop_assert_eq!(held.judge(&need).allowed, expected, "{}", need);
+                    let expected = sets.iter().all(|rules| rules.evaluate(&need).allowed);
+                    prop_assert_eq!(held.evaluate(&need).allowed, expected, "{}", need);
                 }
             }
         }

@@ -202,7 +202,7 @@ fn is_met(need: &Need, verdict: Verdict, rules: &TokenRules, has_token: bool) ->
                 access: Access::Read,
             });
             let rules = rules.iter().filter(|rule| rule.resource == need.resource);
-            RuleSet::new(rules.cloned().chain(general)).is_ok_and(|rules| rules.judge(need).allowed)
+            RuleSet::new(rules.cloned().chain(general)).is_ok_and(|rules| rules.evaluate(need).allowed)
         }
     }
 }

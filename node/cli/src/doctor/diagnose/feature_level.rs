@@ -1,9 +1,11 @@
 //! Findings about protections that the feature level in force lacks.
 
+use spine_core::Feature;
+
 use super::{ClusterFacts, Finding};
 
 /// First feature level at which clients are isolated from each other.
-const ISOLATING_RULES: u32 = 8;
+const ISOLATING_LEVEL: u32 = Feature::SessionsHaveOwners.level();
 
 /// Protections that come with this level.
 const PROTECTIONS: [&str; 8] = [
@@ -21,15 +23,15 @@ const PROTECTIONS: [&str; 8] = [
 pub(super) fn isolation(facts: &ClusterFacts) -> Vec<Finding> {
     // A server that lags behind reports an older level.
     let newest = facts.reached().map(|(_, reached)| reached.answer.rules).max();
-    let Some(rules) = newest.filter(|rules| *rules < ISOLATING_RULES) else {
+    let Some(rules) = newest.filter(|rules| *rules < ISOLATING_LEVEL) else {
         return Vec::new();
     };
-    let all_know_them = facts.reached().all(|(_, reached)| reached.answer.rules_known >= ISOLATING_RULES);
+    let all_know_them = facts.reached().all(|(_, reached)| reached.answer.rules_known >= ISOLATING_LEVEL);
     vec![Finding::warn(
         "rules",
         "",
         format!(
-            "rules {rules} are in force; these protections need rules {ISOLATING_RULES}: {}",
+            "rules {rules} are in force; these protections need rules {ISOLATING_LEVEL}: {}",
             PROTECTIONS.join(", ")
         ),
         if all_know_them {
