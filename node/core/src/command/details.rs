@@ -62,7 +62,23 @@ tagged_fields! {
     }
 }
 
+impl NodeDetails {
+    /// All fields. Unlike a pattern in another crate, this stops compiling when a field is added.
+    #[doc(hidden)]
+    pub fn fields(&self) -> (&Locality,) {
+        let Self { locality } = self;
+        (locality,)
+    }
+}
+
 impl ServiceDetails {
+    /// All fields. Unlike a pattern in another crate, this stops compiling when a field is added.
+    #[doc(hidden)]
+    pub fn fields(&self) -> (&[ServicePort], &Locality, Option<&Proxy>, bool) {
+        let Self { ports, locality, proxy, is_mesh_native } = self;
+        (ports, locality, proxy.as_deref(), *is_mesh_native)
+    }
+
     /// True if the instance takes connections of the service mesh.
     pub fn is_in_mesh(&self) -> bool {
         self.proxy.is_some() || self.is_mesh_native

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use spine_core::{
     Change, Check, CheckDefinition, CheckDetails, CheckKind, Delta, Endpoint, Event, Instance, Key, KvRow,
-    LeaseId, Liveness, Locality, Member, MemberStatus, Node, NodeDefinition, NodeDetails, NodeName, Pace,
-    QueuePlace, RULES_KNOWN, Service, ServiceDetails, ServicePort, Status,
+    LeaseId, Liveness, Locality, Member, MemberStatus, Node, NodeDefinition, NodeName, Pace, QueuePlace,
+    RULES_KNOWN, Service, ServiceDetails, ServicePort, Status,
 };
 use spine_proto::v1::{self, check_definition::Kind, event::Change as WireChange};
 use spine_registry::registry::{NodeStatus, Role};
@@ -57,7 +57,7 @@ fn pairs(pairs: &BTreeMap<Arc<str>, Arc<str>>) -> BTreeMap<String, String> {
 pub(super) fn node(node: &Node) -> v1::Node {
     let Node { name, definition, details, create_index, modify_index } = node;
     let NodeDefinition { id, address, tagged_addresses, meta } = definition;
-    let NodeDetails { locality, .. } = details;
+    let (locality,) = details.fields();
     v1::Node {
         name: name.to_string(),
         definition: Some(v1::NodeDefinition {
@@ -87,7 +87,7 @@ fn service(service: &Service, details: &ServiceDetails) -> v1::Service {
         weights,
         enable_tag_override: _,
     } = service;
-    let ServiceDetails { ports, locality, .. } = details;
+    let (ports, locality, _proxy, _is_mesh_native) = details.fields();
     let tagged = tagged_addresses.iter().map(|(tag, at)| {
         let address = v1::ServiceAddress { address: at.address.to_string(), port: at.port.into() };
         (tag.to_string(), address)
