@@ -5,9 +5,6 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
-#[path = "../../consul/tests/consul/echo.rs"]
-mod echo;
-
 use std::{error::Error, fmt::Write as _, net::IpAddr, path::Path, str::FromStr, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body};
@@ -36,7 +33,7 @@ use spine_registry::{Context as Call, Registry, local::Local, registry::Credenti
 use tokio::{runtime::Runtime, time::Instant};
 use tower::ServiceExt;
 
-use crate::echo::Echo;
+use spine_fixtures::echo::Echo;
 
 #[test]
 fn scripts_match_their_output() {

@@ -2,7 +2,6 @@
 
 mod bounds;
 mod certificates;
-mod echo;
 mod scripts;
 mod strangers;
 mod watchers;

@@ -31,7 +31,7 @@ use spine_registry::{Context as Call, Registry, local::Local, login::Identities}
 use tokio::{runtime::Runtime, task::JoinHandle};
 use tower::ServiceExt;
 
-use crate::echo::Echo;
+use spine_fixtures::echo::Echo;
 
 fn scripts(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("a directory of scripts") {

@@ -2,8 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-#[path = "../../../consul/tests/consul/echo.rs"]
-mod echo;
 mod limits;
 mod ranges;
 mod scripts;

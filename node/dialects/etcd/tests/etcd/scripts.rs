@@ -20,10 +20,8 @@ use spine_core::Ttl;
 use spine_registry::Registry;
 use tower::ServiceExt;
 
-use crate::{
-    echo::Echo,
-    server::{TestServer, paused_runtime, settled, text},
-};
+use crate::server::{TestServer, paused_runtime, settled, text};
+use spine_fixtures::echo::Echo;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

@@ -7,8 +7,6 @@
 
 mod bounds;
 mod client;
-#[path = "../../../consul/tests/consul/echo.rs"]
-mod echo;
 mod json;
 mod random;
 mod scripts;

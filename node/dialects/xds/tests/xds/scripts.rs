@@ -14,10 +14,10 @@ use spine_xds::{
 
 use crate::{
     client::{ClientSettings, FakeClient},
-    echo::Echo,
     json::{find, print},
     server::{TestServer, gateway, sidecar_of},
 };
+use spine_fixtures::echo::Echo;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
