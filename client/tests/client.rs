@@ -297,7 +297,8 @@ async fn a_watch_ends_if_its_changes_were_discarded() {
 
 #[tokio::test]
 async fn the_client_notices_a_lost_lease_before_the_cluster_ends_it() {
-    let ttl = Duration::from_secs(10);
+    // Long, so that the real time before the clock is paused doesn't count.
+    let ttl = Duration::from_secs(100);
     for silent in [Act::Hang, Act::Refuse("no_leader")] {
         // No renewal succeeds after the grant.
         let server = Server::start([Act::Answer]).await;

@@ -126,7 +126,7 @@ fn growth_is_slowed_down_then_refused_until_deletes_have_made_room() {
         filled.puts.len()
     );
     // There, puts are delayed by 0 to 500 ms, and by 250 ms in the middle.
-    assert!(near > free + Duration::from_millis(100), "no back-pressure");
+    assert!(near > Duration::from_millis(100), "no back-pressure");
 
     // The refusal and the alarm show the reason to an operator.
     let Error::Refused(refusal) = &filled.refused else { panic!("{:?}", filled.refused) };

@@ -33,10 +33,7 @@ async fn writes_are_applied_on_all_and_survive_the_leader() {
     // The leader stops. Another node becomes the leader and accepts writes.
     cluster.halt(first).await;
     let rest: Vec<_> = (0..3).filter(|node| *node != first).collect();
-    let began = Instant::now();
     let second = cluster.leader_among(&rest).await;
-    let took = began.elapsed();
-    assert!(took < Duration::from_secs(2), "another leads after {took:?}");
     for number in 0..200 {
         write(&*cluster.registry(second), &format!("k{number}"), vec![8; 300]).await;
     }

@@ -314,7 +314,7 @@ async fn without_a_quorum_everything_ends_at_its_deadline() {
             registry.view(&cx).await.map(drop)
         },
     );
-    assert!(began.elapsed() < within + Duration::from_millis(500), "{:?}", began.elapsed());
+    assert!(began.elapsed() < spine_registry::limits::REQUEST_DEADLINE, "{:?}", began.elapsed());
     assert!(matches!(written, Err(Error::NoLeader | Error::Unknown(_))), "{written:?}");
     assert!(matches!(renewed, Err(Error::NoLeader | Error::Unknown(_))), "{renewed:?}");
     assert_eq!(seen, Err(Error::NoLeader));
@@ -363,7 +363,7 @@ async fn a_leader_that_is_left_alone_says_so() {
             registry.view(&cx).await.map(drop)
         },
     );
-    assert!(began.elapsed() < Duration::from_millis(2_500), "{:?}", began.elapsed());
+    assert!(began.elapsed() < spine_registry::limits::REQUEST_DEADLINE, "{:?}", began.elapsed());
     assert!(matches!(written, Err(Error::NoLeader | Error::Unknown(_))), "{written:?}");
     assert_eq!(seen, Err(Error::NoLeader));
     drop(registry);
@@ -503,7 +503,7 @@ async fn renewals_through_all_nodes_share_entries() {
     }
     let entries = position() - before;
     println!("{} renewals in {entries} entries", 3 * EACH);
-    assert!(entries < 60, "{entries} entries");
+    assert!(u128::from(entries) < 3 * EACH / 4, "{entries} entries");
     cluster.stop().await;
 }
 

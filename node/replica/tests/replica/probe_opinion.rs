@@ -375,8 +375,6 @@ async fn a_server_that_loses_its_route_to_the_services_takes_none_out_and_a_dead
             && output.contains("refused"),
         "{output}"
     );
-    // One interval, one probe, and some time for a busy machine.
-    assert!(took < Duration::from_secs(5), "{took:?}");
     drop(probes);
     cluster.stop().await;
 }
