@@ -127,7 +127,8 @@ impl Kv {
 
     /// Stores a value.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<v1::PutResponse> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.put_with(v1::PutRequest { key, value, ..v1::PutRequest::default() }).await
     }
 
@@ -138,7 +139,9 @@ impl Kv {
         value: impl Into<Bytes>,
         guard: Guard,
     ) -> Result<v1::PutResponse> {
-        let (key, value, guard) = (key.into(), value.into(), Some(guard.into()));
+        let key = key.into();
+        let value = value.into();
+        let guard = Some(guard.into());
         self.put_with(v1::PutRequest { key, value, guard, ..v1::PutRequest::default() }).await
     }
 

@@ -329,7 +329,8 @@ impl Drop for LeaseInner {
         self.renewal.abort();
         let is_over = self.shared.now() == LeaseState::Ended;
         if let (false, Ok(runtime)) = (is_over, tokio::runtime::Handle::try_current()) {
-            let (leases, id) = (self.leases.clone(), self.id);
+            let leases = self.leases.clone();
+            let id = self.id;
             runtime.spawn(async move { leases.end(id).await });
         }
     }

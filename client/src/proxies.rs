@@ -19,7 +19,8 @@ impl Proxies {
     /// Lists those that are connected to one server. Each server knows only its own, so use a client with one address.
     /// Needs no leader.
     pub async fn list(&self) -> Result<Vec<v1::ProxyStatus>> {
-        let (mut proxies, mut next) = (Vec::new(), Some(0));
+        let mut proxies = Vec::new();
+        let mut next = Some(0);
         while let Some(from) = next {
             let page = self.0.pool.call(Kind::Read, v1::ListProxiesRequest { from }).await?;
             proxies.extend(page.proxies);

@@ -187,7 +187,8 @@ impl Drop for QueuePlace {
             return;
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let (place, state) = (self.handle.clone(), self.state);
+            let place = self.handle.clone();
+            let state = self.state;
             let pending = self.pending_release.take();
             let pending = pending.unwrap_or_else(|| place.start_release());
             runtime.spawn(async move {
@@ -205,7 +206,8 @@ impl PlaceHandle {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
         // One attempt gets half of the time, so that some is left for another server.
         let pool = self.caller.pool.within((wait + self.caller.pool.deadline()) * 2);
-        let (name, lease) = (self.name.clone(), self.lease.id().into());
+        let name = self.name.clone();
+        let lease = self.lease.id().into();
         let asked = match of {
             QueueKind::Lock => {
                 let request = v1::LockAcquireRequest { name, lease, wait_ms, keep_place: true };

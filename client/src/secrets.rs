@@ -44,7 +44,8 @@ impl Secrets {
 
     /// Stores the next version of a secret, and returns its number.
     pub async fn put(&self, name: impl Into<String>, value: impl Into<Bytes>) -> Result<u64> {
-        let (name, value) = (name.into(), value.into());
+        let name = name.into();
+        let value = value.into();
         for _ in 0..WRITE_ATTEMPTS {
             if let Ok(version) = self.put_after(name.clone(), value.clone(), None).await? {
                 return Ok(version);

@@ -144,7 +144,8 @@ fn client(command: ClientCommand) -> Exit {
 
 /// Runs the agent of a host until a signal stops it. One thread is enough for a host's programs.
 fn run_agent(options: spine_agent::Options) -> Exit {
-    let (level, format) = (options.log_level, options.log_format);
+    let level = options.log_level;
+    let format = options.log_format;
     let settings = match options.resolve() {
         Ok(settings) => settings,
         Err(error) => return fail(Exit::Usage, &error),

@@ -65,7 +65,8 @@ impl ServerRotation {
     }
 
     fn end(&mut self) -> Instant {
-        let (now, servers) = (Instant::now(), self.pool.servers());
+        let now = Instant::now();
+        let servers = self.pool.servers();
         let under_way = self.round.filter(|round| round.tried < servers && round.ends > now);
         let round = under_way.unwrap_or_else(|| Round { ends: now + self.pool.deadline(), tried: 0 });
         self.round = Some(round);

@@ -120,7 +120,9 @@ impl DnsRelay {
                 received = ports.udp.recv_from(&mut buffer) => {
                     let Ok((length, client)) = received else { continue };
                     let Some(permit) = self.admit() else { continue };
-                    let (relay, question, udp) = (self.clone(), buffer[..length].to_vec(), ports.udp.clone());
+                    let relay = self.clone();
+                    let question = buffer[..length].to_vec();
+                    let udp = ports.udp.clone();
                     tasks.spawn(async move {
                         if let Some(response) = relay.answer(Transport::Udp, &question).await
                             && let Err(error) = udp.send_to(&response, client).await

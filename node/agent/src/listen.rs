@@ -48,7 +48,8 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
             // Closed at once, so that the client notices.
             continue;
         }
-        let (proxy, unsent) = (proxy.clone(), unsent.clone());
+        let proxy = proxy.clone();
+        let unsent = unsent.clone();
         connections.spawn(async move {
             let serve = move |backlog| connection(stream, proxy, backlog);
             if let Err(reason) = Backlog::watch(unsent, Some(peer.ip()), serve).await {
@@ -61,7 +62,8 @@ pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
 async fn connection(stream: Box<dyn Stream>, proxy: Arc<Proxy>, backlog: Arc<Backlog>) {
     let socket = WatchedSocket::new(stream, backlog.clone());
     let service = service_fn(move |request| {
-        let (proxy, backlog) = (proxy.clone(), backlog.clone());
+        let proxy = proxy.clone();
+        let backlog = backlog.clone();
         async move { Ok::<_, Infallible>(CountedBody::around(proxy.answer(request).await, backlog)) }
     });
     let connection = http1::Builder::new()

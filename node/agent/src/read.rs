@@ -52,7 +52,8 @@ pub(super) struct Read {
 
 impl Read {
     pub(super) fn of(uri: &Uri, headers: &HeaderMap) -> Self {
-        let (path, query) = (uri.path(), uri.query().unwrap_or_default());
+        let path = uri.path();
+        let query = uri.query().unwrap_or_default();
         let parameters = || query.split('&').filter(|part| !part.is_empty());
         let value = |wanted| {
             let named = parameters().find(|part| name(part) == wanted)?;

@@ -99,7 +99,8 @@ impl Audit {
 
     /// Prints the records that exist. Returns the index after them.
     async fn list(&self, client: &Client, streams: &mut Streams<'_>) -> Result<u64, Failure> {
-        let (mut from, mut rows) = (self.wanted.from_index, Vec::new());
+        let mut from = self.wanted.from_index;
+        let mut rows = Vec::new();
         loop {
             let page = client.audit.page(self.wanted.filter(), from).await?;
             from = page.next_index;

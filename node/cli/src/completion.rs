@@ -65,7 +65,8 @@ fn kind_of(argument: &Arg) -> Option<NameKind> {
 
 /// Names that begin with what is typed. `None` if the cluster doesn't answer: an error would garble the user's line.
 fn candidates(program: Command, kind: NameKind, typed: &OsStr) -> Option<Vec<CompletionCandidate>> {
-    let (typed, connection) = (typed.to_str()?, typed_connection(program)?);
+    let typed = typed.to_str()?;
+    let connection = typed_connection(program)?;
     let fetch = async {
         let client = connection.client_for(&connection.addr)?.stale();
         match kind {
@@ -94,7 +95,8 @@ fn typed_connection(program: Command) -> Option<Connection> {
 async fn keys_and_folders(client: &Client, prefix: &str) -> Result<Vec<String>, Error> {
     // No text contains this byte, so it sorts after all that begin with a prefix.
     let end_of = |prefix: &str| [prefix.as_bytes(), &[0xff]].concat();
-    let (mut names, mut from) = (Vec::new(), prefix.as_bytes().to_vec());
+    let mut names = Vec::new();
+    let mut from = prefix.as_bytes().to_vec();
     while names.len() < KEYS_ENOUGH {
         let range = KeyRange::Interval(from.into(), Some(end_of(prefix).into()));
         let page = client

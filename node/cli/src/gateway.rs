@@ -81,13 +81,15 @@ impl Gateway {
         if self.store_only {
             return Ok(());
         }
-        let (name, address) = (self.name, self.listen.ip());
+        let name = self.name;
+        let address = self.listen.ip();
         self.envoy.run(Identity::Gateway { name, address }, address, &self.connection, &client, streams).await
     }
 
     /// True if the gateway has a config entry. That must have a listener on the port.
     async fn is_stored(&self, client: &Client) -> Result<bool, Failure> {
-        let (name, port) = (self.name.as_str(), self.listen.port());
+        let name = self.name.as_str();
+        let port = self.listen.port();
         let Some(stored) = client.mesh.get_config(KIND, name).await? else {
             return Ok(false);
         };

@@ -115,7 +115,8 @@ enum KeyOwner {
 
 impl Mirror {
     pub(super) async fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        let (connection, format) = (self.connection, self.printing.output);
+        let connection = self.connection;
+        let format = self.printing.output;
         match self.command {
             MirrorCommand::Consul(run) => run.run(OldKind::Consul, &connection).await,
             MirrorCommand::Etcd(run) => run.run(OldKind::Etcd, &connection).await,
@@ -149,7 +150,8 @@ impl MirrorRun {
         if self.no_keys && matches!(kind, OldKind::Etcd) {
             return Err(Failure::Usage("etcd has only keys: leave out --no-keys".into()));
         }
-        let (client, old) = (connection.lasting_client()?, self.old.open(kind, self.url)?);
+        let client = connection.lasting_client()?;
+        let old = self.old.open(kind, self.url)?;
         let old = old.accepting(self.old_cluster).exporting_to(self.export_dir);
         let is_chosen = self.no_keys || !self.prefix.is_empty();
         let settings = Settings {
@@ -158,8 +160,8 @@ impl MirrorRun {
         };
         telemetry::init_logging(LogLevel::default(), LogFormat::default())
             .map_err(|error| Failure::Usage(error.to_string()))?;
-        let (mut terminate, mut interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         let stop = async move {
             tokio::select! {
                 _ = terminate.recv() => {}

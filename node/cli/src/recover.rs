@@ -111,7 +111,8 @@ pub(super) fn check_owner(directory: &Path) -> Result<(), Failure> {
     let Some(directory_is) = fs::metadata(directory).ok().filter(fs::Metadata::is_dir) else {
         return Err(Failure::NotFound(format!("{} is not a directory", directory.display())));
     };
-    let (owner, user) = (directory_is.uid(), rustix::process::geteuid().as_raw());
+    let owner = directory_is.uid();
+    let user = rustix::process::geteuid().as_raw();
     if owner != user {
         return Err(Failure::GuardFailed(format!(
             "{} belongs to user {owner}, but this command runs as user {user}, and the server couldn't open its files: run it as {owner}",

@@ -188,7 +188,8 @@ async fn fetch(
         release: start.version.clone(),
     };
     let mut writer = Writer::new(BufWriter::new(out), &head).map_err(write)?;
-    let (mut chunks, mut bytes) = (0, 0);
+    let mut chunks = 0;
+    let mut bytes = 0;
     loop {
         match snapshot.next().await? {
             Part::Chunk(chunk) if crc32c::crc32c(&chunk.data) == chunk.crc32c => {

@@ -99,7 +99,8 @@ impl Tls {
 impl Init {
     /// Makes the certificates. Nothing is written yet.
     fn make(&self) -> Result<Vec<MadeFile>, Failure> {
-        let (now, key) = (OsClock.wall(), self.dir.join("ca.key"));
+        let now = OsClock.wall();
+        let key = self.dir.join("ca.key");
         let (is_new, authority) = match fs::read_to_string(&key) {
             Ok(text) => {
                 let authority = Authority::read(&text, now);

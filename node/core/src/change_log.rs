@@ -195,7 +195,8 @@ impl ChangeLog {
         };
         let enough = |count| through.since(dropped_with(count).1).is_kept(quota);
         // Finds the number of requests to drop. It is nearly always 0 or 1, but a large request may push out many.
-        let (mut too_few, mut count) = (0, 0);
+        let mut too_few = 0;
+        let mut count = 0;
         while !enough(count) {
             too_few = count;
             count = (2 * count).clamp(1, self.requests.len());
@@ -216,7 +217,8 @@ impl ChangeLog {
 
     /// Drops all requests up to and including this one.
     fn drop_through(&mut self, last: Index, totals: EventTotals) {
-        (self.dropped, self.dropped_totals) = (last, totals);
+        self.dropped = last;
+        self.dropped_totals = totals;
         if self.requests.first().is_some_and(|(first, _)| *first == last) {
             // This is the usual case, and much cheaper than taking a range.
             self.requests.remove(&last);

@@ -306,7 +306,8 @@ impl State {
     ///
     /// An instance that has left its node since then has an event of its own, which names the service.
     pub fn services_touched(&self, events: &[Event]) -> BTreeSet<ServiceName> {
-        let (mut services, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut services = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         for topic in events.iter().flat_map(|event| event.change.topics()) {
             if let Topic::Service(service) = topic {
                 services.insert(service.folded());
@@ -332,7 +333,8 @@ impl State {
         if interest.iter().any(has_risen) {
             return false;
         }
-        let (log, from) = (self.changes(), since.next());
+        let log = self.changes();
+        let from = since.next();
         let concerns = |event: &Event| interest.iter().any(|topic| event.change.touches(topic));
         from >= log.oldest() && log.has_no_match(from, EVENTS_SCANNED_MAX, concerns)
     }
@@ -341,7 +343,8 @@ impl State {
 fn instance_topics(key: &InstanceKey, delta: &Delta<Arc<Instance>>) -> Vec<Topic> {
     let name = |row: &Option<Arc<Instance>>| row.as_ref().map(|row| row.service.name.clone());
     let tags = |row: &Option<Arc<Instance>>| row.as_ref().map(|row| row.service.tags.clone());
-    let (before, after) = (name(&delta.before), name(&delta.after));
+    let before = name(&delta.before);
+    let after = name(&delta.after);
     let mut topics = vec![Topic::Instances, Topic::NodeServices(key.node.clone())];
     if before != after || tags(&delta.before) != tags(&delta.after) {
         // Answers on checks contain the name and tags of the instance.

@@ -125,7 +125,8 @@ fn build(pattern: &str) -> Result<Regex, RegexError> {
 fn with_ascii_classes(pattern: &str) -> Option<String> {
     let tree = ast::parse::Parser::new().parse(pattern).ok()?;
     let Ok(spans) = ast::visit(&tree, Escapes(Vec::new()));
-    let (mut ascii, mut copied) = (String::new(), 0);
+    let mut ascii = String::new();
+    let mut copied = 0;
     for Span { start, end } in spans {
         ascii += &pattern[copied..start.offset];
         ascii += match &pattern[start.offset..end.offset] {

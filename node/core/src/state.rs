@@ -241,7 +241,8 @@ impl State {
         request: &Request,
         needs: Option<&[Need]>,
     ) -> Result<Outcome, Rejection> {
-        let (command, author) = (&request.command, &request.authorization.author);
+        let command = &request.command;
+        let author = &request.authorization.author;
         command.check()?;
         self.admits(command)?;
         self.check_authorization(&request.authorization, || {
@@ -297,7 +298,8 @@ impl State {
     }
 
     fn check_quota(&self) -> Result<(), Rejection> {
-        let (used, limit) = (self.bytes(), self.quota());
+        let used = self.bytes();
+        let limit = self.quota();
         if used > limit {
             return Err(Rejection::QuotaExceeded { used, limit });
         }

@@ -158,7 +158,8 @@ impl<K: Ord + Clone> Tombstones<K> {
         self.by_key.insert(key, index);
         while self.by_key.len() > crate::limits::TOMBSTONES_MAX {
             let ((index, oldest), ()) = self.by_age.first().expect("both maps hold the same");
-            let (index, oldest) = (*index, oldest.clone());
+            let index = *index;
+            let oldest = oldest.clone();
             self.remove(&oldest);
             self.floor = self.floor.max(index);
         }

@@ -30,11 +30,13 @@ pub struct WallTime(pub u64);
 impl fmt::Display for WallTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / 1_000;
-        let (days, second) = (seconds / 86_400, seconds % 86_400);
+        let days = seconds / 86_400;
+        let second = seconds % 86_400;
         // In this calculation years begin in March. So the leap day is the last day of its year, and all eras of 400
         // years have the same length. The Unix epoch is 719,468 days after the start of the calculation's calendar.
         let days = days + 719_468;
-        let (era, day) = (days / 146_097, days % 146_097);
+        let era = days / 146_097;
+        let day = days % 146_097;
         let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
         let day = day - (365 * year + year / 4 - year / 100);
         let month = (5 * day + 2) / 153;

@@ -175,7 +175,8 @@ fn check_autopilot(settings: &Autopilot) -> Result<(), Rejection> {
 }
 
 fn check_ca(update: &CaUpdate) -> Result<(), Rejection> {
-    let (min, max) = (limits::LEAF_TTL_MIN, limits::LEAF_TTL_MAX);
+    let min = limits::LEAF_TTL_MIN;
+    let max = limits::LEAF_TTL_MAX;
     match update {
         CaUpdate::SetLeafTtl(ttl) if !(min..=max).contains(ttl) => Err(Rejection::invalid(format!(
             "the lifetime of leaf certificates must be at least {min} and at most {max}, not {ttl}"

@@ -87,7 +87,9 @@ impl Condition {
 
 impl Progress {
     fn set_behind(&mut self, note: String) {
-        (self.is_synced, self.notes, self.updated) = (false, vec![note], Instant::now());
+        self.is_synced = false;
+        self.notes = vec![note];
+        self.updated = Instant::now();
     }
 }
 
@@ -98,7 +100,8 @@ pub(crate) fn are_updated_since(conditions: &[&Condition], time: Instant) -> boo
 
 /// Report on all copiers. A silent one is behind, and its notes are left out, because they may not hold any more.
 pub(crate) fn report(conditions: &[&Condition], now: Instant) -> v1::MirrorReport {
-    let (mut synced, mut notes) = (true, Vec::new());
+    let mut synced = true;
+    let mut notes = Vec::new();
     for Condition { subject, progress } in conditions {
         let progress = progress.lock();
         if now > progress.updated + SILENCE_MAX {

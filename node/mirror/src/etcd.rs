@@ -79,7 +79,8 @@ impl Etcd {
 
     /// Changes the permission for a prefix in its role, if the role has one.
     async fn switch_role(&self, prefix: &Key, is_allowed: bool) -> Result<bool> {
-        let (name, mut wanted) = (rule_name(prefix), interval(prefix));
+        let name = rule_name(prefix);
+        let mut wanted = interval(prefix);
         let role = self.call("/v3/auth/role/get", &json!({"role": name})).await?;
         let is_same =
             |present: &&Value| ["key", "range_end"].iter().all(|part| present[part] == wanted[part]);
@@ -98,7 +99,8 @@ impl Etcd {
 #[async_trait]
 impl KeyStore for Etcd {
     async fn list(&self, prefix: &Key) -> Result<Listing> {
-        let (mut keys, mut revision) = (Keys::new(), None);
+        let mut keys = Keys::new();
+        let mut revision = None;
         let mut request = interval(prefix);
         request["limit"] = PAGE_KEYS.into();
         loop {
@@ -186,7 +188,8 @@ impl OldKeyStore for Etcd {
     }
 
     fn rule_advice(&self, prefix: &Key) -> String {
-        let (name, prefix) = (rule_name(prefix), quoted(prefix));
+        let name = rule_name(prefix);
+        let prefix = quoted(prefix);
         format!(
             "run `etcdctl role add {name}` and `etcdctl role grant-permission {name} --prefix read {prefix}`, and give that role \
              to the clients in the place of their own permissions for this prefix"

@@ -112,13 +112,15 @@ impl<'a> Inspector<'a> {
                 );
             }
             findings.save().await?;
-            (findings.of_identity, findings.of_keys) = (Some(check), Some(check));
+            findings.of_identity = Some(check);
+            findings.of_keys = Some(check);
         }
         Ok(findings.cluster.epoch)
     }
 
     async fn identify(&self, findings: &mut Findings<'_>) -> Result<()> {
-        (findings.of_identity, findings.of_keys) = (None, None);
+        findings.of_identity = None;
+        findings.of_keys = None;
         findings.cluster.meet(self.old.identity().await?, self.accepted)
     }
 

@@ -260,7 +260,8 @@ async fn check_nothing_is_missing(
 ) -> Result<()> {
     let mut obstacles = unfinished_work(status);
     if let Some(old) = old {
-        let (record, mut comparison) = (spine::record(status), Comparison::default());
+        let record = spine::record(status);
+        let mut comparison = Comparison::default();
         old.check(spine, &record.ownership.roots(), &record).await?;
         comparison.add_keys(&*old.keys, spine, &record.ownership).await?;
         let differences = comparison.differences;
@@ -298,7 +299,8 @@ fn reported_problems(status: &v1::MirrorStatus) -> Vec<String> {
 }
 
 async fn remove_copies(catalog: &dyn Catalog, side: Side) -> Result<usize> {
-    let (mut removed, mut used) = (0, BTreeSet::new());
+    let mut removed = 0;
+    let mut used = BTreeSet::new();
     for service in catalog.services().await? {
         for instance in catalog.instances(&service).await? {
             if instance.is_copy_on(side) {

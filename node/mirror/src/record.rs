@@ -69,7 +69,8 @@ impl<'a> Slot<'a> {
             tracing::warn!("held until `spine mirror confirm {plan}`: {}", wanted.summary);
         }
         if !self.is_stored || wanted != self.wanted {
-            (self.wanted, self.is_stored) = (wanted, false);
+            self.wanted = wanted;
+            self.is_stored = false;
             self.is_stored = self.store.remember(&self.subject, &self.wanted).await?;
         }
         Ok(())

@@ -143,7 +143,8 @@ async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error 
         roots.iter().map(|root| Condition::new(format!("keys under {}", quoted(root)))).collect();
     let of_services = Condition::new("services".to_owned());
     let requests = watch::Sender::new(());
-    let (mut copiers, mut conditions) = (Vec::new(), Vec::new());
+    let mut copiers = Vec::new();
+    let mut conditions = Vec::new();
     for (root, condition) in roots.iter().zip(&of_keys) {
         let has_earlier_copies = earlier_roots.iter().any(|earlier| earlier.starts_with(root));
         let copier = KeyCopier::new(root, stores, &record, has_earlier_copies);
@@ -182,7 +183,8 @@ async fn current_record(spine: &Spine, old: &OldRegistry) -> Result<Record> {
 
 /// Reports the condition of the copiers, and wakes them while a cutover or a confirmation waits. Ends when a report is refused.
 async fn keep_record(spine: &Spine, conditions: &[&Condition], requests: &watch::Sender<()>) -> Error {
-    let (mut reported, mut due) = (v1::MirrorReport::default(), Instant::now());
+    let mut reported = v1::MirrorReport::default();
+    let mut due = Instant::now();
     loop {
         let report = condition::report(conditions, Instant::now());
         // Spine counts the age of the copies from the report, so a repeated one needs a new word of each copier.

@@ -210,7 +210,9 @@ impl AccessControl {
         let Ok(permit) = self.preparing.clone().try_acquire_owned() else {
             return;
         };
-        let (identities, state, credential) = (identities.clone(), state.clone(), credential.to_owned());
+        let identities = identities.clone();
+        let state = state.clone();
+        let credential = credential.to_owned();
         tokio::spawn(async move {
             identities.prepare(state.governance(), &credential).await;
             drop(permit);
@@ -332,7 +334,8 @@ impl AccessControl {
         need: &Need,
     ) -> Decision {
         let mut authorizer = governance.authorizer(self.clock_skew);
-        (authorizer.settings.mode, authorizer.settings.dry_run) = (Mode::All, false);
+        authorizer.settings.mode = Mode::All;
+        authorizer.settings.dry_run = false;
         authorizer.decide(principal, std::slice::from_ref(need), (self.wall)())
     }
 

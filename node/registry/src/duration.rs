@@ -102,7 +102,8 @@ fn digits(text: &str) -> (&str, &str) {
     reason = "less than one unit, and cut off to whole nanoseconds"
 )]
 fn fraction_of(unit: u64, fraction: &str) -> u64 {
-    let (mut number, mut scale) = (0_u64, 1.0_f64);
+    let mut number = 0_u64;
+    let mut scale = 1.0_f64;
     for digit in fraction.bytes() {
         // Further digits are too small to matter.
         let Some(next) = number.checked_mul(10).and_then(|n| n.checked_add(u64::from(digit - b'0'))) else {

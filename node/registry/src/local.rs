@@ -53,7 +53,8 @@ const NODE: u64 = 1;
 impl Local {
     /// Creates an empty registry on a node with this name.
     pub fn new(name: NodeName) -> Self {
-        let (state, wall) = (State::new(), Arc::<AtomicU64>::default());
+        let state = State::new();
+        let wall = Arc::<AtomicU64>::default();
         let clock = wall.clone();
         let read_clock = move || WallTime(clock.load(Ordering::Relaxed));
         let access = AccessControl::new("dc1".into(), Ttl(0), read_clock, Arc::new(Unobserved));

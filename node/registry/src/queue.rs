@@ -282,7 +282,9 @@ impl PlaceAttempt {
         value: Option<Bytes>,
         keep: bool,
     ) -> Result<Self, Error> {
-        let (registry, cx, queue) = (registry.clone(), cx.clone(), queue.clone());
+        let registry = registry.clone();
+        let cx = cx.clone();
+        let queue = queue.clone();
         // One task per call, which ends at the call's deadline. A result that nothing receives is dropped and
         // releases the place.
         let entering = tokio::spawn(async move {
@@ -337,9 +339,11 @@ impl PlaceAttempt {
 
     /// Starts the release in a task. There is at most one for each call that waited.
     fn leaving(&self) -> JoinHandle<()> {
-        let (registry, cx, queue) =
-            (self.registry.clone(), self.cx.with_default_deadline(), self.queue.clone());
-        let (lease, touched) = (self.lease, PlaceSelector::Touched(self.place.row.mod_revision));
+        let registry = self.registry.clone();
+        let cx = self.cx.with_default_deadline();
+        let queue = self.queue.clone();
+        let lease = self.lease;
+        let touched = PlaceSelector::Touched(self.place.row.mod_revision);
         tokio::spawn(async move {
             // If it fails, the place ends with the lease.
             let _ = queue.leave(&registry, &cx, lease, touched).await;

@@ -164,7 +164,8 @@ impl<R: Registry + ?Sized> Read for R {
             if fresh.index() > view.index() {
                 let again = awaits(&fresh)?;
                 if again.as_ref() != Some(&interest) {
-                    (view, awaited) = (fresh, again);
+                    view = fresh;
+                    awaited = again;
                     continue;
                 }
             }

@@ -416,7 +416,8 @@ fn ended<T>(result: &Result<T, Error>, refused: bool) -> Ended {
 #[async_trait]
 impl Registry for NodeRegistry {
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error> {
-        let (name, began) = (command.name(), self.clock.monotonic());
+        let name = command.name();
+        let began = self.clock.monotonic();
         let result = async {
             self.check_mode_matches_config(cx, rights::is_governance(&command)).await?;
             // The leader checks the command again. Here an invalid one costs no call, and needs no leader.

@@ -95,7 +95,8 @@ impl NodeFailure {
 
     /// Spawns a task that the node can't do without. A panic in it ends the node.
     pub(crate) fn spawn(&self, what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> Task {
-        let (fatal, task) = (self.clone(), task.boxed());
+        let fatal = self.clone();
+        let task = task.boxed();
         Task::spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 fatal.report(format!("{what} panicked"));

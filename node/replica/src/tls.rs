@@ -269,12 +269,14 @@ impl PemFile {
     }
 
     fn missing(&self, wanted: &'static str) -> TlsError {
-        let (option, path) = (self.option, self.path.clone());
+        let option = self.option;
+        let path = self.path.clone();
         TlsError::Missing { option, path, wanted }
     }
 
     fn malformed(&self, wanted: &'static str) -> TlsError {
-        let (option, path) = (self.option, self.path.clone());
+        let option = self.option;
+        let path = self.path.clone();
         TlsError::Malformed { option, path, wanted }
     }
 }

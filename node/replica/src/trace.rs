@@ -28,7 +28,9 @@ impl SpanContext {
         let mut parts = header.split('-').skip(1);
         let mut part =
             |digits| u128::from_str_radix(parts.next().filter(|part| part.len() == digits)?, 16).ok();
-        let (trace, span, flags) = (part(32)?, u64::try_from(part(16)?).ok()?, part(2)?);
+        let trace = part(32)?;
+        let span = u64::try_from(part(16)?).ok()?;
+        let flags = part(2)?;
         (trace != 0 && span != 0).then_some((Self { trace, span }, flags & 1 == 1))
     }
 

@@ -109,7 +109,8 @@ async fn propose_root(registry: &dyn Registry, cx: &Context, command: Command) -
     let (Command::CaRootInitial(root) | Command::CaRootSet(root)) = &command else {
         return Ok(());
     };
-    let (id, is_sealed) = (root.id.clone(), root.sealed_key.is_some());
+    let id = root.id.clone();
+    let is_sealed = root.sealed_key.is_some();
     match registry.propose(cx, command).await {
         Ok(applied) => {
             if applied.result.map_err(Error::Refused)? == Outcome::CaRootSet {

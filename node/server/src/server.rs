@@ -449,7 +449,8 @@ impl Ports<'_> {
         stop: &watch::Receiver<bool>,
     ) -> Vec<port::RunningPort> {
         let Self { listeners, routers, dns } = self;
-        let (http, grpc) = (routers.http(wait_status), routers.grpc(wait_status));
+        let http = routers.http(wait_status);
+        let grpc = routers.grpc(wait_status);
         let clients = ClientConnections::new(config.client_limits.connections);
         let unsent = Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX));
         let ports = [

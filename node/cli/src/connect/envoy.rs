@@ -65,7 +65,8 @@ enum XdsProtocol {
 impl EnvoyOptions {
     /// Fails if Envoy is needed and missing, so that nothing is registered for it.
     pub(crate) fn find_binary(&self) -> Result<(), Failure> {
-        let (binary, path) = (&self.envoy_binary, env::var_os("PATH").unwrap_or_default());
+        let binary = &self.envoy_binary;
+        let path = env::var_os("PATH").unwrap_or_default();
         if self.bootstrap
             || binary.is_file()
             || env::split_paths(&path).any(|folder| folder.join(binary).is_file())

@@ -392,7 +392,8 @@ fn clocks(facts: &ClusterFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, reached) in &clocks {
         let apart = first.ahead_ms.abs_diff(reached.ahead_ms);
-        let (from_here, unsure) = (reached.ahead_ms.unsigned_abs(), half(first) + half(reached));
+        let from_here = reached.ahead_ms.unsigned_abs();
+        let unsure = half(first) + half(reached);
         let measured = format!(
             "{:+} ms from this machine, {apart} ms from the slowest server, ± {unsure} ms",
             reached.ahead_ms
@@ -407,7 +408,8 @@ fn clocks(facts: &ClusterFacts) -> Vec<Finding> {
     }
     or_ok(findings, CHECK, || {
         let ahead = clocks.iter().map(|(_, reached)| reached.ahead_ms);
-        let (least, most) = (ahead.clone().min().unwrap_or(0), ahead.max().unwrap_or(0));
+        let least = ahead.clone().min().unwrap_or(0);
+        let most = ahead.max().unwrap_or(0);
         let unsure = clocks.iter().map(|(_, reached)| half(reached)).max().unwrap_or(0);
         format!("{least:+} to {most:+} ms from this machine, ± {unsure} ms")
     })

@@ -33,7 +33,8 @@ impl GrantReport {
     /// # Errors
     /// [`Reason::TooManyRules`].
     pub(super) fn new(contents: &Contents, signature_checked: bool, now: WallTime) -> Result<Self, Reason> {
-        let (valid_from, expires) = (contents.valid_from(), contents.expires());
+        let valid_from = contents.valid_from();
+        let expires = contents.expires();
         let caveats = contents.caveats();
         let ranges = |networks: Networks| networks.ranges().iter().map(ToString::to_string).collect();
         Ok(Self {

@@ -86,8 +86,8 @@ impl OldOptions {
             self.old_token.take_if(|token| token.is_empty());
             if self.old_token.is_none() && self.old_token_file.is_none() {
                 // The file takes precedence, as in Consul's client.
-                (self.old_token, self.old_token_file) =
-                    (variable("CONSUL_HTTP_TOKEN"), path("CONSUL_HTTP_TOKEN_FILE"));
+                self.old_token = variable("CONSUL_HTTP_TOKEN");
+                self.old_token_file = path("CONSUL_HTTP_TOKEN_FILE");
             }
             let asks_for_tls = variable("CONSUL_HTTP_SSL")
                 .is_some_and(|value| matches!(&*value.to_ascii_lowercase(), "1" | "t" | "true"));
@@ -109,7 +109,8 @@ impl OldOptions {
         if has_tls {
             self.old_ca_file = self.old_ca_file.take().or(ca);
             if self.old_client_cert.is_none() {
-                (self.old_client_cert, self.old_client_key) = (path(certificate), path(key));
+                self.old_client_cert = path(certificate);
+                self.old_client_key = path(key);
             }
         }
         if self.old_client_cert.is_some() != self.old_client_key.is_some() {

@@ -93,7 +93,8 @@ impl Governance {
     pub fn identity(&self, identity: &BoundIdentity, datacenter: &str) -> Result<Principal, Reason> {
         let origin = &identity.origin;
         let mut token = Token::default();
-        (token.links, token.roles) = (identity.links.clone(), identity.roles.clone());
+        token.links = identity.links.clone();
+        token.roles = identity.roles.clone();
         Ok(Principal {
             id: format!("{}/{}", origin.method, origin.subject).into(),
             credentials: vec![CredentialId::Identity {

@@ -116,7 +116,8 @@ impl RuleSet {
 
     /// Positions of the steps that contain the needed names. Empty if the resource has no rules.
     fn steps_of(&self, need: &Need) -> Range<usize> {
-        let (resource, names) = (need.resource, &need.names);
+        let resource = need.resource;
+        let names = &need.names;
         let Some(first) = steps::find(&self.steps, resource, names.first()) else {
             return 0..0;
         };

@@ -114,7 +114,8 @@ fn add_ranges(pieces: &mut BTreeMap<Bytes, Deciders>, rules: &[Rule], first: usi
             changes.entry(end).or_default().push((false, position));
         }
     }
-    let (mut readers, mut writers) = (BTreeSet::new(), BTreeSet::new());
+    let mut readers = BTreeSet::new();
+    let mut writers = BTreeSet::new();
     for (start, changes) in changes {
         for (begins, position) in changes {
             let access = rules[position - first].access;

@@ -178,7 +178,8 @@ impl Health {
 
     /// Checks of an instance. With `None`, checks of the node itself.
     pub fn of(&self, node: &NodeName, instance: Option<&InstanceId>) -> impl Iterator<Item = &Arc<Check>> {
-        let (node, instance) = (node.clone(), instance.cloned());
+        let node = node.clone();
+        let instance = instance.cloned();
         let start = (node.clone(), instance.clone(), CheckId::least());
         self.by_instance.range(start..).take_while(move |((n, i, _), ())| *n == node && *i == instance).map(
             |((node, _, id), ())| {

@@ -42,7 +42,9 @@ impl Kv {
         is_wanted: &dyn Fn(&Key) -> bool,
     ) -> Result<KeyChanges, Rejection> {
         self.check_readable(from.min(self.revision))?;
-        let (mut changes, mut bytes, mut through) = (Vec::new(), 0, from);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut through = from;
         // A transaction of another API may write a key several times in one revision.
         let mut seen = BTreeSet::new();
         for (scanned, (revision, key)) in self.changed_keys(from).enumerate() {

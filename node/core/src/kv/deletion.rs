@@ -145,7 +145,8 @@ impl Kv {
         let position = (self.revision_for_write(open_revision), open_revision.0);
         let count = u32::try_from(rows.len()).expect("all rows are in memory");
         open_revision.0 += count;
-        let (mut bytes, mut rest) = (0, rows.iter().peekable());
+        let mut bytes = 0;
+        let mut rest = rows.iter().peekable();
         while rest.peek().is_some() {
             // Processes a few rows at a time, in two loops. The first loop does so little work for a row that the
             // processor fetches the next rows meanwhile. A single loop takes twice as long.
@@ -177,7 +178,8 @@ impl Kv {
             while archived < budget
                 && let Some((key, row)) = rows.first()
             {
-                let (key, row) = (key.clone(), row.clone());
+                let key = key.clone();
+                let row = row.clone();
                 rows.remove(&key);
                 self.archive_row(position, index, key, row);
                 position.1 += 1;

@@ -405,7 +405,8 @@ impl Kv {
 
     /// Updates the fencing number and the index by lock after a change of a key's lock.
     fn record_lock_change(&mut self, w: &Writer, key: &Key, before: Option<&KvRow>, after: Option<&KvRow>) {
-        let (held, holds) = (before.and_then(|row| row.lock), after.and_then(|row| row.lock));
+        let held = before.and_then(|row| row.lock);
+        let holds = after.and_then(|row| row.lock);
         if held == holds {
             return;
         }

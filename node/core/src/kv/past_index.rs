@@ -49,7 +49,8 @@ impl<'a> PastIndex<'a> {
     }
 
     fn add(&mut self, key: &'a Key, row: &'a Arc<KvRow>, lifetime: Range<Revision>) {
-        let (mut from, mut to) = (self.leaf(lifetime.start), self.leaf(lifetime.end));
+        let mut from = self.leaf(lifetime.start);
+        let mut to = self.leaf(lifetime.end);
         if from == to {
             return;
         }

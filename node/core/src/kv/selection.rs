@@ -183,7 +183,8 @@ impl Kv {
         let source = if count.min(limit) <= COPIED_ROWS || past.is_some() {
             copied(rows, count.min(limit))
         } else {
-            let (kv, rest) = (Box::new(self.clone()), read.range.clone());
+            let kv = Box::new(self.clone());
+            let rest = read.range.clone();
             RowSource::Store { kv, rest, at }
         };
         Ok(selection(count, count, source))

@@ -97,7 +97,8 @@ impl Proxy {
 
     /// Copies to a sidecar what it shares with its instance. Callers choose sidecars by these tags, metadata and weights.
     pub(crate) fn inherit(&mut self, own: &mut Service, instance: &Instance) {
-        let (from, all) = (&instance.service, self.follows_instance);
+        let from = &instance.service;
+        let all = self.follows_instance;
         if all || own.tags.is_empty() {
             own.tags.clone_from(&from.tags);
         }

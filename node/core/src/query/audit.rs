@@ -87,11 +87,13 @@ impl Query for AuditRecords {
             more: false,
             retention: trail.retention(),
         };
-        let (items, mut bytes) = (self.filter.items(), 0);
+        let items = self.filter.items();
+        let mut bytes = 0;
         for (linked, scanned) in trail.records(self.from).zip(0..) {
             let is_full = page.records.len() >= self.limit || bytes > limits::AUDIT_PAGE_BYTES_MAX as u64;
             if is_full || scanned >= limits::AUDIT_SCANNED_MAX {
-                (page.next, page.more) = (linked.record.index, true);
+                page.next = linked.record.index;
+                page.more = true;
                 break;
             }
             if self.filter.accepts(&linked.record, &items) {

@@ -90,7 +90,8 @@ impl Query for LeaseUsage {
     type Value = LeaseUsageView;
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
-        let (kv, lease) = (state.kv(), self.lease);
+        let kv = state.kv();
+        let lease = self.lease;
         let deadline = state.lease_deadline(lease);
         let usage = LeaseUsageView {
             remaining: deadline.map(|deadline| deadline.since(state.time())),

@@ -65,7 +65,8 @@ impl KeyQueue {
 
     /// Rows of all places.
     fn rows<'a>(&self, state: &'a State) -> impl Iterator<Item = (&'a Key, &'a Arc<KvRow>)> {
-        let (name, includes_deeper) = (self.prefix.len(), self.includes_deeper);
+        let name = self.prefix.len();
+        let includes_deeper = self.includes_deeper;
         let KeyRange { start, end } = KeyRange::prefix(self.prefix.clone());
         let rows_from = move |start| state.kv().rows(&KeyRange { start, end: end.clone() });
         let mut rest = rows_from(start);

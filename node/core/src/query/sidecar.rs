@@ -163,7 +163,8 @@ impl Draft {
             None => Self::empty(&instance.service)?,
         };
         if changes.port != 0 {
-            (draft.service.port, draft.proxy.has_assigned_port) = (changes.port, false);
+            draft.service.port = changes.port;
+            draft.proxy.has_assigned_port = false;
         }
         if changes.metrics_port != 0 {
             draft.proxy.metrics_port = changes.metrics_port;
@@ -262,7 +263,8 @@ fn assigned_port(state: &State, instance: &Instance, sidecar: &Service) -> Resul
     if let Some(present) = present.find(|present| present.id == sidecar.id) {
         return Ok(present.port);
     }
-    let (taken, count) = (state.ports_beside(&instance.node, sidecar), limits::SIDECAR_PORTS_MAX);
+    let taken = state.ports_beside(&instance.node, sidecar);
+    let count = limits::SIDECAR_PORTS_MAX;
     let free = (FIRST_PORT..).take(count).find(|port| !taken.contains(port));
     free.ok_or_else(|| {
         Rejection::invalid(format!(

@@ -20,7 +20,8 @@ impl State {
     /// Executes a transaction completely, or not at all.
     pub(super) fn catalog_txn(&mut self, w: &mut Writer, txn: &CatalogTxn) -> Result<Outcome, Rejection> {
         self.bound_work(|counter| counter.catalog_txn(txn))?;
-        let (before, events) = (self.clone(), w.events.len());
+        let before = self.clone();
+        let events = w.events.len();
         let outcome = self.try_catalog_txn(w, txn);
         if matches!(outcome, Outcome::CatalogTxnUnmet { .. }) {
             *self = before;
@@ -46,8 +47,10 @@ impl State {
 
     /// Tries all operations, even after a failure, so that the outcome lists all failures.
     fn try_catalog_txn(&mut self, w: &mut Writer, txn: &CatalogTxn) -> Outcome {
-        let (mut budget, mut open_revision) = (TxnBudget::default(), OpenRevision::default());
-        let (mut done, mut unmet) = (Vec::new(), Vec::new());
+        let mut budget = TxnBudget::default();
+        let mut open_revision = OpenRevision::default();
+        let mut done = Vec::new();
+        let mut unmet = Vec::new();
         for (op, position) in txn.ops.iter().zip(0..) {
             let step = self.catalog_op(w, &mut open_revision, op, &mut budget);
             match step.unwrap_or_else(|rejection| Err(CatalogUnmet::Refused(Box::new(rejection)))) {

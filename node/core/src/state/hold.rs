@@ -185,7 +185,8 @@ impl State {
 
     /// Scope of the hold that the recorded failures justify. `None` if they are no mass failure.
     fn mass_failure(&self) -> Option<HoldScope> {
-        let (failed, all) = (self.check_failures.instances(), self.catalog.instances.len());
+        let failed = self.check_failures.instances();
+        let all = self.catalog.instances.len();
         let Some((service, of_service)) = self.check_failures.worst_service() else {
             return is_mass(failed, all).then_some(HoldScope::Cluster);
         };

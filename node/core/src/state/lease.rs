@@ -120,7 +120,8 @@ impl State {
             && !creator.has_guests
             && !self.is_lease_creator(id, author)
         {
-            let (owner, has_guests) = (creator.owner.clone(), true);
+            let owner = creator.owner.clone();
+            let has_guests = true;
             self.leases.creators.put(id, LeaseCreator { owner, has_guests });
         }
     }

@@ -106,8 +106,8 @@ impl State {
         if next.by_subject.len() > count_max {
             return Err(Rejection::too_many("safeguards of the mirror", count_max));
         }
-        let (size, limit) =
-            (codec::encoded_len(&next.by_subject), limits::MIRROR_SAFEGUARDS_BYTES_MAX as u64);
+        let size = codec::encoded_len(&next.by_subject);
+        let limit = limits::MIRROR_SAFEGUARDS_BYTES_MAX as u64;
         if size > limit {
             let what = "the mirror's memory".into();
             return Err(Rejection::TooLarge { what, size, limit });
@@ -228,7 +228,8 @@ impl State {
         let Some(instance) = self.catalog.instance(key).filter(|instance| !is_copy(instance)) else {
             return Vec::new();
         };
-        let (own, service) = (Endpoint::of(self, instance), &instance.service);
+        let own = Endpoint::of(self, instance);
+        let service = &instance.service;
         let nodes = self.catalog.nodes_of(&service.name);
         nodes
             .filter(|node| node.as_str().starts_with(NODE_PREFIX))

@@ -155,7 +155,8 @@ impl Execution<'_> {
     /// Rows for the result, if they fit into the limits.
     fn returned(&mut self, mut selection: Selection) -> Result<Vec<(Key, Arc<KvRow>)>, Rejection> {
         self.budget.rows(usize::try_from(selection.remaining()).unwrap_or(usize::MAX))?;
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         selection.take_rows(|key, row| {
             bytes += codec::encoded_len(&(key, row));
             rows.push((key.clone(), Arc::new(row.clone())));

@@ -110,7 +110,8 @@ impl State {
         ids: impl Iterator<Item = &'a CheckId>,
     ) -> Result<(), Rejection> {
         let is_new = |id: &&CheckId| {
-            let (node, id) = (node.clone(), (*id).clone());
+            let node = node.clone();
+            let id = (*id).clone();
             self.health.check(&CheckKey { node, id }).is_none()
         };
         if self.health.checks.len() + ids.filter(is_new).count() > limits::CHECKS_MAX {

@@ -69,7 +69,8 @@ impl State {
     /// Emits the event of an output that was stored some time ago.
     pub(super) fn publish_output(&mut self, w: &mut Writer, key: &CheckKey) {
         let check = self.health.check(key).expect("a check's deadlines are removed with the check");
-        let (service, check) = (self.service_of(check), Check::clone(check));
+        let service = self.service_of(check);
+        let check = Check::clone(check);
         let check = Check { modify_index: w.index, ..check };
         // This is no report: the deadlines of the check stay.
         self.health.write(w, key, service, Some(check));

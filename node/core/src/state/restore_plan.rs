@@ -45,10 +45,8 @@ impl State {
     /// The feature level in force doesn't support a command, or the saved keys and services need more than the quota. Config
     /// entries beyond the limits on work need feature level 8.
     pub fn restoration(&self, saved: &Self) -> Result<Restoration, Rejection> {
-        let (used, limit) = (
-            saved.kv.rows.bytes() + saved.catalog.instances.bytes() + saved.health.checks.bytes(),
-            self.quota(),
-        );
+        let used = saved.kv.rows.bytes() + saved.catalog.instances.bytes() + saved.health.checks.bytes();
+        let limit = self.quota();
         if used > limit {
             return Err(Rejection::QuotaExceeded { used, limit });
         }
@@ -69,10 +67,12 @@ impl State {
 
     /// Commands for the intervals of keys in which something differs. Together the intervals have all keys.
     fn keys_to_restore(&self, saved: &Self) -> Vec<Command> {
-        let (mut commands, mut start) = (Vec::new(), Key::new());
+        let mut commands = Vec::new();
+        let mut start = Key::new();
         let mut rows = saved.kv.rows.iter().filter(|(_, row)| row.lease.is_none()).peekable();
         loop {
-            let (mut keys, mut bytes) = (Vec::new(), 0);
+            let mut keys = Vec::new();
+            let mut bytes = 0;
             while bytes < KEY_BYTES_PER_COMMAND && keys.len() < limits::RESTORED_KEYS_MAX {
                 let Some((key, row)) = rows.next() else { break };
                 bytes += key.len() + row.value.len();
@@ -243,7 +243,8 @@ impl State {
             let row = saved.stored.queries.rows.get(id)?;
             row.content.session.is_none().then_some(&row.content)
         };
-        let (present, saved_rows) = (&self.stored.queries.rows, &saved.stored.queries.rows);
+        let present = &self.stored.queries.rows;
+        let saved_rows = &saved.stored.queries.rows;
         // A name must be free before another query can have it.
         let stays = |id| {
             let names = present.get(id).zip(wanted(id));
@@ -276,7 +277,8 @@ impl State {
 
     /// Removals and changes of config entries, in an order in which no entry lacks what it depends on.
     fn config_changes(&self, saved: &Self, write: fn(ConfigEntry) -> ConfigChange) -> Vec<Vec<ConfigChange>> {
-        let (present, wanted) = (&self.stored.config.rows, &saved.stored.config.rows);
+        let present = &self.stored.config.rows;
+        let wanted = &saved.stored.config.rows;
         let removals = |is_step: &dyn Fn(ConfigKind) -> bool| {
             let rows = present.iter().filter(|(key, _)| is_step(key.kind) && !wanted.contains(key));
             rows.map(|(key, _)| ConfigChange::Remove(key.clone())).collect::<Vec<_>>()

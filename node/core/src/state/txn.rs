@@ -16,7 +16,8 @@ impl State {
     /// Executes a transaction completely, or not at all.
     pub(super) fn txn(&mut self, w: &mut Writer, txn: &Txn) -> Result<Outcome, Rejection> {
         self.bound_work(|counter| counter.txn(txn))?;
-        let (before, events) = (self.kv.clone(), w.events.len());
+        let before = self.kv.clone();
+        let events = w.events.len();
         let outcome = self.try_txn(w, txn);
         if !matches!(outcome, Ok(Outcome::Txn { .. })) {
             self.kv = before;
@@ -50,7 +51,8 @@ impl State {
         }
         let ops = if held { &txn.then } else { &txn.otherwise };
         let mut open_revision = OpenRevision::default();
-        let (mut done, mut unmet) = (Vec::new(), Vec::new());
+        let mut done = Vec::new();
+        let mut unmet = Vec::new();
         let before = self.kv.revision();
         for (op, position) in ops.iter().zip(0..) {
             match self.run_op(w, &mut open_revision, op, &mut budget)? {

@@ -274,7 +274,8 @@ impl<'a> Compiler<'a> {
         };
         self.check_splittable()?;
         self.count(ROW_READ * destinations.len() as u64)?;
-        let (mut routes, mut compiled) = (Vec::new(), BTreeMap::new());
+        let mut routes = Vec::new();
+        let mut compiled = BTreeMap::new();
         for (position, ServiceSubset { service: to, subset }) in destinations.iter().enumerate() {
             let to = if to.is_empty() { service } else { to };
             let next = match compiled.get(&(to, subset)) {
@@ -313,19 +314,22 @@ impl<'a> Compiler<'a> {
     }
 
     fn too_large(&self) -> String {
-        let (service, limit) = (&self.options.service, limits::CHAIN_NODES_MAX);
+        let service = &self.options.service;
+        let limit = limits::CHAIN_NODES_MAX;
         format!("discovery chain {service:?} has more than {limit} nodes or shares")
     }
 
     fn too_deep(&self) -> String {
-        let (service, limit) = (&self.options.service, limits::CHAIN_DEPTH_MAX);
+        let service = &self.options.service;
+        let limit = limits::CHAIN_DEPTH_MAX;
         format!(
             "discovery chain {service:?} has more than {limit} splitters or redirects that follow one another"
         )
     }
 
     fn check_splittable(&self) -> Result<(), String> {
-        let (service, protocol) = (&self.options.service, self.protocol);
+        let service = &self.options.service;
+        let protocol = self.protocol;
         if has_requests(protocol) {
             return Ok(());
         }
@@ -406,7 +410,8 @@ impl<'a> Compiler<'a> {
 
     /// All services of a chain must have one protocol.
     fn check_protocol(&self, service: &str) -> Result<(), String> {
-        let (protocol, expected) = (self.entries.protocol(service), self.protocol);
+        let protocol = self.entries.protocol(service);
+        let expected = self.protocol;
         if protocol == expected {
             return Ok(());
         }
@@ -463,7 +468,8 @@ impl<'a> Compiler<'a> {
                 return Ok(Vec::new());
             }
         }
-        let (mut ids, mut seen) = (Vec::new(), BTreeSet::from([target.id()]));
+        let mut ids = Vec::new();
+        let mut seen = BTreeSet::from([target.id()]);
         for replacement in replacements {
             let (replacement, _) = self.add_target(redirected(target, replacement))?;
             let id = self.check.is_none().then(|| replacement.id());
@@ -483,7 +489,8 @@ impl<'a> Compiler<'a> {
         asked: ServiceTarget,
     ) -> Result<(ServiceTarget, Option<&'a ServiceResolver>), String> {
         let known_end = self.check.as_ref().and_then(|check| check.redirects.get(&asked));
-        let (mut target, mut seen) = (known_end.cloned().unwrap_or(asked), Vec::new());
+        let mut target = known_end.cloned().unwrap_or(asked);
+        let mut seen = Vec::new();
         let resolver = loop {
             let Some(ChainPart::Resolver(resolver)) =
                 self.part(ConfigKind::ServiceResolver, &target.to.service)?

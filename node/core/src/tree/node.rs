@@ -307,7 +307,8 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
                 values: values.drain(ranks).collect(),
             },
             Self::Branch { lows, children } => {
-                let (mut kept, mut taken) = (BranchBuilder::default(), BranchBuilder::default());
+                let mut kept = BranchBuilder::default();
+                let mut taken = BranchBuilder::default();
                 // The nodes on both sides of the gap may now be small.
                 let mut gap = None;
                 let mut first = 0;
@@ -425,7 +426,9 @@ impl<K, V> Clone for Child<K, V> {
 /// the processor fetches the next ones while it waits for the first. The standard binary search waits for each, which made
 /// reads take twice as long.
 fn find<K: Borrow<Q>, Q: Ord + ?Sized>(keys: &[K], key: &Q) -> Result<usize, usize> {
-    let (mut start, mut end, mut step) = (0, keys.len(), SEARCH_STEP);
+    let mut start = 0;
+    let mut end = keys.len();
+    let mut step = SEARCH_STEP;
     while start < end {
         let at = (start + step).min(end) - 1;
         match keys[at].borrow().cmp(key) {
@@ -460,7 +463,8 @@ fn insert_entry<K: Clone, V: Stamped>(
         return None;
     }
     let middle = if last && at == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
-    let (mut right_keys, mut right_values) = (keys.split_off(middle), values.split_off(middle));
+    let mut right_keys = keys.split_off(middle);
+    let mut right_values = values.split_off(middle);
     if at < middle {
         insert_at(keys, at, key);
         insert_at(values, at, value);

@@ -87,7 +87,8 @@ impl Call {
         &self,
         head: &ViewFn<'_, Answer<()>>,
     ) -> Result<RequestedView, Failure> {
-        let (mut source, wait) = (self.source()?, self.wait()?);
+        let mut source = self.source()?;
+        let wait = self.wait()?;
         if self.params.has("cached") && !self.params.has("consistent") {
             source = self.cached_source();
         }

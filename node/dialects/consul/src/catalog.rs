@@ -165,7 +165,8 @@ impl Tags {
 
 /// Lists all nodes.
 pub(crate) async fn nodes(call: Call) -> HandlerResult {
-    let (keep, meta) = (call.filter(&NODE)?, NodeMeta::of(&call));
+    let keep = call.filter(&NODE)?;
+    let meta = NodeMeta::of(&call);
     let near = Origin::of(&call).await?;
     let origin = near.clone();
     let list = move |call: &Call, mut nodes: Vec<Arc<Node>>| {
@@ -183,7 +184,8 @@ pub(crate) async fn services(call: Call) -> HandlerResult {
     if !call.params.has("filter") && !call.params.has("node-meta") {
         return call.respond(Services, |call, services| call.json(&by_name(&services))).await;
     }
-    let (keep, meta) = (call.filter(&CATALOG_SERVICE)?, NodeMeta::of(&call));
+    let keep = call.filter(&CATALOG_SERVICE)?;
+    let meta = NodeMeta::of(&call);
     let list = move |call: &Call, endpoints: Vec<Endpoint>| {
         let mut services: BTreeMap<ServiceName, BTreeSet<Arc<str>>> = BTreeMap::new();
         for endpoint in endpoints.iter().filter(|endpoint| meta.fits(&endpoint.node)) {
@@ -216,7 +218,9 @@ where
     Q: Query<Value = Vec<Endpoint>> + 'static,
 {
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
-    let (keep, meta, tags) = (call.filter(&CATALOG_SERVICE)?, NodeMeta::of(&call), Tags::of(&call));
+    let keep = call.filter(&CATALOG_SERVICE)?;
+    let meta = NodeMeta::of(&call);
+    let tags = Tags::of(&call);
     let near = Origin::of(&call).await?;
     let origin = near.clone();
     let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {

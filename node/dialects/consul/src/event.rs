@@ -110,7 +110,8 @@ async fn list(call: Call) -> HandlerResult {
         let Answer { value, interest, .. } = view.ask(&query)?;
         Ok((index_of_newest(&value) == known).then_some(interest))
     };
-    let (registry, cx) = (call.registry(), call.context(Consistency::Stale));
+    let registry = call.registry();
+    let cx = call.context(Consistency::Stale);
     let first = registry.consistent_view(&cx).await?;
     let view = match registry.view_when(first, until, &is_known).await {
         Ok(Some(view)) => view,

@@ -26,7 +26,8 @@ pub(crate) async fn node(call: Call) -> HandlerResult {
 /// Lists the checks of a service's instances.
 pub(crate) async fn checks(call: Call) -> HandlerResult {
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
-    let (keep, near) = (call.filter(&CHECK)?, Origin::of(&call).await?);
+    let keep = call.filter(&CHECK)?;
+    let near = Origin::of(&call).await?;
     let list = sorted_list(keep, near.clone());
     call.respond_near(near, ServiceChecks(name), list).await
 }
@@ -76,7 +77,9 @@ where
 {
     let name = ServiceName::parse(&call.name_or(Failure::MissingServiceName)?)?;
     let passing = call.params.switch("passing")?.unwrap_or(false);
-    let (keep, meta, tags) = (call.filter(&ENDPOINT)?, NodeMeta::of(&call), Tags::of(&call));
+    let keep = call.filter(&ENDPOINT)?;
+    let meta = NodeMeta::of(&call);
+    let tags = Tags::of(&call);
     let near = Origin::of(&call).await?;
     let origin = near.clone();
     let list = move |call: &Call, mut endpoints: Vec<Endpoint>| {

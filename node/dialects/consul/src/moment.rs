@@ -15,9 +15,12 @@ pub(crate) fn parse(text: &str) -> Option<WallTime> {
 
 /// Formats a timestamp like Go does in JSON.
 pub(crate) fn rfc3339(WallTime(ms): WallTime) -> String {
-    let (days, second) = (ms / 86_400_000, ms / 1_000 % 86_400);
+    let days = ms / 86_400_000;
+    let second = ms / 1_000 % 86_400;
     let (year, month, day) = civil(days);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
+    let hour = second / 3_600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
 
@@ -25,7 +28,8 @@ pub(crate) fn rfc3339(WallTime(ms): WallTime) -> String {
 /// that the leap day is the last day of a year.
 fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
+    let era = shifted / 146_097;
+    let day_of_era = shifted % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted_month = (5 * day_of_year + 2) / 153;

@@ -209,7 +209,8 @@ async fn change(call: &Call, update: PreparedQueryUpdate) -> Result<(), Failure>
 
 /// Converts the body of a request to the definition to store.
 async fn definition(call: &Call, id: &str, body: PreparedQueryWire) -> Result<PreparedQuery, Failure> {
-    let (token, session) = (body.token.clone(), body.session.clone());
+    let token = body.token.clone();
+    let session = body.session.clone();
     let mut query = body.definition()?;
     check_name(&query.name)?;
     query.id = id.into();

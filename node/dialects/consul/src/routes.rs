@@ -250,7 +250,8 @@ async fn handle_costly(
     let filter = Arc::new(RequestFilter::prepare(&call, text).await?);
     call.params.filter = Some(filter.clone());
     let reply = if filter.is_costly() && UNSHARED_LISTS.contains(&route.path) {
-        let (dialect, runtime) = (call.dialect.clone(), tokio::runtime::Handle::current());
+        let dialect = call.dialect.clone();
+        let runtime = tokio::runtime::Handle::current();
         let list = move || runtime.block_on(handler(call));
         dialect.answers.filter(Box::new(list)).await??
     } else {

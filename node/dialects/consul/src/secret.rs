@@ -54,7 +54,8 @@ struct WrittenWire {
 
 /// Reads the newest version of a secret, or the one in `?version`.
 pub(crate) async fn get(call: Call) -> HandlerResult {
-    let (name, version) = (name(&call)?, call.params.number("version")?);
+    let name = name(&call)?;
+    let version = call.params.number("version")?;
     let cx = call.context(Consistency::Linearizable);
     let Some(plain) = secrets::read(call.registry(), &cx, &name, version).await? else {
         return Ok(missing(&name));
@@ -72,7 +73,8 @@ pub(crate) async fn get(call: Call) -> HandlerResult {
 /// newest version; 0 stands for a new secret.
 pub(crate) async fn put(call: Call) -> HandlerResult {
     call.params.at_most_one_of(&["rotate", "cas"])?;
-    let (name, expected) = (name(&call)?, call.params.number("cas")?);
+    let name = name(&call)?;
+    let expected = call.params.number("cas")?;
     let value = if call.params.has("rotate") { NewValue::Random } else { NewValue::Given(&call.body) };
     let cx = call.context(Consistency::Linearizable);
     match secrets::write(call.registry(), &cx, &name, value, expected).await? {
@@ -83,7 +85,8 @@ pub(crate) async fn put(call: Call) -> HandlerResult {
 
 /// Deletes a secret with all its versions. With `?cas`, only if that is the newest version.
 pub(crate) async fn delete(call: Call) -> HandlerResult {
-    let (name, expected) = (name(&call)?, call.params.number("cas")?);
+    let name = name(&call)?;
+    let expected = call.params.number("cas")?;
     let cx = call.context(Consistency::Linearizable);
     match secrets::delete(call.registry(), &cx, &name, expected).await? {
         Ok(found) => Ok(call.json(&found)),

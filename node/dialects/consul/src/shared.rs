@@ -276,7 +276,8 @@ impl Call {
         encode: impl FnOnce(&Self, Q::Value) -> Reply + Send + 'static,
     ) -> HandlerResult {
         let newest = !self.params.has("index");
-        let (dialect, key) = (self.dialect.clone(), ResponseKey::of(&self, near));
+        let dialect = self.dialect.clone();
+        let key = ResponseKey::of(&self, near);
         let answers = &dialect.answers;
         let find = |view: &View| answers.find(&key, &query, view, newest);
         let requested = self.requested_view(&|view| Ok(find(view)?.1)).await?;
@@ -284,7 +285,8 @@ impl Call {
         let headers = requested.headers(head.index, &self.registry().status());
         let made = shared.reply.get_or_try_init(async || {
             let view = requested.view;
-            let (is_large, has_costly_filter) = (view.is_large(&query), self.params.has_costly_filter());
+            let is_large = view.is_large(&query);
+            let has_costly_filter = self.params.has_costly_filter();
             let make = move || -> Result<Reply, Error> {
                 let answer = view.ask(&query)?;
                 let restriction = self.restriction(answer.is_restricted);

@@ -204,7 +204,9 @@ fn compile(body: &Bytes) -> Result<Compiled, Failure> {
     if elements.len() > limits::TXN_OPS_MAX {
         return Err(Failure::TooManyOps(elements.len()));
     }
-    let (mut asked, mut ops, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+    let mut asked = Vec::new();
+    let mut ops = Vec::new();
+    let mut errors = Vec::new();
     for (op_index, element) in elements.into_iter().enumerate() {
         match element.compile() {
             Ok((one, op)) => {

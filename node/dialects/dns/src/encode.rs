@@ -84,7 +84,9 @@ pub(super) fn found(mut response: Message, found: Found, limits: Limits) -> Vec<
         return whole;
     }
     // `fitting` items fit, and `excessive` items don't.
-    let (mut fitting, mut excessive, mut best) = (0, items.len(), None);
+    let mut fitting = 0;
+    let mut excessive = items.len();
+    let mut best = None;
     while excessive - fitting > 1 {
         let middle = fitting.midpoint(excessive);
         match with(middle) {

@@ -241,7 +241,8 @@ impl Lookup<'_> {
 
     /// SRV record of an instance.
     fn place(&self, endpoint: &Endpoint, ttl: Duration) -> Option<Item> {
-        let (service, node) = (&endpoint.instance.service, &endpoint.node);
+        let service = &endpoint.instance.service;
+        let node = &endpoint.node;
         let has_own = !service.address.is_empty() && service.address != node.definition.address;
         let (target, address) = match Location::of(endpoint.address())? {
             Location::Name(target) => (target, None),
@@ -286,7 +287,8 @@ impl Lookup<'_> {
         let Some(found) = self.view.ask(&query)?.value else {
             return Ok(Found::default());
         };
-        let (node, ttl) = (found.node, self.settings.node_ttl);
+        let node = found.node;
+        let ttl = self.settings.node_ttl;
         let address = self.node_location(&node, ttl);
         let is_alias = address.as_ref().is_some_and(|record| record.record_type() == RecordType::CNAME);
         let describes = matches!(self.wanted, RecordType::TXT | RecordType::ANY) && !is_alias;

@@ -93,7 +93,8 @@ fn subject(labels: &[&str], datacenter: &str) -> Subject {
     else {
         return without_kind(labels, datacenter);
     };
-    let (names, place) = (&labels[..at], &labels[at + 1..]);
+    let names = &labels[..at];
+    let place = &labels[at + 1..];
     if !is_here(place, datacenter) {
         return Subject::Nothing;
     }

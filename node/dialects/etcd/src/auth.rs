@@ -81,7 +81,8 @@ pub(crate) async fn authenticate(
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse> {
     call.consistent_view().await?;
-    let (api, user) = (&call.api, Arc::from(request.name));
+    let api = &call.api;
+    let user = Arc::from(request.name);
     if !is_enabled(api) {
         return Err(status::unmet("authentication is not enabled"));
     }

@@ -20,7 +20,8 @@ type ListedMember = (pb::Member, Option<u64>);
 
 /// All members by id, as this server knows them.
 fn listed(api: &Api) -> Vec<ListedMember> {
-    let (cluster, votes) = (api.store().cluster, api.registry.votes());
+    let cluster = api.store().cluster;
+    let votes = api.registry.votes();
     let texts = |urls: &[Arc<str>]| urls.iter().map(ToString::to_string).collect::<Vec<_>>();
     let mut members = Vec::new();
     for view in api.own(&Members) {
@@ -70,7 +71,8 @@ async fn find(call: &Call, id: u64) -> Result<Option<ListedMember>> {
 fn peer_urls(urls: &[String]) -> Result<Vec<Arc<str>>> {
     let is_valid = |text: &&str| {
         url::Url::parse(text).is_ok_and(|url| {
-            let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(0));
+            let host = url.host_str().unwrap_or_default();
+            let port = url.port_or_known_default().unwrap_or(0);
             matches!(url.scheme(), "http" | "https")
                 && text.eq_ignore_ascii_case(&format!("{}://{host}:{port}", url.scheme()))
         })
@@ -103,7 +105,8 @@ pub(crate) async fn add(call: Call, request: pb::MemberAddRequest) -> Result<pb:
 }
 
 pub(crate) async fn update(call: Call, request: pb::MemberUpdateRequest) -> Result<pb::MemberUpdateResponse> {
-    let (id, peer_urls) = (request.id, peer_urls(&request.peer_ur_ls)?);
+    let id = request.id;
+    let peer_urls = peer_urls(&request.peer_ur_ls)?;
     call.propose(Command::Etcd(EtcdUpdate::MoveMember { id, peer_urls })).await?;
     let (header, members) = listing(&call);
     Ok(pb::MemberUpdateResponse { header, members })

@@ -112,7 +112,8 @@ pub(crate) async fn resign(call: Call, request: pb::ResignRequest) -> Result<pb:
 /// Read of the oldest key of an election.
 fn leader_of(name: &[u8]) -> RangeRead {
     let mut read = RangeRead::of(KeyRange::prefix([name, b"/"].concat().into()));
-    (read.order.by, read.limit) = (SortField::Created, Some(1));
+    read.order.by = SortField::Created;
+    read.limit = Some(1);
     read
 }
 
@@ -138,13 +139,15 @@ pub(crate) async fn observe(call: Call, request: pb::LeaderRequest, mut out: Out
     let mut read = leader_of(&request.name);
     let mut subscription = call.api.registry.subscribe(&call.cx)?;
     subscription.add(0, &read.range);
-    let (mut at, mut sent) = (call.consistent_view().await?.revision(), None);
+    let mut at = call.consistent_view().await?.revision();
+    let mut sent = None;
     loop {
         let (view, _) = subscription.newest();
         // An election that was quiet for long continues at the oldest revision that is left.
         at = at.max(view.ask(&spine_core::StoreStatus)?.value.compacted);
         read.revision = Some(at);
-        let (kv, header) = (first(view.ask(&read)?.value?), call.header_at(at));
+        let kv = first(view.ask(&read)?.value?);
+        let header = call.header_at(at);
         let is_wanted = &|key: &Bytes| read.range.contains(key);
         let next = view.ask(&ChangesFrom { from: at.next(), is_wanted })?.value?;
         let is_newest = at >= view.revision();

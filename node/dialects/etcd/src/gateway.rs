@@ -55,7 +55,9 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
     let service = DEFINITIONS.get_service_by_name(service).expect("the table names defined services");
     let definition = service.methods().find(|method| method.name() == name);
     let definition = definition.expect("the table names defined methods");
-    let (input, output, shape) = (definition.input(), definition.output(), id.method().shape);
+    let input = definition.input();
+    let output = definition.output();
+    let shape = id.method().shape;
     let (mut head, body) = request.into_parts();
     let reader = JsonReader { body: body.into_data_stream(), buffer: Vec::new() };
     let requests = match shape {
@@ -102,7 +104,8 @@ impl JsonReader {
     async fn next(mut self) -> Result<Option<(Value, Self)>> {
         loop {
             let mut values = serde_json::Deserializer::from_slice(&self.buffer).into_iter();
-            let (value, length) = (values.next(), values.byte_offset());
+            let value = values.next();
+            let length = values.byte_offset();
             self.buffer.drain(..length);
             let incomplete = match value {
                 Some(Ok(value)) => return Ok(Some((value, self))),
@@ -159,14 +162,16 @@ fn to_json(definition: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
 
 /// Response with an error. Clients for etcd 3.5 and older read the field `error`.
 pub(crate) fn error(status: &Status) -> Response {
-    let (code, text) = (status.code(), status.message());
+    let code = status.code();
+    let text = status.message();
     let body = json!({"code": code as i32, "message": text, "error": text, "details": []});
     (http_status(code), axum::Json(body)).into_response()
 }
 
 /// Last line of a stream that has failed. Clients for etcd 3.5 and older read `grpc_code` and `http_code`.
 fn stream_error(status: &Status) -> String {
-    let (code, http) = (status.code() as i32, http_status(status.code()).as_u16());
+    let code = status.code() as i32;
+    let http = http_status(status.code()).as_u16();
     let error = json!({"code": code, "message": status.message(), "grpc_code": code, "http_code": http});
     format!("{}\n", json!({"error": error}))
 }

@@ -47,7 +47,8 @@ impl Iterator for RangePieces {
 
     fn next(&mut self) -> Option<pb::RangeResponse> {
         self.header?;
-        let (mut piece, mut bytes) = (pb::RangeResponse::default(), 0);
+        let mut piece = pb::RangeResponse::default();
+        let mut bytes = 0;
         self.selection.take_rows(|key, row| {
             piece.kvs.push(encode::key_value(key, row));
             bytes += ROW_BYTES + key.len() + row.value.len();
@@ -55,7 +56,8 @@ impl Iterator for RangePieces {
         });
         if self.selection.remaining() == 0 {
             piece.header = self.header.take();
-            (piece.more, piece.count) = (self.selection.more, self.selection.count.cast_signed());
+            piece.more = self.selection.more;
+            piece.count = self.selection.count.cast_signed();
         }
         Some(piece)
     }

@@ -51,7 +51,8 @@ pub(crate) async fn revoke(call: Call, request: pb::LeaseRevokeRequest) -> Resul
 
 /// Renews the leases of a stream side by side, so that they share log entries, and answers in the order of the requests.
 pub(crate) async fn keep_alive(call: Call, mut requests: Requests, mut out: Outbox) -> Result<()> {
-    let (mut pending, mut is_open) = (FuturesOrdered::new(), true);
+    let mut pending = FuturesOrdered::new();
+    let mut is_open = true;
     let mut login = StreamLogin::new(&call);
     loop {
         tokio::select! {
@@ -80,7 +81,8 @@ async fn renew(
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse> {
     // The header is from before the renewal, so the lease has existed at its revision.
-    let (id, header) = (request.id, call.header());
+    let id = request.id;
+    let header = call.header();
     let ttl = match call.api.registry.renew(&cx, Renewal::Lease(decode::lease_id(id))).await? {
         Renewed::Until(ttl) => {
             call.api.counters.renewals.inc();
@@ -107,7 +109,8 @@ pub(crate) async fn time_to_live(
     };
     if let Some(lease) = leases.pop() {
         response.ttl = seconds(lease.deadline.since(call.api.host.cluster_time()).min(lease.ttl));
-        (response.granted_ttl, response.keys) = (seconds(lease.ttl), lease.keys);
+        response.granted_ttl = seconds(lease.ttl);
+        response.keys = lease.keys;
     }
     Ok(response)
 }

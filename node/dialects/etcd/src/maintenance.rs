@@ -64,7 +64,8 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.newest().require_credential()?;
     let api = &call.api;
-    let (node, raft) = (api.registry.status(), api.host.raft());
+    let node = api.registry.status();
+    let raft = api.host.raft();
     let leader = node.leader.and(raft.leader);
     let describe = |alarm: pb::AlarmMember| {
         format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
@@ -140,7 +141,8 @@ pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox
         version: call.api.settings.version.of_cluster().to_string(),
     };
     // The size of the file isn't known in advance, so the remaining bytes are an estimate until the end.
-    let (mut writer, mut remaining) = (Writer::new(Vec::new(), &head).expect(IN_MEMORY), state.bytes());
+    let mut writer = Writer::new(Vec::new(), &head).expect(IN_MEMORY);
+    let mut remaining = state.bytes();
     for chunk in state.chunks() {
         call.newest().ask(&WholeState)?;
         writer.chunk(&chunk).expect(IN_MEMORY);

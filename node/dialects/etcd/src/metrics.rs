@@ -88,7 +88,8 @@ impl Counters {
         for (name, help, value) in counters {
             registry.register(name, help, ConstCounter::new(value));
         }
-        let (started, handled) = (Labelled::<Counter>::default(), Labelled::<Counter>::default());
+        let started = Labelled::<Counter>::default();
+        let handled = Labelled::<Counter>::default();
         for (method, counters) in METHODS.iter().zip(&self.calls.0) {
             let (service, name) = method.names();
             let kind = match method.shape {
@@ -124,7 +125,9 @@ pub(crate) fn response(api: &Api) -> Response {
 }
 
 fn register_gauges(api: &Api, registry: &mut Registry) {
-    let (node, store, counters) = (api.registry.status(), api.store(), &api.counters);
+    let node = api.registry.status();
+    let store = api.store();
+    let counters = &api.counters;
     let revision = api.registry.newest_view(&Context::new(Dialect::Internal)).revision();
     let now = |gauge: &Gauge| gauge.get().cast_unsigned();
     #[rustfmt::skip]

@@ -60,7 +60,8 @@ pub(crate) async fn answer(api: &Api, head: Parts) -> Response {
             (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET")], "Method Not Allowed\n").into_response()
         }
         ("version", "") => {
-            let (server, cluster) = (api.settings.version, api.settings.version.of_cluster());
+            let server = api.settings.version;
+            let cluster = api.settings.version.of_cluster();
             let text =
                 format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{cluster}"}}"#);
             ([(header::CONTENT_TYPE, "application/json")], text).into_response()
@@ -123,7 +124,8 @@ async fn run_checks(
     if named.is_empty() {
         return not_found();
     }
-    let (mut lines, mut passed) = (String::new(), true);
+    let mut lines = String::new();
+    let mut passed = true;
     for (name, check) in named {
         if parameters.excludes(name) {
             continue;

@@ -78,7 +78,8 @@ pub(crate) async fn watch(call: Call, mut requests: Requests, out: Outbox) -> Re
     // A client may close its side and go on listening.
     let mut is_open = true;
     loop {
-        let (is_caught_up, mut notices_are_due) = (stream.is_caught_up(), false);
+        let is_caught_up = stream.is_caught_up();
+        let mut notices_are_due = false;
         tokio::select! {
             biased;
             _ = notices.tick() => notices_are_due = true,
@@ -276,7 +277,8 @@ impl<'a> WatchStream<'a> {
         };
         if self.watchers.is_empty() {
             // The credential may be void by now.
-            let (changes, through) = (Vec::new(), self.newest);
+            let changes = Vec::new();
+            let through = self.newest;
             return Ok(Some(Ok(KeyChanges { changes, through })));
         }
         let is_wanted = &|key: &Key| {

@@ -173,7 +173,8 @@ impl SnapshotSender {
 
     async fn send_all(&self, start: v1::SnapshotStart, parts: &mut Parts) -> Result<(), SendError> {
         send(parts, Part::Start(start)).await?;
-        let (mut chunks, mut bytes) = (0, 0);
+        let mut chunks = 0;
+        let mut bytes = 0;
         for data in self.state.chunks() {
             self.registry.newest_view(&self.cx).ask(&WholeState).map_err(SendError::Forbidden)?;
             chunks += 1;

@@ -55,7 +55,8 @@ impl Governance for Api {
         };
         self.check_protection(mode)?;
         let set_mode = |settings: &mut AccessSettings| {
-            (settings.mode, settings.dry_run) = (mode, request.dry_run);
+            settings.mode = mode;
+            settings.dry_run = request.dry_run;
         };
         self.change_settings(&cx, set_mode).await?;
         Ok(Response::new(v1::SetGovernanceModeResponse {}))

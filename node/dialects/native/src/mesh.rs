@@ -219,7 +219,8 @@ fn kind(wire: &str) -> Decoded<ConfigKind> {
 }
 
 fn entry(row: &StoredRow<ConfigEntry>) -> v1::ConfigEntry {
-    let (kind, name) = (row.content.kind.as_str(), &*row.content.name);
+    let kind = row.content.kind.as_str();
+    let name = &*row.content.name;
     let mut fields: Map<_, _> = serde_json::from_str(&row.content.text).unwrap_or_default();
     fields.extend([("Kind".into(), kind.into()), ("Name".into(), name.into())]);
     v1::ConfigEntry {

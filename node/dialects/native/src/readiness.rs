@@ -78,7 +78,8 @@ impl Health for Readiness {
         let service = request.into_inner().service;
         let this = self.clone();
         let changes = stream::unfold(None, move |last| {
-            let (this, service) = (this.clone(), service.clone());
+            let this = this.clone();
+            let service = service.clone();
             async move {
                 loop {
                     let now = this.look(&service);

@@ -80,7 +80,8 @@ fn page_after_login(visit: &Visit) -> PagePath {
 
 /// Makes the change that a form asks for, and returns the page that shows it. `None` if a key is no longer as the form showed it.
 async fn change(visit: &Visit) -> Result<Option<PagePath>, Error> {
-    let (registry, cx) = (&visit.site.registry, visit.context());
+    let registry = &visit.site.registry;
+    let cx = visit.context();
     let (command, next) = match &visit.path {
         PagePath::NewKey(_) => {
             let key = Key::from(visit.field("key").to_owned());
@@ -101,7 +102,8 @@ async fn change(visit: &Visit) -> Result<Option<PagePath>, Error> {
             (Command::Delete(delete), PagePath::Key(key.clone()))
         }
         PagePath::Deregister(_, instance) => {
-            let (node, target) = (instance.node.clone(), Target::Instance(instance.id.clone()));
+            let node = instance.node.clone();
+            let target = Target::Instance(instance.id.clone());
             (
                 Command::Deregister(Deregister { node, target, scope: Scope::Node }),
                 PagePath::Node(instance.node.clone()),

@@ -9,9 +9,11 @@ use spine_core::access::{Access, NamePattern, Resource, Rule};
 
 /// Reads the rules. `None` if the text can't be understood.
 pub(super) fn rules(text: &str) -> Option<Vec<Rule>> {
-    let (mut chars, mut rules) = (text.chars().peekable(), Vec::new());
+    let mut chars = text.chars().peekable();
+    let mut rules = Vec::new();
     // Words from the outermost block to here, and their number at each open bracket.
-    let (mut path, mut open) = (Vec::<String>::new(), Vec::new());
+    let mut path = Vec::<String>::new();
+    let mut open = Vec::new();
     let mut is_value = false;
     while let Some(first) = chars.next() {
         match first {
@@ -73,7 +75,8 @@ fn rule(path: &[String], value: &str) -> Option<Rule> {
         return None;
     };
     let pattern = |keyword: &str, name: &str| {
-        let (keyword, name) = (keyword.to_ascii_lowercase(), name.to_owned().into());
+        let keyword = keyword.to_ascii_lowercase();
+        let name = name.to_owned().into();
         match keyword.strip_suffix("_prefix") {
             Some(word) => (word.to_owned(), NamePattern::Prefix(name)),
             None => (keyword, NamePattern::Exact(name)),

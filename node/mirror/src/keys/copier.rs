@@ -206,7 +206,8 @@ impl<'a> KeyCopier<'a> {
     fn forget(&mut self) {
         self.known = KnownKeys::default();
         self.guard = Guard::new(Some(self.guard.memory.clone()), true);
-        (self.has_read, self.is_complete) = (false, false);
+        self.has_read = false;
+        self.is_complete = false;
     }
 
     async fn save(&mut self) -> Result<()> {
@@ -332,7 +333,8 @@ impl<'a> KeyCopier<'a> {
 
     /// Finds the keys that clients have deleted in Spine while no mirror was watching.
     async fn consult_history(&mut self, deletions: &[(Side, Key)]) -> Result<()> {
-        let (spine, revision) = (self.stores.spine, self.guard.memory.revision);
+        let spine = self.stores.spine;
+        let revision = self.guard.memory.revision;
         let unknown: Vec<_> = deletions
             .iter()
             .filter(|(side, key)| *side == Side::Old && revision > 0 && self.guard.is_unknown(key))
@@ -388,7 +390,8 @@ impl<'a> KeyCopier<'a> {
             let written = batches.concat();
             let mut deleted = written.iter().filter(|(_, content)| content.is_none());
             if let Some((first, _)) = deleted.next() {
-                let (count, side) = (1 + deleted.count(), pair::name(side));
+                let count = 1 + deleted.count();
+                let side = pair::name(side);
                 tracing::info!("{count} keys were deleted in {side}, such as {}", quoted(first));
             }
             for (key, content) in written {

@@ -39,7 +39,8 @@ struct ExportedKey {
 #[async_trait]
 impl Exports for ExportDirectory {
     async fn write(&self, root: &Key, keys: &Keys) -> Result<PathBuf> {
-        let (name, text) = (rule_name(&root[..root.len().min(80)]), encode(keys));
+        let name = rule_name(&root[..root.len().min(80)]);
+        let text = encode(keys);
         let mut directory = self.0.clone().unwrap_or_else(|| ".".into());
         let mut written = write_new(&directory, &name, &text).await;
         if written.is_err() && self.0.is_none() {

@@ -86,7 +86,8 @@ impl Guard {
     pub(crate) fn enter(&mut self, epoch: u64) -> bool {
         let is_new = self.memory.epoch.replace(epoch).is_some_and(|before| before != epoch);
         if is_new {
-            (self.memory.is_wary, self.memory.is_exported) = (true, false);
+            self.memory.is_wary = true;
+            self.memory.is_exported = false;
         }
         is_new
     }

@@ -110,7 +110,8 @@ impl ServiceCopier {
     ) -> Result<std::convert::Infallible> {
         let mut hints = stream::select(catalogs.old.follow().await?, catalogs.spine.follow().await?);
         self.sweep = catalogs.services().await?;
-        let (mut sweep_at, mut tidy_at) = (Instant::now(), Instant::now());
+        let mut sweep_at = Instant::now();
+        let mut tidy_at = Instant::now();
         loop {
             while let Some(Some(found)) = hints.next().now_or_never() {
                 self.note(found?);
@@ -144,7 +145,8 @@ impl ServiceCopier {
     }
 
     fn note(&mut self, hints: Vec<Hint>) {
-        let (mut services, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut services = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         for hint in hints {
             match hint {
                 Hint::Service(service) => services.extend([service.to_ascii_lowercase()]),
@@ -204,7 +206,8 @@ impl ServiceCopier {
         removals: &Removals,
     ) -> Result<(Census, Result<()>)> {
         let found = catalogs.instances(service).await?;
-        let (mut census, mut outcome) = (Census::default(), Ok(()));
+        let mut census = Census::default();
+        let mut outcome = Ok(());
         for side in SIDES {
             let Plan { mut register, replaced: mut remove, mut vanished } = plan::plan(side, &found);
             remove.extend(vanished.extract_if(.., |copy| removals[side].contains(&name(copy))));
@@ -251,7 +254,8 @@ impl ServiceCopier {
         }
         if std::mem::replace(&mut self.blindness, checked.err()).is_some() && self.blindness.is_none() {
             // No hint names what was hidden.
-            (self.sweep, self.has_swept) = (catalogs.services().await?, false);
+            self.sweep = catalogs.services().await?;
+            self.has_swept = false;
         }
         if safety.guard.plan().is_some()
             && let Some(id) = safety.store.record().await?.confirmed(&Subject::Catalog)

@@ -63,7 +63,8 @@ impl Guard {
         has_originals: bool,
         is_complete: bool,
     ) -> BTreeSet<CopyName> {
-        let (held, confirmed) = (&mut self.held[side], &mut self.confirmed[side]);
+        let held = &mut self.held[side];
+        let confirmed = &mut self.confirmed[side];
         held.retain(|copy| !is_complete || vanished.contains(copy));
         confirmed.retain(|copy| vanished.contains(copy));
         let are_all = !has_originals && vanished.len() - confirmed.len() >= HELD_COPIES_MIN;

@@ -92,7 +92,8 @@ impl Catalog for Spine {
 }
 
 fn instance(endpoint: v1::Endpoint) -> Option<Instance> {
-    let (status, node) = (endpoint.status(), endpoint.node?);
+    let status = endpoint.status();
+    let node = endpoint.node?;
     Some(Instance { node: node.name, host: node.definition?, service: endpoint.instance?.service?, status })
 }
 

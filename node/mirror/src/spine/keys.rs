@@ -19,7 +19,8 @@ use crate::{
 impl KeyStore for Spine {
     async fn list(&self, prefix: &Key) -> Result<Listing> {
         let mut scan = self.client.kv.scan(KeyRange::Prefix(prefix.clone())).await?;
-        let (mut keys, mut header) = (Keys::new(), None);
+        let mut keys = Keys::new();
+        let mut header = None;
         while let Some(page) = scan.next().await? {
             header = header.or(page.header);
             keys.extend(page.kvs.iter().map(|kv| (detached(&kv.key), entry(kv))));

@@ -26,7 +26,8 @@ pub enum Demand {
 /// # Errors
 /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden), or the reason why this server can't confirm its state.
 pub async fn precheck(registry: &dyn Registry, cx: &Context, demand: &Demand) -> Result<(), Error> {
-    let (access, sender) = (registry.access(), Sender::from(cx));
+    let access = registry.access();
+    let sender = Sender::from(cx);
     if access.certain_refusal(&registry.hub().newest(), sender, demand).is_none() {
         return Ok(());
     }
@@ -54,7 +55,8 @@ impl AccessControl {
         }
         let holder = self.holders.find(state, sender);
         let principal = principal(&holder);
-        let (authorizer, now) = (state.governance().authorizer(self.clock_skew), self.wall());
+        let authorizer = state.governance().authorizer(self.clock_skew);
+        let now = self.wall();
         let refusal = |reason, need| Refusal {
             reason,
             principal: principal.map_or_else(|_| "".into(), |principal| principal.id.clone()),

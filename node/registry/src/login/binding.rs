@@ -29,7 +29,8 @@ pub(super) fn bind(
     let row = row.ok_or_else(|| IdentityError::NoMethod(method.clone()))?;
     let rules = governance.binding_rules().iter().map(|(_, row)| &row.content);
     let kind = row.content.kind;
-    let (mut links, mut roles) = (PolicyLinks::default(), Vec::new());
+    let mut links = PolicyLinks::default();
+    let mut roles = Vec::new();
     for rule in rules.filter(|rule| rule.method == *method && selects(rule, identity, kind, notation)) {
         let Some(name) = name(rule, &identity.variables)? else {
             continue;
@@ -123,7 +124,8 @@ fn name(
     let invalid = |text: String| {
         IdentityError::Configuration(format!("Invalid Binding Rule: invalid BindName: {text}"))
     };
-    let (mut name, mut is_complete) = (String::new(), true);
+    let mut name = String::new();
+    let mut is_complete = true;
     let mut rest = &*rule.name;
     while let Some((before, opened)) = rest.split_once("${") {
         let (variable, after) = opened.split_once('}').ok_or_else(|| invalid("a '}' is missing".into()))?;

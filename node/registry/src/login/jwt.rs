@@ -135,7 +135,9 @@ fn validity(config: &JwtConfig, claims: &Claims) -> Result<(WallTime, WallTime),
             .map(Some)
             .ok_or_else(|| IdentityError::Malformed(format!("the claim {name:?} isn't a time"))),
     };
-    let (issued, begins, ends) = (time("iat")?, time("nbf")?, time("exp")?);
+    let issued = time("iat")?;
+    let begins = time("nbf")?;
+    let ends = time("exp")?;
     let latest_start = issued.max(begins);
     let expires = match (ends, latest_start) {
         (Some(ends), _) => ends,
@@ -168,7 +170,8 @@ fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityErro
     };
     let unusable =
         |name: &str| IdentityError::Unacceptable(format!("the claim {name:?} is no text, number or boolean"));
-    let (mut values, mut variables) = (Map::new(), HashMap::new());
+    let mut values = Map::new();
+    let mut variables = HashMap::new();
     for (name, target) in &config.claim_mappings {
         let value = claim(name).map(|value| text(value).ok_or_else(|| unusable(name)));
         let value = value.transpose()?;

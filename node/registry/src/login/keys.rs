@@ -209,7 +209,9 @@ impl Keys {
         }
         let is_due = attempt.as_ref().is_none_or(|(at, _)| at.elapsed() >= RETRIED_AFTER);
         if is_due {
-            let (host, address, entry) = (self.host.clone(), address.clone(), entry.clone());
+            let host = self.host.clone();
+            let address = address.clone();
+            let entry = entry.clone();
             // Other requests wait for this fetch, so it must continue if this request is cancelled.
             let fetch = tokio::spawn(async move {
                 let error = match Self::fetch(&*host, &address).await {

@@ -178,7 +178,9 @@ impl JwtConfig {
 
 impl KeySource {
     fn new(fields: &JwtFields) -> Result<Self, IdentityError> {
-        let (oidc, jwks, keys) = (&fields.oidcdiscoveryurl, &fields.jwksurl, &fields.jwtvalidationpubkeys);
+        let oidc = &fields.oidcdiscoveryurl;
+        let jwks = &fields.jwksurl;
+        let keys = &fields.jwtvalidationpubkeys;
         let given =
             usize::from(!oidc.is_empty()) + usize::from(!jwks.is_empty()) + usize::from(!keys.is_empty());
         if given != 1 {

@@ -147,7 +147,8 @@ impl Identities {
 
     /// Configuration of an auth method. It is parsed once for each change.
     fn config(&self, method: &GovernanceRow<AuthMethod>) -> Result<Arc<MethodConfig>, IdentityError> {
-        let (name, index) = (&method.content.name, method.modify_index);
+        let name = &method.content.name;
+        let index = method.modify_index;
         let mut methods = self.methods.lock();
         if let Some((at, config)) = methods.get(name)
             && *at == index

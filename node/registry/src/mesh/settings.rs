@@ -291,8 +291,10 @@ impl UpstreamSettings {
 
     /// Fills what isn't set from other settings.
     pub fn or(self, other: Self) -> Self {
-        let (limits, other_limits) = (self.limits, other.limits);
-        let (check, other_check) = (self.passive_health_check, other.passive_health_check);
+        let limits = self.limits;
+        let other_limits = other.limits;
+        let check = self.passive_health_check;
+        let other_check = other.passive_health_check;
         Self {
             name: self.name,
             protocol: if self.protocol.is_empty() { other.protocol } else { self.protocol }

@@ -63,7 +63,9 @@ fn remove_secrets(check: &mut Check) {
             // Probes of release 0.4.0 quote a URL that they can't parse.
             check.output = check.output.replace(&*probe.url, &url).into();
         }
-        (probe.url, probe.header, probe.body) = (url, BTreeMap::new(), "".into());
+        probe.url = url;
+        probe.header = BTreeMap::new();
+        probe.body = "".into();
     }
     check.details.monitor = monitor_without_secrets(&check.details.monitor).into();
 }

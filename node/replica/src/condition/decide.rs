@@ -119,7 +119,8 @@ fn is_slow(view: &DiskView) -> bool {
 /// Transfer to the voter with the fastest disk, if that is far faster than the leader's.
 fn best<'a>(view: &DiskView, voters: impl Iterator<Item = &'a Voter>) -> Option<LeadershipTransfer> {
     let best = voters.min_by_key(|voter| (voter.pace.slowness(), voter.id))?;
-    let (own, other) = (view.own.slowness(), best.pace.slowness());
+    let own = view.own.slowness();
+    let other = best.pace.slowness();
     (own > other * SLOWER_TIMES).then_some(LeadershipTransfer { to: best.id, own, other })
 }
 

@@ -11,7 +11,8 @@ use crate::raft::{Consensus, Timing};
 
 /// Sends the heartbeats until it is aborted. Returns at once if no member can need them.
 pub(crate) async fn run(consensus: Arc<Consensus>, condition: Arc<PeerStatus>) {
-    let (own, least) = (consensus.timing().heartbeat(), Timing::default().heartbeat());
+    let own = consensus.timing().heartbeat();
+    let least = Timing::default().heartbeat();
     if own <= least {
         return;
     }

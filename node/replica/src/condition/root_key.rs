@@ -117,7 +117,8 @@ pub(super) async fn run(consensus: Arc<Consensus>, condition: Arc<PeerStatus>) {
     loop {
         looks.tick().await;
         let state = consensus.applied().borrow().state.clone();
-        let (reading, home) = (file.clone(), file.home);
+        let reading = file.clone();
+        let home = file.home;
         let looked = home.blocking(move || look(&reading, &state)).await.flatten();
         if let Err(error) = &looked
             && !failed

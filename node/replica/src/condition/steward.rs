@@ -33,7 +33,8 @@ pub(crate) fn run(
     condition: &Arc<PeerStatus>,
     metrics: &Arc<dyn NodeMetrics>,
 ) -> impl Future<Output = ()> + use<> {
-    let (consensus, condition) = (consensus.clone(), condition.clone());
+    let consensus = consensus.clone();
+    let condition = condition.clone();
     let poller = ConditionPoller::new(links.clone(), me, consensus.clone(), condition.clone());
     let heartbeats = heartbeats::run(consensus.clone(), condition.clone());
     let root_key = root_key::run(consensus.clone(), condition.clone());

@@ -47,7 +47,8 @@ impl ConfiguredGovernance {
     /// Settings of a new cluster.
     fn settings(self) -> AccessSettings {
         let mut settings = AccessSettings::default();
-        (settings.mode, settings.dry_run) = (self.mode, self.dry_run);
+        settings.mode = self.mode;
+        settings.dry_run = self.dry_run;
         settings
     }
 

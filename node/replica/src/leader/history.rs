@@ -65,7 +65,8 @@ impl Compaction {
 
     /// Returns the revision to compact to, if a check is due and there is enough to remove for an entry.
     pub(super) fn due(&mut self, state: &State, now: Duration) -> Option<Revision> {
-        let (quota, used) = (Quota(state.quota()), state.bytes());
+        let quota = Quota(state.quota());
+        let used = state.bytes();
         // The state may come near its quota within seconds. That doesn't wait for the next check.
         let becomes_tight = !self.tight && quota.is_tight(used);
         let by_bytes = beyond_bytes(self.kept.bytes, state);
@@ -75,7 +76,8 @@ impl Compaction {
         let tight = self.is_tight(quota, used);
         self.next_check = now + if tight { LOOK_EVERY_WHEN_TIGHT } else { look_every(self.kept) };
         self.remember(state.revision(), now);
-        let (newest, oldest) = (state.revision().0, state.kv().compacted().0);
+        let newest = state.revision().0;
+        let oldest = state.kv().compacted().0;
         let by_count = newest.saturating_sub(self.kept.revisions);
         // Small steps cost entries. So a step is a hundredth of the revisions that are kept, or one sample of the age.
         let worth = (self.kept.revisions / 100).max(1);

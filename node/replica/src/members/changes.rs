@@ -207,7 +207,8 @@ impl Members {
         counts: Option<u64>,
         deadline: Instant,
     ) -> Result<u64, Error> {
-        let (began, mut may_be_done) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut may_be_done = false;
         let election_timeout = self.consensus.timing().election_timeout();
         loop {
             let leader = self.consensus.leader().borrow().clone();

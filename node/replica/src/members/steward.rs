@@ -22,7 +22,8 @@ pub async fn run(members: Arc<Members>) {
             continue;
         }
         let (settings, announced) = {
-            let (term, applied) = (consensus.status().term, consensus.applied());
+            let term = consensus.status().term;
+            let applied = consensus.applied();
             let applied = applied.borrow();
             if applied.position.is_none_or(|position| position.leader_id.term < term) {
                 // A new leader may not have applied the announcement of a learner yet.

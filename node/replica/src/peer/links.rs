@@ -204,7 +204,9 @@ fn channel(net: Arc<dyn Net>, timing: Timing, address: Arc<str>, tls: Option<Arc
         .keep_alive_timeout(PING_ANSWER_WITHIN)
         .keep_alive_while_idle(true)
         .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-            let (net, address, tls) = (net.clone(), address.clone(), tls.clone());
+            let net = net.clone();
+            let address = address.clone();
+            let tls = tls.clone();
             async move { connect(&*net, &address, tls.as_deref()).await.map(TokioIo::new) }
         }))
 }

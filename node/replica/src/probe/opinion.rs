@@ -59,7 +59,8 @@ pub(super) fn combined(me: &NodeName, own: &ProbeResult, other: &Opinion) -> Pro
     };
     let frame = format!("{summary}\n{me}: \n{server}: ").len();
     let half = OUTPUT_BYTES_MAX.saturating_sub(frame) / 2;
-    let (here, there) = (beginning(&own.output, half), beginning(&finding.output, half));
+    let here = beginning(&own.output, half);
+    let there = beginning(&finding.output, half);
     ProbeResult::new(finding.status, format!("{summary}\n{me}: {here}\n{server}: {there}"))
 }
 

@@ -113,7 +113,8 @@ impl Checkpoints {
     /// [`CheckpointError::Newer`] if one was written by a newer release. If this release started from an older
     /// checkpoint, the log after it would contain entries that this release doesn't support.
     pub fn load(&self) -> Result<Option<Loaded>, CheckpointError> {
-        let (mut found, mut newer) = (None, None);
+        let mut found = None;
+        let mut newer = None;
         let loaded = self.engine.newest_verified(&mut |header, chunks| {
             if let Err(error) = check_release(header) {
                 newer.get_or_insert(error.clone());
@@ -127,7 +128,8 @@ impl Checkpoints {
         }
         Ok(loaded?.map(|loaded| {
             let (meta, identity, applied) = found.expect("a generation verifies by being read");
-            let (generation, passed_over) = (loaded.generation, loaded.passed_over);
+            let generation = loaded.generation;
+            let passed_over = loaded.passed_over;
             Loaded { generation, identity, applied, stream_bytes: meta.stream_bytes, passed_over }
         }))
     }

@@ -161,7 +161,8 @@ impl CheckpointWriter {
     ) -> Result<Option<u64>, Arc<str>> {
         let why = |error: &dyn std::fmt::Display| Arc::from(error.to_string());
         let position = applied.position.map_or(0, |position| position.index);
-        let (checkpoints, identity) = (self.checkpoints.clone(), self.identity);
+        let checkpoints = self.checkpoints.clone();
+        let identity = self.identity;
         let write = move || {
             let generation = checkpoints.write(&identity, &applied, stream_bytes)?;
             Ok::<_, spine_storage::checkpoint::CheckpointError>((generation, checkpoints.log_covered()?))

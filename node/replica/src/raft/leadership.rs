@@ -307,7 +307,8 @@ pub(super) struct LeadershipPublisher {
 
 /// Follows the leadership until Raft ends.
 pub(super) async fn follow(publisher: LeadershipPublisher) {
-    let (raft, contact) = (publisher.raft.clone(), publisher.contact.clone());
+    let raft = publisher.raft.clone();
+    let contact = publisher.contact.clone();
     tokio::select! {
         biased;
         () = publish(publisher) => {}

@@ -98,7 +98,8 @@ impl RaftLog {
         // Reads both under one lock. An append changes the log first and then `appended_end`, a truncation the other
         // way round.
         let appended_end = self.appended_end.lock();
-        let (appended, state) = (*appended_end, self.store.state());
+        let appended = *appended_end;
+        let state = self.store.state();
         drop(appended_end);
         let first = state.purged.map_or(0, |purged| purged.index + 1);
         let end = state.last.map_or(0, |last| last.index + 1);

@@ -221,7 +221,8 @@ impl Consensus {
             metrics.clone(),
         );
         tokio::spawn(apply_task.run()); // Ends when openraft has dropped the state machine.
-        let (applied, apply_progress) = (machine.applied(), machine.progress());
+        let applied = machine.applied();
+        let apply_progress = machine.progress();
         let contact = Arc::new(LeaderContact::new(timing));
         let (leader_sender, leader) = watch::channel(None);
         let (raft_sender, raft) = oneshot::channel();
@@ -236,8 +237,11 @@ impl Consensus {
             main: Handle::current(),
         }));
         let publisher = {
-            let (contact, links, gate) = (contact.clone(), links.clone(), gate.clone());
-            let (applied, observer) = (applied.clone(), metrics.clone());
+            let contact = contact.clone();
+            let links = links.clone();
+            let gate = gate.clone();
+            let applied = applied.clone();
+            let observer = metrics.clone();
             move |raft| LeadershipPublisher {
                 observer,
                 raft,

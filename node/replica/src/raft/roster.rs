@@ -124,7 +124,8 @@ impl Roster {
         let membership = stored.membership();
         let votes = |node: &u64| membership.voter_ids().any(|voter| voter == *node);
         let member = |(node, peer): (&u64, &Peer)| {
-            let (peer, votes) = (peer.clone(), votes(node));
+            let peer = peer.clone();
+            let votes = votes(node);
             (*node, RosterMember { peer, votes })
         };
         Some(Self { cluster, at: Some(at), members: membership.nodes().map(member).collect() })

@@ -95,7 +95,8 @@ impl RaftHandler {
         &self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<StreamAppendResult<Types>, Status> {
-        let (vote, matching) = (request.vote, request.prev_log_id);
+        let vote = request.vote;
+        let matching = request.prev_log_id;
         let raft = &self.0.raft;
         // The order matters: the vote must be read after openraft has received the heartbeat.
         let appended = std::pin::pin!(raft.append_entries(request));
@@ -115,7 +116,8 @@ impl RaftHandler {
     /// Passes append requests to openraft and returns its responses.
     fn append_stream(self, requests: Streaming<proto::AppendRequest>) -> AppendResponses {
         let pending = Arc::new(PendingRequests::default());
-        let (taken, server) = (pending.clone(), self.clone());
+        let taken = pending.clone();
+        let server = self.clone();
         let requests = requests
             .enumerate()
             .map(move |(number, message)| server.decode_append(&taken, number == 0, message))
@@ -123,7 +125,8 @@ impl RaftHandler {
             .scan(pending.clone(), |pending, request| {
                 future::ready(request.map_err(|status| *pending.failure.lock() = Some(status)).ok())
             });
-        let (answered, open) = (pending.clone(), OpenAppendStream(self.0.contact.clone()));
+        let answered = pending.clone();
+        let open = OpenAppendStream(self.0.contact.clone());
         let answers = self.0.raft.stream_append(requests).map(move |answer| {
             let answer = answer.map_err(ended)?;
             let said = answered.times.lock().pop_front();

@@ -101,7 +101,8 @@ impl Admission {
         state: &State,
         waiting: &mut VecDeque<Pending<Q, A>>,
     ) -> Vec<Pending<Q, A>> {
-        let (mut admitted, mut entry_work) = (Vec::with_capacity(batch.len()), EntryWork::default());
+        let mut admitted = Vec::with_capacity(batch.len());
+        let mut entry_work = EntryWork::default();
         let mut batch = batch.into_iter();
         while let Some(mut pending) = batch.next() {
             match self.check(&pending, state) {

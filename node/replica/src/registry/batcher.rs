@@ -54,7 +54,8 @@ impl<'a> Batcher<'a> {
 
     /// Returns whether the next commands wait for more. `is_busy` says that enough batches are in flight.
     pub(super) fn holds_commands(&mut self, is_busy: bool) -> bool {
-        let (queued, now) = (self.queue.commands.len(), Instant::now());
+        let queued = self.queue.commands.len();
+        let now = Instant::now();
         let held =
             self.commands_taken.map(|taken| BatchDue { size: ENTRY_REQUESTS_MAX, at: taken + HOLD_MAX });
         let held = held.filter(|due| is_busy && queued < due.size && now < due.at);

@@ -160,8 +160,10 @@ impl LeaderForwarder<'_> {
                 return;
             }
             let requests = batch.iter().map(|pending| forwarded(&*pending.content, &pending.client));
-            let (requests, within) = (requests.collect(), longest(&batch));
-            let (client, leader) = (self.forwarder.leader_client.clone(), self.leader.clone());
+            let requests = requests.collect();
+            let within = longest(&batch);
+            let client = self.forwarder.leader_client.clone();
+            let leader = self.leader.clone();
             let call = async move { client.propose(&leader, requests, within).await };
             self.commands_sent += 1;
             self.batcher.commands_sent(batch.len());
@@ -175,8 +177,10 @@ impl LeaderForwarder<'_> {
             return;
         }
         let renewals = batch.iter().map(|pending| forwarded(&pending.content, &pending.client));
-        let (renewals, within) = (renewals.collect(), longest(&batch));
-        let (client, leader) = (self.forwarder.leader_client.clone(), self.leader.clone());
+        let renewals = renewals.collect();
+        let within = longest(&batch);
+        let client = self.forwarder.leader_client.clone();
+        let leader = self.leader.clone();
         let call = async move { client.propose_renewals(&leader, renewals, within).await };
         self.call(SentCall::Renewals(batch), call.boxed());
     }
@@ -188,7 +192,8 @@ impl LeaderForwarder<'_> {
         self.opening = true;
         let request = Request::internal(Command::OpenSession);
         let requests = vec![message(&request, &Requester::default(), OPEN_WITHIN)];
-        let (client, leader) = (self.forwarder.leader_client.clone(), self.leader.clone());
+        let client = self.forwarder.leader_client.clone();
+        let leader = self.leader.clone();
         let call = async move { client.propose(&leader, requests, OPEN_WITHIN).await };
         self.call(SentCall::Open, call.boxed());
     }

@@ -107,7 +107,8 @@ impl Gathering {
     pub(super) fn due(&mut self, queued: usize, now: Instant) -> Option<BatchDue> {
         let wait = self.wait.as_mut()?;
         if queued != wait.queued {
-            (wait.queued, wait.grew) = (queued, now);
+            wait.queued = queued;
+            wait.grew = now;
         }
         let size = wait.clients.saturating_sub(self.in_flight).min(self.limits.enough);
         let at = wait.end.min(wait.grew + wait.silence);

@@ -21,7 +21,8 @@ impl NodeRegistry {
             return Ok(());
         };
         let is_transfer = matches!(operation, Operation::Transfer(_));
-        let (record, state) = (Command::Operation(operation), self.hub.newest());
+        let record = Command::Operation(operation);
+        let state = self.hub.newest();
         if state.governance().settings().content.mode == Mode::Open || state.admits(&record).is_err() {
             return Ok(());
         }

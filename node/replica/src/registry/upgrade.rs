@@ -15,7 +15,8 @@ impl NodeRegistry {
     /// Status of the upgrade, as far as this node knows.
     pub(super) fn upgrade_status(&self, state: &State) -> UpgradeStatus {
         let node = self.settings.identity.node;
-        let (members, releases) = (self.consensus.member_names(), self.condition.releases(node));
+        let members = self.consensus.member_names();
+        let releases = self.condition.releases(node);
         let leader = self.consensus.leader().borrow().as_ref().map(|leader| leader.id);
         let hold = leader.and_then(|leader| releases.get(&leader)?.hold);
         let servers = Servers { state, members: &members, releases: &releases };

@@ -255,7 +255,8 @@ impl HelloService {
         if !self.learn_members(from) {
             return Ok(None);
         }
-        let (shared, node) = (self.0.clone(), from.node);
+        let shared = self.0.clone();
+        let node = from.node;
         let recorded = self.0.home.blocking(move || {
             let cluster = shared.cluster.read().clone();
             shared.peer_reports.retain(|node| cluster.as_ref().is_none_or(|own| own.rosters.has(node)));

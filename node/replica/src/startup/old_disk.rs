@@ -125,7 +125,8 @@ impl fmt::Display for MissingData {
             }
             Self::Vote { own: None, known } => write!(f, "a vote in term {}, and here is none", known.term),
             Self::Vote { own: Some(own), known } => {
-                let (term, node) = (known.term, known.node);
+                let term = known.term;
+                let node = known.node;
                 write!(f, "a vote in term {term} for node {node:016x}, and here the last one is ")?;
                 write!(f, "in term {} for node {:016x}", own.term, own.node)
             }

@@ -267,7 +267,8 @@ impl DurabilityReporter {
 
     /// Reason why this server's cluster no longer exists, if the response comes from a cluster that continues it.
     fn given_up(&self, answer: &HelloAnswer) -> Option<StartRefusal> {
-        let (from, cluster) = (&answer.from, self.roster().cluster);
+        let from = &answer.from;
+        let cluster = self.roster().cluster;
         let successor = from.bootstrap.as_ref()?.cluster;
         from.lineage.has(cluster).then(|| StartRefusal::GivenUp {
             cluster,
@@ -280,7 +281,8 @@ impl DurabilityReporter {
     /// Returns the response if it comes from another member of the cluster. That includes a member that hasn't taken
     /// its identity yet.
     fn require_member(&self, answer: HelloAnswer) -> Result<HelloAnswer, ContactError> {
-        let (from, roster) = (&answer.from, self.roster());
+        let from = &answer.from;
+        let roster = self.roster();
         if let Some(bootstrap) = &from.bootstrap
             && bootstrap.cluster != roster.cluster
         {

@@ -64,7 +64,8 @@ pub(crate) fn keep_reporting(
     members: &Members,
     fatal: &NodeFailure,
 ) -> Task {
-    let (end, departure) = (fatal.clone(), members.departure());
+    let end = fatal.clone();
+    let departure = members.departure();
     fatal.spawn("reporting to the other servers", async move {
         let reason = reporter.run(log, leader).await;
         let is_removed = matches!(reason, StartError::Refused(StartRefusal::Removed { .. }));
@@ -88,7 +89,8 @@ impl StartSequence<'_> {
     /// Runs all steps. Waits for other servers as long as that takes.
     pub(crate) async fn run(self) -> Result<PreparedNode, StartError> {
         let founders = self.founders()?;
-        let (files, directory) = (self.world.files.clone(), &self.settings.data_dir);
+        let files = self.world.files.clone();
+        let directory = &self.settings.data_dir;
         self.condition.watch_root_key(RootKeyFile::new(files, directory, self.world.raft_home));
         let raft_runtime = self
             .world
@@ -205,9 +207,12 @@ impl StartSequence<'_> {
         first: FirstStart,
         tls: Option<&Arc<PeerTls>>,
     ) -> Result<(DirectoryContent, PeerReports), StartError> {
-        let (home, world) = (self.world.raft_home, self.world.clone());
-        let (directory, options) = (self.settings.data_dir.clone(), self.settings.log.clone());
-        let (tls, tls_record) = (tls.cloned(), self.tls_record());
+        let home = self.world.raft_home;
+        let world = self.world.clone();
+        let directory = self.settings.data_dir.clone();
+        let options = self.settings.log.clone();
+        let tls = tls.cloned();
+        let tls_record = self.tls_record();
         let opened = home.blocking(move || {
             let content = data_directory::open(&world, &directory, options, hooks, first)?;
             let reports = PeerReports::open(world.files.clone(), &directory);
@@ -251,7 +256,8 @@ impl StartSequence<'_> {
             self.return_to_cluster(opened, hello).await?;
         }
         services.hello.begin(hello.service());
-        let (rng, home) = (&*self.world.rng, self.world.raft_home);
+        let rng = &*self.world.rng;
+        let home = self.world.raft_home;
         let opened = match content {
             DirectoryContent::Node(opened) => *opened,
             DirectoryContent::Empty(directory) if joins_cluster(&directory, seeds) => {
@@ -269,7 +275,8 @@ impl StartSequence<'_> {
 
     /// Prepares a member to introduce itself. It must still have the name that it has in its cluster.
     async fn return_to_cluster(&self, opened: &OpenedNode, hello: &HelloService) -> Result<(), StartError> {
-        let (own, identity) = (self.settings.peer(), opened.identity);
+        let own = self.settings.peer();
+        let identity = opened.identity;
         let rosters = self.rosters(opened).await?;
         if let Some(member) = rosters.newest.member(identity.node)
             && member.peer.name != own.name
@@ -296,7 +303,8 @@ impl StartSequence<'_> {
             (None, Some(bootstrap)) => Roster::founded(bootstrap),
             (None, None) => Roster::alone(opened.identity, self.settings.peer()),
         };
-        let (checkpoint, log) = (opened.loaded.applied.clone(), opened.log.clone());
+        let checkpoint = opened.loaded.applied.clone();
+        let log = opened.log.clone();
         let read = move || Rosters::on_disk(base, &checkpoint, &*log);
         let read = self.world.raft_home.blocking(read).await;
         read.map_err(StartError::io("reading the members in the log"))?

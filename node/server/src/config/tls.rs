@@ -88,8 +88,10 @@ pub(super) struct ClientPorts {
 }
 
 pub(super) fn client_ports(options: &Options) -> Result<ClientPorts, ConfigError> {
-    let (https, grpc) = (&options.https_addr, options.grpc_tls);
-    let (is_https, is_grpc) = (matches!(https, Some(OrOff::On(_))), matches!(grpc, Some(OrOff::On(_))));
+    let https = &options.https_addr;
+    let grpc = options.grpc_tls;
+    let is_https = matches!(https, Some(OrOff::On(_)));
+    let is_grpc = matches!(grpc, Some(OrOff::On(_)));
     if is_grpc && options.grpc_addr == Some(OrOff::Off) {
         return Err(invalid("--grpc-tls", "the gRPC port is off, so there is nothing to encrypt"));
     }

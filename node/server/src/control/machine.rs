@@ -32,7 +32,8 @@ fn memory(text: &str) -> Memory {
         let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
         kib.unwrap_or(0) << 10
     };
-    let (total, available) = (bytes("MemTotal"), bytes("MemAvailable"));
+    let total = bytes("MemTotal");
+    let available = bytes("MemAvailable");
     let used = total.saturating_sub(available);
     Memory { total, available, used, used_percent: percent(used, total), free: bytes("MemFree") }
 }

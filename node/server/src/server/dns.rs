@@ -95,8 +95,8 @@ pub(super) fn serve(
     stop: &watch::Receiver<bool>,
 ) -> RunningPort {
     let (port, DnsListener { udp, tcp }) = (Arc::new(parts), listener);
-    let (udp, tcp) =
-        (udp::serve(port.clone(), udp, stop.clone()), tcp::serve(port, tcp, limits, stop.clone()));
+    let udp = udp::serve(port.clone(), udp, stop.clone());
+    let tcp = tcp::serve(port, tcp, limits, stop.clone());
     RunningPort(tokio::spawn(async {
         tokio::join!(udp, tcp);
     }))

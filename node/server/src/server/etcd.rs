@@ -59,7 +59,8 @@ impl spine_etcd::Host for EtcdHost {
     }
 
     fn register_metrics(&self, registry: &mut Registry) {
-        let (state, own) = (self.handles.registry.hub().newest(), self.handles.registry.status().name);
+        let state = self.handles.registry.hub().newest();
+        let own = self.handles.registry.status().name;
         let peers = state.members().filter(|member| member.name != own);
         let alive = peers.map(|peer| i64::from(state.liveness_of(&peer.name).status == MemberStatus::Alive));
         let help = "Other servers that the leader last reported as alive";

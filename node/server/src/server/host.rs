@@ -75,7 +75,8 @@ impl Host {
     /// Duration of a small write with its flush. `None` if the disk doesn't finish in time.
     async fn probe(&self) -> Option<Duration> {
         let permit = self.probing.clone().try_acquire_owned().ok()?;
-        let (directory, clock) = (self.data_dir.clone(), self.clock.clone());
+        let directory = self.data_dir.clone();
+        let clock = self.clock.clone();
         let probe = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             machine::time_flushes(&directory, &*clock, 1)
@@ -100,7 +101,8 @@ impl spine_native::Host for Host {
 
     async fn diagnose(&self) -> v1::DiagnoseResponse {
         let arrived = self.clock.monotonic();
-        let (status, state) = (self.registry.status(), self.registry.hub().newest());
+        let status = self.registry.status();
+        let state = self.registry.hub().newest();
         let pace = self.condition.pace();
         let (disk, probe) = tokio::join!(self.disk(), async {
             // No test write while the log has recent writes, or one that the disk hasn't finished: their times are
@@ -158,7 +160,8 @@ impl spine_native::Host for Host {
     }
 
     async fn debug(&self) -> v1::DebugResponse {
-        let (status, state) = (self.registry.status(), self.registry.hub().newest());
+        let status = self.registry.status();
+        let state = self.registry.hub().newest();
         let rows = state.counts().into_iter();
         v1::DebugResponse {
             name: status.name.to_string(),

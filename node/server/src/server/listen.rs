@@ -120,7 +120,8 @@ impl PortSecurity {
         let Some(GrpcTls { mode, tls }) = tls else {
             return Ok(None);
         };
-        let (acceptor, plain) = (Acceptor::new(tls, protocols)?, Some(*mode));
+        let acceptor = Acceptor::new(tls, protocols)?;
+        let plain = Some(*mode);
         Ok(Some(Self { acceptor, plain }))
     }
 }

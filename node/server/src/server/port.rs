@@ -85,7 +85,8 @@ impl BoundPort {
     }
 
     async fn run(self, mut stop: watch::Receiver<bool>) {
-        let (server, protocol) = (Arc::new(self.server()), self.protocol);
+        let server = Arc::new(self.server());
+        let protocol = self.protocol;
         let graceful = GracefulShutdown::new();
         let mut connections = JoinSet::new();
         loop {
@@ -105,8 +106,12 @@ impl BoundPort {
                 continue;
             };
             let open = (self.metrics.connection(self.name), counted);
-            let (peer, metrics, watcher) = (accepted.peer, self.metrics.clone(), graceful.watcher());
-            let (server, router, stop) = (server.clone(), self.router.clone(), stop.clone());
+            let peer = accepted.peer;
+            let metrics = self.metrics.clone();
+            let watcher = graceful.watcher();
+            let server = server.clone();
+            let router = self.router.clone();
+            let stop = stop.clone();
             let serve = move |backlog| connection(server, protocol, router, accepted, stop, watcher, backlog);
             let unsent = self.unsent.clone();
             connections.spawn(async move {

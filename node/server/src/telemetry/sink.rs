@@ -42,7 +42,8 @@ impl LogSink {
         loop {
             let mut backlog = self.backlog.lock();
             self.changed.wait_while(&mut backlog, |backlog| !backlog.is_pending);
-            let (text, lines) = (mem::take(&mut backlog.text), mem::take(&mut backlog.dropped_lines));
+            let text = mem::take(&mut backlog.text);
+            let lines = mem::take(&mut backlog.dropped_lines);
             drop(backlog);
             // An error can't be reported anywhere.
             let _ = output.write_all(&text);
@@ -51,7 +52,8 @@ impl LogSink {
             }
             let mut backlog = self.backlog.lock();
             if backlog.text.is_empty() {
-                (backlog.is_pending, backlog.is_stalled) = (false, false);
+                backlog.is_pending = false;
+                backlog.is_stalled = false;
                 self.changed.notify_all();
             }
         }

@@ -147,7 +147,8 @@ impl Tracer {
         whole.has_failed = write.index.is_none();
         whole.attributes.push(("spine.command", write.command.to_owned()));
         whole.attributes.extend(write.index.map(|index| ("spine.index", index.to_string())));
-        let (parent, mut spans) = (whole.context, vec![whole]);
+        let parent = whole.context;
+        let mut spans = vec![whole];
         // A repeated request has the index of its first application, which is earlier.
         if let Some(batch) =
             write.index.and_then(|index| self.batch_with(index)).filter(|batch| batch.applying.start >= began)
@@ -175,7 +176,8 @@ async fn trace_request(State(tracer): State<Arc<Tracer>>, request: Request, next
     };
     // Further parts of the path are names, keys and ids.
     let route = path.split('/').take(3).collect::<Vec<_>>().join("/");
-    let (name, began) = (format!("{:.8} {route:.80}", request.method().as_str()), Instant::now());
+    let name = format!("{:.8} {route:.80}", request.method().as_str());
+    let began = Instant::now();
     let response = context.scope(next.run(request)).await;
     let outcome = outcome(response.status(), response.headers());
     let span = FinishedSpan {

@@ -122,8 +122,12 @@ impl SegmentHeader {
 
     fn decode_fields(mut input: &[u8]) -> Option<Self> {
         let mut next = || input.try_get_u64_le().ok();
-        let (generation, stream_start, capacity) = (next()?, next()?, next()?);
-        let (sequence, epoch, salt) = (next()?, next()?, next()?);
+        let generation = next()?;
+        let stream_start = next()?;
+        let capacity = next()?;
+        let sequence = next()?;
+        let epoch = next()?;
+        let salt = next()?;
         let summary = Summary::get(&mut input)?;
         let identity = get_bytes(&mut input, IDENTITY_BYTES_MAX)?;
         // These numbers are added to others. Numbers near the end of `u64` can only be invalid.
@@ -215,7 +219,9 @@ impl GroupHeader {
         let checksum = input.get_u32_le();
         let body_bytes = input.get_u32_le();
         let generation = input.get_u64_le();
-        let (sequence, epoch, durable_before) = (input.get_u64_le(), input.get_u64_le(), input.get_u64_le());
+        let sequence = input.get_u64_le();
+        let epoch = input.get_u64_le();
+        let durable_before = input.get_u64_le();
         let place = input.get_u64_le();
         let records = input.get_u32_le();
         let ours = generation == seal.generation

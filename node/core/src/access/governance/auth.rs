@@ -46,12 +46,14 @@ impl Governance {
                 if !root.content.roles.contains(&ROOT.into()) {
                     return Err(EtcdRejection::NoRootRole.into());
                 }
-                (settings.mode, settings.dry_run) = (Mode::All, false);
+                settings.mode = Mode::All;
+                settings.dry_run = false;
                 self.set_settings(index, settings);
             }
             AuthChange::Disable if settings.mode == Mode::Open => {}
             AuthChange::Disable => {
-                (settings.mode, settings.dry_run) = (Mode::Open, false);
+                settings.mode = Mode::Open;
+                settings.dry_run = false;
                 self.set_settings(index, settings);
                 self.logins_from = self.auth_revision() + 1;
             }
@@ -77,7 +79,8 @@ impl Governance {
         }?;
         match change {
             UserChange::Add(password) => {
-                (user.name, user.password) = (name.clone(), password.clone());
+                user.name = name.clone();
+                user.password = password.clone();
                 user.password_since = self.auth_revision() + 1;
             }
             UserChange::SetPassword(password) => {

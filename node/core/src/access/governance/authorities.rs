@@ -84,7 +84,8 @@ impl Governance {
         if let Some(before) = self.revocations.get(&id) {
             // The later expiry counts, and no expiry is the latest.
             let earlier = |old, new| matches!((old, new), (Some(old), Some(new)) if old < new);
-            let (old, new) = (before.content.expires, revocation.expires);
+            let old = before.content.expires;
+            let new = revocation.expires;
             if old.is_none() || (new.is_some() && !earlier(old, new)) {
                 return Ok(());
             }
@@ -153,7 +154,8 @@ impl Governance {
                 "the ceiling exceeds that of authority {parent:?}: {rule}"
             )));
         }
-        let (own, limit) = (authority.longest_lifetime, above.longest_lifetime);
+        let own = authority.longest_lifetime;
+        let limit = above.longest_lifetime;
         if limit > Ttl(0) && (own == Ttl(0) || own > limit) {
             return Err(Rejection::invalid(format!(
                 "the longest lifetime exceeds that of authority {parent:?}: {limit}"

@@ -114,7 +114,8 @@ impl Governance {
             self.add_login(index, row, token, secret)?;
         } else {
             let mut first = token.clone();
-            (first.secret, first.logins) = (SecretHash::default(), vec![secret]);
+            first.secret = SecretHash::default();
+            first.logins = vec![secret];
             let limit = ("tokens", limits::TOKENS_MAX);
             put(&mut self.tokens, index, &token.accessor, first.clone(), limit)?;
             self.list_token(&first);
@@ -144,7 +145,8 @@ impl Governance {
             self.by_secret.remove(&(ended.secret, accessor.clone()));
             if ended.expires.is_none_or(|expires| expires > login.created) {
                 // A valid secret ends, so decisions that rest on it do, too.
-                (changed.modify_index, self.revision) = (index, index);
+                changed.modify_index = index;
+                self.revision = index;
             }
         }
         token.logins.push(secret);

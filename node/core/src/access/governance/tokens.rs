@@ -40,7 +40,8 @@ impl Governance {
         if is_builtin_policy(&policy.id) {
             return Err(Rejection::invalid("the built-in policy can't be changed"));
         }
-        let (name, before) = (policy.name.clone(), self.policies.get(&policy.id));
+        let name = policy.name.clone();
+        let before = self.policies.get(&policy.id);
         let before = before.map(|row| row.content.name.clone());
         if before.as_ref() != Some(&name) && self.policy_names.contains_key(&name) {
             return Err(name_taken("policy", &policy.name));
@@ -73,7 +74,8 @@ impl Governance {
         check_name("role ID", &role.id)?;
         check_name("role name", &role.name)?;
         self.check_policy_links(&role.links)?;
-        let (name, before) = (role.name.clone(), self.roles.get(&role.id));
+        let name = role.name.clone();
+        let before = self.roles.get(&role.id);
         let before = before.map(|row| row.content.name.clone());
         if before.as_ref() != Some(&name) && self.role_names.contains_key(&name) {
             return Err(name_taken("role", &role.name));

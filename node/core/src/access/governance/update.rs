@@ -35,7 +35,8 @@ impl Governance {
                 return Ok((GovernanceDone::GuardFailed { modify_index }, Vec::new()));
             }
         }
-        let (before, rows) = (self.revision, self.count_forgettable());
+        let before = self.revision;
+        let rows = self.count_forgettable();
         let logged_out = match change {
             GovernanceChange::LogOut(secret) => {
                 self.token_with_secret(secret).map(|token| token.accessor.clone())

@@ -96,7 +96,8 @@ impl Needs<'_> {
         }
         let Some(id) = &alias.alias_service else { return };
         let key = instance_key(target, id);
-        let (service, proxy) = (&registration.register.service, &registration.service.proxy);
+        let service = &registration.register.service;
+        let proxy = &registration.service.proxy;
         let is_own = service.as_ref().is_some_and(|service| service.id == *id)
             || proxy.as_ref().is_some_and(|proxy| *proxy.destination_id == *id.as_str());
         if self.state.catalog().instance(&key).is_some() {

@@ -50,7 +50,8 @@ impl Needs<'_> {
 
     /// Adds the needs for ending or renewing a lease. Consul's sessions release their locks without a right to the keys.
     pub(super) fn add_lease(&mut self, id: LeaseId) {
-        let (kv, leases) = (self.state.kv(), self.state.leases());
+        let kv = self.state.kv();
+        let leases = self.state.leases();
         let terms = leases.terms(id);
         let node = terms.and_then(|terms| terms.node.as_ref());
         if let Some(node) = node {

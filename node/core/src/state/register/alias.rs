@@ -32,7 +32,8 @@ impl State {
         }
         // The aliases at the place of a changed alias are updated before the next one. The order of the events is
         // replicated. Each place has one list of those that are left, so none is looked at again and again.
-        let (mut left, mut worst) = (BTreeMap::new(), WorstChecks::new());
+        let mut left = BTreeMap::new();
+        let mut worst = WorstChecks::new();
         let mut open: Vec<Place> = vec![(node.clone(), instance.cloned())];
         while let Some(place) = open.last() {
             let aliases = left.entry(place.clone()).or_insert_with(|| {

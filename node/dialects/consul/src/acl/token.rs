@@ -57,11 +57,13 @@ pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
 pub(crate) async fn list(call: Call) -> HandlerResult {
     let found = read_tables(&call).await?;
     let now = call.settings().host.wall();
-    let (policy, role) = (call.params.text("policy"), call.params.text("role"));
+    let policy = call.params.text("policy");
+    let role = call.params.text("role");
     let service = call.params.text("servicename");
     let method = call.params.text("authmethod");
     let is_listed = |token: &Token| {
-        let (policies, services) = (&token.links.policies, &token.links.services);
+        let policies = &token.links.policies;
+        let services = &token.links.services;
         let has = |ids: &[Arc<str>], id: &str| ids.iter().any(|other| other.eq_ignore_ascii_case(id));
         is_live(token, now)
             && policy.is_none_or(|id| has(policies, id))

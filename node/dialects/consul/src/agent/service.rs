@@ -196,7 +196,8 @@ pub(crate) async fn one(call: Call) -> HandlerResult {
         let hash = value.map(|found| content_hash(&AgentServiceWire::of(&found.instance, call.datacenter())));
         Ok((hash.is_some() && hash.as_deref() == known).then_some(interest))
     };
-    let (registry, cx) = (call.registry(), call.context(Consistency::Stale));
+    let registry = call.registry();
+    let cx = call.context(Consistency::Stale);
     let first = registry.consistent_view(&cx).await?;
     let view = match registry.view_when(first, until, &is_known).await {
         Ok(Some(view)) => view,

@@ -63,7 +63,8 @@ struct AuthorizeBody {
 fn intentions(rows: &[Arc<StoredRow<ConfigEntry>>]) -> Vec<IntentionWire<'_>> {
     let mut all = Vec::new();
     for row in rows {
-        let (entry, text) = (&row.content, Value::from(config_entry::fields(&row.content)));
+        let entry = &row.content;
+        let text = Value::from(config_entry::fields(&row.content));
         for (position, intention) in entry.intentions.iter().enumerate() {
             all.push(IntentionWire {
                 description: text["Sources"][position]["Description"].clone(),
@@ -192,8 +193,10 @@ pub(super) async fn delete(call: Call) -> HandlerResult {
 
 /// Replaces one source in the entry of a destination. If others write the entry in between, it tries again until the deadline.
 async fn replace_source(call: &Call, replacement: Option<&Value>) -> HandlerResult {
-    let (source, destination) = (service(call, "source")?, service(call, "destination")?);
-    let (registry, cx) = (call.registry(), call.context(Consistency::Linearizable));
+    let source = service(call, "source")?;
+    let destination = service(call, "destination")?;
+    let registry = call.registry();
+    let cx = call.context(Consistency::Linearizable);
     let query = OneConfigEntry(ConfigKey::new(KIND, destination));
     loop {
         let (guard, mut text) = match registry.read(&cx, &query, None).await?.value {

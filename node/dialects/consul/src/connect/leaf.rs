@@ -22,7 +22,8 @@ use crate::{
 /// Returns the certificate of a service with its private key. A blocking query waits for the next one.
 pub(super) async fn get(call: Call) -> HandlerResult {
     let service = call.name_or(Failure::MissingServiceName)?;
-    let (registry, cx) = (call.registry(), call.context(Consistency::Stale));
+    let registry = call.registry();
+    let cx = call.context(Consistency::Stale);
     let mut view = registry.consistent_view(&cx).await?;
     let mut leaf = call.dialect.leaves.get(registry, &view, &service)?;
     if let Some((known, wait)) = call.wait()? {

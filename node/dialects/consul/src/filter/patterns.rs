@@ -65,7 +65,8 @@ pub(super) fn cached(texts: &[String]) -> Option<Patterns> {
 
 /// Compiles the expressions of a client's filter. Each may take some tens of milliseconds.
 pub(super) fn compile(texts: &[String]) -> Result<Patterns, FilterError> {
-    let (mut patterns, mut classes) = (Patterns::new(), 0);
+    let mut patterns = Patterns::new();
+    let mut classes = 0;
     for text in texts {
         let pattern = find(&SENT, text, regex_bounds::compile)?;
         if patterns.insert(text.clone(), pattern.clone()).is_none() {

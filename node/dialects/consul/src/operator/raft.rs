@@ -71,7 +71,8 @@ pub(crate) async fn transfer_leader(call: Call) -> HandlerResult {
 
 /// Removes the server `?id` or `?address`.
 pub(crate) async fn remove_peer(call: Call) -> HandlerResult {
-    let (id, address) = (call.params.text("id"), call.params.text("address"));
+    let id = call.params.text("id");
+    let address = call.params.text("address");
     let (what, wanted) = match (id, address) {
         (Some(id), None) => ("id", id),
         (None, Some(address)) => ("address", address),

@@ -101,7 +101,8 @@ impl NodeBody {
         let verb = parse_verb("Node", &verb)?;
         let node = NodeName::parse(&fields.node)?;
         let asked = RequestedRow { row: format!("node {:?}", fields.node), verb };
-        let (key, index) = (CatalogKey::Node(node.clone()), fields.modifyindex);
+        let key = CatalogKey::Node(node.clone());
+        let index = fields.modifyindex;
         let op = verb.op(key, index, || {
             let definition = NodeDefinition {
                 id: fields.id.into(),

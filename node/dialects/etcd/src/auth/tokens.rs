@@ -144,7 +144,8 @@ async fn simple_login(call: &Call, secret: SecretHash) -> Result<Option<UserLogi
     };
     let is_due = ends.since(api.host.cluster_time()) < api.settings.tokens.ttl;
     if is_due && api.logins.extensions.0.lock().insert(secret) {
-        let (api, login) = (api.clone(), login.clone());
+        let api = api.clone();
+        let login = login.clone();
         // One task for each token, which ends at the deadline of its request. After a failure the next use tries again.
         tokio::spawn(async move {
             let _ = keep(&api, secret, login).await;

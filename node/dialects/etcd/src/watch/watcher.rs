@@ -90,7 +90,9 @@ impl Watcher {
 
     /// Its events among these, for each response: none, one, or the fragments of one.
     pub(super) fn responses<'a>(&mut self, events: &'a [SharedEvent<'_>]) -> Vec<Vec<&'a [u8]>> {
-        let (mut responses, mut last, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut responses = Vec::new();
+        let mut last = Vec::new();
+        let mut bytes = 0;
         for event in events.iter().filter(|event| self.gets(event.change)) {
             let encoded = event.encoded(self.gets_previous);
             let fits = bytes == 0 || RESPONSE_OVERHEAD + bytes + encoded.len() <= limits::MESSAGE_BYTES_MAX;

@@ -73,7 +73,8 @@ fn add_grants(page: &mut Page, visit: &Visit, tables: &Governance, mut records: 
         ["State", "Subject", "Authority", "Last change", "Expires", "ID"],
         &records,
         |record| {
-            let (author, ids) = (&record.author, ids(record));
+            let author = &record.author;
+            let ids = ids(record);
             let is_revoked = ids.iter().any(|id| tables.is_revoked(id))
                 || author.authority.iter().any(|name| is_revoked(tables, name));
             cells![
@@ -102,7 +103,8 @@ fn add_tokens(page: &mut Page, visit: &Visit, tables: &Governance) {
         ["State", "Accessor ID", "Description", "Expires", "Rights from"],
         &tokens,
         |row| {
-            let (token, links) = (&row.content, &row.content.links);
+            let token = &row.content;
+            let links = &row.content.links;
             let policies = links.policies.iter().filter_map(|id| match &**id {
                 GLOBAL_MANAGEMENT => Some("global-management".to_owned()),
                 GLOBAL_READ_ONLY => Some("builtin/global-read-only".to_owned()),

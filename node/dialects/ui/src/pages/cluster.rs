@@ -33,7 +33,8 @@ pub(crate) async fn report(visit: &Visit) -> Option<ServersReport> {
 
 pub(super) fn overview(visit: &Visit, report: &ServersReport) -> PageResult {
     visit.view.require(Need::unnamed(Access::Read, Resource::Operator))?;
-    let (mut page, status) = (Page::new("Cluster"), &visit.status);
+    let mut page = Page::new("Cluster");
+    let status = &visit.status;
     page.facts([
         (
             "Leader",

@@ -32,7 +32,8 @@ pub(super) fn create(visit: &Visit, prefix: &Key) -> Page {
 /// Form with the present value. If it was sent and refused, it has the typed value, below the present one.
 pub(super) fn edit(visit: &Visit, key: &Key) -> PageResult {
     let mut page = within_folders(key);
-    let (row, typed) = (visit.ask(&GetKey(key.clone()))?, visit.fields.get("value"));
+    let row = visit.ask(&GetKey(key.clone()))?;
+    let typed = visit.fields.get("value");
     let present = row.as_ref().map_or(Some(""), |row| editable(&row.value));
     if typed.is_some() || present.is_none() || row.is_none() {
         add_present(&mut page, row.as_deref());
@@ -61,7 +62,8 @@ pub(super) fn delete(visit: &Visit, key: &Key) -> PageResult {
 
 pub(super) fn restore(visit: &Visit, key: &Key, revision: u64) -> PageResult {
     let mut page = within_folders(key);
-    let (row, earlier) = (visit.ask(&GetKey(key.clone()))?, version(visit, key, revision)?);
+    let row = visit.ask(&GetKey(key.clone()))?;
+    let earlier = version(visit, key, revision)?;
     add_present(&mut page, row.as_deref());
     page.heading("Earlier value");
     add_value(&mut page, &earlier);

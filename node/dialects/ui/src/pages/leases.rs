@@ -59,7 +59,8 @@ pub(super) fn one(visit: &Visit, id: LeaseId) -> PageResult {
     let Some(lease) = visit.ask(&OneLease(id))? else {
         return Ok(missing(page, "lease"));
     };
-    let (usage, terms) = (visit.ask(&usage(id))?, lease.terms.as_ref());
+    let usage = visit.ask(&usage(id))?;
+    let terms = lease.terms.as_ref();
     let deletes = terms.is_some_and(|terms| terms.end == LeaseEnd::Delete);
     page.facts([
         ("Name", text(name(&lease)).into()),

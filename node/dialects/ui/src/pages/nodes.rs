@@ -58,7 +58,8 @@ pub(super) fn one(visit: &Visit, name: &NodeName) -> PageResult {
     let Some(found) = visit.ask(&NodeServices { node: name.as_str().into() })? else {
         return Ok(missing(page, "node"));
     };
-    let (definition, locality) = (&found.node.definition, &found.node.details.locality);
+    let definition = &found.node.definition;
+    let locality = &found.node.details.locality;
     page.facts([
         ("Address", code(&definition.address).into()),
         ("Other addresses", pairs(&definition.tagged_addresses).map(tag).into()),

@@ -77,7 +77,8 @@ pub(super) fn instance(visit: &Visit, name: &ServiceName, key: &InstanceKey) -> 
     let Some(endpoint) = visit.ask(&InstanceHealth(key.clone()))? else {
         return Ok(missing(page, "instance"));
     };
-    let (service, details) = (&endpoint.instance.service, &endpoint.instance.details);
+    let service = &endpoint.instance.service;
+    let details = &endpoint.instance.details;
     let addresses =
         service.tagged_addresses.iter().map(|(name, at)| format!("{name}={}", address(&at.address, at.port)));
     page.facts([

@@ -69,7 +69,8 @@ pub(super) fn versions(endpoints: &[Endpoint]) -> Line {
     for endpoint in endpoints {
         *weights.entry(parts::version(endpoint)).or_insert(0) += u64::from(endpoint.weight());
     }
-    let (is_mixed, total) = (weights.len() > 1, weights.values().sum::<u64>().max(1));
+    let is_mixed = weights.len() > 1;
+    let total = weights.values().sum::<u64>().max(1);
     first_tags(weights.into_iter().filter_map(|(version, weight)| {
         let share = (100 * weight + total / 2) / total;
         version.map(|version| if is_mixed { format!("{version} · {share}%") } else { version.to_string() })

@@ -69,7 +69,8 @@ impl Inbound<'_> {
     pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
         let named = self.proxy.local_ports.iter().map(|port| (port.name.to_ascii_lowercase(), port.port));
         let ports: BTreeMap<_, _> = named.chain([(String::new(), self.proxy.local_port)]).collect();
-        let (mut chains, mut clusters) = (Vec::new(), BTreeSet::new());
+        let mut chains = Vec::new();
+        let mut clusters = BTreeSet::new();
         for (port_name, port) in ports {
             let mut filters = Vec::new();
             if port != 0 {

@@ -154,8 +154,9 @@ impl<'a> Builder<'a> {
     /// Addresses of a target's healthy instances. A critical one is left out, and not marked: a proxy then forgets that it had
     /// ejected it, and uses it as soon as it passes.
     fn weights(&mut self, target: &'a ChainTarget) -> BTreeMap<SocketAddr, u16> {
-        let (service, place, mut weights) =
-            (&target.target.to.service, self.remote_place(target), BTreeMap::new());
+        let service = &target.target.to.service;
+        let place = self.remote_place(target);
+        let mut weights = BTreeMap::new();
         let filter = match SubsetFilter::compile(&target.subset.filter) {
             Ok(filter) if place.is_empty() => filter,
             other => {
@@ -183,7 +184,8 @@ impl<'a> Builder<'a> {
     }
 
     fn routes(&mut self) -> Vec<Route> {
-        let (chain, plain) = (&self.config.chain, settings::Route::default());
+        let chain = &self.config.chain;
+        let plain = settings::Route::default();
         let ChainNode::Router { service, routes } = &chain.nodes[&chain.start] else {
             return vec![self.route(&plain, &chain.start)];
         };
@@ -296,7 +298,8 @@ impl<'a> Builder<'a> {
 
 /// Address for calls to a named port of an instance. A proxy takes those for all ports at its own one.
 fn socket_address(endpoint: &Endpoint, port_name: &str) -> Result<SocketAddr, &'static str> {
-    let (own, details) = (endpoint.instance.service.port, &endpoint.instance.details);
+    let own = endpoint.instance.service.port;
+    let details = &endpoint.instance.details;
     let (unnamed, ports) =
         details.proxy.as_ref().map_or((own, &details.ports), |proxy| (proxy.local_port, &proxy.local_ports));
     let port = match port_name {

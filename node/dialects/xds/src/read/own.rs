@@ -74,7 +74,8 @@ impl OwnPart {
     }
 
     pub(super) fn configuration(&self, now: WallTime) -> Configuration {
-        let (mut snapshot, mut topics) = (self.snapshot.clone(), BTreeSet::from_iter(&self.interest));
+        let mut snapshot = self.snapshot.clone();
+        let mut topics = BTreeSet::from_iter(&self.interest);
         for (_, built) in &self.upstreams {
             snapshot.extend(&built.upstream.clusters);
             topics.extend(built.interest.iter().chain(&built.config.interest));
@@ -169,7 +170,8 @@ impl<'a> OwnReader<'a> {
         };
         let mut config =
             GatewayConfig { entry: &entry, address, upstreams: BTreeMap::new(), providers: BTreeMap::new() };
-        let (mut called, mut providers) = (BTreeSet::new(), BTreeSet::new());
+        let mut called = BTreeSet::new();
+        let mut providers = BTreeSet::new();
         for route in entry.listeners.iter().flat_map(|listener| &listener.services) {
             called.insert((route.name.as_str(), route.port_name.as_str()));
             called.extend(route.ext_authz.iter().map(|authorizer| (authorizer.service.as_str(), "")));

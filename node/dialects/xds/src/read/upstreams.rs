@@ -136,7 +136,8 @@ impl SharedUpstream {
     fn build(&self, view: &View, config: Arc<UpstreamConfig>) -> Result<BuiltUpstream, Error> {
         let targets = config.chain.targets.values();
         let services: BTreeSet<_> = targets.map(|target| target.target.to.service.clone()).collect();
-        let (mut instances, mut interest) = (Instances::new(), Interest::new());
+        let mut instances = Instances::new();
+        let mut interest = Interest::new();
         for service in &services {
             // No instance can have an invalid name.
             let Ok(name) = ServiceName::parse(service) else {

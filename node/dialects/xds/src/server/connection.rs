@@ -56,7 +56,8 @@ impl<R: WireRequest> Connection<R> {
         let identity =
             Identity::from_node(first.node()).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let view = source.registry.consistent_view(&cx.with_default_deadline()).await?;
-        let (reader, opened) = (ClientReader::new(identity), Instant::now());
+        let reader = ClientReader::new(identity);
+        let opened = Instant::now();
         let mut connection = Self {
             stream: Stream::new(R::PROTOCOL, reader.client_kind()),
             index: Index(0),
@@ -123,7 +124,8 @@ impl<R: WireRequest> Connection<R> {
     /// Gives the stream the client's configuration in a view.
     fn read(&mut self, view: &View) -> Result<(), Status> {
         let configuration = self.reader.read(&self.source, view)?;
-        (self.index, self.interest) = (view.index(), configuration.interest);
+        self.index = view.index();
+        self.interest = configuration.interest;
         self.renewal = configuration.valid_for.map(|time| Instant::now() + time);
         self.row.update(|status| {
             if status.id.is_empty() {

@@ -98,7 +98,8 @@ impl Subscription {
         self.forget_unwanted();
         if self.scope == Scope::Named && self.names.is_empty() {
             // Envoy doesn't answer responses for a type of which it wants nothing.
-            (self.needs_response, self.in_flight) = (false, None);
+            self.needs_response = false;
+            self.in_flight = None;
         }
     }
 
@@ -156,7 +157,8 @@ impl Subscription {
         }
         for resource in &response.resources {
             let delivery = self.held.entry(resource.name.clone()).or_default();
-            (delivery.sent, delivery.is_suspect) = (resource.version, false);
+            delivery.sent = resource.version;
+            delivery.is_suspect = false;
             self.unanswered.remove(&resource.name);
             self.repeated.remove(&resource.name);
         }

@@ -144,7 +144,8 @@ impl World {
     }
 
     fn begin_cutover(&mut self, prefix: usize, is_forced: bool) {
-        let (prefix, ownership) = (Key::from(PREFIXES[prefix]), &mut self.record.ownership);
+        let prefix = Key::from(PREFIXES[prefix]);
+        let ownership = &mut self.record.ownership;
         if ownership.cutover.is_none() {
             let owner = ownership.owner(&prefix).unwrap();
             ownership.owners.insert(prefix.clone(), owner);
@@ -342,7 +343,8 @@ async fn round(copier: &mut KeyCopier<'_>, is_following: bool) -> Result<bool> {
 
 /// Plays the life of one process of the mirror.
 fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
-    let (old, spine) = (&Registry(Side::Old, shared), &Registry(Side::Spine, shared));
+    let old = &Registry(Side::Old, shared);
+    let spine = &Registry(Side::Spine, shared);
     let (root, record) = (Key::new(), shared.lock().record.clone());
     let inspector = &Inspector::new(old, spine, &record, None);
     let mut copier =
@@ -392,7 +394,8 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (prefix, count) = (|| 0..PREFIXES.len(), || prop_oneof![3 => 1..4_usize, 1 => 8..20_usize]);
+    let prefix = || 0..PREFIXES.len();
+    let count = || prop_oneof![3 => 1..4_usize, 1 => 8..20_usize];
     let kind = prop_oneof![6 => Just(Kind::Plain), 1 => Just(Kind::Locked), 1 => Just(Kind::Unfit)];
     let side = prop_oneof![3 => Just(Side::Old), 1 => Just(Side::Spine)];
     let fault = prop_oneof![
@@ -402,7 +405,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Fault::Older),
         1 => Just(Fault::OtherCluster),
     ];
-    let (rarely, sometimes) = (prop::bool::weighted(0.1), prop::bool::weighted(0.3));
+    let rarely = prop::bool::weighted(0.1);
+    let sometimes = prop::bool::weighted(0.3);
     prop_oneof![
         5 => (prefix(), count(), kind, rarely).prop_map(|(prefix, count, kind, is_late)| Step::Create { prefix, count, kind, is_late }),
         2 => (prefix(), count()).prop_map(|(prefix, count)| Step::Delete { prefix, count }),
@@ -432,7 +436,9 @@ proptest! {
         }
 
         let mut world = shared.lock();
-        (world.fault, world.fail_after, world.keeps_safeguards) = (Fault::None, None, true);
+        world.fault = Fault::None;
+        world.fail_after = None;
+        world.keeps_safeguards = true;
         world.release_locks();
         drop(world);
         play(&shared, &[vec![Step::Copy; 3], vec![Step::Confirm; 3]].concat(), false);

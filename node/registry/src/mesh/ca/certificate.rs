@@ -71,7 +71,8 @@ impl Signer {
         now: WallTime,
         seal: impl FnOnce(&str, &[u8]) -> Option<Vec<u8>>,
     ) -> Result<RootRotation, rcgen::Error> {
-        let (trust_domain, key) = (&self.root.trust_domain, KeyPair::generate()?);
+        let trust_domain = &self.root.trust_domain;
+        let key = KeyPair::generate()?;
         let mut link = RotatedRoot::default();
         // Verifiers find an issuer by its name, so each root has another one.
         link.name = format!("{} {:016x}", first_name(trust_domain), serial(&key)).into();
@@ -91,7 +92,8 @@ pub fn first_root(
     seal: impl FnOnce(&str, &[u8]) -> Option<Vec<u8>>,
 ) -> Result<CaRoot, rcgen::Error> {
     // Consul's form, which the tests of its clients expect. SPIFFE accepts any name.
-    let (trust_domain, key) = (format!("{cluster_id}.consul"), KeyPair::generate()?);
+    let trust_domain = format!("{cluster_id}.consul");
+    let key = KeyPair::generate()?;
     let params = root_params(&trust_domain, &first_name(&trust_domain), &key, now)?;
     self_signed(&trust_domain, &params, &key, seal)
 }

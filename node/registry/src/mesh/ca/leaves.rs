@@ -84,7 +84,8 @@ impl Leaves {
     pub fn get(&self, registry: &dyn Registry, view: &View, service: &str) -> Result<Arc<Leaf>, Error> {
         let name = ServiceName::parse(service)?.folded();
         view.require(Need::named(Access::Write, Resource::Service, service))?;
-        let (ca, now) = (view.ask(&MeshCa)?.value, view.wall());
+        let ca = view.ask(&MeshCa)?.value;
+        let now = view.wall();
         let term = LeafTerm::at(&ca, service, now);
         if let Some(leaf) = self.0.lock().get(&name).filter(|leaf| leaf.term == term) {
             return Ok(leaf.clone());

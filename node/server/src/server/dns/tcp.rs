@@ -48,7 +48,8 @@ pub(super) async fn serve(
             port.metrics.client_refused("connections");
             continue;
         };
-        let (port, stop) = (port.clone(), stop.clone());
+        let port = port.clone();
+        let stop = stop.clone();
         connections.spawn(async move {
             let _open = (port.metrics.connection("dns"), counted);
             answer_all(&port, stream, client, stop).await;

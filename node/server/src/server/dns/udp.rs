@@ -42,12 +42,15 @@ async fn work(port: Arc<Parts>, socket: Arc<UdpSocket>) {
                 continue;
             }
         };
-        let (message, began) = (&buffer[..length], port.metrics.now());
+        let message = &buffer[..length];
+        let began = port.metrics.now();
         match port.reply(message, Transport::Udp) {
             Some(Reply::Silence) => {}
             Some(Reply::Answer(answer)) => send(&port, &socket, client, message, answer, began).await,
             reply @ (None | Some(Reply::Recurse | Reply::Resolve(_))) => {
-                let (port, socket, message) = (port.clone(), socket.clone(), message.to_vec());
+                let port = port.clone();
+                let socket = socket.clone();
+                let message = message.to_vec();
                 recursions.spawn(async move {
                     if let Reply::Answer(answer) = port.complete(reply, &message, Transport::Udp).await {
                         send(&port, &socket, client, &message, answer, began).await;

@@ -88,7 +88,8 @@ impl HttpBody for CountedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (inner, mut hint) = (self.body.size_hint(), SizeHint::new());
+        let inner = self.body.size_hint();
+        let mut hint = SizeHint::new();
         let rest = self.rest.as_ref().map_or(0, |(rest, _)| rest.len() as u64);
         hint.set_lower(inner.lower() + rest);
         if let Some(upper) = inner.upper() {

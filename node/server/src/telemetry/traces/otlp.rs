@@ -47,7 +47,8 @@ impl Collector {
     }
 
     fn encode(&self, spans: &[FinishedSpan]) -> Value {
-        let (now, wall) = (Instant::now(), Duration::from_millis(self.clock.wall().0));
+        let now = Instant::now();
+        let wall = Duration::from_millis(self.clock.wall().0);
         let nanoseconds = |at: Instant| wall.saturating_sub(now - at).as_nanos().to_string();
         let attribute = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
         let spans = spans.iter().map(|span| {

@@ -170,7 +170,8 @@ impl Parser<'_> {
     /// Reads the accesses to one name.
     fn accesses(&mut self, names: Names, name: &str) -> Result<(), RulesError> {
         let is_service = names.resource == Resource::Service;
-        let (mut policy, mut intentions) = (None, None);
+        let mut policy = None;
+        let mut intentions = None;
         self.members(|parser| {
             let (access, resource) = match parser.keyword().as_str() {
                 "policy" if policy.is_none() => (&mut policy, names.resource),

@@ -167,7 +167,8 @@ fn key_server(name: &str, url: &Url, ca_file: &str) -> Resource {
 }
 
 fn authorization(authorizer: &ExternalAuthorization, upstream: &Upstream) -> ExtAuthz {
-    let (cluster, host) = (upstream.main_cluster(), escaped(&authorizer.service));
+    let cluster = upstream.main_cluster();
+    let host = escaped(&authorizer.service);
     let headers =
         |names: &[&str]| Some(ListStringMatcher { patterns: names.iter().copied().map(exact).collect() });
     let mut filter = ExtAuthz {

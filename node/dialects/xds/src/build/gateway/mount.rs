@@ -44,7 +44,8 @@ impl Mount<'_> {
         let rewrite = rewrite.filter(|rewrite| !rewrite.is_empty()).unwrap_or(path);
         // `rest` is what `outer` covers beyond the path of the service's route.
         let translated = |outer: String, is_prefix: bool, rest: &str| {
-            let (mut route, rewritten) = (route.clone(), format!("{rewrite}{rest}"));
+            let mut route = route.clone();
+            let rewritten = format!("{rewrite}{rest}");
             if let Some(action) = &mut route.route {
                 action.prefix_rewrite = if rewritten == outer { String::new() } else { rewritten };
             }
@@ -52,7 +53,8 @@ impl Mount<'_> {
             route.r#match = Some(RouteMatch { prefix, path, ..condition.clone() });
             route
         };
-        let (mut routes, folder) = (Vec::new(), format!("{}/", self.inner));
+        let mut routes = Vec::new();
+        let folder = format!("{}/", self.inner);
         if let Some(below) = path.strip_prefix(&folder) {
             routes.push(translated(format!("{}/{below}", self.outer), is_prefix, ""));
         } else if is_prefix && let Some(rest) = folder.strip_prefix(path) {
