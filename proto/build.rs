@@ -44,7 +44,8 @@ const SECRET: &[&str] = &[
 /// Statement with which tonic's code begins each call, in clients and in servers.
 const CODEC: &str = "let codec = tonic_prost::ProstCodec::default();";
 
-/// tonic's code for a unary call of a client and of a server, and what replaces it. `src/unary.rs` gives the reason.
+/// tonic's code for a unary call of a client and of a server, and what replaces it. `src/unary.rs` gives the
+/// reason.
 const UNARY_CALLS: [(&str, &str); 2] = [
     ("self.inner.unary(req, path, codec)", "crate::unary::call(&mut self.inner, req, path, codec)"),
     ("grpc.unary(method, req)", "crate::unary::answer(&mut grpc, method, req)"),
@@ -55,7 +56,8 @@ type BuildResult = Result<(), Box<dyn std::error::Error>>;
 fn main() -> BuildResult {
     println!("cargo:rerun-if-changed=spine");
     let native = protox::compile(NATIVE, ["."])?;
-    // Gives gRPC reflection the definitions of the native API, but not those of the protocols between servers.
+    // Gives gRPC reflection the definitions of the native API, but not those of the protocols between
+    // servers.
     let descriptors = PathBuf::from(env::var("OUT_DIR")?).join("spine_v1.bin");
     fs::write(descriptors, native.encode_to_vec())?;
     generate(native, "spine.v1.rs")?;

@@ -1,5 +1,5 @@
-//! Queries the health of a gRPC service's instances. The resolver chooses an instance for each request, and tower adds
-//! a timeout and a limit of concurrent requests.
+//! Queries the health of a gRPC service's instances. The resolver chooses an instance for each request, and
+//! tower adds a timeout and a limit of concurrent requests.
 //!
 //! ```sh
 //! cargo run -p spine-client --example balanced -- 127.0.0.1:8502 photo 10

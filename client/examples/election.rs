@@ -1,5 +1,5 @@
-//! Leader election among several programs, which all observe the leader. The program campaigns, leads until it is
-//! interrupted or loses the leadership, and resigns. Start it several times, each with its own address.
+//! Leader election among several programs, which all observe the leader. The program campaigns, leads until
+//! it is interrupted or loses the leadership, and resigns. Start it several times, each with its own address.
 //!
 //! ```sh
 //! cargo run -p spine-client --example election -- 127.0.0.1:8502 scheduler 10.0.0.7:9000
@@ -54,8 +54,8 @@ async fn take_part(
         let campaign = election.clone().lease(&lease).campaign(address.to_owned());
         let leadership = tokio::select! {
             elected = campaign => match elected {
-                // No server could be reached while the lease was valid. We join the queue again as soon as one is
-                // available.
+                // No server could be reached while the lease was valid. We join the queue again as soon as
+                // one is available.
                 Err(Error::LeaseLost) => continue,
                 elected => elected?,
             },
@@ -75,9 +75,9 @@ async fn take_part(
     }
 }
 
-/// Work of the leader. It must send its fencing number to each resource that it uses, and the resource must reject
-/// lower numbers than it has seen, as in the example `lock`. A leader that was paused may not know yet that another one
-/// leads.
+/// Work of the leader. It must send its fencing number to each resource that it uses, and the resource must
+/// reject lower numbers than it has seen, as in the example `lock`. A leader that was paused may not know yet
+/// that another one leads.
 async fn lead(_fence: u64) {
     std::future::pending::<()>().await;
 }

@@ -1,4 +1,5 @@
-//! Adds to an account, one program at a time: takes a lock, works under its fencing number, and releases the lock.
+//! Adds to an account, one program at a time: takes a lock, works under its fencing number, and releases the
+//! lock.
 //!
 //! ```sh
 //! cargo run -p spine-client --example lock -- 127.0.0.1:8502 accounts/7 25
@@ -39,8 +40,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(released?)
 }
 
-/// Account that the lock protects. It stores the greatest fencing number that was used on it and rejects lower ones. A
-/// lock alone can't stop a program that was paused, lost the lock in the meantime, and continues.
+/// Account that the lock protects. It stores the greatest fencing number that was used on it and rejects
+/// lower ones. A lock alone can't stop a program that was paused, lost the lock in the meantime, and
+/// continues.
 struct Account {
     client: Client,
     name: String,
@@ -62,8 +64,8 @@ impl Account {
         }
         let balance = balance + amount;
         let value = format!("{fence} {balance}");
-        // Only writes if the account hasn't changed since it was read. Otherwise another program has taken the lock
-        // after us, or ignores it.
+        // Only writes if the account hasn't changed since it was read. Otherwise another program has taken
+        // the lock after us, or ignores it.
         let put = self.client.kv.put_if(self.name.clone(), value, unchanged).await?;
         match put.outcome() {
             PutOutcome::GuardFailed => Err(format!("{} was changed meanwhile", self.name).into()),

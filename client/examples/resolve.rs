@@ -1,4 +1,5 @@
-//! Chooses an instance of a service for each of several requests, by weight and by the outcome of earlier requests.
+//! Chooses an instance of a service for each of several requests, by weight and by the outcome of earlier
+//! requests.
 //!
 //! ```sh
 //! cargo run -p spine-client --example resolve -- 127.0.0.1:8502 photo 10

@@ -66,8 +66,8 @@ impl Admin {
         Ok(self.0.pool.call(Kind::Read, request).await?.status)
     }
 
-    /// Fails unless this client may read all services and all nodes, as the mirror must. Returns false if the server is too
-    /// old to check that.
+    /// Fails unless this client may read all services and all nodes, as the mirror must. Returns false if the
+    /// server is too old to check that.
     pub async fn check_mirror_rights(&self) -> Result<bool> {
         let request = v1::GetMirrorRequest { consistency: self.0.consistency(), check_catalog: true };
         Ok(self.0.pool.call(Kind::Read, request).await?.catalog_checked)

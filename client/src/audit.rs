@@ -24,7 +24,8 @@ impl Audit {
         Self(caller)
     }
 
-    /// Reads a page of records from an index on, the oldest first. The next page begins at `next_index` of the response.
+    /// Reads a page of records from an index on, the oldest first. The next page begins at `next_index` of
+    /// the response.
     pub async fn page(
         &self,
         filter: v1::AuditFilter,
@@ -49,7 +50,8 @@ impl Audit {
         }
     }
 
-    /// Sets how many records are kept, and for how many milliseconds. `None` changes nothing. Returns what is in force.
+    /// Sets how many records are kept, and for how many milliseconds. `None` changes nothing. Returns what is
+    /// in force.
     pub async fn keep(
         &self,
         records: Option<u64>,

@@ -28,11 +28,12 @@ pub struct TlsFiles {
 }
 
 impl Builder {
-    /// Reads the certificates for TLS from files. See [`ca_certificates`](Self::ca_certificates) for when TLS is used.
+    /// Reads the certificates for TLS from files. See [`ca_certificates`](Self::ca_certificates) for when TLS
+    /// is used.
     ///
     /// # Errors
-    /// [`Error::Config`] if a file can't be read, if a certificate comes without its key, or if other users of the machine
-    /// can read the key.
+    /// [`Error::Config`] if a file can't be read, if a certificate comes without its key, or if other users
+    /// of the machine can read the key.
     pub fn tls_files(mut self, files: &TlsFiles) -> Result<Self> {
         if let Some(ca) = &files.ca {
             self = self.ca_certificates(read(ca)?);

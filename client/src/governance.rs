@@ -31,7 +31,8 @@ impl Governance {
         Ok(())
     }
 
-    /// Registers an authority, or replaces its key and limits. Returns false if it exists and wasn't to be replaced.
+    /// Registers an authority, or replaces its key and limits. Returns false if it exists and wasn't to be
+    /// replaced.
     pub async fn set_authority(&self, request: v1::SetAuthorityRequest) -> Result<bool> {
         let set: v1::SetAuthorityResponse = self.0.pool.call(Kind::Write, request).await?;
         Ok(set.stored)
@@ -44,23 +45,26 @@ impl Governance {
         Ok(listed.authorities)
     }
 
-    /// Revokes an authority with all its grants and all authorities below it. Returns false if it doesn't exist.
+    /// Revokes an authority with all its grants and all authorities below it. Returns false if it doesn't
+    /// exist.
     pub async fn revoke_authority(&self, name: impl Into<String>) -> Result<bool> {
         let request = v1::RevokeAuthorityRequest { name: name.into() };
         let revoked: v1::RevokeAuthorityResponse = self.0.pool.call(Kind::Write, request).await?;
         Ok(revoked.found)
     }
 
-    /// Revokes a grant by the id of one of its blocks, with all grants that were narrowed from this block. `expires_ms` is
-    /// the time at which the grant expires, in milliseconds since 1970. Without it, the revocation is kept for ever. Returns
-    /// the index of the revocation: no write with a greater index was made with one of these grants.
+    /// Revokes a grant by the id of one of its blocks, with all grants that were narrowed from this block.
+    /// `expires_ms` is the time at which the grant expires, in milliseconds since 1970. Without it, the
+    /// revocation is kept for ever. Returns the index of the revocation: no write with a greater index was
+    /// made with one of these grants.
     pub async fn revoke_grant(&self, id: Bytes, expires_ms: Option<u64>) -> Result<u64> {
         let request = v1::RevokeGrantsRequest { ids: vec![id], expires_ms };
         let revoked: v1::RevokeGrantsResponse = self.0.pool.call(Kind::Write, request).await?;
         Ok(revoked.index)
     }
 
-    /// Asks whether this client's credential allows an access, such as `write` of the `service` `photo`, and why.
+    /// Asks whether this client's credential allows an access, such as `write` of the `service` `photo`, and
+    /// why.
     pub async fn explain(
         &self,
         access: impl Into<String>,
@@ -72,7 +76,8 @@ impl Governance {
         self.0.pool.call(Kind::Read, request).await
     }
 
-    /// Refuses all grants that were issued before a time, in milliseconds since 1970. With 0 none is refused for its age.
+    /// Refuses all grants that were issued before a time, in milliseconds since 1970. With 0 none is refused
+    /// for its age.
     pub async fn refuse_grants_before(&self, issued_ms: u64) -> Result<()> {
         let request = v1::RefuseGrantsBeforeRequest { issued_ms };
         let set: v1::RefuseGrantsBeforeResponse = self.0.pool.call(Kind::Write, request).await?;
@@ -80,7 +85,8 @@ impl Governance {
         Ok(())
     }
 
-    /// Exchanges the credential of another system, such as a JWT, for a token. `method` is the auth method that accepts it.
+    /// Exchanges the credential of another system, such as a JWT, for a token. `method` is the auth method
+    /// that accepts it.
     pub async fn login(
         &self,
         method: impl Into<String>,

@@ -199,8 +199,8 @@ impl Builder {
         self
     }
 
-    /// Sets a file that holds the token. It is read again once a second while the client makes calls, so a replaced token
-    /// needs no restart.
+    /// Sets a file that holds the token. It is read again once a second while the client makes calls, so a
+    /// replaced token needs no restart.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.0.token = Some(TokenSource::File(path.into()));
@@ -210,8 +210,8 @@ impl Builder {
     /// Sets the CAs, in PEM form, that sign the certificates of the servers. Default: the CAs of the machine.
     ///
     /// A client uses TLS if an address begins with `https://`, or if this or a
-    /// [client certificate](Self::client_certificate) is set and no address begins with `http://`. That holds for all
-    /// servers, also for those that the client learns from the cluster.
+    /// [client certificate](Self::client_certificate) is set and no address begins with `http://`. That holds
+    /// for all servers, also for those that the client learns from the cluster.
     #[must_use]
     pub fn ca_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.0.tls.authorities = Some(pem.into());
@@ -225,7 +225,8 @@ impl Builder {
         self
     }
 
-    /// Sets the name that the certificates of the servers must carry. Default: the host in the address of each server.
+    /// Sets the name that the certificates of the servers must carry. Default: the host in the address of
+    /// each server.
     #[must_use]
     pub fn tls_server_name(mut self, name: impl Into<String>) -> Self {
         self.0.tls.server_name = Some(name.into());
@@ -266,9 +267,9 @@ impl Builder {
     /// server answers before the deadline, or if one server rejects a write that another one may have
     /// applied.
     ///
-    /// These writes are numbered: puts, deletes and transactions of [`Kv`], writes of [`Secrets`] and config entries,
-    /// registrations and deregistrations of [`Catalog`], and reports of [`Health`]. Writes of leases, locks,
-    /// elections, members and administration are not numbered and behave as without a session.
+    /// These writes are numbered: puts, deletes and transactions of [`Kv`], writes of [`Secrets`] and config
+    /// entries, registrations and deregistrations of [`Catalog`], and reports of [`Health`]. Writes of
+    /// leases, locks, elections, members and administration are not numbered and behave as without a session.
     ///
     /// A session costs one write when it is first needed. The cluster keeps 10,000 sessions, and ends one
     /// that was not used for an hour. At most 1,024 writes are numbered at the same time; further ones behave

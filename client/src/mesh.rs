@@ -32,8 +32,8 @@ impl Mesh {
         Ok(self.0.pool.call_numbered(request).await?.index)
     }
 
-    /// Stores a config entry if it was last changed at `expected`; 0 stands for a new one. Returns the index of the request, or
-    /// `None` if nothing was stored.
+    /// Stores a config entry if it was last changed at `expected`; 0 stands for a new one. Returns the index
+    /// of the request, or `None` if nothing was stored.
     pub async fn put_config_if(&self, json: impl Into<String>, expected: u64) -> Result<Option<u64>> {
         let request = v1::PutConfigEntryRequest { json: json.into(), expected_index: Some(expected) };
         let done = self.0.pool.call_numbered(request).await?;

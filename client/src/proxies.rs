@@ -16,8 +16,8 @@ impl Proxies {
         Self(caller)
     }
 
-    /// Lists those that are connected to one server. Each server knows only its own, so use a client with one address.
-    /// Needs no leader.
+    /// Lists those that are connected to one server. Each server knows only its own, so use a client with one
+    /// address. Needs no leader.
     pub async fn list(&self) -> Result<Vec<v1::ProxyStatus>> {
         let mut proxies = Vec::new();
         let mut next = Some(0);

@@ -7,7 +7,8 @@ use spine_proto::v1::{self, check_definition::Kind};
 /// Registration of a service instance, with the most common options.
 /// [`proto::RegisterRequest`](crate::proto::RegisterRequest) has all of them.
 ///
-/// It replaces the instance with the same id as a whole: tags, ports and a locality that it doesn't set are cleared.
+/// It replaces the instance with the same id as a whole: tags, ports and a locality that it doesn't set are
+/// cleared.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Registration {
@@ -85,8 +86,8 @@ impl Registration {
         self
     }
 
-    /// Adds the named port that callers in the service mesh use when they name none. It replaces an earlier default,
-    /// which stays as a named port.
+    /// Adds the named port that callers in the service mesh use when they name none. It replaces an earlier
+    /// default, which stays as a named port.
     pub fn default_port(mut self, name: &str, port: u16) -> Self {
         for earlier in &mut self.service.ports {
             earlier.is_default = false;
@@ -99,7 +100,8 @@ impl Registration {
         self
     }
 
-    /// Sets the region and the zone of the instance. The zone may be empty. Default: the locality of its node.
+    /// Sets the region and the zone of the instance. The zone may be empty. Default: the locality of its
+    /// node.
     pub fn locality(mut self, region: &str, zone: &str) -> Self {
         self.service.locality = Some(v1::Locality { region: region.to_owned(), zone: zone.to_owned() });
         self

@@ -1,7 +1,7 @@
 //! Remote procedure calls of the native API: the method that each request belongs to.
 //!
-//! The functions here aren't generic, so the code of each call is compiled once, in this crate, and not again in every
-//! program that uses it.
+//! The functions here aren't generic, so the code of each call is compiled once, in this crate, and not again
+//! in every program that uses it.
 
 use futures::future::BoxFuture;
 use spine_proto::v1;

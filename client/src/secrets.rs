@@ -54,8 +54,8 @@ impl Secrets {
         Err(contended(&name))
     }
 
-    /// Stores the next version of a secret if `expected` is the newest one. 0 stands for a new secret. Returns the number
-    /// of the version, or as an error that of the newest version if it is another one.
+    /// Stores the next version of a secret if `expected` is the newest one. 0 stands for a new secret.
+    /// Returns the number of the version, or as an error that of the newest version if it is another one.
     pub async fn put_if(
         &self,
         name: impl Into<String>,
@@ -76,7 +76,8 @@ impl Secrets {
         Ok(if put.stored { Ok(put.version) } else { Err(put.version) })
     }
 
-    /// Stores a random value as the next version of a secret, and returns its number. `None` if there is no such secret.
+    /// Stores a random value as the next version of a secret, and returns its number. `None` if there is no
+    /// such secret.
     pub async fn rotate(&self, name: impl Into<String>) -> Result<Option<u64>> {
         let name = name.into();
         for _ in 0..WRITE_ATTEMPTS {
@@ -89,7 +90,8 @@ impl Secrets {
         Err(contended(&name))
     }
 
-    /// Lists the secrets whose names begin with a prefix, without their values, as far as this client may read them.
+    /// Lists the secrets whose names begin with a prefix, without their values, as far as this client may
+    /// read them.
     pub async fn list(&self, prefix: impl Into<String>) -> Result<Vec<v1::SecretSummary>> {
         let mut request = v1::ListSecretsRequest {
             prefix: prefix.into(),

@@ -19,9 +19,9 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// TLS configuration for these addresses; `None` if they use plain text. A scheme in one address holds for all
-    /// servers, and for those that the client learns from the cluster. Without a scheme, the client uses TLS if it has CAs
-    /// or a certificate.
+    /// TLS configuration for these addresses; `None` if they use plain text. A scheme in one address holds
+    /// for all servers, and for those that the client learns from the cluster. Without a scheme, the client
+    /// uses TLS if it has CAs or a certificate.
     pub(crate) fn config_for(&self, addresses: &[String]) -> Result<Option<ClientTlsConfig>> {
         let any = |schemes: &[&str]| {
             let is_one = |address: &String| schemes.iter().any(|scheme| address.starts_with(scheme));

@@ -55,12 +55,12 @@ impl Txn {
         self
     }
 
-    /// Executes the transaction. In the response, `held` is true if all conditions held, so that the operations of
-    /// [`then`](Self::then) were chosen, and false for those of [`otherwise`](Self::otherwise). `results` has the
-    /// results of the chosen operations.
+    /// Executes the transaction. In the response, `held` is true if all conditions held, so that the
+    /// operations of [`then`](Self::then) were chosen, and false for those of [`otherwise`](Self::otherwise).
+    /// `results` has the results of the chosen operations.
     ///
-    /// An operation may have a condition of its own, such as a guard. If one fails, nothing is written, and `unmet`
-    /// names the operation.
+    /// An operation may have a condition of its own, such as a guard. If one fails, nothing is written, and
+    /// `unmet` names the operation.
     ///
     /// # Errors
     /// Those of every write; those of every read if the transaction only reads.

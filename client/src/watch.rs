@@ -143,8 +143,8 @@ pub struct WatchStream {
     request: v1::WatchRequest,
     /// Index up to which all events were delivered.
     position: Option<u64>,
-    /// Number of delivered events after `position`. They are the first ones of an index whose events arrive in
-    /// several messages.
+    /// Number of delivered events after `position`. They are the first ones of an index whose events arrive
+    /// in several messages.
     delivered_ahead: usize,
     /// Number of these events that a new stream will repeat.
     skip: usize,

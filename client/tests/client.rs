@@ -263,7 +263,8 @@ async fn an_error_names_its_cause() {
 
 #[tokio::test]
 async fn a_watch_continues_at_another_server_without_gap_or_repetition() {
-    // Request 4 has three events. The first stream breaks after two of them, and the second one repeats all three.
+    // Request 4 has three events. The first stream breaks after two of them, and the second one repeats all
+    // three.
     let acts = [Act::Tell(&[(3, &[3]), (3, &[4, 4])]), Act::Tell(&[(3, &[4]), (5, &[4, 4, 5])])];
     let first = Server::start(acts).await;
     let second = first.twin().await;
@@ -304,8 +305,8 @@ async fn the_client_notices_a_lost_lease_before_the_cluster_ends_it() {
         let server = Server::start([Act::Answer]).await;
         let lease = client(&[&server]).lease.grant(ttl).await.unwrap();
         server.go_on_with([silent; 500]);
-        // The server counts from the arrival of the request at the earliest. No response is in transit, so the clock
-        // can be advanced.
+        // The server counts from the arrival of the request at the earliest. No response is in transit, so
+        // the clock can be advanced.
         let ends = server.first_call() + ttl;
         tokio::time::pause();
         assert_eq!(lease.lost().await, LeaseLost::Unsure);

@@ -1,7 +1,7 @@
 //! Clock of a run.
 //!
-//! All servers and the harness run on one machine, so its monotonic clock is a global clock. If one operation ended
-//! before another began, the history shows it.
+//! All servers and the harness run on one machine, so its monotonic clock is a global clock. If one operation
+//! ended before another began, the history shows it.
 
 use std::{
     fmt,

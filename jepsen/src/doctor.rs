@@ -1,8 +1,8 @@
-//! Tests each mechanism by which faults are injected, on a small example. Reports whether it works on this machine, or
-//! why not.
+//! Tests each mechanism by which faults are injected, on a small example. Reports whether it works on this
+//! machine, or why not.
 //!
-//! A fault can't be injected if its mechanism doesn't work. A run with such a fault ends with an error or without
-//! evidence of the fault, and so can't pass.
+//! A fault can't be injected if its mechanism doesn't work. A run with such a fault ends with an error or
+//! without evidence of the fault, and so can't pass.
 
 use std::{
     fmt,

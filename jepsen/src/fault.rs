@@ -17,21 +17,22 @@ pub struct Fault {
     pub from: Micros,
     /// End of the repair: the processes run again, the packets pass again.
     pub until: Micros,
-    /// Servers that the fault affected: they were killed, paused or cut off, or their clock or disk was disturbed.
+    /// Servers that the fault affected: they were killed, paused or cut off, or their clock or disk was
+    /// disturbed.
     pub nodes: Vec<String>,
-    /// Servers that may have been unable to reach a majority at some time from `from` to `until`. Their stale reads may
-    /// show old state, and they don't respond to requests that need a leader. Contains all servers if none could reach
-    /// a majority.
+    /// Servers that may have been unable to reach a majority at some time from `from` to `until`. Their stale
+    /// reads may show old state, and they don't respond to requests that need a leader. Contains all servers
+    /// if none could reach a majority.
     pub cut_off: Vec<String>,
-    /// Evidence that the fault took effect: `n2 ended with signal 9`, `12 packets dropped`. `None`: it had no visible
-    /// effect, and the run proves nothing about this fault, whatever the checkers find.
+    /// Evidence that the fault took effect: `n2 ended with signal 9`, `12 packets dropped`. `None`: it had no
+    /// visible effect, and the run proves nothing about this fault, whatever the checkers find.
     pub evidence: Option<String>,
 }
 
 impl Fault {
-    /// Returns the deadline for an action that started at `at` and takes at most `bound` in a cluster without faults. A
-    /// fault during the action, or shortly before it, restarts the time limit once the cluster has had `settle` to
-    /// recover.
+    /// Returns the deadline for an action that started at `at` and takes at most `bound` in a cluster without
+    /// faults. A fault during the action, or shortly before it, restarts the time limit once the cluster has
+    /// had `settle` to recover.
     pub fn due(faults: &[Self], at: Micros, bound: Duration, settle: Duration) -> Micros {
         let mut due = at.after(bound);
         let mut by_start: Vec<_> = faults.iter().collect();

@@ -1,7 +1,8 @@
 //! Access control of the cluster under test.
 //!
-//! A governed cluster asks for a credential for each write. Its anonymous token may do everything, so the workloads that
-//! know no credentials run on it as well. A credential that a client sends counts instead of the anonymous token.
+//! A governed cluster asks for a credential for each write. Its anonymous token may do everything, so the
+//! workloads that know no credentials run on it as well. A credential that a client sends counts instead of
+//! the anonymous token.
 
 use std::{
     fs, io, net::SocketAddr, os::unix::fs::OpenOptionsExt, path::Path, process::Command, time::Duration,

@@ -1,13 +1,13 @@
 //! Harness that injects faults into real server processes, and checkers of the histories that it records.
 //!
-//! A run starts a cluster of the real binary ([`db`]). Clients work on it ([`workload`]) while faults ([`nemesis`])
-//! break it, by a schedule that a seed decides ([`schedule`]). The harness records every call and response
-//! ([`history`]) and every fault ([`fault`]). At the end the checkers ([`checker`]) read these records and report every
-//! broken promise. They see nothing else: no memory, no log and no code of a server. So a history can be checked again
-//! at any time, on any machine ([`run::replay`]).
+//! A run starts a cluster of the real binary ([`db`]). Clients work on it ([`workload`]) while faults
+//! ([`nemesis`]) break it, by a schedule that a seed decides ([`schedule`]). The harness records every call
+//! and response ([`history`]) and every fault ([`fault`]). At the end the checkers ([`checker`]) read these
+//! records and report every broken promise. They see nothing else: no memory, no log and no code of a server.
+//! So a history can be checked again at any time, on any machine ([`run::replay`]).
 //!
-//! A checker proves nothing until it has found an error. So [`self_test`] plants errors in valid histories, and the
-//! checkers must find every one.
+//! A checker proves nothing until it has found an error. So [`self_test`] plants errors in valid histories,
+//! and the checkers must find every one.
 
 pub mod checker;
 pub mod client;

@@ -56,7 +56,8 @@ struct Run {
     /// Workloads, which all run at the same time
     #[arg(long, value_delimiter = ',', default_value = "register,set,watch,catalog")]
     workload: Vec<Workload>,
-    /// Kinds of faults: `kill`, `pause`, `partition`, `power_cut`, `clock`, `restart`, `membership`, `route`; or `none`
+    /// Kinds of faults: `kill`, `pause`, `partition`, `power_cut`, `clock`, `restart`, `membership`, `route`;
+    /// or `none`
     #[arg(long, value_delimiter = ',', default_value = "none")]
     fault: Vec<String>,
     #[command(flatten)]
@@ -64,8 +65,8 @@ struct Run {
     /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// Use a running cluster instead of starting one: NAME=HTTP/GRPC/ETCD,… with an IP:PORT for each address. The
-    /// last is needed only for the dialect `etcd`. Excludes faults
+    /// Use a running cluster instead of starting one: NAME=HTTP/GRPC/ETCD,… with an IP:PORT for each address.
+    /// The last is needed only for the dialect `etcd`. Excludes faults
     #[arg(long, value_delimiter = ',', value_parser = endpoint)]
     attach: Vec<Endpoint>,
     /// Plant a defect: flushes of the servers do nothing. Power cuts must reveal it

@@ -1,5 +1,5 @@
-//! Matrix of runs, one after another. Each has its own process, namespaces and directory, so that no run affects the
-//! next.
+//! Matrix of runs, one after another. Each has its own process, namespaces and directory, so that no run
+//! affects the next.
 
 use std::{
     env, fs, io,
@@ -31,8 +31,8 @@ impl MatrixRun {
             return Ok(rows);
         }
         if self.directory.exists() {
-            // The directory is that of another binary or of an interrupted run. It is kept under another name, because
-            // it may contain traces of an error.
+            // The directory is that of another binary or of an interrupted run. It is kept under another
+            // name, because it may contain traces of an error.
             fs::rename(&self.directory, self.free_name())?;
         }
         let mut run = Command::new(env::current_exe()?);

@@ -73,11 +73,11 @@ pub struct ReportRow {
     pub faults: usize,
     /// Injected faults with evidence that they took effect.
     pub bitten: usize,
-    /// 99th percentile of the response times, in milliseconds. Operations that wait are left out: blocking queries and
-    /// acquisitions of locks.
+    /// 99th percentile of the response times, in milliseconds. Operations that wait are left out: blocking
+    /// queries and acquisitions of locks.
     pub p99_ms: f64,
-    /// Longest time without an acknowledged change, in seconds; `None` for workloads that don't change data all the
-    /// time.
+    /// Longest time without an acknowledged change, in seconds; `None` for workloads that don't change data
+    /// all the time.
     pub gap_s: Option<f64>,
     /// Longest time from the end of a fault to the next acknowledged change, in seconds; `None` as above.
     pub recover_s: Option<f64>,
@@ -153,8 +153,8 @@ fn row(
     }
 }
 
-/// Decides the verdict. Violations come first, then undecided questions, then faults without effect and a lack of
-/// responses.
+/// Decides the verdict. Violations come first, then undecided questions, then faults without effect and a
+/// lack of responses.
 fn verdict(
     conditions: &RunConditions,
     proves: bool,

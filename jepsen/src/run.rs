@@ -1,5 +1,5 @@
-//! Runs workloads and faults on a cluster, and checks the records of the run. The records can be checked again later,
-//! without a cluster.
+//! Runs workloads and faults on a cluster, and checks the records of the run. The records can be checked
+//! again later, without a cluster.
 
 use std::{
     collections::BTreeSet,
@@ -27,7 +27,8 @@ use crate::{
     workload::{self, Context, RunningWorkload, Sidecars},
 };
 
-/// Time for which the clients continue after the last fault: the cluster must recover, and the history must show that.
+/// Time for which the clients continue after the last fault: the cluster must recover, and the history must
+/// show that.
 const RECOVERY_TIME: Duration = Duration::from_secs(20);
 /// Time limit at the end of a run for all servers to catch up, and again for their contents to become equal.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_mins(1);
@@ -158,8 +159,8 @@ pub fn run(plan: &RunPlan) -> Result<Vec<ReportRow>, Error> {
     Ok(rows)
 }
 
-/// Removes the servers' data and the snapshots. They are large, and of use only if something went wrong. Logs and
-/// histories stay.
+/// Removes the servers' data and the snapshots. They are large, and of use only if something went wrong. Logs
+/// and histories stay.
 fn remove_data(plan: &RunPlan) -> io::Result<()> {
     let backups = plan.directory.join(workload::BACKUPS);
     if backups.exists() {
@@ -175,8 +176,8 @@ fn remove_data(plan: &RunPlan) -> io::Result<()> {
                 fs::remove_file(entry.path())
             };
             match removed {
-                // The directory is the mount point of a disk until the run's namespaces end. Its content has been
-                // removed.
+                // The directory is the mount point of a disk until the run's namespaces end. Its content has
+                // been removed.
                 Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
                 removed => removed?,
             }
@@ -211,8 +212,8 @@ fn spec(plan: &RunPlan) -> ClusterSpec {
     }
 }
 
-/// Runs the clients and the faults, until both have ended and the cluster has recovered or used up its time. Returns
-/// the incidents of the nemesis.
+/// Runs the clients and the faults, until both have ended and the cluster has recovered or used up its time.
+/// Returns the incidents of the nemesis.
 fn run_workloads(
     plan: &RunPlan,
     schedule: &Schedule,
@@ -261,8 +262,8 @@ fn run_workloads(
     Ok(incidents)
 }
 
-/// Waits for a time of the run. The main thread has nothing else to do: the clients run on the runtime's threads, and
-/// the nemesis has ended.
+/// Waits for a time of the run. The main thread has nothing else to do: the clients run on the runtime's
+/// threads, and the nemesis has ended.
 fn wait_until(clock: Clock, moment: Duration) {
     let passed = clock.now().since(crate::clock::Micros(0));
     thread::sleep(moment.saturating_sub(passed));

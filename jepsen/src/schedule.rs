@@ -1,7 +1,7 @@
 //! Schedule of the faults in a run: a pure function of the seed.
 //!
-//! A [`Schedule`] can't name the leader, which is known only when the time comes. So a step says "the leader", and
-//! [`crate::nemesis`] finds out which server that is.
+//! A [`Schedule`] can't name the leader, which is known only when the time comes. So a step says "the
+//! leader", and [`crate::nemesis`] finds out which server that is.
 
 use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
@@ -249,7 +249,8 @@ impl fmt::Display for Action {
 /// Scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduledFault {
-    /// Planned start, from the start of the run. The real start is later if the step before took longer than planned.
+    /// Planned start, from the start of the run. The real start is later if the step before took longer than
+    /// planned.
     pub at: Duration,
     /// Duration.
     pub lasts: Duration,
@@ -269,13 +270,14 @@ impl fmt::Display for ScheduledFault {
 pub struct Schedule {
     /// The steps, in the order of time.
     pub steps: Vec<ScheduledFault>,
-    /// End of all faults. A step that would end later, because those before it took longer than planned, is left out.
+    /// End of all faults. A step that would end later, because those before it took longer than planned, is
+    /// left out.
     pub until: Duration,
 }
 
 impl Schedule {
-    /// Draws a schedule with faults of these kinds for a run of this length. The seed alone decides it. The first fault
-    /// comes after the clients have started, and the last one ends before the run does.
+    /// Draws a schedule with faults of these kinds for a run of this length. The seed alone decides it. The
+    /// first fault comes after the clients have started, and the last one ends before the run does.
     pub fn draw(seed: u64, kinds: &[FaultKind], nodes: u8, time: Duration) -> Self {
         let mut draw =
             ScheduleGenerator { rng: StdRng::seed_from_u64(seed), nodes: Node::first(nodes).collect() };

@@ -1,5 +1,5 @@
-//! Test of the nemesis against the real binary. Every fault must take effect, and clusters of one and of three servers
-//! must survive it.
+//! Test of the nemesis against the real binary. Every fault must take effect, and clusters of one and of
+//! three servers must survive it.
 //!
 //! The test needs root and its own namespaces. So it has its own `main`, and `cargo x faults` starts it.
 

@@ -1,5 +1,5 @@
-//! A thousand instances at three servers. First one server loses its route to all of them, then three instances fail
-//! alone, then three fifths of each service fail at once.
+//! A thousand instances at three servers. First one server loses its route to all of them, then three
+//! instances fail alone, then three fifths of each service fail at once.
 //!
 //! The test needs root and its own namespaces. So it has its own `main`, and `cargo x faults` starts it.
 

@@ -1,7 +1,8 @@
 //! Spine as a library: a replicated registry in your program.
 //!
-//! A program may embed a registry, without the binary and without a port for clients. It depends on this crate with
-//! `default-features = false`, and starts one node or several. `examples/embedded` in the repository is such a program.
+//! A program may embed a registry, without the binary and without a port for clients. It depends on this
+//! crate with `default-features = false`, and starts one node or several. `examples/embedded` in the
+//! repository is such a program.
 //!
 //! | to | use |
 //! |---|---|
@@ -11,12 +12,12 @@
 //! | read | [`Read::read`](spine_api::Read::read) with a [`Query`](spine_core::Query) |
 //! | follow changes | [`Read::watch`](spine_api::Read::watch) |
 //!
-//! Nodes find each other over the network of their [`World`]. Each keeps its data in a directory of its own. Nothing is
-//! global, so a process may run any number of nodes.
+//! Nodes find each other over the network of their [`World`]. Each keeps its data in a directory of its own.
+//! Nothing is global, so a process may run any number of nodes.
 //!
-//! This crate has no code of its own but the program `spine`. It gathers the crates of a server under one name. Modules
-//! that this page doesn't show are the server's machinery: what earlier releases offered in them keeps compiling, and
-//! what is new in them may change.
+//! This crate has no code of its own but the program `spine`. It gathers the crates of a server under one
+//! name. Modules that this page doesn't show are the server's machinery: what earlier releases offered in
+//! them keeps compiling, and what is new in them may change.
 
 #[cfg(not(feature = "server"))]
 mod unused_limits;

@@ -43,14 +43,15 @@ enum Command {
     Serve(ServerArgs),
     /// Run a server that joins a cluster. The same as `serve --join`, for an empty data directory
     Join(JoinArgs),
-    /// Run the agent of a host, in the place of Consul's: it serves the host's programs, and runs the checks of its services
+    /// Run the agent of a host, in the place of Consul's: it serves the host's programs, and runs the checks
+    /// of its services
     Agent(spine_agent::Options),
     #[command(flatten)]
     Client(ClientCommand),
 }
 
-/// Options of a server. Each one may also be set in the environment or in the file given by --config. A flag takes
-/// precedence over the environment, and that over the file.
+/// Options of a server. Each one may also be set in the environment or in the file given by --config. A flag
+/// takes precedence over the environment, and that over the file.
 #[derive(Args, Debug)]
 struct ServerArgs {
     /// TOML file with any of the options below. They are named like the flags, without the leading dashes
@@ -107,7 +108,8 @@ fn main() -> ExitCode {
     exit.into()
 }
 
-/// Makes empty environment variables count as not set. Compose files and systemd units often leave them empty.
+/// Makes empty environment variables count as not set. Compose files and systemd units often leave them
+/// empty.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |argument: &clap::Arg| {
         let value = argument.get_env().and_then(std::env::var_os);
@@ -254,8 +256,8 @@ async fn run(config: Config, resolve: impl Fn() -> Result<Config, ConfigError>) 
     let mut reload_requests = server.reload_requests();
     loop {
         tokio::select! {
-            // The node has logged the reason. Its data is in the same state as after a crash, and the next start
-            // repairs it.
+            // The node has logged the reason. Its data is in the same state as after a crash, and the next
+            // start repairs it.
             error = server.fatal() => return fail(error.exit(), &error),
             () = server.left() => tracing::info!("this server has left its cluster"),
             _ = terminate.recv() => {}
@@ -291,8 +293,8 @@ fn signals() -> io::Result<[Signal; 3]> {
     Ok([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?])
 }
 
-/// Applies the settings that can change while a server runs: its certificates, its definition files and the log level. Logs the
-/// result, and returns what is wrong.
+/// Applies the settings that can change while a server runs: its certificates, its definition files and the
+/// log level. Logs the result, and returns what is wrong.
 fn reload(server: &Server, config: Result<Config, ConfigError>) -> Result<(), String> {
     let reloaded = config.map_err(|error| error.to_string()).and_then(|config| {
         telemetry::set_level(config.log_level);
@@ -386,8 +388,8 @@ fn described(governed: &AccessSettings) -> &'static str {
     }
 }
 
-/// Raises the limit of open files to the hard limit, which the administrator sets. Each connection is an open file, and
-/// the usual soft limit of 1024 is soon reached.
+/// Raises the limit of open files to the hard limit, which the administrator sets. Each connection is an open
+/// file, and the usual soft limit of 1024 is soon reached.
 fn raise_open_files() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

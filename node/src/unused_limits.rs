@@ -1,5 +1,5 @@
-//! Limits of the ports and the agent, as release 0.4.0 offered them without the feature `server`. They limit nothing in such a
-//! program, and are only here so that it still compiles.
+//! Limits of the ports and the agent, as release 0.4.0 offered them without the feature `server`. They limit
+//! nothing in such a program, and are only here so that it still compiles.
 
 #![allow(missing_docs, reason = "documented in the crates that use them")]
 

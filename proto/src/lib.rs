@@ -1,7 +1,7 @@
 //! Protobuf messages of Spine: the generated code, and functions that both clients and servers need.
 //!
-//! The definitions in `proto/spine` are the reference. They document the unit, the limits and the errors of each
-//! message and field, and rustdoc shows the same comments here.
+//! The definitions in `proto/spine` are the reference. They document the unit, the limits and the errors of
+//! each message and field, and rustdoc shows the same comments here.
 
 mod secret;
 mod unary;

@@ -1,8 +1,8 @@
 //! Calls with one request and one response, compiled once for all methods.
 //!
-//! tonic's client and server are generic over the messages, so each method would get its own copy of their framing,
-//! compression and error handling. The generated code calls the functions here instead (see `build.rs`). They give tonic
-//! the same two types for every method, and leave only the decoding to each.
+//! tonic's client and server are generic over the messages, so each method would get its own copy of their
+//! framing, compression and error handling. The generated code calls the functions here instead (see
+//! `build.rs`). They give tonic the same two types for every method, and leave only the decoding to each.
 
 use bytes::{Buf, Bytes};
 use prost::Message;

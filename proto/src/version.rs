@@ -1,7 +1,8 @@
 //! Matching of service versions, shared by servers and by clients that resolve instances themselves.
 
-/// Returns true if an instance of `version` matches `wanted`. They must be equal except for a leading `v`. If `wanted`
-/// begins with `^`, every compatible release matches: `^1.2` matches `1.2.0` and `1.9`, but not `2.0` or `1.3.0-rc.1`.
+/// Returns true if an instance of `version` matches `wanted`. They must be equal except for a leading `v`. If
+/// `wanted` begins with `^`, every compatible release matches: `^1.2` matches `1.2.0` and `1.9`, but not
+/// `2.0` or `1.3.0-rc.1`.
 pub fn will_do(version: &str, wanted: &str) -> bool {
     if bare(version) == bare(wanted) {
         return true;
@@ -20,8 +21,8 @@ fn bare(version: &str) -> &str {
     version.strip_prefix('v').unwrap_or(version)
 }
 
-/// Parses the numbers of a release, and counts how many of the three are given. `None` for a pre-release and for text
-/// that is no version.
+/// Parses the numbers of a release, and counts how many of the three are given. `None` for a pre-release and
+/// for text that is no version.
 fn release(version: &str) -> Option<([u64; 3], usize)> {
     let release = bare(version).split('+').next()?;
     let mut numbers = [0; 3];

@@ -1,5 +1,5 @@
-//! Servers of one cluster, as processes on the loopback interface. Each can be started, killed and stopped by itself. A
-//! cluster begins with three servers, or with a single one that others join.
+//! Servers of one cluster, as processes on the loopback interface. Each can be started, killed and stopped by
+//! itself. A cluster begins with three servers, or with a single one that others join.
 
 use std::{
     collections::BTreeSet,
@@ -79,7 +79,8 @@ impl Cluster {
         Self { members: vec![Member::new(0, place)], flags: Vec::new(), place: place.to_owned() }
     }
 
-    /// Makes all servers, and those that join, serve etcd's API from their next start on, with these further options.
+    /// Makes all servers, and those that join, serve etcd's API from their next start on, with these further
+    /// options.
     pub fn serve_etcd(&mut self, flags: &[&str]) {
         self.flags.extend(flags.iter().map(ToString::to_string));
         for member in &mut self.members {
@@ -124,7 +125,8 @@ impl Cluster {
         self.await_stopped(at)
     }
 
-    /// Stops all running servers in order, and starts them at other addresses. Only these servers receive the new addresses.
+    /// Stops all running servers in order, and starts them at other addresses. Only these servers receive the
+    /// new addresses.
     pub fn move_to(&mut self, places: &[ServerAddresses]) {
         let moved: Vec<_> = self.running().collect();
         assert_eq!(moved.len(), places.len(), "a place for each server");
@@ -256,8 +258,8 @@ impl Cluster {
         });
     }
 
-    /// Waits until all running servers have applied the same entries, and compares the digests of their states. No client may
-    /// be writing.
+    /// Waits until all running servers have applied the same entries, and compares the digests of their
+    /// states. No client may be writing.
     ///
     /// # Panics
     /// If two digests differ.

@@ -1,7 +1,8 @@
 //! Third-party programs, installed by name from their registries, outside of the source tree.
 //!
-//! Each installation is in `$SPINE_CACHE` (or `~/.cache/spine`). Its name has a digest of its lock files and of the tool's
-//! version. So it is made once, and a changed lock file makes a new one. An interrupted installation is not used.
+//! Each installation is in `$SPINE_CACHE` (or `~/.cache/spine`). Its name has a digest of its lock files and
+//! of the tool's version. So it is made once, and a changed lock file makes a new one. An interrupted
+//! installation is not used.
 
 use std::{
     fs::{self, File},
@@ -70,7 +71,8 @@ pub fn go_package(name: &str, client: &Path, package: &str) -> PathBuf {
     directory.join("client")
 }
 
-/// Example `name` of the Rust package in `client`, built with exactly the versions that its `Cargo.lock` locks.
+/// Example `name` of the Rust package in `client`, built with exactly the versions that its `Cargo.lock`
+/// locks.
 pub fn rust_program(name: &str, client: &Path) -> PathBuf {
     let lock = client.join("Cargo.lock");
     // The installation is a target directory: cargo finds out by itself what must be built.
@@ -151,7 +153,8 @@ pub fn installed(name: &str, made_from: &[&Path], tool: &str, fill: impl FnOnce(
     fs::create_dir_all(&cache).unwrap_or_else(|error| panic!("{}: {error}", cache.display()));
     let directory = cache.join(format!("{name}-{key}"));
 
-    // Test programs that start together fill it only once. The lock ends with the file handle, also after a panic.
+    // Test programs that start together fill it only once. The lock ends with the file handle, also after a
+    // panic.
     let lock = File::create(cache.join(format!("{name}-{key}.lock"))).expect("the cache can be written");
     lock.lock().expect("a fresh lock file can be locked");
     let complete = directory.join(".complete");

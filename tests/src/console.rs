@@ -145,8 +145,8 @@ fn prompt(line: &str) -> Option<(&str, &str)> {
     })
 }
 
-/// Returns whether the output matches the page. A line `…` stands for any number of lines, and `…` inside a line for any
-/// text. The width of columns is ignored.
+/// Returns whether the output matches the page. A line `…` stands for any number of lines, and `…` inside a
+/// line for any text. The width of columns is ignored.
 pub fn is_as_shown(printed: &[String], shown: &[String]) -> bool {
     match (printed.split_first(), shown.split_first()) {
         (None, None) => true,

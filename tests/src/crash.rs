@@ -1,7 +1,8 @@
 //! Check of the crash tests: the number that a writer's key holds after a crash.
 //!
-//! Each writer owns one key, and increases the number in it by one with every write. So one number is enough to find lost and
-//! invented writes: it must not be lower than the last acknowledged one, nor higher than the last attempted one.
+//! Each writer owns one key, and increases the number in it by one with every write. So one number is enough
+//! to find lost and invented writes: it must not be lower than the last acknowledged one, nor higher than the
+//! last attempted one.
 
 use std::{fmt, sync::Arc};
 

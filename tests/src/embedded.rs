@@ -16,7 +16,8 @@ fn root() -> PathBuf {
     tests.parent().expect("the tests lie in the workspace").to_owned()
 }
 
-/// Cargo command for the example. The example gets a copy of the workspace's lock file, and so the same versions.
+/// Cargo command for the example. The example gets a copy of the workspace's lock file, and so the same
+/// versions.
 fn cargo(arguments: &[&str]) -> BuildResult<Command> {
     let lock = root().join("examples/embedded/Cargo.lock");
     fs::copy(root().join("Cargo.lock"), lock)?;

@@ -5,7 +5,8 @@ use std::{net::SocketAddr, sync::OnceLock, time::Duration};
 use reqwest::blocking::{Client, Response};
 use serde_json::Value;
 
-/// Timeout of a request. It is longer than any deadline of a server, so that the test sees the server's response.
+/// Timeout of a request. It is longer than any deadline of a server, so that the test sees the server's
+/// response.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Response to `GET url`; `None` if there is none.
@@ -49,7 +50,8 @@ pub fn metric(server: SocketAddr, name: &str) -> Option<f64> {
 fn client() -> &'static Client {
     static CLIENT: OnceLock<Client> = OnceLock::new();
     CLIENT.get_or_init(|| {
-        // The client requires a TLS provider even if no request is encrypted. A second installation has no effect.
+        // The client requires a TLS provider even if no request is encrypted. A second installation has no
+        // effect.
         let _ = rustls::crypto::ring::default_provider().install_default();
         Client::builder()
             .timeout(TIMEOUT)

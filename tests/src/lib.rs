@@ -1,14 +1,15 @@
 //! Code that several tests share.
 //!
-//! - [`spine_process`] runs the binary `spine`, [`server`] one server with any arguments, [`cluster`] the servers of one
-//!   cluster. All of them are built on [`spine_testbed`], which also has disks whose power can be cut.
+//! - [`spine_process`] runs the binary `spine`, [`server`] one server with any arguments, [`cluster`] the
+//!   servers of one cluster. All of them are built on [`spine_testbed`], which also has disks whose power can
+//!   be cut.
 //! - [`writers`] write to a cluster, and check afterwards that nothing is lost.
 //! - [`namespace`] runs a test in namespaces of its own, [`compat`] installs third-party programs.
 //! - [`tutorial`] reads the two tutorials, which must run as they are printed.
 //! - [`wait`] waits for conditions, [`http`] sends requests.
 //! - [`disk`] is a disk in memory whose power fails; [`crash`] checks the data after a crash.
-//! - [`cargo`] builds programs for tests, [`release`] servers of earlier releases, [`embedded`] the example with an embedded
-//!   registry.
+//! - [`cargo`] builds programs for tests, [`release`] servers of earlier releases, [`embedded`] the example
+//!   with an embedded registry.
 //! - [`local_api`] serves the native API in this process, on a registry in memory.
 //! - [`mirror`] runs `spine mirror`, and moves clients from one registry to another.
 //! - [`prometheus`] runs a Prometheus server.

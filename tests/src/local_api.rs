@@ -60,8 +60,8 @@ impl LocalApi {
 impl Drop for LocalApi {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // `shutdown_timeout` must not run on the caller's thread, which may belong to a runtime. It is awaited, so that
-            // the address is free afterwards.
+            // `shutdown_timeout` must not run on the caller's thread, which may belong to a runtime. It is
+            // awaited, so that the address is free afterwards.
             let ending = std::thread::spawn(move || runtime.shutdown_timeout(ENDED_WITHIN));
             let _ = ending.join();
         }

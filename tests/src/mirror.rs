@@ -1,4 +1,5 @@
-//! `spine mirror` as a process under test, and clients that move from one registry to the other while it runs.
+//! `spine mirror` as a process under test, and clients that move from one registry to the other while it
+//! runs.
 
 use std::{
     collections::BTreeSet,
@@ -35,12 +36,14 @@ const CHANGES_PER_MOVE: u64 = 5;
 pub struct Operator {
     /// Native API of a server.
     pub spine: SocketAddr,
-    /// Kind, address and options of the old registry, as words of a command. A word `NAME=VALUE` sets a variable.
+    /// Kind, address and options of the old registry, as words of a command. A word `NAME=VALUE` sets a
+    /// variable.
     pub old: String,
 }
 
 impl Operator {
-    /// Runs `spine` with these words, in which `OLD` stands for the old registry. Returns the exit code and the output.
+    /// Runs `spine` with these words, in which `OLD` stands for the old registry. Returns the exit code and
+    /// the output.
     pub fn run(&self, words: &str) -> (i32, String) {
         let output = self.command(words).output().expect("the binary under test starts");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -61,7 +64,8 @@ impl Operator {
         assert!(is_seen, "{words}: {:?}\n{}", self.run(words), self.run("mirror status").1);
     }
 
-    /// Waits until the mirror holds deletions with this text in their description, and returns the id of their plan.
+    /// Waits until the mirror holds deletions with this text in their description, and returns the id of
+    /// their plan.
     #[track_caller]
     pub fn held_plan(&self, text: &str) -> String {
         self.awaits("mirror status", text);
@@ -103,8 +107,8 @@ pub struct MoveFigures {
     pub lags: Vec<Duration>,
 }
 
-/// Moves 100 clients from a stand-in for Consul to three servers, during 20 other changes a second. Halfway, the leader is killed,
-/// which is also the only server that the mirror was given.
+/// Moves 100 clients from a stand-in for Consul to three servers, during 20 other changes a second. Halfway,
+/// the leader is killed, which is also the only server that the mirror was given.
 ///
 /// # Panics
 /// If a change isn't copied, or an instance is missing or left over in the end.
@@ -154,7 +158,8 @@ pub fn move_clients(place: &Path) -> MoveFigures {
     figures
 }
 
-/// Looks up all services on both sides until the end. Returns the number of all lookups and of the failed ones.
+/// Looks up all services on both sides until the end. Returns the number of all lookups and of the failed
+/// ones.
 fn look_up(sides: [SocketAddr; 2], is_over: &AtomicBool) -> (u32, u32) {
     let (mut all, mut failed) = (0, 0);
     wait::until_true("the move ends", 5 * PATIENCE, || {

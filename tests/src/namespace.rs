@@ -1,5 +1,5 @@
-//! Tests in PID, mount and network namespaces of their own. There the ports of the tutorials are free, `/etc/hosts` can be
-//! replaced, and every process ends with the test.
+//! Tests in PID, mount and network namespaces of their own. There the ports of the tutorials are free,
+//! `/etc/hosts` can be replaced, and every process ends with the test.
 
 #![expect(clippy::print_stdout, reason = "the output of the inner run is this run's")]
 
@@ -9,8 +9,8 @@ use spine_testbed::{namespace, process};
 
 use crate::spine_process;
 
-/// Runs `scenario` as process 1 of new namespaces. `test` must be the name of the calling test function: the test binary runs
-/// that function again inside. This needs root, and fails without.
+/// Runs `scenario` as process 1 of new namespaces. `test` must be the name of the calling test function: the
+/// test binary runs that function again inside. This needs root, and fails without.
 pub fn sealed(test: &str, scenario: impl FnOnce()) {
     if namespace::is_inside() {
         namespace::prepare().expect("root may mount inside its own namespace");
@@ -28,7 +28,8 @@ pub fn sealed(test: &str, scenario: impl FnOnce()) {
     let inner = namespace::run(&mut inner).unwrap_or_else(|error| panic!("{error}"));
     for line in [inner.stdout, inner.stderr].concat().split_inclusive(|byte| *byte == b'\n') {
         let line = String::from_utf8_lossy(line);
-        // The totals of the inner test run are hidden. Otherwise a count of all tests would include this one twice.
+        // The totals of the inner test run are hidden. Otherwise a count of all tests would include this one
+        // twice.
         if !line.starts_with("test result: ") {
             print!("{line}");
         }
@@ -36,7 +37,8 @@ pub fn sealed(test: &str, scenario: impl FnOnce()) {
     assert!(inner.status.success(), "{test} failed inside its namespaces: {}", inner.status);
 }
 
-/// Resolves `names` to this machine, for every program inside. `place` must be a directory that outlives these programs.
+/// Resolves `names` to this machine, for every program inside. `place` must be a directory that outlives
+/// these programs.
 pub fn hosts(names: &[&str], place: &Path) {
     let text = format!("127.0.0.1 localhost {}\n::1 localhost\n", names.join(" "));
     let file = place.join("hosts");

@@ -41,7 +41,8 @@ impl Prometheus {
         Self { _process: process, address, _directory: directory }
     }
 
-    /// Present series of an expression, each with its labels in `metric`. Panics if the expression is invalid.
+    /// Present series of an expression, each with its labels in `metric`. Panics if the expression is
+    /// invalid.
     pub fn query(&self, expression: &str) -> Vec<Value> {
         self.list("query", ("query", expression), "result")
     }

@@ -1,7 +1,7 @@
 //! Servers of earlier releases, built from the history of the repository.
 //!
-//! `tests/upgrade/releases.toml` names the commits. A release is built once, into `releases/COMMIT` in the target directory.
-//! Third-party crates that it has in common with this checkout are built once for both.
+//! `tests/upgrade/releases.toml` names the commits. A release is built once, into `releases/COMMIT` in the
+//! target directory. Third-party crates that it has in common with this checkout are built once for both.
 
 use std::{
     fs::{self, File},
@@ -49,7 +49,8 @@ impl Release {
         let place = target().expect("cargo has built this test").join(&folder);
         let binary = place.join("debug/spine");
         fs::create_dir_all(&place).expect("a place in the target directory");
-        // Tests that start together build it only once. The lock ends with the file handle, also after a panic.
+        // Tests that start together build it only once. The lock ends with the file handle, also after a
+        // panic.
         let lock = File::create(place.join("lock")).expect("a place in the target directory");
         lock.lock().expect("a fresh lock file can be locked");
         if binary.exists() {
@@ -62,12 +63,12 @@ impl Release {
         version::stamp(&tree, &version).expect("a release has a manifest with a version");
         let mut cargo = cargo_into(&folder);
         cargo
-            // Up to 0.3.0, the binary alone is built with fewer features of other crates. With an example, cargo selects the
-            // features that the tests have.
+            // Up to 0.3.0, the binary alone is built with fewer features of other crates. With an example,
+            // cargo selects the features that the tests have.
             .args(["build", "--workspace", "--bin", "spine", "--example", "lookup"])
             .current_dir(&tree)
-            // The same flag as in .cargo/config.toml, for the same reason. This variable replaces the flags of all such files.
-            // Cargo would join them, and compile every third-party crate again.
+            // The same flag as in .cargo/config.toml, for the same reason. This variable replaces the flags
+            // of all such files. Cargo would join them, and compile every third-party crate again.
             .env("RUSTFLAGS", "--cfg tokio_unstable")
             // Incremental compilation doesn't help a single build.
             .env("CARGO_INCREMENTAL", "0");

@@ -1,5 +1,5 @@
-//! One server as a process, with a directory and addresses that stay the same over its restarts. The test chooses its
-//! arguments. [`crate::cluster`] runs the servers of a cluster with the usual arguments.
+//! One server as a process, with a directory and addresses that stay the same over its restarts. The test
+//! chooses its arguments. [`crate::cluster`] runs the servers of a cluster with the usual arguments.
 
 use std::{
     fs, io,
@@ -19,7 +19,8 @@ use crate::{http, spine_process};
 
 /// Time limit for a start with an election, on a loaded machine.
 const READY_WITHIN: Duration = Duration::from_mins(2);
-/// Time limit for the end of a process. A refusal takes a round trip or two, and an orderly stop may write a checkpoint.
+/// Time limit for the end of a process. A refusal takes a round trip or two, and an orderly stop may write a
+/// checkpoint.
 const ENDED_WITHIN: Duration = Duration::from_mins(1);
 
 /// Exit code of a command or a server that is refused.

@@ -27,7 +27,8 @@ pub struct SpineProcess {
 }
 
 impl SpineProcess {
-    /// Starts `spine dev` with its listeners on free ports of the loopback interface, and waits until it is ready.
+    /// Starts `spine dev` with its listeners on free ports of the loopback interface, and waits until it is
+    /// ready.
     pub fn dev() -> Self {
         Self::dev_with(&["--governance", "open"])
     }
@@ -46,7 +47,8 @@ impl SpineProcess {
         Self::start(arguments, http)
     }
 
-    /// Starts `spine` with any arguments that make it serve Consul's HTTP API on `http`, and waits until it is ready.
+    /// Starts `spine` with any arguments that make it serve Consul's HTTP API on `http`, and waits until it
+    /// is ready.
     pub fn start<A: AsRef<OsStr>>(arguments: impl IntoIterator<Item = A>, http: SocketAddr) -> Self {
         Self::start_in([], arguments, http)
     }
@@ -96,8 +98,8 @@ impl SpineProcess {
     }
 }
 
-/// Path of the binary under test: `SPINE_BIN`, or the binary that cargo builds from this workspace in the profile of the
-/// test.
+/// Path of the binary under test: `SPINE_BIN`, or the binary that cargo builds from this workspace in the
+/// profile of the test.
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("SPINE_BIN") {
@@ -129,20 +131,21 @@ fn build(targets: &[&str]) -> PathBuf {
     profile.to_owned()
 }
 
-/// Ports for servers under test. They are below those that the system gives to outgoing connections, and to listeners that
-/// name none. Another process could take one of those before the server listens.
+/// Ports for servers under test. They are below those that the system gives to outgoing connections, and to
+/// listeners that name none. Another process could take one of those before the server listens.
 const PORTS: Range<u16> = 10_000..30_000;
 /// Number of ports that a process claims at once.
 const BLOCK: u16 = 200;
 
-/// Address of the loopback interface on which no process listens now. No other call returns it, also not in a test program
-/// that runs at the same time.
+/// Address of the loopback interface on which no process listens now. No other call returns it, also not in a
+/// test program that runs at the same time.
 pub fn free_address() -> SocketAddr {
     static CLAIMED: Mutex<ClaimedPorts> = Mutex::new(ClaimedPorts::NONE);
     CLAIMED.lock().expect("no test has run out of ports").take()
 }
 
-/// Blocks of ports that belong to one process. It claims a block by listening on its first port until it ends.
+/// Blocks of ports that belong to one process. It claims a block by listening on its first port until it
+/// ends.
 struct ClaimedPorts {
     claims: Vec<TcpListener>,
     unused: Range<u16>,

@@ -1,7 +1,7 @@
 //! Tutorials as programs: their fenced code blocks, read from the text when a test runs.
 //!
-//! `tests/compat/tutorials/` has the only copy of each text, byte for byte. No code block is repeated elsewhere. A
-//! [`ReaderSession`] runs them.
+//! `tests/compat/tutorials/` has the only copy of each text, byte for byte. No code block is repeated
+//! elsewhere. A [`ReaderSession`] runs them.
 
 use std::{
     fs::{self, File},
@@ -58,7 +58,8 @@ pub struct Block {
 }
 
 impl Block {
-    /// File name in the comment on the first line, as in `# file: identity.py  (a remark)` or `// gateway/circuit.js`.
+    /// File name in the comment on the first line, as in `# file: identity.py  (a remark)` or
+    /// `// gateway/circuit.js`.
     pub fn file_name(&self) -> Option<&str> {
         let first = self.text.lines().next()?;
         let comment = first.strip_prefix("# ").or_else(|| first.strip_prefix("// "))?;
@@ -109,7 +110,8 @@ pub struct InstalledPrograms {
 }
 
 impl InstalledPrograms {
-    /// Installs them from the registries, or takes them from the cache. Inside the namespaces there is no network.
+    /// Installs them from the registries, or takes them from the cache. Inside the namespaces there is no
+    /// network.
     pub fn installed() -> Self {
         let requirements = directory().join("requirements.txt");
         Self { environment: compat::python_environment("tutorials", &requirements) }
@@ -195,7 +197,8 @@ impl ReaderSession {
         self.copy("breaker.mjs");
     }
 
-    /// Writes the text's `core.py` as a package, a program that uses it, and one that uses the shipped package.
+    /// Writes the text's `core.py` as a package, a program that uses it, and one that uses the shipped
+    /// package.
     pub fn write_literal_sdk(&self) {
         self.write_text("literal/hms_spine/core.py", self.blocks.file("hms_spine/core.py"));
         self.write_text("literal/hms_spine/__init__.py", "from .core import Spine\n");

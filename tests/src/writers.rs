@@ -1,6 +1,6 @@
-//! Writers for all servers of a [`Cluster`]: its first servers, or those that the writers' clients discover. They record
-//! which writes were acknowledged, which failed, and which have an unknown outcome. [`WriteResults::must_be_there`] checks
-//! the cluster against this record.
+//! Writers for all servers of a [`Cluster`]: its first servers, or those that the writers' clients discover.
+//! They record which writes were acknowledged, which failed, and which have an unknown outcome.
+//! [`WriteResults::must_be_there`] checks the cluster against this record.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,8 +47,9 @@ impl Load {
         Self::over(cluster, &WriteResults::default(), rest)
     }
 
-    /// Starts writers that know the servers `seeds`, and follow the members of the cluster. Every second writer numbers its
-    /// writes, so that each is applied exactly once. The keys continue after those of `before`.
+    /// Starts writers that know the servers `seeds`, and follow the members of the cluster. Every second
+    /// writer numbers its writes, so that each is applied exactly once. The keys continue after those of
+    /// `before`.
     pub fn following(seeds: &str, before: &WriteResults) -> Self {
         let ways = |writer: usize| {
             let client = following(seeds, writer % 2 == 1);
@@ -238,7 +239,8 @@ impl WriteResults {
         [at(last / 2), at(last * 99 / 100), at(last)]
     }
 
-    /// Checks by a linearizable and a stale read of each server that all acknowledged writes are there, and none that failed.
+    /// Checks by a linearizable and a stale read of each server that all acknowledged writes are there, and
+    /// none that failed.
     ///
     /// # Panics
     /// If a write is missing, or is there although it failed or was never made.

@@ -1,9 +1,10 @@
-//! Kills and power cuts of the real binary while sixteen clients write. Every acknowledged write is read back.
+//! Kills and power cuts of the real binary while sixteen clients write. Every acknowledged write is read
+//! back.
 //!
-//! Each client increases the number in a key of its own ([`spine_tests::crash`]). A power cut shuts down the ext4 file system
-//! of the data directory without its journal. It counts if more than 2 MB were written since the last one and a write was in
-//! flight. `kill -9` doesn't test flushes, but it tests starts from many states. A run with flushes that do nothing proves
-//! that the test finds lost writes.
+//! Each client increases the number in a key of its own ([`spine_tests::crash`]). A power cut shuts down the
+//! ext4 file system of the data directory without its journal. It counts if more than 2 MB were written since
+//! the last one and a write was in flight. `kill -9` doesn't test flushes, but it tests starts from many
+//! states. A run with flushes that do nothing proves that the test finds lost writes.
 //!
 //! Needs root: run by `cargo x faults`.
 
@@ -348,7 +349,8 @@ impl std::fmt::Display for Tally {
     }
 }
 
-/// Applies the fault until `strikes` of them count. Stops at the first error, because the state after it proves nothing.
+/// Applies the fault until `strikes` of them count. Stops at the first error, because the state after it
+/// proves nothing.
 fn campaign(fault: &dyn Fault, strikes: u32, known: &mut [WriterProgress; WRITERS]) -> Tally {
     let mut rng = Rng::new(2026);
     let mut tally = Tally::default();
@@ -469,11 +471,13 @@ struct ServerRun {
 
 impl ServerRun {
     fn start(data: &Path, flushes: Flushes, engine: Engine) -> Self {
-        // The server's output is not on the disk of its data directory, so that it can be read after a power cut.
+        // The server's output is not on the disk of its data directory, so that it can be read after a power
+        // cut.
         let mut server = Server::new(data.ancestors().nth(2).unwrap(), "n1");
         server.set_data_dir(data);
         server.start(&["serve", "--log-engine", engine]);
-        // The client requires a TLS provider even if nothing is encrypted. A second installation has no effect.
+        // The client requires a TLS provider even if nothing is encrypted. A second installation has no
+        // effect.
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Each run has a client of its own, because the client's connections end with the server.
         let client = Client::builder().timeout(PATIENCE).no_proxy().build().unwrap();

@@ -1,9 +1,9 @@
-//! `deploy/demo`, run as its description says. One command starts the registry, two kiosks and the gateway. A kiosk is
-//! stopped, started, killed and started again. Its registration disappears, the gateway answers 503 for this kiosk alone, and
-//! traffic resumes.
+//! `deploy/demo`, run as its description says. One command starts the registry, two kiosks and the gateway. A
+//! kiosk is stopped, started, killed and started again. Its registration disappears, the gateway answers 503
+//! for this kiosk alone, and traffic resumes.
 //!
-//! The compose file describes the same with containers. Its commands are run without containers, in namespaces of their own
-//! (root).
+//! The compose file describes the same with containers. Its commands are run without containers, in
+//! namespaces of their own (root).
 //!
 //! The second form releases a new version of a kiosk through Envoy, and Prometheus measures it.
 //!
@@ -38,12 +38,12 @@ const SOON: Duration = Duration::from_mins(1);
 /// Time limit for a command. Most of it is the start of a Python program.
 const CARRIED_OUT_WITHIN: Duration = Duration::from_mins(3);
 
-/// Time after which a kiosk has repeated its registration. The second one is due 6 s after its start. From then on, the
-/// registry notices when the kiosk stops repeating it.
+/// Time after which a kiosk has repeated its registration. The second one is due 6 s after its start. From
+/// then on, the registry notices when the kiosk stops repeating it.
 const KNOWN_TO_REPEAT: Duration = Duration::from_secs(12);
 
-/// Time limit for the removal of a kiosk that was killed. `spine dev` waits 30 s for the next registration, and longer on a
-/// machine that doesn't let it run, because its clock stops meanwhile.
+/// Time limit for the removal of a kiosk that was killed. `spine dev` waits 30 s for the next registration,
+/// and longer on a machine that doesn't let it run, because its clock stops meanwhile.
 const REMOVED_WITHIN: Duration = Duration::from_mins(2);
 
 #[test]
@@ -66,8 +66,8 @@ fn a_kiosk_goes_and_comes_back_and_the_other_never_notices() {
     assert_ne!(first["pid"], second["pid"]);
     assert_eq!(demo.listed(), ["consul", "email-svc", "photo-svc"]);
 
-    // A kiosk that is killed doesn't deregister itself. After three failed calls, the gateway sends it no more requests until
-    // the registry has removed it.
+    // A kiosk that is killed doesn't deregister itself. After three failed calls, the gateway sends it no
+    // more requests until the registry has removed it.
     wait::until_true("the kiosk is known to repeat itself", KNOWN_TO_REPEAT * 2, || {
         started.elapsed() > KNOWN_TO_REPEAT
     });
@@ -276,8 +276,8 @@ impl Demo {
             .expect("python3 starts");
         let output = child.stdout.take().expect("asked for as a pipe just above");
         let (sender, lines) = mpsc::channel();
-        // The thread ends with the output. The channel needs no bound: the demo prints few lines, and the test reads them
-        // all.
+        // The thread ends with the output. The channel needs no bound: the demo prints few lines, and the
+        // test reads them all.
         thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
                 eprintln!("demo: {line}");
@@ -325,7 +325,8 @@ impl Demo {
         }
     }
 
-    /// Calls both kiosks until the gateway returns the status `wanted` for `email-svc`. The other kiosk must always answer.
+    /// Calls both kiosks until the gateway returns the status `wanted` for `email-svc`. The other kiosk must
+    /// always answer.
     fn email_becomes(&self, wanted: u16) -> Value {
         wait::until(&format!("email is answered with {wanted}"), SOON, || {
             let (status, photo) = self.call("photo");

@@ -1,7 +1,7 @@
 //! `dig`, HAProxy and nginx against the DNS port of `spine dev`, while instances come and go.
 //!
-//! Each test has a network namespace of its own, where the default ports are free. Needs root, and the programs, which
-//! `cargo x compat` installs.
+//! Each test has a network namespace of its own, where the default ports are free. Needs root, and the
+//! programs, which `cargo x compat` installs.
 
 use std::{
     collections::BTreeSet,
@@ -235,8 +235,8 @@ impl Drop for Proxy {
     }
 }
 
-/// Lets instances come and go while clients send requests through a proxy. No request may fail, and none may reach an
-/// instance that has been critical for some time.
+/// Lets instances come and go while clients send requests through a proxy. No request may fail, and none may
+/// reach an instance that has been critical for some time.
 fn keeps_up(server: &SpineProcess, proxy: &Proxy) {
     let instances: Vec<_> = (1..=8).map(Instance::start).collect();
     (1..=6).for_each(|number| register(server, number));

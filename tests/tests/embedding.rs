@@ -1,5 +1,5 @@
-//! Program in `examples/embedded`, which has a registry embedded. It builds without the crates of the server's features, and
-//! prints the expected lines.
+//! Program in `examples/embedded`, which has a registry embedded. It builds without the crates of the
+//! server's features, and prints the expected lines.
 
 use std::process::Command;
 

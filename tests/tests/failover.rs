@@ -1,5 +1,6 @@
-//! Three servers under load while their leader is killed, while it is asked to stop, and while all of them lose their power.
-//! Afterwards, each server has every acknowledged write. The pause between writes is measured.
+//! Three servers under load while their leader is killed, while it is asked to stop, and while all of them
+//! lose their power. Afterwards, each server has every acknowledged write. The pause between writes is
+//! measured.
 //!
 //! The figures of a debug build on a busy machine mean little. Needs root: run by `cargo x faults`.
 
@@ -27,7 +28,8 @@ use spine_tests::{
 
 /// Number of writes between two faults.
 const BETWEEN: u64 = 1_000;
-/// Number of writes between two power cuts. They write more than 2 MB of log; otherwise the cut doesn't count.
+/// Number of writes between two power cuts. They write more than 2 MB of log; otherwise the cut doesn't
+/// count.
 const BETWEEN_CUTS: u64 = 8_000;
 const PATIENCE: Duration = Duration::from_mins(2);
 /// Number of pauses of both followers.
@@ -86,8 +88,8 @@ fn a_leader_that_is_asked_to_stop_hands_over() {
     });
 }
 
-/// Followers start an election after 450 to 600 ms without their leader. While both are paused, no server answers the leader,
-/// and it must not stop sending heartbeats.
+/// Followers start an election after 450 to 600 ms without their leader. While both are paused, no server
+/// answers the leader, and it must not stop sending heartbeats.
 #[test]
 fn a_short_pause_of_both_followers_costs_no_election() {
     sealed("a_short_pause_of_both_followers_costs_no_election", || {

@@ -1,5 +1,5 @@
-//! Commands in `README.md` and in the pages under `docs/` that are named here, run in order, on the ports in the pages. Each
-//! must print the output that the page shows.
+//! Commands in `README.md` and in the pages under `docs/` that are named here, run in order, on the ports in
+//! the pages. Each must print the output that the page shows.
 //!
 //! Needs root, because each page gets a network namespace. Run by `cargo x compat`.
 
@@ -148,7 +148,8 @@ fn commands_and_options_in_the_pages_exist() {
             let command = (1..=words.len()).rev().find_map(|length| helps.get(&words[..length]));
             for option in code.split_whitespace().filter(|word| word.starts_with("--")) {
                 let option = option.split(['=', ',', '.', ')']).next().unwrap_or_default();
-                // An option alone, or behind a command's name in `consul` or `etcdctl`, may belong to any command.
+                // An option alone, or behind a command's name in `consul` or `etcdctl`, may belong to any
+                // command.
                 let is_known = match command {
                     Some(help) => help.contains(option),
                     None => helps.values().any(|help| help.contains(option)),

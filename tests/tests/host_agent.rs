@@ -1,5 +1,5 @@
-//! Host agents as processes, in front of a cluster of three servers: as many as a large machine has containers, with all
-//! servers killed, and with both tutorials as their clients.
+//! Host agents as processes, in front of a cluster of three servers: as many as a large machine has
+//! containers, with all servers killed, and with both tutorials as their clients.
 //!
 //! Run by `cargo x compat`, because the tutorials need root and programs of others.
 
@@ -133,7 +133,8 @@ fn fifty_agents_on_one_machine_outlive_their_servers() {
     });
 }
 
-/// Stands in for `spine dev`: a server on another port, and an agent where the programs of the tutorials look.
+/// Stands in for `spine dev`: a server on another port, and an agent where the programs of the tutorials
+/// look.
 const DEV_WITH_AGENT: &str = r#"#!/bin/sh
 if [ "$*" != dev ]; then
   exec "$SPINE_BEHIND_AGENT" "$@"

@@ -1,5 +1,5 @@
-//! `spine mirror` between Spine and a real etcd, a real Consul, and a second Spine that stands in for Consul. Run by
-//! `cargo x compat`.
+//! `spine mirror` between Spine and a real etcd, a real Consul, and a second Spine that stands in for Consul.
+//! Run by `cargo x compat`.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 

@@ -113,7 +113,8 @@ fn each_panel_has_data() {
     }
 }
 
-/// Starts Prometheus with the shipped configuration, but shorter intervals, and waits until it has scraped all servers.
+/// Starts Prometheus with the shipped configuration, but shorter intervals, and waits until it has scraped
+/// all servers.
 fn monitor(servers: &[SocketAddr]) -> Prometheus {
     let example = r#"["n1:8500", "n2:8500", "n3:8500"]"#;
     assert!(CONFIGURATION.contains(example), "the example's servers must be replaced");

@@ -1,12 +1,13 @@
 //! Log and checkpoints under power cuts of a real file system.
 //!
-//! A writer process works on a mounted ext4 image. In the middle of a write, the file system is shut down without its
-//! journal, so that unflushed data is lost, as in a power failure. Then the image is mounted again, and its data is compared
-//! with the writes that the writer had acknowledged. A cut counts if more than 2 MB were written since the last one and a
-//! write was in flight. `kill -9` would prove nothing here, because the kernel still writes the data.
+//! A writer process works on a mounted ext4 image. In the middle of a write, the file system is shut down
+//! without its journal, so that unflushed data is lost, as in a power failure. Then the image is mounted
+//! again, and its data is compared with the writes that the writer had acknowledged. A cut counts if more
+//! than 2 MB were written since the last one and a write was in flight. `kill -9` would prove nothing here,
+//! because the kernel still writes the data.
 //!
-//! The writer is this same program, controlled by environment variables. Everything runs in a mount namespace of its own, so
-//! that no mount outlives the test. Needs root, and fails without.
+//! The writer is this same program, controlled by environment variables. Everything runs in a mount namespace
+//! of its own, so that no mount outlives the test. Needs root, and fails without.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
@@ -115,8 +116,8 @@ trait WriteWorkload {
     /// System calls that make its writes durable.
     fn flushes(&self) -> &'static str;
 
-    /// Runs the writer, which never ends. It prints `sent ID` before a write, `acked ID` after it, and now and then
-    /// `bytes TOTAL`.
+    /// Runs the writer, which never ends. It prints `sent ID` before a write, `acked ID` after it, and now
+    /// and then `bytes TOTAL`.
     fn write(&self, dir: &Path);
 
     /// Opens the data, and compares it with the last acknowledged id. Returns the last id that is there.
@@ -138,7 +139,8 @@ struct Tally {
     losses: Vec<String>,
 }
 
-/// Cuts the power `cuts` times on one disk. Stops at the first loss, because the disk proves nothing after it.
+/// Cuts the power `cuts` times on one disk. Stops at the first loss, because the disk proves nothing after
+/// it.
 fn campaign(work: &dyn WriteWorkload, test: &str, flushes: Flushes, cuts: u32) -> Tally {
     let place = tempfile::tempdir().unwrap();
     let disk = Ext4::create(place.path(), DISK_BYTES).unwrap();
@@ -231,8 +233,8 @@ fn write_until(
         seen.take(&lines.recv_timeout(PATIENCE).expect("the writer writes"));
     }
     disk.cut_power().unwrap();
-    // A write that was acknowledged before the cut counts, even if its line is read later. After the cut, none can be
-    // acknowledged.
+    // A write that was acknowledged before the cut counts, even if its line is read later. After the cut,
+    // none can be acknowledged.
     let _ = writer.kill();
     for line in lines {
         seen.take(&line);
@@ -421,7 +423,8 @@ impl WriteWorkload for CheckpointWork {
         "checkpoint"
     }
 
-    /// Flushes of this project's code. sled's own calls of `sync_file_range` still work, but are not sufficient.
+    /// Flushes of this project's code. sled's own calls of `sync_file_range` still work, but are not
+    /// sufficient.
     fn flushes(&self) -> &'static str {
         "fsync,fdatasync"
     }

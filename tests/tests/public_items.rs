@@ -1,8 +1,9 @@
 //! Code that compiled with an earlier release still compiles. `docs/embedding.md` states what is promised.
 //!
-//! `tests/public_items/generate.py` has written a program for each release, which uses all its public items. The compiler is
-//! the test: an error in such a program shows the old path or signature, which must work again. Keep a moved or renamed item
-//! with `pub use` or an alias, and add a function instead of changing one.
+//! `tests/public_items/generate.py` has written a program for each release, which uses all its public items.
+//! The compiler is the test: an error in such a program shows the old path or signature, which must work
+//! again. Keep a moved or renamed item with `pub use` or an alias, and add a function instead of changing
+//! one.
 
 use spine_tests::release;
 

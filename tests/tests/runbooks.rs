@@ -1,9 +1,9 @@
-//! Pages in `deploy/runbooks`, carried out as they are written. Their commands are read from the Markdown and run in one
-//! shell for each machine. Their output is compared with the output in the page.
+//! Pages in `deploy/runbooks`, carried out as they are written. Their commands are read from the Markdown and
+//! run in one shell for each machine. Their output is compared with the output in the page.
 //!
-//! A machine is a directory with a server's configuration, and with programs that replace `systemctl`, `journalctl` and
-//! `spine`. The first block of a page sets the variables that differ between installations; the test uses the machine's
-//! values instead. The full disk needs root; run by `cargo x faults`.
+//! A machine is a directory with a server's configuration, and with programs that replace `systemctl`,
+//! `journalctl` and `spine`. The first block of a page sets the variables that differ between installations;
+//! the test uses the machine's values instead. The full disk needs root; run by `cargo x faults`.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -26,8 +26,8 @@ use spine_tests::{
 
 /// Time limit for a start with an election on a loaded machine, and for a command that may wait for one.
 const WITHIN: Duration = Duration::from_mins(4);
-/// Replacement for the systemd unit. It runs the server with a state directory that is a link to a private one, as
-/// `DynamicUser=` has it, and restarts the server when it fails.
+/// Replacement for the systemd unit. It runs the server with a state directory that is a link to a private
+/// one, as `DynamicUser=` has it, and restarts the server when it fails.
 const UNIT: &str = r#"#!/bin/bash
 cd PLACE
 mkdir -p private/data

@@ -1,4 +1,5 @@
-//! Repeatable simulations: the same seed gives the same trace in two processes, and another seed gives another trace.
+//! Repeatable simulations: the same seed gives the same trace in two processes, and another seed gives
+//! another trace.
 //!
 //! Run by `cargo x sim`, which builds with `--cfg tokio_unstable`.
 

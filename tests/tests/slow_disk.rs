@@ -1,8 +1,9 @@
-//! Three servers with a disk each. If the leader's disk becomes slow or stops, another server becomes the leader. If a
-//! follower's disk stops, no write waits for it. Once the disk works again, its server follows the leader without a restart.
+//! Three servers with a disk each. If the leader's disk becomes slow or stops, another server becomes the
+//! leader. If a follower's disk stops, no write waits for it. Once the disk works again, its server follows
+//! the leader without a restart.
 //!
-//! A disk is stopped by freezing its file system, on which every write then waits. It is slowed down by freezing it again and
-//! again. Needs root: run by `cargo x faults`.
+//! A disk is stopped by freezing its file system, on which every write then waits. It is slowed down by
+//! freezing it again and again. Needs root: run by `cargo x faults`.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -38,7 +39,8 @@ const STOPPED: Duration = Duration::from_secs(30);
 const BETWEEN: u64 = 300;
 /// Pause of each writer after a write.
 const REST: Duration = Duration::from_millis(5);
-/// Longest time without an acknowledged write. The stopped disk is noticed within 5 s, and then another leader is elected.
+/// Longest time without an acknowledged write. The stopped disk is noticed within 5 s, and then another
+/// leader is elected.
 const GAP_MAX: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_mins(2);
 
@@ -289,7 +291,8 @@ impl Puts {
         (0..times).map(put).collect()
     }
 
-    /// Puts until a server other than `at` is the leader. Returns the time until then, and the latencies of the puts.
+    /// Puts until a server other than `at` is the leader. Returns the time until then, and the latencies of
+    /// the puts.
     fn until_another_leads(&self, cluster: &Cluster, at: usize) -> (Duration, Vec<Duration>) {
         let (began, mut took) = (Instant::now(), Vec::new());
         while self.leader_without(cluster, at).is_none_or(|leader| leader == name(at)) {

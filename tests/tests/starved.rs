@@ -1,6 +1,6 @@
-//! Three servers on an overloaded machine. Twenty programs compute all the time, beside writers and owners of leases. No
-//! server fails, so none may be treated as failed: the leader stays the same, and every lease that is renewed in time is
-//! kept.
+//! Three servers on an overloaded machine. Twenty programs compute all the time, beside writers and owners of
+//! leases. No server fails, so none may be treated as failed: the leader stays the same, and every lease that
+//! is renewed in time is kept.
 //!
 //! Needs root: run by `cargo x faults`.
 
@@ -30,12 +30,12 @@ use tokio::{runtime::Runtime, task::JoinHandle};
 const ROUND: Duration = Duration::from_secs(20);
 /// Number of programs that compute.
 const PROGRAMS: usize = 20;
-/// Pause between two writes of a writer. There are about 200 writes a second in all, so that the other programs cause the
-/// load.
+/// Pause between two writes of a writer. There are about 200 writes a second in all, so that the other
+/// programs cause the load.
 const REST: Duration = Duration::from_millis(50);
 const OWNERS: usize = 60;
-/// TTLs of the leases. Half of the owners have the shortest one that etcd allows, the other half one that is usual in
-/// tutorials.
+/// TTLs of the leases. Half of the owners have the shortest one that etcd allows, the other half one that is
+/// usual in tutorials.
 const TTLS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 
 #[test]
@@ -90,8 +90,8 @@ impl Drop for ComputingPrograms {
     }
 }
 
-/// Instances with TTL checks, each renewed through one server three times in its TTL, and a watch that records expired
-/// checks.
+/// Instances with TTL checks, each renewed through one server three times in its TTL, and a watch that
+/// records expired checks.
 struct Owners {
     runtime: Runtime,
     renewing: Vec<JoinHandle<Vec<Instant>>>,

@@ -1,17 +1,19 @@
 //! Both tutorials, run as they are printed, each in PID, mount and network namespaces of its own.
 //!
-//! The code is taken from the texts in `tests/compat/tutorials/`. These are the only differences from the texts:
+//! The code is taken from the texts in `tests/compat/tutorials/`. These are the only differences from the
+//! texts:
 //! - `docker run … hashicorp/consul` is replaced by the binary under test: plain `spine dev`.
-//! - In the step that ends in `CircuitOpen`, `caller.py` looks up `photo`, because the printed output requires that.
-//! - The test replaces `pkill -f "uvicorn photo"`: it looks for that command line among the processes of its own namespace,
-//!   and ends them by their ids.
+//! - In the step that ends in `CircuitOpen`, `caller.py` looks up `photo`, because the printed output
+//!   requires that.
+//! - The test replaces `pkill -f "uvicorn photo"`: it looks for that command line among the processes of its
+//!   own namespace, and ends them by their ids.
 //! - The host name `sys` resolves to this machine.
 //!
-//! The test adds what the texts leave to the reader: a `main` around the Go function, a driver for the JavaScript module, and
-//! the upgrade that section 8 describes in prose. Run by `cargo x compat`; needs root.
+//! The test adds what the texts leave to the reader: a `main` around the Go function, a driver for the
+//! JavaScript module, and the upgrade that section 8 describes in prose. Run by `cargo x compat`; needs root.
 //!
-//! The scripts that write are also run against three servers that need a credential for each write. [`with_token`] has the
-//! only change that they need there, and `register.py` needs none.
+//! The scripts that write are also run against three servers that need a credential for each write.
+//! [`with_token`] has the only change that they need there, and `register.py` needs none.
 
 use std::{
     fs,
@@ -34,14 +36,15 @@ use spine_tests::{
 /// Time limit for events that happen at once on an idle machine.
 const SOON: Duration = Duration::from_secs(20);
 
-/// Time limit for the removal of a registration: "A stopped heartbeat means the road crew removes the listing."
+/// Time limit for the removal of a registration: "A stopped heartbeat means the road crew removes the
+/// listing."
 const REMOVED_WITHIN: Duration = Duration::from_secs(40);
 
 /// Time limit for a service that has stopped: "Within 30 s the Registry health check will mark it dead."
 const DEAD_WITHIN: Duration = Duration::from_secs(30);
 
-/// Time in which a kiosk registers itself three times, which it does every 10 s. From the second repetition on, a
-/// registration counts as a heartbeat.
+/// Time in which a kiosk registers itself three times, which it does every 10 s. From the second repetition
+/// on, a registration counts as a heartbeat.
 const HEARTBEATS: Duration = Duration::from_secs(22);
 
 #[test]
@@ -74,7 +77,8 @@ fn backbone() {
         session.spawn("health", "python health.py");
         wait::until_true("the kiosk is healthy", SOON, || status(&registry, "notify-svc") == "passing");
 
-        // 6.2: the circuit breaker opens at the third failure. Then it also blocks calls to the healthy kiosk.
+        // 6.2: the circuit breaker opens at the third failure. Then it also blocks calls to the healthy
+        // kiosk.
         session.prepare_breaker();
         let (up, down) = ("http://localhost:5001/notify", "http://localhost:5999/notify");
         let calls = format!("node breaker.mjs {up} {down} {down} {down} {up}");
@@ -83,7 +87,8 @@ fn backbone() {
         // 9.3: the page that shows all services.
         assert!(http::is_ok(&registry.url("/ui/")));
 
-        // "A stopped heartbeat removes the listing." Before that, the health loop reports the kiosk as critical.
+        // "A stopped heartbeat removes the listing." Before that, the health loop reports the kiosk as
+        // critical.
         wait::until_true("both kiosks have beaten three times", HEARTBEATS * 2, || {
             kiosk_since.elapsed() > HEARTBEATS && heartbeat_since.elapsed() > HEARTBEATS
         });
@@ -158,8 +163,8 @@ fn spine() {
         assert!(session.run("python literal.py register").status.success());
         assert_eq!(session.run("python lookup.py").stdout, "http://localhost:8009\n");
 
-        // 7, at the mount that keeps values in hex: the printed class finds the service that it has registered, and so do
-        // other clients.
+        // 7, at the mount that keeps values in hex: the printed class finds the service that it has
+        // registered, and so do other clients.
         let literal = "REG_URL=http://localhost:8500/hex python literal.py";
         assert!(session.run(&format!("{literal} register")).status.success());
         assert_eq!(session.run(&format!("{literal} lookup")).stdout, "http://localhost:8009\n");
@@ -307,8 +312,8 @@ fn printed(session: &ReaderSession, program: &str, text: &str) {
     wait::until_true(&format!("{program} prints {text:?}"), SOON, || session.output(program).contains(text));
 }
 
-/// Program that runs a script as it is, and prints the end of the URL, the status and the text of each response that the
-/// script gets.
+/// Program that runs a script as it is, and prints the end of the URL, the status and the text of each
+/// response that the script gets.
 const SHOWN: &str = "import runpy, sys, requests
 send = requests.Session.request
 def shown(session, method, url, **options):
@@ -321,8 +326,8 @@ sys.path.insert(0, '.')
 runpy.run_path(sys.argv[0], run_name='__main__')
 ";
 
-/// A script of the texts that sends the token in `CONSUL_HTTP_TOKEN` with each write. The scripts in Python put it into a
-/// header, and the one in Go into the URL.
+/// A script of the texts that sends the token in `CONSUL_HTTP_TOKEN` with each write. The scripts in Python
+/// put it into a header, and the one in Go into the URL.
 fn with_token(script: &str) -> String {
     let edited = if script.contains("http.Post(") {
         script.replacen("/register\"", "/register?token=\" + os.Getenv(\"CONSUL_HTTP_TOKEN\")", 1)
@@ -431,8 +436,8 @@ fn within_three_sigma(step: &Value) {
     }
 }
 
-/// Starts the registry of section 4.1 in the first text. This is the only change to the text's shell blocks: instead of a
-/// container, the binary under test runs without further arguments.
+/// Starts the registry of section 4.1 in the first text. This is the only change to the text's shell blocks:
+/// instead of a container, the binary under test runs without further arguments.
 fn registry(session: &ReaderSession) -> SpineProcess {
     namespace::hosts(&["sys"], session.place());
     SpineProcess::start(["dev"], SocketAddr::from((Ipv4Addr::LOCALHOST, 8500)))
@@ -454,7 +459,8 @@ fn status(registry: &SpineProcess, service: &str) -> String {
     checks[0]["Status"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Ends every process of this namespace whose command line contains `pattern`, by its id. There must be at least one.
+/// Ends every process of this namespace whose command line contains `pattern`, by its id. There must be at
+/// least one.
 fn end(pattern: &str) {
     let mut ended = 0;
     for id in processes() {

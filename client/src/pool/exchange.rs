@@ -9,8 +9,8 @@ use crate::rpc::Rpc;
 
 /// Call with messages of any type.
 pub(super) trait Exchange: Send {
-    /// Sends the request to a server, with the metadata and the timeout of `options`. Keeps the response, and returns its
-    /// metadata.
+    /// Sends the request to a server, with the metadata and the timeout of `options`. Keeps the response, and
+    /// returns its metadata.
     fn send(&mut self, channel: Channel, options: Request<()>) -> BoxFuture<'_, Result<MetadataMap, Status>>;
 }
 

@@ -20,8 +20,8 @@ pub(crate) struct Balancer {
     policy: BreakerPolicy,
     /// Ordered by node and id.
     candidates: Vec<Candidate>,
-    /// Instances that have a share and whose breaker is closed, as indexes into `candidates`. `chances` selects
-    /// one of them by weight.
+    /// Instances that have a share and whose breaker is closed, as indexes into `candidates`. `chances`
+    /// selects one of them by weight.
     closed: Vec<usize>,
     chances: Option<WeightedIndex<u64>>,
     /// Earliest time at which one of the other instances may be probed.

@@ -25,7 +25,8 @@ pub(crate) enum Act {
     Hang,
     /// Accepts the call and breaks the connection without an error of the server's rules.
     Drop,
-    /// Sends these watch messages and then breaks the stream. Each has an index, and the indexes of its events.
+    /// Sends these watch messages and then breaks the stream. Each has an index, and the indexes of its
+    /// events.
     Tell(&'static [(u64, &'static [u64])]),
 }
 

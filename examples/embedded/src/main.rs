@@ -1,12 +1,12 @@
-//! Program with an embedded registry: three nodes in one process, without the `spine` binary and without a port for
-//! clients.
+//! Program with an embedded registry: three nodes in one process, without the `spine` binary and without a
+//! port for clients.
 //!
 //! ```sh
 //! cargo run -- DIRECTORY
 //! ```
 //!
-//! The nodes connect over the loopback interface. In production, each process would run one of them on a separate
-//! machine. The program registers a service, watches it, stops the leader and continues.
+//! The nodes connect over the loopback interface. In production, each process would run one of them on a
+//! separate machine. The program registers a service, watches it, stops the leader and continues.
 
 use std::{error::Error, net::Ipv4Addr, path::Path, sync::Arc, time::Instant};
 
@@ -30,8 +30,8 @@ async fn main() -> Result<(), Failure> {
     let mut nodes = found(Path::new(&directory)).await?;
     println!("{} nodes have founded a cluster", nodes.len());
 
-    // Every node accepts every request. After a response from one node, linearizable reads at all nodes include its
-    // result.
+    // Every node accepts every request. After a response from one node, linearizable reads at all nodes
+    // include its result.
     let registry = nodes[0].registry();
     let index = registry.propose(&request(), registration("photo", 8080)?).await?.index;
     for node in &nodes {
@@ -104,7 +104,8 @@ fn request() -> Context {
     Context::new(Dialect::Internal)
 }
 
-/// Registration of an instance on the first node. It has no checks, so it is passing until it is deregistered.
+/// Registration of an instance on the first node. It has no checks, so it is passing until it is
+/// deregistered.
 fn registration(service: &str, port: u16) -> Result<Command, Failure> {
     let instance = Service {
         id: InstanceId::parse(&format!("{service}-{port}"))?,

@@ -1,9 +1,10 @@
-//! Checks that transactions on lists are strictly serializable: equivalent to running one after another, in an order
-//! that agrees with the clock.
+//! Checks that transactions on lists are strictly serializable: equivalent to running one after another, in
+//! an order that agrees with the clock.
 //!
-//! The checker doesn't trust the order claimed by the cluster. The lists are enough ([`versions`]): no number is
-//! appended twice, so the longest list of a key gives the order of its appends, and every shorter list that was read
-//! must be a prefix of it. From the lists and the clock follow the dependencies between transactions:
+//! The checker doesn't trust the order claimed by the cluster. The lists are enough ([`versions`]): no number
+//! is appended twice, so the longest list of a key gives the order of its appends, and every shorter list
+//! that was read must be a prefix of it. From the lists and the clock follow the dependencies between
+//! transactions:
 //!
 //! * `ww`: one appended to a list after the other.
 //! * `wr`: one read an element that the other appended.

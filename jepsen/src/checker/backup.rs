@@ -1,9 +1,9 @@
 //! Checks snapshots and the servers that are restored from them.
 //!
-//! The checker replays all changes up to the snapshot's index ([`Ledger`]) and compares the result with the rows on the
-//! restored server. A snapshot must contain every change that was acknowledged before the snapshot was requested, and
-//! no change that began after it was saved. The old cluster continues beside the restored one, and both must never
-//! assign the same index.
+//! The checker replays all changes up to the snapshot's index ([`Ledger`]) and compares the result with the
+//! rows on the restored server. A snapshot must contain every change that was acknowledged before the
+//! snapshot was requested, and no change that began after it was saved. The old cluster continues beside the
+//! restored one, and both must never assign the same index.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -68,7 +68,8 @@ struct Snapshot<'a> {
 }
 
 impl Snapshot<'_> {
-    /// A snapshot must show a state between its request and its response. A stale snapshot may show an earlier state.
+    /// A snapshot must show a state between its request and its response. A stale snapshot may show an
+    /// earlier state.
     fn check_age(&self, history: &History, stale: bool, findings: &mut Findings) {
         let Operation { start, end, .. } = self.operation;
         for change in &history.operations {
@@ -109,7 +110,8 @@ impl Snapshot<'_> {
         }
     }
 
-    /// The restored cluster must continue with an index and a revision above all that the old cluster has assigned.
+    /// The restored cluster must continue with an index and a revision above all that the old cluster has
+    /// assigned.
     fn check_counters(&self, history: &History, applied: u64, next: (u64, u64), findings: &mut Findings) {
         let Self { index, revision, .. } = self;
         let saved = format!("saved at index {index}, revision {revision}");

@@ -8,8 +8,8 @@ use crate::{
     history::{Call, History, Operation, Response},
 };
 
-/// Time after its acknowledgement in which a change must reach every blocking query for it, in a cluster without
-/// faults.
+/// Time after its acknowledgement in which a change must reach every blocking query for it, in a cluster
+/// without faults.
 pub const WOKEN_WITHIN: Duration = Duration::from_secs(3);
 
 /// Time that a cluster needs to recover from a fault.

@@ -1,5 +1,6 @@
-//! Checks the instances that are listed for traffic: dead ones leave the list in time, healthy ones never leave it. If
-//! a service loses more than half of its instances in an outage, all of them stay listed; see [`Outages`].
+//! Checks the instances that are listed for traffic: dead ones leave the list in time, healthy ones never
+//! leave it. If a service loses more than half of its instances in an outage, all of them stay listed; see
+//! [`Outages`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -149,8 +150,8 @@ impl Service<'_> {
 }
 
 impl Service<'_> {
-    /// Reports an instance that is missing from a list, although it is one of so many dead that all of them must stay
-    /// listed.
+    /// Reports an instance that is missing from a list, although it is one of so many dead that all of them
+    /// must stay listed.
     fn check_held(
         &self,
         instance: &Instance<'_>,
@@ -207,8 +208,8 @@ struct FirstListed<'a> {
 }
 
 impl<'a> FirstListed<'a> {
-    /// Notes that a list contains the instance, which has been up since `since`. Lists from before that time no longer
-    /// count.
+    /// Notes that a list contains the instance, which has been up since `since`. Lists from before that time
+    /// no longer count.
     fn note(&mut self, list: &PassingList<'a>, since: Micros) {
         if since != self.since {
             *self = Self { since, ..Self::default() };
@@ -223,8 +224,8 @@ impl<'a> FirstListed<'a> {
 }
 
 impl Instance<'_> {
-    /// Returns the state that the instance had during the whole interval, and the start of that state. Returns `None`
-    /// if it had several.
+    /// Returns the state that the instance had during the whole interval, and the start of that state.
+    /// Returns `None` if it had several.
     fn state(&self, from: Micros, until: Micros) -> Option<(Micros, InstanceState)> {
         let last = self.states.iter().rfind(|(at, _)| *at <= until)?;
         (last.0 <= from).then_some(*last)
@@ -273,7 +274,8 @@ impl Instance<'_> {
             .then(|| ("dead and listed", format!("{state:?} since {since}, to be removed by {due}")))
     }
 
-    /// Returns whether the instance is listed because it is up, and not because an outage still keeps it listed.
+    /// Returns whether the instance is listed because it is up, and not because an outage still keeps it
+    /// listed.
     fn is_listed_as_up(
         &self,
         since: Micros,
@@ -301,7 +303,8 @@ impl Instance<'_> {
         (start > due).then(|| ("healthy and not listed", format!("up since {since}, to be listed by {due}")))
     }
 
-    /// Reports an instance that is missing from a list, although it was listed before and has been up ever since.
+    /// Reports an instance that is missing from a list, although it was listed before and has been up ever
+    /// since.
     fn check_still_listed(
         &self,
         list: &PassingList<'_>,
@@ -317,7 +320,8 @@ impl Instance<'_> {
         if first_listed.since != since || first >= *start {
             return None;
         }
-        // A fault soon after the first list may have destroyed a change that was not yet on the server's disk.
+        // A fault soon after the first list may have destroyed a change that was not yet on the server's
+        // disk.
         let forgot = |fault: &Fault| {
             fault.overlaps(first, *end)
                 && fault.nodes.contains(node)

@@ -1,4 +1,5 @@
-//! Checks the servers themselves: terms and applied indexes never fall, and all servers recover after the last fault.
+//! Checks the servers themselves: terms and applied indexes never fall, and all servers recover after the
+//! last fault.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,8 +35,8 @@ pub fn check(history: &History, all: &BTreeMap<Workload, History>, context: Chec
     findings
 }
 
-/// The term and the index of a server must never fall, except when a new server replaces it, which starts from the
-/// beginning.
+/// The term and the index of a server must never fall, except when a new server replaces it, which starts
+/// from the beginning.
 fn check_falls(history: &History, context: CheckContext<'_>, findings: &mut Findings) {
     let is_replaced = |node: &str, at: Micros| {
         let mut changes = context.faults.iter().filter(|fault| fault.fault == FaultKind::Membership.name());

@@ -1,8 +1,9 @@
 //! Checks a history whose dialects number changes by different counters.
 //!
-//! The history is checked once by indexes and once by revisions. Each pass sees all writes, but only the numbers, reads
-//! and streams of its own counter. It learns the number of another dialect's write from the rows that show the value.
-//! Changes whose index and revision are both known must have the same order by both.
+//! The history is checked once by indexes and once by revisions. Each pass sees all writes, but only the
+//! numbers, reads and streams of its own counter. It learns the number of another dialect's write from the
+//! rows that show the value. Changes whose index and revision are both known must have the same order by
+//! both.
 
 use std::collections::{BTreeMap, BTreeSet};
 

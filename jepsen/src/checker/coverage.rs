@@ -1,4 +1,5 @@
-//! Finds promises that a run did not test. A dialect that refuses every call breaks no rule of the other checkers.
+//! Finds promises that a run did not test. A dialect that refuses every call breaks no rule of the other
+//! checkers.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -28,7 +29,8 @@ pub fn check_calls(history: &History) -> Findings {
     findings
 }
 
-/// The streams of a history by revisions must have sent a progress notice, and events after a change of the server.
+/// The streams of a history by revisions must have sent a progress notice, and events after a change of the
+/// server.
 pub(super) fn check_etcd_streams(history: &History, findings: &mut Findings) {
     let operations = &history.operations;
     let Some(first) = operations.iter().find(|one| one.dialect == Dialect::Etcd) else {

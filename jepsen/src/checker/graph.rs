@@ -1,4 +1,5 @@
-//! Directed graphs with labelled edges: strongly connected components (Tarjan's algorithm) and shortest paths.
+//! Directed graphs with labelled edges: strongly connected components (Tarjan's algorithm) and shortest
+//! paths.
 
 use std::collections::VecDeque;
 
@@ -29,7 +30,8 @@ impl<E: Clone> Graph<E> {
         &self.edges[node]
     }
 
-    /// Returns the strongly connected components with more than one node, using only the edges that `takes` accepts.
+    /// Returns the strongly connected components with more than one node, using only the edges that `takes`
+    /// accepts.
     pub fn components(&self, takes: impl Fn(&E) -> bool) -> Vec<Vec<usize>> {
         let mut search = Tarjan {
             graph: self,
@@ -47,8 +49,8 @@ impl<E: Clone> Graph<E> {
         search.found
     }
 
-    /// Finds a shortest path from one node to another, using only accepted edges and nodes. From a node to itself it is
-    /// a cycle.
+    /// Finds a shortest path from one node to another, using only accepted edges and nodes. From a node to
+    /// itself it is a cycle.
     pub fn shortest_path(
         &self,
         from: usize,
@@ -94,7 +96,8 @@ impl<E: Clone> Graph<E> {
     }
 }
 
-/// Start nodes that the search for a short cycle tries. A large component is usually one error seen many times.
+/// Start nodes that the search for a short cycle tries. A large component is usually one error seen many
+/// times.
 const STARTS: usize = 50;
 
 fn path_to<E: Clone>(reached: &[Option<(usize, &E)>], from: usize, to: usize) -> GraphPath<E> {

@@ -1,14 +1,15 @@
-//! Checks that leases end at the right time: not before their time to live has passed since an acknowledged renewal,
-//! and not much later. All keys that are attached to a lease must be deleted with it, in one request.
+//! Checks that leases end at the right time: not before their time to live has passed since an acknowledged
+//! renewal, and not much later. All keys that are attached to a lease must be deleted with it, in one
+//! request.
 //!
-//! A lease must **not end early**. Every linearizable read must show it that ended within the time to live, counted
-//! from the moment at which the last acknowledged renewal was sent.
+//! A lease must **not end early**. Every linearizable read must show it that ended within the time to live,
+//! counted from the moment at which the last acknowledged renewal was sent.
 //!
-//! A lease must **not end late**. No linearizable read may show it that began after the sum of these times: the
-//! response to the last renewal, the time to live, the time in which there may have been no leader, two election
-//! timeouts, and half a second. After a restart of all servers, cluster time may also be up to 5 s behind. On an
-//! overloaded machine the end may take twice as long: a leader that gets no CPU time holds back the clock of the
-//! deadlines, so that no lease ends while its renewal waits.
+//! A lease must **not end late**. No linearizable read may show it that began after the sum of these times:
+//! the response to the last renewal, the time to live, the time in which there may have been no leader, two
+//! election timeouts, and half a second. After a restart of all servers, cluster time may also be up to 5 s
+//! behind. On an overloaded machine the end may take twice as long: a leader that gets no CPU time holds back
+//! the clock of the deadlines, so that no lease ends while its renewal waits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,8 +28,8 @@ const GRACE: Duration = Duration::from_millis(1_700);
 const RESTART: Duration = Duration::from_secs(5);
 /// Longest time that an election takes after a fault.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Time after which a request without a response has taken effect or never will. It counts from the end of a fault that
-/// delayed the request.
+/// Time after which a request without a response has taken effect or never will. It counts from the end of a
+/// fault that delayed the request.
 const DEADLINE: Duration = Duration::from_secs(6);
 
 /// Checks all leases.
@@ -198,7 +199,8 @@ impl Lease<'_> {
         }
     }
 
-    /// Every list must contain all keys of the lease or none, because they are stored together and deleted together.
+    /// Every list must contain all keys of the lease or none, because they are stored together and deleted
+    /// together.
     fn check_whole(&self, name: &str, findings: &mut Findings) {
         let Some((_, keys)) = self.keys else { return };
         for (operation, rows) in &self.lists {
@@ -210,8 +212,8 @@ impl Lease<'_> {
     }
 }
 
-/// Returns the time between two moments in which there may have been no leader, plus the possible delay of cluster
-/// time.
+/// Returns the time between two moments in which there may have been no leader, plus the possible delay of
+/// cluster time.
 fn leaderless(context: CheckContext<'_>, nodes: usize, from: Micros, until: Micros) -> Duration {
     let CheckContext { faults, time_factor } = context;
     let mut spans: Vec<(Micros, Micros)> = faults
@@ -236,7 +238,8 @@ fn check_streams(history: &History, leases: &BTreeMap<&str, Lease<'_>>, findings
     let mut ends: BTreeMap<(u64, &str), BTreeMap<u64, BTreeSet<&str>>> = BTreeMap::new();
     for record in &history.observations {
         if let Observation::WatchStart { watcher, resumed: false, .. } = record.observation {
-            // The previous stream was not resumed, so the watcher may have missed some of the earlier deletions.
+            // The previous stream was not resumed, so the watcher may have missed some of the earlier
+            // deletions.
             ends.retain(|(told, _), _| *told != watcher);
         }
         let Observation::WatchBatch { watcher, events, .. } = &record.observation else {

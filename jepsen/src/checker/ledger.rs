@@ -1,10 +1,10 @@
 //! All changes of all keys, in the order that the cluster claims for them.
 //!
-//! The index of a change comes from the response to its request, if the response states one. Otherwise it comes from an
-//! observation: a row states the index of its last change, and an event that of its request. No two writes store the
-//! same value under the same key, so every observed value identifies its write. A change has no known index if its
-//! response was lost or states none, and nobody observed the change. The checkers report nothing that such a change
-//! could explain.
+//! The index of a change comes from the response to its request, if the response states one. Otherwise it
+//! comes from an observation: a row states the index of its last change, and an event that of its request. No
+//! two writes store the same value under the same key, so every observed value identifies its write. A change
+//! has no known index if its response was lost or states none, and nobody observed the change. The checkers
+//! report nothing that such a change could explain.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -62,8 +62,8 @@ impl<'a> Ledger<'a> {
         ledger
     }
 
-    /// Returns the state of a key at an index, and the index of its last change. `None`: the key had not been touched
-    /// yet.
+    /// Returns the state of a key at an index, and the index of its last change. `None`: the key had not been
+    /// touched yet.
     pub fn at(&self, key: &str, index: u64) -> Option<(u64, Change<'a>)> {
         let (since, change) = self.keys.get(key)?.range(..=index).next_back()?;
         Some((*since, *change))
@@ -94,7 +94,8 @@ impl<'a> Ledger<'a> {
         all.filter(move |key| key.starts_with(prefix))
     }
 
-    /// Returns the changes of all keys with a prefix, after the first index and up to the second, by index and key.
+    /// Returns the changes of all keys with a prefix, after the first index and up to the second, by index
+    /// and key.
     pub fn between(&self, prefix: &str, behind: u64, up_to: u64) -> BTreeMap<(u64, &'a str), Change<'a>> {
         if behind >= up_to {
             return BTreeMap::new();
@@ -122,7 +123,8 @@ impl<'a> Ledger<'a> {
         })
     }
 
-    /// Returns whether a deletion without a known index can have happened between a change and the end of a read.
+    /// Returns whether a deletion without a known index can have happened between a change and the end of a
+    /// read.
     pub fn may_be_deleted(&self, key: &str, change: Option<Change<'a>>, read_end: Micros) -> bool {
         let begun = change.and_then(|change| self.operation(change)).map_or(Micros(0), |by| by.start);
         let mut unindexed = self.unindexed_deletions.iter().filter(|one| covers(&one.call, key));
@@ -253,8 +255,8 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Adds the deletions of keys by prefix, in the order of their indexes. The indexes of all other changes must be
-    /// known before.
+    /// Adds the deletions of keys by prefix, in the order of their indexes. The indexes of all other changes
+    /// must be known before.
     fn collect_prefix_deletions(&mut self) {
         let requests: Vec<_> = self.requests.iter().map(|(index, by)| (*index, *by)).collect();
         for (index, by) in requests {

@@ -1,21 +1,23 @@
 //! Check for linearizability that doesn't trust any order claimed by the cluster.
 //!
-//! The algorithm is that of Wing and Gong with Lowe's memoization. The history is a doubly linked list of operation
-//! starts and ends, in the order of time. An operation that starts before the first end in the list may have taken
-//! effect first. The search applies it to the model and removes its start and end from the list. If the next entry of
-//! the list is an end, its operation had to take effect by now and could not, so the search undoes its last choice. It
-//! remembers each pair (operations placed, state reached), and searches from none of them twice.
+//! The algorithm is that of Wing and Gong with Lowe's memoization. The history is a doubly linked list of
+//! operation starts and ends, in the order of time. An operation that starts before the first end in the list
+//! may have taken effect first. The search applies it to the model and removes its start and end from the
+//! list. If the next entry of the list is an end, its operation had to take effect by now and could not, so
+//! the search undoes its last choice. It remembers each pair (operations placed, state reached), and searches
+//! from none of them twice.
 //!
-//! An operation of unknown outcome has a start and no end: it may take effect at any time after its start, or never. So
-//! the history is linearizable as soon as every operation with an end is placed.
+//! An operation of unknown outcome has a start and no end: it may take effect at any time after its start, or
+//! never. So the history is linearizable as soon as every operation with an end is placed.
 //!
-//! Operations of unknown outcome make the search long, because each may be placed or not. Of several with the same
-//! input, the search tries only the earliest: it fits wherever a later one fits, and the later one then remains
-//! available. So of a hundred lost deletions only the number that took effect matters, not which ones.
+//! Operations of unknown outcome make the search long, because each may be placed or not. Of several with the
+//! same input, the search tries only the earliest: it fits wherever a later one fits, and the later one then
+//! remains available. So of a hundred lost deletions only the number that took effect matters, not which
+//! ones.
 //!
-//! The search is exponential in the worst case. It is short where few operations overlap, so workloads move to a new
-//! key after some hundreds of operations. A search that exceeds its time limit ends as `undecided`, which is a fault in
-//! the design of the run.
+//! The search is exponential in the worst case. It is short where few operations overlap, so workloads move
+//! to a new key after some hundreds of operations. A search that exceeds its time limit ends as `undecided`,
+//! which is a fault in the design of the run.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -37,8 +39,8 @@ pub trait Model {
     /// Returns the state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// Returns the state after `input`, or `None` if the response can't have been `output`. Without an output every
-    /// response is possible.
+    /// Returns the state after `input`, or `None` if the response can't have been `output`. Without an output
+    /// every response is possible.
     fn step(
         &self,
         state: &Self::State,
@@ -136,8 +138,8 @@ impl<'a, M: Model> Search<'a, M> {
                     }
                 }
                 found => {
-                    // An operation with an end stays in the list until it is placed. So the search meets an end before
-                    // it reaches the end of the list.
+                    // An operation with an end stays in the list until it is placed. So the search meets an
+                    // end before it reaches the end of the list.
                     if let Some((_, EntryKind::End(operation))) = found {
                         self.note_stuck(operation);
                     }
@@ -152,7 +154,8 @@ impl<'a, M: Model> Search<'a, M> {
         Linearizability::Holds
     }
 
-    /// Lets an operation take effect now, if its response allows that and the result is a new state of the search.
+    /// Lets an operation take effect now, if its response allows that and the result is a new state of the
+    /// search.
     fn place(&mut self, operation: usize) -> bool {
         if self.previous_equal[operation].is_some_and(|previous_equal| !self.done.has(previous_equal)) {
             return false;
@@ -269,8 +272,8 @@ impl List {
         }
     }
 
-    /// Reverts [`List::lift`]. Operations must be put back in reverse order, because each entry still has its former
-    /// neighbours.
+    /// Reverts [`List::lift`]. Operations must be put back in reverse order, because each entry still has its
+    /// former neighbours.
     fn put_back(&mut self, operation: usize) {
         if let Some(end) = self.end[operation] {
             self.relink(end);

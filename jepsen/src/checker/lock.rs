@@ -1,11 +1,12 @@
-//! Checks locks: a lock has one holder at a time, fencing numbers rise, and a guarded resource sees the holders one
-//! after another.
+//! Checks locks: a lock has one holder at a time, fencing numbers rise, and a guarded resource sees the
+//! holders one after another.
 //!
-//! A client certainly holds a lock from the response to its acquisition until it sends the release, or until the time
-//! to live has passed since it sent its last acknowledged renewal. After that it may hold the lock or not, and the
-//! checker expects nothing. So no fault is an excuse here.
+//! A client certainly holds a lock from the response to its acquisition until it sends the release, or until
+//! the time to live has passed since it sent its last acknowledged renewal. After that it may hold the lock
+//! or not, and the checker expects nothing. So no fault is an excuse here.
 //!
-//! If the holder of a key's lock is lost without a release, nobody may take the lock before the lock delay has passed.
+//! If the holder of a key's lock is lost without a release, nobody may take the lock before the lock delay
+//! has passed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,8 @@ use crate::{
     history::{Call, History, Observation, ObservationRecord, Operation, Response},
 };
 
-/// Tolerance for lock delays: cluster time is in milliseconds, and the harness's clock may run a little faster.
+/// Tolerance for lock delays: cluster time is in milliseconds, and the harness's clock may run a little
+/// faster.
 const EARLY: Duration = Duration::from_millis(5);
 
 /// Checks all locks.
@@ -215,7 +217,8 @@ fn check_delays(lock: &str, holds: &[LockHold<'_>], findings: &mut Findings) {
     }
 }
 
-/// A guarded resource must get the writes of one holder after another, and must never refuse the current holder.
+/// A guarded resource must get the writes of one holder after another, and must never refuse the current
+/// holder.
 fn check_guarded(
     locks: &BTreeMap<&str, Vec<LockHold<'_>>>,
     observations: &[ObservationRecord],

@@ -1,5 +1,6 @@
-//! Checks that no request through sidecars fails that a direct call would have served, whatever happens to the servers. Sidecars
-//! that never change would keep this promise, too, so they must also follow the splits again at the end.
+//! Checks that no request through sidecars fails that a direct call would have served, whatever happens to
+//! the servers. Sidecars that never change would keep this promise, too, so they must also follow the splits
+//! again at the end.
 
 use std::{collections::BTreeMap, time::Duration};
 

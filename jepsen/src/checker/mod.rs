@@ -2,10 +2,11 @@
 //!
 //! Two kinds of checker look at keys, and a run must pass both:
 //!
-//! * [`order`] trusts the indexes in the responses. It replays all changes in that order ([`ledger`]) and compares
-//!   every response with the replay. It is fast, checks the whole run at once and names the operation at fault. A
-//!   cluster whose indexes are wrong but consistent would pass.
-//! * [`linearizable`] trusts no index. It searches for any order of effects that explains the responses, key by key.
+//! * [`order`] trusts the indexes in the responses. It replays all changes in that order ([`ledger`]) and
+//!   compares every response with the replay. It is fast, checks the whole run at once and names the
+//!   operation at fault. A cluster whose indexes are wrong but consistent would pass.
+//! * [`linearizable`] trusts no index. It searches for any order of effects that explains the responses, key
+//!   by key.
 //!
 //! The other checkers:
 //!
@@ -14,7 +15,8 @@
 //! * [`set`]: no added member is lost.
 //! * [`watch`]: a watch reports every change, once and in order.
 //! * [`blocking`]: a blocking query returns on a change, and on nothing else before its timeout.
-//! * [`catalog`]: dead instances leave the list in time, healthy ones never do, and in a mass failure all stay listed.
+//! * [`catalog`]: dead instances leave the list in time, healthy ones never do, and in a mass failure all
+//!   stay listed.
 //! * [`append`]: transactions are strictly serializable.
 //! * [`lock`]: a lock has one holder at a time, and its fencing numbers rise.
 //! * [`lease`]: a lease ends neither early nor late, and all its keys are deleted at once.

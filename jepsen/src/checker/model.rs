@@ -16,8 +16,8 @@ pub enum Input {
     Read,
     /// Store a value.
     Write(Value),
-    /// Store the second value if the key still holds the first. No value is stored twice, so comparing the value is the
-    /// same as comparing its version.
+    /// Store the second value if the key still holds the first. No value is stored twice, so comparing the
+    /// value is the same as comparing its version.
     Cas(Value, Value),
     /// Delete the key.
     Delete,

@@ -113,7 +113,8 @@ impl ResponseCheck<'_> {
             let detail = format!("{key} was read as of {} and had changed at {index}", row.modify);
             return Some(Complaint("stale read", detail));
         }
-        // The key was absent. So it must have been deleted after its last change that was acknowledged before the read.
+        // The key was absent. So it must have been deleted after its last change that was acknowledged before
+        // the read.
         let changes: Vec<_> = self.ledger.behind(key, 0).collect();
         let last = changes.iter().rposition(|(_, change)| known_before(*change))?;
         let explained = changes[last..].iter().any(|(_, change)| change.after.is_none())

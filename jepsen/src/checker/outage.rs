@@ -1,5 +1,5 @@
-//! Outages: times at which so many instances are dead at once that the registry must doubt its own probes and keep them
-//! listed.
+//! Outages: times at which so many instances are dead at once that the registry must doubt its own probes and
+//! keep them listed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -44,7 +44,8 @@ impl Outages {
         Self(outages)
     }
 
-    /// Returns whether an instance that is dead since `since` may still be listed at `at` because of an outage.
+    /// Returns whether an instance that is dead since `since` may still be listed at `at` because of an
+    /// outage.
     pub(super) fn may_hold(&self, since: Micros, at: Micros) -> bool {
         let holds = |(from, until): &(Micros, Micros)| {
             *from <= at && *from <= since.after(NOT_COUNTED) && since <= until.after(NOT_COUNTED)
@@ -52,8 +53,8 @@ impl Outages {
         self.0.iter().any(holds)
     }
 
-    /// Returns the start of the outage that lasts from `start` to `end` and certainly includes an instance that is dead
-    /// since `since`.
+    /// Returns the start of the outage that lasts from `start` to `end` and certainly includes an instance
+    /// that is dead since `since`.
     pub(super) fn holds(&self, since: Micros, start: Micros, end: Micros) -> Option<Micros> {
         let holds = |(from, until): &&(Micros, Micros)| {
             *from <= start && end < *until && *from <= since.after(COUNTED)

@@ -101,8 +101,8 @@ fn one_key(key: &str, operations: &[&Operation], limit: Duration) -> Findings {
     findings
 }
 
-/// Numbers for the values of one key. Values that no read or condition contains share one number: no response can tell
-/// them apart, so the search needn't try them one by one.
+/// Numbers for the values of one key. Values that no read or condition contains share one number: no response
+/// can tell them apart, so the search needn't try them one by one.
 struct Values<'a>(HashMap<&'a str, Value>);
 
 impl<'a> Values<'a> {
@@ -127,8 +127,8 @@ impl<'a> Values<'a> {
         self.0.get(value).copied().unwrap_or(Self::UNSEEN)
     }
 
-    /// Converts an operation for the model. Returns `None` for an operation without information, such as a failed one
-    /// or a read without a response.
+    /// Converts an operation for the model. Returns `None` for an operation without information, such as a
+    /// failed one or a read without a response.
     fn interval(&self, operation: &Operation) -> Option<Interval<Input, Output>> {
         if operation.failed() {
             return None;

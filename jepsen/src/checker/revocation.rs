@@ -1,5 +1,5 @@
-//! Checks that a revoked credential writes nothing. Once a revocation is acknowledged, no write under that credential is
-//! acknowledged any more, and none takes effect.
+//! Checks that a revoked credential writes nothing. Once a revocation is acknowledged, no write under that
+//! credential is acknowledged any more, and none takes effect.
 
 use std::collections::BTreeMap;
 

@@ -68,8 +68,8 @@ impl Set<'_> {
         self.check_last(name, nodes, findings);
     }
 
-    /// Every member in a read must have been added by an operation that did not fail and that began before the read
-    /// ended.
+    /// Every member in a read must have been added by an operation that did not fail and that began before
+    /// the read ended.
     fn check_phantoms(&self, name: &str, read: &Read<'_>, findings: &mut Findings) {
         if read.listed != read.members.len() {
             let read = read.operation.describe();

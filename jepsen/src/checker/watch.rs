@@ -142,16 +142,16 @@ impl<'a> Stream<'a> {
             .then(|| ("wrong row before", format!("the event has {told:?}, and the key was {expected:?}")))
     }
 
-    /// Returns whether the value that a key had before an index may have been deleted before the watcher began, by a
-    /// request without a known index.
+    /// Returns whether the value that a key had before an index may have been deleted before the watcher
+    /// began, by a request without a known index.
     fn may_have_missed_deletion(&self, key: &str, index: u64, ledger: &Ledger<'_>) -> bool {
         ledger.at(key, index - 1).is_some_and(|(since, change)| {
             since < self.origin && ledger.may_be_deleted(key, Some(change), self.opened)
         })
     }
 
-    /// The stream must have sent every change up to the index that it claims. `unindexed` are the acknowledged writes
-    /// that no stream has sent: only the clock places them.
+    /// The stream must have sent every change up to the index that it claims. `unindexed` are the
+    /// acknowledged writes that no stream has sent: only the clock places them.
     fn check_complete(&self, unindexed: &[&Operation], ledger: &Ledger<'_>, findings: &mut Findings) {
         let mut reached = self.opened;
         for ((index, key), change) in ledger.between(self.prefix, self.from, self.told) {

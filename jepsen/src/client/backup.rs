@@ -64,8 +64,8 @@ pub(crate) struct RestoredServer {
 }
 
 impl RestoredServer {
-    /// Restores a snapshot into a directory beside the file, and starts a server there. Its addresses differ from those
-    /// of all other servers.
+    /// Restores a snapshot into a directory beside the file, and starts a server there. Its addresses differ
+    /// from those of all other servers.
     pub(crate) async fn start(file: &Path, on: IpAddr) -> Result<Self, String> {
         let said = |error: io::Error| error.to_string();
         let data = file.with_extension("data");

@@ -1,4 +1,5 @@
-//! Client of Consul's HTTP API. It uses no Consul library, so the history contains exactly what the server responds.
+//! Client of Consul's HTTP API. It uses no Consul library, so the history contains exactly what the server
+//! responds.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -13,7 +14,8 @@ use serde_json::json;
 use super::{Failure, member_key, members};
 use crate::history::{Call, Response, Row};
 
-/// Time for a blocking query beyond its wait: for the random part of the wait, up to a sixteenth, and for the network.
+/// Time for a blocking query beyond its wait: for the random part of the wait, up to a sixteenth, and for the
+/// network.
 const WAIT_GRACE: Duration = Duration::from_secs(6);
 
 /// HTTP client of one server.
@@ -26,7 +28,8 @@ pub struct Consul {
 
 impl Consul {
     pub(crate) fn new(address: SocketAddr, deadline: Duration, secret: Option<&str>) -> Self {
-        // The library needs a crypto provider even if no request is encrypted. A second installation changes nothing.
+        // The library needs a crypto provider even if no request is encrypted. A second installation changes
+        // nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let secret = secret.map(|secret| HeaderValue::from_str(secret).expect("credentials are ASCII"));
         let headers = secret.map(|secret| (HeaderName::from_static("x-consul-token"), secret));
@@ -34,7 +37,8 @@ impl Consul {
             .default_headers(headers.into_iter().collect())
             .connect_timeout(Duration::from_secs(1))
             .no_proxy()
-            // A run creates hundreds of clients. Each would read all certificates of the system, and delay the faults.
+            // A run creates hundreds of clients. Each would read all certificates of the system, and delay
+            // the faults.
             .tls_certs_only([])
             .build()
             .expect("a client without special settings can be built");
@@ -183,8 +187,8 @@ pub(super) fn mode(stale: bool) -> &'static str {
     if stale { "stale" } else { "consistent" }
 }
 
-/// Sends a request. Returns status, index and body if the response answers the request: with 2xx, or with 404 for
-/// something that doesn't exist. Every other response is a failure.
+/// Sends a request. Returns status, index and body if the response answers the request: with 2xx, or with 404
+/// for something that doesn't exist. Every other response is a failure.
 pub(super) async fn send(request: RequestBuilder) -> Result<(StatusCode, Option<u64>, String), Failure> {
     let response = request.send().await.map_err(|error| unanswered(&error))?;
     let status = response.status();

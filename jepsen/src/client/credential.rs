@@ -27,8 +27,8 @@ pub(crate) struct Credential {
 }
 
 impl Credential {
-    /// Creates a credential for `set`: a token with Consul's API, or a grant, which is signed without a server.
-    /// `directory` is that of the run.
+    /// Creates a credential for `set`: a token with Consul's API, or a grant, which is signed without a
+    /// server. `directory` is that of the run.
     pub(crate) async fn create(
         node: &NodeClient,
         dialect: Dialect,

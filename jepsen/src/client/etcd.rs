@@ -1,5 +1,5 @@
-//! Client of etcd's v3 API. It uses the generated stubs and repeats no request, so the history contains exactly what the
-//! server responds.
+//! Client of etcd's v3 API. It uses the generated stubs and repeats no request, so the history contains
+//! exactly what the server responds.
 
 mod keys;
 mod lease;
@@ -100,7 +100,8 @@ fn message<T>(result: Result<tonic::Response<T>, Status>) -> Result<T, Failure> 
     result.map(tonic::Response::into_inner).map_err(|status| failure(&status))
 }
 
-/// Converts a gRPC status. The outcome of `Unavailable` is unknown whatever its text says, as it is for etcd's clients.
+/// Converts a gRPC status. The outcome of `Unavailable` is unknown whatever its text says, as it is for
+/// etcd's clients.
 fn failure(status: &Status) -> Failure {
     let is_definite = matches!(
         status.code(),

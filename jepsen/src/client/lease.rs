@@ -1,7 +1,7 @@
 //! Leases and locks through the native API and Consul's.
 //!
-//! Their leases belong to a catalog node that is not a server ([`LEASE_NODE`]). So each lease is also a session: both APIs
-//! can renew it and lock keys with it, and it doesn't end with a server.
+//! Their leases belong to a catalog node that is not a server ([`LEASE_NODE`]). So each lease is also a
+//! session: both APIs can renew it and lock keys with it, and it doesn't end with a server.
 
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ impl Native {
             Call::Renew { lease } => match self.client().lease.renew(id(lease)?).await {
                 Ok(_) => Ok(Response::Lives { alive: true }),
                 Err(error) if is_gone(&error) => Ok(Response::Lives { alive: false }),
-                // The client library may retry a renewal, so it reports that a failed one had no effect. But each
-                // attempt may have renewed the lease.
+                // The client library may retry a renewal, so it reports that a failed one had no effect. But
+                // each attempt may have renewed the lease.
                 Err(error) => Err(Failure::Unknown(error.to_string())),
             },
             Call::Revoke { lease } => match self.client().lease.revoke(id(lease)?).await {
@@ -129,8 +129,8 @@ impl Native {
         }
     }
 
-    /// Takes the lock of a key, which Consul's API can take as well. The fencing number tells how often the lock was
-    /// taken.
+    /// Takes the lock of a key, which Consul's API can take as well. The fencing number tells how often the
+    /// lock was taken.
     async fn lock_key(&self, lock: &str, lease: LeaseId) -> Result<Response, Failure> {
         let answer = match self.client().kv.txn().then(Op::lock(lock.to_owned(), lease)).commit().await {
             Ok(answer) => answer,

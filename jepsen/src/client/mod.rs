@@ -23,8 +23,8 @@ use crate::{
     history::{Call, Dialect, MeshAction, Process, Recorder, Response, Workload},
 };
 
-/// Deadline of a call. The servers' own deadline is 5 s, so the history records their response, and not a timeout of
-/// the client.
+/// Deadline of a call. The servers' own deadline is 5 s, so the history records their response, and not a
+/// timeout of the client.
 const DEADLINE: Duration = Duration::from_secs(6);
 
 /// Error of an operation without a response.
@@ -58,7 +58,8 @@ pub struct NodeClient {
 }
 
 impl NodeClient {
-    /// Creates the clients of a server. They connect when they are used. Must be called within a tokio runtime.
+    /// Creates the clients of a server. They connect when they are used. Must be called within a tokio
+    /// runtime.
     pub fn new(endpoint: &Endpoint) -> Self {
         Self::with_credential(endpoint, None)
     }
@@ -150,7 +151,8 @@ fn member_key(set: &str, member: u64) -> String {
     format!("{set}{member:08}")
 }
 
-/// Returns the members of a set, from their keys. Any other key becomes `u64::MAX`, a member that nobody adds.
+/// Returns the members of a set, from their keys. Any other key becomes `u64::MAX`, a member that nobody
+/// adds.
 fn members(set: &str, keys: impl Iterator<Item = String>) -> Vec<u64> {
     let member = |key: String| key.strip_prefix(set)?.parse().ok();
     keys.map(|key| member(key).unwrap_or(u64::MAX)).collect()

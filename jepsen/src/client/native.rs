@@ -167,8 +167,8 @@ impl Native {
     }
 }
 
-/// Converts an error of the client library. The library promises that all but one of its errors mean "nothing was
-/// written". The checkers find out whether that is true.
+/// Converts an error of the client library. The library promises that all but one of its errors mean "nothing
+/// was written". The checkers find out whether that is true.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         if error.is_not_applied() { Self::Fail(error.to_string()) } else { Self::Unknown(error.to_string()) }
@@ -180,8 +180,8 @@ pub(crate) fn row(kv: &proto::KeyValue) -> Row {
     Row { key: text(&kv.key), value: text(&kv.value), modify: kv.modify_index }
 }
 
-/// Converts bytes to text. All keys and values of the harness are text. Other bytes were not written by the harness,
-/// and their text equals no value that it wrote.
+/// Converts bytes to text. All keys and values of the harness are text. Other bytes were not written by the
+/// harness, and their text equals no value that it wrote.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -1,7 +1,7 @@
 //! Transactions on lists through the native API and Consul's.
 //!
-//! To append to a list, the client reads it first. The transaction then stores the longer list if the list is still the
-//! same. All other reads are steps of the transaction.
+//! To append to a list, the client reads it first. The transaction then stores the longer list if the list is
+//! still the same. All other reads are steps of the transaction.
 
 use std::collections::BTreeMap;
 
@@ -126,8 +126,8 @@ impl TxnRow {
 }
 
 impl Consul {
-    /// Sends a transaction. Its appends always use `cas`, whatever `expecting` says, because Consul has no condition on
-    /// values.
+    /// Sends a transaction. Its appends always use `cas`, whatever `expecting` says, because Consul has no
+    /// condition on values.
     pub(super) async fn transact(&self, transaction: &Transaction) -> Result<Response, Failure> {
         let appended: Vec<&str> = transaction.appends().map(|(key, _)| key).collect();
         let mut before = BTreeMap::new();

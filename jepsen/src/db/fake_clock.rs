@@ -1,6 +1,6 @@
-//! Wall clock of a single server, through libfaketime: its calls for the time of day pass through a library, which adds
-//! an offset from a file. The monotonic clock remains that of the kernel, as when an administrator or NTP sets a
-//! machine's clock.
+//! Wall clock of a single server, through libfaketime: its calls for the time of day pass through a library,
+//! which adds an offset from a file. The monotonic clock remains that of the kernel, as when an administrator
+//! or NTP sets a machine's clock.
 
 use std::{
     fs, io,
@@ -48,7 +48,8 @@ impl FakeClock {
         [
             ("LD_PRELOAD", path(&self.library)),
             ("FAKETIME_TIMESTAMP_FILE", path(&self.file)),
-            // The library reads the file at most once a second. Reading it at every call would cost the server time.
+            // The library reads the file at most once a second. Reading it at every call would cost the
+            // server time.
             ("FAKETIME_CACHE_DURATION", "1".to_owned()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
             ("NO_FAKE_STAT", "1".to_owned()),

@@ -1,10 +1,12 @@
-//! Cluster under test: processes of the real binary. Each has its own host, and can have its own disk and wall clock.
+//! Cluster under test: processes of the real binary. Each has its own host, and can have its own disk and
+//! wall clock.
 //!
-//! [`Cluster`] starts and stops the servers. [`server`] is one of them, and [`fake_clock`] its wall clock. All functions
-//! block: they are called by the one thread that injects the faults, beside the clients' runtime.
+//! [`Cluster`] starts and stops the servers. [`server`] is one of them, and [`fake_clock`] its wall clock.
+//! All functions block: they are called by the one thread that injects the faults, beside the clients'
+//! runtime.
 //!
-//! A cluster needs a process in its own namespaces ([`spine_testbed::namespace`]). The hosts, mounts and servers end with
-//! that process.
+//! A cluster needs a process in its own namespaces ([`spine_testbed::namespace`]). The hosts, mounts and
+//! servers end with that process.
 
 pub mod fake_clock;
 pub mod server;
@@ -37,14 +39,15 @@ pub struct ClusterSpec {
     pub own_disks: bool,
     /// True if each server has its own wall clock, which can be set.
     pub own_clocks: bool,
-    /// True if the members will change. The cluster then has a guest: one more server, which can join and leave.
+    /// True if the members will change. The cluster then has a guest: one more server, which can join and
+    /// leave.
     pub changes: bool,
     /// True if the cluster asks for credentials, see [`crate::governance`].
     pub governed: bool,
     /// True if the servers have a sealing key, so that they can sign certificates.
     pub sealed: bool,
-    /// True if flushes do nothing, because strace responds in place of the kernel: a planted defect that power cuts
-    /// must reveal.
+    /// True if flushes do nothing, because strace responds in place of the kernel: a planted defect that
+    /// power cuts must reveal.
     pub without_flushes: bool,
     /// Directory for logs, disks and data.
     pub directory: PathBuf,
@@ -74,8 +77,8 @@ impl Cluster {
     /// Starts a cluster, and waits until every server is ready.
     ///
     /// # Errors
-    /// The process has no namespaces of its own, something that the cluster needs is missing, or a server doesn't
-    /// become ready. The error then contains the end of that server's log.
+    /// The process has no namespaces of its own, something that the cluster needs is missing, or a server
+    /// doesn't become ready. The error then contains the end of that server's log.
     pub fn start(spec: &ClusterSpec) -> io::Result<Self> {
         if !namespace::is_inside() {
             return Err(io::Error::other(
@@ -150,8 +153,8 @@ impl Cluster {
         self.guest.as_ref().expect("it was asked for").node()
     }
 
-    /// Makes servers look for the current addresses of the other servers when they start, and not for those of the
-    /// initial cluster.
+    /// Makes servers look for the current addresses of the other servers when they start, and not for those
+    /// of the initial cluster.
     pub fn begin_changes(&mut self) {
         self.is_changed = true;
     }
@@ -186,8 +189,8 @@ impl Cluster {
         leading.max().map(|(_, node)| node)
     }
 
-    /// Returns the failures that the harness did not cause: processes that ended, each with the end of its log, and
-    /// threads that panicked. Each failure is returned once.
+    /// Returns the failures that the harness did not cause: processes that ended, each with the end of its
+    /// log, and threads that panicked. Each failure is returned once.
     ///
     /// # Errors
     /// The status of a process can't be read.
@@ -217,8 +220,8 @@ impl Cluster {
 
 const NODE_EXISTS: &str = "a node is one of `Cluster::nodes`, or the guest";
 
-/// Finds the binary under test: `SPINE_BIN`, or else `spine` in the directory of the harness, or in the one above it
-/// for a test.
+/// Finds the binary under test: `SPINE_BIN`, or else `spine` in the directory of the harness, or in the one
+/// above it for a test.
 ///
 /// # Errors
 /// The file doesn't exist.

@@ -179,8 +179,8 @@ impl Server {
         command
             .arg("serve")
             .args(self.governance.iter().flatten())
-            // The server has its own process group, so that it doesn't get the signals that a terminal sends to the
-            // harness.
+            // The server has its own process group, so that it doesn't get the signals that a terminal sends
+            // to the harness.
             .process_group(0);
         if let Some(key) = &self.seal_key {
             command.arg("--seal-key").arg(key);
@@ -223,8 +223,8 @@ impl Server {
         humantime::parse_rfc3339_weak(metrics["Timestamp"].as_str()?).ok()
     }
 
-    /// Returns the panics of its threads since the last call. The process may continue without them, and no request
-    /// would show it.
+    /// Returns the panics of its threads since the last call. The process may continue without them, and no
+    /// request would show it.
     pub(super) fn new_panics(&mut self) -> Vec<String> {
         let output = self.process().output();
         let new = output.get(self.searched..).unwrap_or_default();

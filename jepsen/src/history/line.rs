@@ -47,8 +47,8 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// Returns whether the workload runs through the dialects that a run selects. The others always use the native API
-    /// and Consul's.
+    /// Returns whether the workload runs through the dialects that a run selects. The others always use the
+    /// native API and Consul's.
     pub fn has_all_dialects(self) -> bool {
         match self {
             Self::Register
@@ -218,8 +218,8 @@ pub enum Call {
         set: String,
         /// True for a stale read.
         stale: bool,
-        /// True for the final read: no client adds members any more, no fault is active, and the server has had time to
-        /// catch up.
+        /// True for the final read: no client adds members any more, no fault is active, and the server has
+        /// had time to catch up.
         last: bool,
     },
     /// Register an instance with a health check.
@@ -259,7 +259,8 @@ pub enum Call {
         lease: String,
         /// Time to live after the last renewal, in milliseconds.
         ttl_ms: u64,
-        /// Lock delay, in milliseconds: time after the end of the lease in which no other lease can take its locks.
+        /// Lock delay, in milliseconds: time after the end of the lease in which no other lease can take its
+        /// locks.
         lock_delay_ms: u64,
         /// True if the end of the lease deletes the keys whose locks it holds.
         deletes: bool,
@@ -368,11 +369,11 @@ pub enum Response {
         /// The index of the state that was read.
         applied: Option<u64>,
     },
-    /// Response to a write, a compare-and-set, an addition, a revocation, a release, or a write of keys attached to a
-    /// lease.
+    /// Response to a write, a compare-and-set, an addition, a revocation, a release, or a write of keys
+    /// attached to a lease.
     Written {
-        /// True if the change was made. False if the condition did not hold, the lease did not exist, or the lease did
-        /// not hold the lock.
+        /// True if the change was made. False if the condition did not hold, the lease did not exist, or the
+        /// lease did not hold the lock.
         done: bool,
         /// The index of the request.
         index: Option<u64>,
@@ -476,7 +477,8 @@ pub enum Observation {
         prefix: String,
         /// Index after which the stream starts: it sends only later changes.
         from: u64,
-        /// True if the watcher's previous stream ended at this index, so that the two streams together have no gap.
+        /// True if the watcher's previous stream ended at this index, so that the two streams together have
+        /// no gap.
         resumed: bool,
     },
     /// Batch of events from a watch stream.
@@ -510,7 +512,8 @@ pub enum Observation {
         lease: String,
         /// Fencing number of the write.
         fence: u64,
-        /// True if the resource accepted the write. It refuses a number below the greatest one that it has seen.
+        /// True if the resource accepted the write. It refuses a number below the greatest one that it has
+        /// seen.
         accepted: bool,
     },
     /// Restore of a snapshot: a server started a new cluster with it.
@@ -523,8 +526,8 @@ pub enum Observation {
         applied: u64,
         /// Index and revision of the first write after the restore.
         next: (u64, u64),
-        /// Events of a watch that resumes from the snapshot's index; `None`: the server refused the watch, because the
-        /// changes in between have been compacted.
+        /// Events of a watch that resumes from the snapshot's index; `None`: the server refused the watch,
+        /// because the changes in between have been compacted.
         told: Option<Vec<KeyEvent>>,
     },
     /// Failed restore of a snapshot.

@@ -1,12 +1,13 @@
-//! Recorded history of a run: one JSON object a line. The checkers see this and the list of faults, and nothing else.
+//! Recorded history of a run: one JSON object a line. The checkers see this and the list of faults, and
+//! nothing else.
 //!
-//! An operation is an `invoke` line, followed by one of `ok`, `fail` or `unknown` if it ended. **`fail` is certain**:
-//! the operation had no effect and never will. `unknown` means that it may have taken effect, may take effect once at
-//! any later time, or never. An `invoke` line without an end counts as unknown. A `saw` line records an observation
-//! that no operation asked for, such as a watch event.
+//! An operation is an `invoke` line, followed by one of `ok`, `fail` or `unknown` if it ended. **`fail` is
+//! certain**: the operation had no effect and never will. `unknown` means that it may have taken effect, may
+//! take effect once at any later time, or never. An `invoke` line without an end counts as unknown. A `saw`
+//! line records an observation that no operation asked for, such as a watch event.
 //!
-//! A client process runs one operation at a time, so its lines pair up. After an unknown outcome the client continues
-//! under a new process number, because its last operation may still be in progress.
+//! A client process runs one operation at a time, so its lines pair up. After an unknown outcome the client
+//! continues under a new process number, because its last operation may still be in progress.
 
 mod dialect;
 mod line;

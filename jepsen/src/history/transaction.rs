@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// Steps that take effect together, or not at all.
 ///
-/// A key holds a list of numbers, separated by spaces. No number is appended twice in a run. So a list shows which
-/// transactions had written to it when it was read, and in which order.
+/// A key holds a list of numbers, separated by spaces. No number is appended twice in a run. So a list shows
+/// which transactions had written to it when it was read, and in which order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
     /// The steps, in order. At most one step appends to a key.
@@ -73,8 +73,8 @@ pub(crate) fn list_text(list: &[u64]) -> String {
     elements.join(" ")
 }
 
-/// Parses a stored list. A word that is no number was not written by the harness. It becomes `u64::MAX`, which no
-/// client appends.
+/// Parses a stored list. A word that is no number was not written by the harness. It becomes `u64::MAX`,
+/// which no client appends.
 pub(crate) fn list_of(value: &str) -> Vec<u64> {
     let elements = value.split_whitespace();
     elements.map(|element| element.parse().unwrap_or(u64::MAX)).collect()

@@ -17,8 +17,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Recorder {
     clock: Clock,
-    /// A lock instead of a task: a line is only a copy into a buffer, and no queue of lines can be lost when the
-    /// harness dies.
+    /// A lock instead of a task: a line is only a copy into a buffer, and no queue of lines can be lost when
+    /// the harness dies.
     sink: Arc<Mutex<Sink>>,
 }
 
@@ -107,8 +107,8 @@ pub struct Invocation<'a> {
 }
 
 impl Invocation<'_> {
-    /// Records the end of the operation. Returns the response, if there is one, and the process number under which the
-    /// client continues.
+    /// Records the end of the operation. Returns the response, if there is one, and the process number under
+    /// which the client continues.
     pub fn end(self, result: Result<Response, Failure>) -> (Option<Response>, Process) {
         let p = self.p;
         let t = self.recorder.clock.now();

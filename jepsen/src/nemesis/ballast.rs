@@ -1,8 +1,9 @@
-//! Writes that fill the log, so that a power cut has something to destroy. They are also a check of their own.
+//! Writes that fill the log, so that a power cut has something to destroy. They are also a check of their
+//! own.
 //!
-//! Each writer stores increasing numbers under its key, each in a value of many bytes. After the power cut, the stored
-//! number must not be below the last acknowledged one, nor above the last attempted one. A write of unknown outcome may
-//! take effect after later ones, so the writer then continues with a new key.
+//! Each writer stores increasing numbers under its key, each in a value of many bytes. After the power cut,
+//! the stored number must not be below the last acknowledged one, nor above the last attempted one. A write
+//! of unknown outcome may take effect after later ones, so the writer then continues with a new key.
 
 use std::{
     collections::VecDeque,
@@ -180,8 +181,8 @@ fn value(number: u64) -> String {
     value
 }
 
-/// Reads the number under a key, with a linearizable read from the first server that responds; 0: the key is absent. A
-/// server without a response is tried again last.
+/// Reads the number under a key, with a linearizable read from the first server that responds; 0: the key is
+/// absent. A server without a response is tried again last.
 fn read(key: usize, nodes: &mut VecDeque<SocketAddr>) -> Option<u64> {
     let start = Instant::now();
     let path = format!("{}?raw&consistent", path(key));

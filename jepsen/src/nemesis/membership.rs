@@ -1,8 +1,9 @@
-//! Changes of the members and their addresses. Servers are replaced after they lost their disk, leave and join again,
-//! are removed, join for a while, and move to other addresses. The leader may be killed while a server joins.
+//! Changes of the members and their addresses. Servers are replaced after they lost their disk, leave and
+//! join again, are removed, join for a while, and move to other addresses. The leader may be killed while a
+//! server joins.
 //!
-//! At the end of each change every server of the cluster must be a voter, and no other server may be a member.
-//! Otherwise there is an incident.
+//! At the end of each change every server of the cluster must be a voter, and no other server may be a
+//! member. Otherwise there is an incident.
 
 use std::{
     fmt::Write as _,
@@ -20,7 +21,8 @@ use crate::{
     schedule::{MembershipChange, Target},
 };
 
-/// Time limit for a joining server to become a voter. It needs a snapshot, and an election or two on a loaded machine.
+/// Time limit for a joining server to become a voter. It needs a snapshot, and an election or two on a loaded
+/// machine.
 const VOTES_WITHIN: Duration = Duration::from_mins(1);
 /// Time limit for a server to end after it ceased to be a member.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
@@ -139,8 +141,8 @@ impl Nemesis<'_> {
         })
     }
 
-    /// Starts a stopped server without data, so that it joins the cluster. Returns the servers that were killed in the
-    /// meantime.
+    /// Starts a stopped server without data, so that it joins the cluster. Returns the servers that were
+    /// killed in the meantime.
     fn join_empty(&mut self, node: Node, kill: bool) -> io::Result<Vec<Node>> {
         self.cluster.server_mut(node).wipe()?;
         self.cluster.start_node(node)?;
@@ -222,8 +224,9 @@ impl Nemesis<'_> {
         self.once(node, async |client| client.stale().members.server_status().await).ok()
     }
 
-    /// Lets one server remove another. Repeats the request until the removal is certain, because a response may be lost
-    /// or late. Returns the errors of earlier attempts. If the server can't be removed, that is an incident.
+    /// Lets one server remove another. Repeats the request until the removal is certain, because a response
+    /// may be lost or late. Returns the errors of earlier attempts. If the server can't be removed, that is
+    /// an incident.
     fn remove_member(&mut self, asked: Node, node: Node) -> Option<String> {
         let name = node.to_string();
         let (start, mut before) = (Instant::now(), String::new());
@@ -242,8 +245,8 @@ impl Nemesis<'_> {
         None
     }
 
-    /// Sends a change to a server, again if it is refused. Returns `None` if no attempt succeeded, or if the outcome is
-    /// unknown.
+    /// Sends a change to a server, again if it is refused. Returns `None` if no attempt succeeded, or if the
+    /// outcome is unknown.
     fn ask<T>(&self, node: Node, call: &impl AsyncFn(&Client) -> Result<T, Error>) -> Option<T> {
         for _ in 0..ATTEMPTS {
             match self.once(node, call) {

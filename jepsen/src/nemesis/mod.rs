@@ -1,12 +1,13 @@
 //! Injects the faults of a schedule, and records the effect of each.
 //!
-//! [`Nemesis`] waits for the time of each step, injects the fault, keeps it up, undoes it, and looks for evidence of
-//! its effect: a process that ended by a signal, packets that were dropped, a clock that shows another time. A fault
-//! without evidence is recorded without it. The run then proves nothing about this fault, whatever the checkers find.
+//! [`Nemesis`] waits for the time of each step, injects the fault, keeps it up, undoes it, and looks for
+//! evidence of its effect: a process that ended by a signal, packets that were dropped, a clock that shows
+//! another time. A fault without evidence is recorded without it. The run then proves nothing about this
+//! fault, whatever the checkers find.
 //!
-//! [`process`] kills and suspends processes, [`membership`] changes the members, [`partition`] drops packets, [`power`]
-//! cuts the power of disks, and [`wall_clock`] sets clocks. [`ballast`] writes data, so that a power cut has something
-//! to destroy.
+//! [`process`] kills and suspends processes, [`membership`] changes the members, [`partition`] drops packets,
+//! [`power`] cuts the power of disks, and [`wall_clock`] sets clocks. [`ballast`] writes data, so that a
+//! power cut has something to destroy.
 //!
 //! One blocking thread injects all faults, so they happen in one order, which can be recorded.
 
@@ -74,9 +75,9 @@ impl<'a> Nemesis<'a> {
         Self { cluster, clock, ballast: Ballast::default(), incidents: Vec::new(), given_up: BTreeSet::new() }
     }
 
-    /// Injects all faults of the schedule, one after another, as long as a majority of the servers comes back. Passes
-    /// each fault to `record` after its end. When this function returns, no fault is active any more, as far as this
-    /// thread can ensure it.
+    /// Injects all faults of the schedule, one after another, as long as a majority of the servers comes
+    /// back. Passes each fault to `record` after its end. When this function returns, no fault is active any
+    /// more, as far as this thread can ensure it.
     ///
     /// # Errors
     /// The harness itself failed, and the run proves nothing.
@@ -105,8 +106,9 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Returns the failures that no fault explains: servers that ended by themselves, panicked or didn't come back, and
-    /// writes of the nemesis that were lost. Each of them breaks a promise, so a run with one has failed.
+    /// Returns the failures that no fault explains: servers that ended by themselves, panicked or didn't come
+    /// back, and writes of the nemesis that were lost. Each of them breaks a promise, so a run with one has
+    /// failed.
     pub fn incidents(&mut self) -> Vec<String> {
         self.incidents.extend(self.ballast.losses());
         std::mem::take(&mut self.incidents)
@@ -141,8 +143,8 @@ impl<'a> Nemesis<'a> {
         target.resolve(&self.cluster.nodes(), self.cluster.leader())
     }
 
-    /// Starts the servers that don't run, and waits until they are ready. A server that doesn't become ready is an
-    /// incident, and nothing waits for it again.
+    /// Starts the servers that don't run, and waits until they are ready. A server that doesn't become ready
+    /// is an incident, and nothing waits for it again.
     fn bring_back(&mut self, nodes: &[Node]) -> io::Result<()> {
         for node in nodes {
             self.cluster.start_node(*node)?;
@@ -161,12 +163,14 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Returns whether too few servers came back for a majority. Further faults would only break a broken cluster.
+    /// Returns whether too few servers came back for a majority. Further faults would only break a broken
+    /// cluster.
     fn has_lost_majority(&self) -> bool {
         2 * self.given_up.len() >= self.cluster.nodes().len()
     }
 
-    /// Records unexpected failures as incidents, and restarts the servers that ended, so that the run continues.
+    /// Records unexpected failures as incidents, and restarts the servers that ended, so that the run
+    /// continues.
     fn restart_ended_servers(&mut self) -> io::Result<()> {
         let unexpected_failures = self.cluster.unexpected_failures()?;
         self.incidents.extend(unexpected_failures);

@@ -7,8 +7,8 @@ use spine_testbed::wait;
 use super::{FaultEffect, Nemesis, all, list};
 use crate::net::Node;
 
-/// Bytes of log that must have been written since the last power cut for another one to count. A short log loses other
-/// data than a long one: the first blocks of its file.
+/// Bytes of log that must have been written since the last power cut for another one to count. A short log
+/// loses other data than a long one: the first blocks of its file.
 const LOG_BYTES_MIN: u64 = 2_000_000;
 
 /// Time limit for writing that much.
@@ -45,8 +45,8 @@ impl Nemesis<'_> {
         })
     }
 
-    /// Waits until each of these servers has written enough to its log since its start, which came after its last power
-    /// cut.
+    /// Waits until each of these servers has written enough to its log since its start, which came after its
+    /// last power cut.
     fn write_enough(&self, nodes: &[Node]) -> Option<String> {
         wait::until(WRITTEN_WITHIN, || {
             let written = nodes.iter().map(|node| self.cluster.server(*node).log_bytes());

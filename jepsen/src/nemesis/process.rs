@@ -43,8 +43,8 @@ impl Nemesis<'_> {
         })
     }
 
-    /// Shuts a server down, as for a change of its binary, and starts it again. A leader transfers its leadership
-    /// first.
+    /// Shuts a server down, as for a change of its binary, and starts it again. A leader transfers its
+    /// leadership first.
     pub(super) fn restart(&mut self, node: Node, lasts: Duration) -> io::Result<FaultEffect> {
         let led = self.cluster.leader() == Some(node);
         let ended = self.cluster.server_mut(node).process_mut().stop(STOPPED_WITHIN)?;

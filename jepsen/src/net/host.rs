@@ -14,7 +14,8 @@ use rustix::{
 };
 use spine_testbed::{namespace::on_own_thread, process::run, sys};
 
-/// Handle of a namespace. The namespace has no name, so it ends with its last process and socket and with this handle.
+/// Handle of a namespace. The namespace has no name, so it ends with its last process and socket and with
+/// this handle.
 #[derive(Debug)]
 pub(super) struct Namespace(File);
 
@@ -41,8 +42,8 @@ impl Namespace {
         })
     }
 
-    /// Gives the host its address on a TUN device, and returns the file at the other end of that device. Reading the
-    /// file never blocks.
+    /// Gives the host its address on a TUN device, and returns the file at the other end of that device.
+    /// Reading the file never blocks.
     pub(super) fn attach(&self, address: Ipv4Addr) -> io::Result<File> {
         self.inside(|| {
             let tun = OpenOptions::new()
@@ -65,7 +66,8 @@ const DEVICE: &str = "tun0";
 /// Longest packet, in bytes. With Ethernet's 1500 the switch would have to move more packets.
 const MTU: &str = "9000";
 
-/// Packets that may wait for the switch. The switch has only one thread, and a burst must not look like packet loss.
+/// Packets that may wait for the switch. The switch has only one thread, and a burst must not look like
+/// packet loss.
 const QUEUE: &str = "5000";
 
 fn ip(arguments: &[&str]) -> io::Result<()> {

@@ -1,5 +1,5 @@
-//! Rules for the packets between hosts: which directions are cut, how slow they are and how much they lose. Also counts
-//! the packets.
+//! Rules for the packets between hosts: which directions are cut, how slow they are and how much they lose.
+//! Also counts the packets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,8 +42,8 @@ pub struct Counts {
 
 /// Rules and counts of all directions. Clones share them.
 ///
-/// The switch takes the lock once for each packet, and the harness a few times a second, so they hardly ever wait for
-/// each other.
+/// The switch takes the lock once for each packet, and the harness a few times a second, so they hardly ever
+/// wait for each other.
 #[derive(Clone, Debug, Default)]
 pub struct Matrix(Arc<Mutex<MatrixState>>);
 
@@ -78,7 +78,8 @@ impl Matrix {
         self.0.lock().counts.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    /// Returns the number of packets that were dropped since the start because one of these directions was cut.
+    /// Returns the number of packets that were dropped since the start because one of these directions was
+    /// cut.
     pub fn dropped(&self, directions: &BTreeSet<Direction>) -> u64 {
         let state = self.0.lock();
         let counts = directions.iter().filter_map(|direction| state.counts.get(direction));
@@ -95,8 +96,8 @@ impl Matrix {
         Some(state.links.get(&direction).copied().unwrap_or_default())
     }
 
-    /// Counts a packet at the end of its transit. Returns false if its direction was cut in the meantime, so that it
-    /// doesn't arrive.
+    /// Counts a packet at the end of its transit. Returns false if its direction was cut in the meantime, so
+    /// that it doesn't arrive.
     pub(super) fn arrives(&self, direction: Direction) -> bool {
         let mut state = self.0.lock();
         let is_open = !state.cut.contains(&direction);

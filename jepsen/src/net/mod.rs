@@ -1,5 +1,5 @@
-//! Network under the control of the harness: hosts are network namespaces, and every packet between two of them passes
-//! through this process.
+//! Network under the control of the harness: hosts are network namespaces, and every packet between two of
+//! them passes through this process.
 //!
 //! ```text
 //!  n1: 10.77.0.1        n2: 10.77.0.2        clients: 10.77.0.100
@@ -7,12 +7,13 @@
 //!             +---------- switch: may x send to y? -----+
 //! ```
 //!
-//! [`Network`] creates the hosts. [`switch`] is the thread that moves packets between their TUN devices, by the rules
-//! in [`matrix`]. [`partition`] lists the directions that a partition of each kind cuts. A dropped packet disappears
-//! without a reply, as on a real network: no route is removed, and no port is closed.
+//! [`Network`] creates the hosts. [`switch`] is the thread that moves packets between their TUN devices, by
+//! the rules in [`matrix`]. [`partition`] lists the directions that a partition of each kind cuts. A dropped
+//! packet disappears without a reply, as on a real network: no route is removed, and no port is closed.
 //!
-//! The harness itself is the host `clients`, in the namespace in which it runs ([`spine_testbed::namespace`]). Its
-//! sockets reach the servers by their addresses, and the rules apply to its packets too.
+//! The harness itself is the host `clients`, in the namespace in which it runs
+//! ([`spine_testbed::namespace`]). Its sockets reach the servers by their addresses, and the rules apply to
+//! its packets too.
 
 mod host;
 pub mod matrix;
@@ -93,9 +94,11 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates hosts for `nodes` servers and for the clients. `seed` decides which packets a lossy link drops.
+    /// Creates hosts for `nodes` servers and for the clients. `seed` decides which packets a lossy link
+    /// drops.
     ///
-    /// The calling thread's own network namespace becomes the host `clients`. It must not be that of the machine.
+    /// The calling thread's own network namespace becomes the host `clients`. It must not be that of the
+    /// machine.
     ///
     /// # Errors
     /// The user isn't root, or `/dev/net/tun` or the program `ip` is missing.
@@ -118,8 +121,8 @@ impl Network {
         &self.matrix
     }
 
-    /// Runs `work` on a thread in the network of a host. Sockets that it opens and processes that it starts belong to that
-    /// host for as long as they live.
+    /// Runs `work` on a thread in the network of a host. Sockets that it opens and processes that it starts
+    /// belong to that host for as long as they live.
     ///
     /// # Errors
     /// The host doesn't exist.

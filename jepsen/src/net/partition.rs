@@ -1,7 +1,7 @@
 //! Kinds of partitions, and the directions that each of them cuts.
 //!
-//! Clients can still reach every server, except with [`Partition::Unreachable`]. The checkers need the responses of
-//! servers that are cut off from their peers.
+//! Clients can still reach every server, except with [`Partition::Unreachable`]. The checkers need the
+//! responses of servers that are cut off from their peers.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -20,8 +20,8 @@ pub enum Partition {
     Halves(BTreeSet<Node>),
     /// The other servers form two halves. Both halves reach this server, but not each other.
     Bridge(Node),
-    /// Each server reaches a majority, and no two reach the same: only the nearest servers in a ring, in the order of
-    /// their numbers. With three servers this cuts nothing.
+    /// Each server reaches a majority, and no two reach the same: only the nearest servers in a ring, in the
+    /// order of their numbers. With three servers this cuts nothing.
     Ring,
     /// Clients can't reach the server, but its peers can.
     Unreachable(Node),
@@ -80,12 +80,12 @@ impl fmt::Display for Partition {
     }
 }
 
-/// Returns the servers that may lack a majority, or a connection to the leader of the majority, while these directions
-/// are cut.
+/// Returns the servers that may lack a majority, or a connection to the leader of the majority, while these
+/// directions are cut.
 ///
-/// Raft needs both directions. So a set of servers can continue if all of them reach each other and they are a
-/// majority. Each largest such set may be the one that continues. Servers that are in all of these sets are safe. If
-/// there is no such set, no server is safe.
+/// Raft needs both directions. So a set of servers can continue if all of them reach each other and they are
+/// a majority. Each largest such set may be the one that continues. Servers that are in all of these sets are
+/// safe. If there is no such set, no server is safe.
 pub fn cut_off(cut: &BTreeSet<Direction>, nodes: &[Node]) -> Vec<Node> {
     let hear_each_other = |some: &[Node]| {
         some.iter().all(|from| some.iter().all(|to| !cut.contains(&(Host::Node(*from), Host::Node(*to)))))

@@ -1,5 +1,5 @@
-//! Thread that moves packets between the hosts: it reads them from the TUN devices, applies the rules of the matrix,
-//! and delivers them.
+//! Thread that moves packets between the hosts: it reads them from the TUN devices, applies the rules of the
+//! matrix, and delivers them.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -109,8 +109,8 @@ impl PacketMover {
         }
     }
 
-    /// Waits until a packet arrives or the next one in transit is due. Returns the positions of the devices with
-    /// packets.
+    /// Waits until a packet arrives or the next one in transit is due. Returns the positions of the devices
+    /// with packets.
     fn wait(&self) -> Result<Vec<usize>, Errno> {
         let until_due =
             self.in_transit.peek().map_or(WAIT_MAX, |Reverse(next)| next.due.duration_since(Instant::now()));
@@ -179,7 +179,8 @@ impl PacketMover {
     }
 }
 
-/// Returns the destination of an IPv4 packet. Other packets, such as the kernel's search for IPv6 routers, have none.
+/// Returns the destination of an IPv4 packet. Other packets, such as the kernel's search for IPv6 routers,
+/// have none.
 fn destination(packet: &[u8]) -> Option<Host> {
     if packet.first()? >> 4 != 4 {
         return None;

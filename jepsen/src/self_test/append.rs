@@ -1,5 +1,5 @@
-//! Valid transactions on lists, and errors planted in them. An error changes the lists that were read to something that
-//! no order of the transactions explains.
+//! Valid transactions on lists, and errors planted in them. An error changes the lists that were read to
+//! something that no order of the transactions explains.
 
 use std::collections::BTreeMap;
 
@@ -104,8 +104,8 @@ fn any<T: Clone>(rng: &mut StdRng, of: &[T]) -> Option<T> {
     of.choose(rng).cloned()
 }
 
-/// Chooses a number that was read, from an acknowledged transaction. Returns the number, its key and the position of
-/// the transaction.
+/// Chooses a number that was read, from an acknowledged transaction. Returns the number, its key and the
+/// position of the transaction.
 fn seen_element(history: &History, seen: &ReadsAndAppends, rng: &mut StdRng) -> Option<(u64, String, usize)> {
     let all = seen.longest.values().flatten();
     let all = all.filter_map(|element| {
@@ -257,8 +257,8 @@ fn last_appended(history: &History, at: usize, key: &str) -> Option<u64> {
     appends.find(|(own, _)| *own == key).and_then(|(_, elements)| elements.last().copied())
 }
 
-/// Takes two transactions that both append to the same two lists, and swaps their numbers in one of the lists. So the
-/// lists show them in different orders.
+/// Takes two transactions that both append to the same two lists, and swaps their numbers in one of the
+/// lists. So the lists show them in different orders.
 pub(super) fn writes_in_two_orders(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let seen = ReadsAndAppends::of(history);
     let keys: Vec<&String> = seen.longest.keys().collect();
@@ -295,9 +295,9 @@ pub(super) fn writes_in_two_orders(history: &mut History, rng: &mut StdRng) -> O
     Some(())
 }
 
-/// Finds pairs of transactions of which one reads `x` and appends to `y`, and the other reads `y` and appends to `x`.
-/// Neither of them does both with one list. Returns their reads, each with the first number that the other transaction
-/// appends to that list.
+/// Finds pairs of transactions of which one reads `x` and appends to `y`, and the other reads `y` and appends
+/// to `x`. Neither of them does both with one list. Returns their reads, each with the first number that the
+/// other transaction appends to that list.
 fn crossing(history: &History, seen: &ReadsAndAppends) -> Vec<[(Read, u64); 2]> {
     let mut found = Vec::new();
     let plain = |key: &String| seen.plain_reads(history, key);

@@ -169,7 +169,8 @@ pub(super) fn too_old(history: &mut History, rng: &mut StdRng) -> Option<()> {
     Some(())
 }
 
-/// Moves the request for a snapshot, and its response, before the start of a write that the snapshot contains.
+/// Moves the request for a snapshot, and its response, before the start of a write that the snapshot
+/// contains.
 pub(super) fn of_the_future(history: &mut History, rng: &mut StdRng) -> Option<()> {
     let (_, index) = any(history, rng);
     let (_, begun) = written(history).into_iter().rfind(|(row, _)| row.modify <= index)?;

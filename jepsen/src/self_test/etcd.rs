@@ -1,4 +1,5 @@
-//! Histories in which clients of etcd's dialect share keys with the others, and errors that only those clients see.
+//! Histories in which clients of etcd's dialect share keys with the others, and errors that only those
+//! clients see.
 
 use std::mem::take;
 
@@ -14,7 +15,8 @@ use crate::{
     history::{Call, Counter, Dialect, History, KeyEvent, Observation, Operation, Outcome, Response},
 };
 
-/// Distance between the index of a change and its revision. A checker that confuses them fails on valid histories.
+/// Distance between the index of a change and its revision. A checker that confuses them fails on valid
+/// histories.
 const OFFSET: u64 = 7;
 
 /// Restricts a planted error to the operations and streams of etcd's dialect.
@@ -113,8 +115,8 @@ fn translate(operation: &mut Operation) {
     }
 }
 
-/// Creates changes through all dialects. Two native watchers become etcd's: they get progress notices, and resume at
-/// another server.
+/// Creates changes through all dialects. Two native watchers become etcd's: they get progress notices, and
+/// resume at another server.
 fn watched(seed: u64) -> History {
     let mut history = mixed(good::watch(seed), seed);
     history.operations.retain(|one| !matches!(one.call, Call::Block { .. }));
@@ -179,7 +181,8 @@ fn foreign_write_unsent(history: &mut History, rng: &mut StdRng) -> Option<()> {
     Some(())
 }
 
-/// Sends the first events of a batch in a response of their own, which claims the revision of the whole batch.
+/// Sends the first events of a batch in a response of their own, which claims the revision of the whole
+/// batch.
 fn split(history: &mut History, at: usize, first: usize) -> Option<()> {
     history.observations.insert(at, history.observations[at].clone());
     batch_mut(history, at)?.1.truncate(first);

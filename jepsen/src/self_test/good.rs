@@ -23,7 +23,8 @@ pub(crate) fn register(seed: u64) -> History {
     keys(seed, 20, false)
 }
 
-/// Creates operations on single keys where every response arrives and states its index, so that nothing is in doubt.
+/// Creates operations on single keys where every response arrives and states its index, so that nothing is in
+/// doubt.
 pub(crate) fn register_stated(seed: u64) -> History {
     keys(seed, 0, true)
 }
@@ -161,7 +162,8 @@ pub(crate) fn watch(seed: u64) -> History {
     history
 }
 
-/// Adds a watch. Each batch contains one or several complete requests, and the stream is resumed now and then.
+/// Adds a watch. Each batch contains one or several complete requests, and the stream is resumed now and
+/// then.
 fn stream(simulation: &mut Simulation, watcher: u64, node: &str, history: &mut History) {
     let Simulation { store, moments, rng, .. } = simulation;
     let Store { log, .. } = store;
@@ -230,8 +232,8 @@ fn queries(simulation: &Simulation, watcher: u64, key: &str, recurse: bool) -> V
     operations
 }
 
-/// Creates three instances, and lists of the passing ones from all servers. One instance stays healthy, one fails and
-/// recovers, and one is deregistered.
+/// Creates three instances, and lists of the passing ones from all servers. One instance stays healthy, one
+/// fails and recovers, and one is deregistered.
 pub(crate) fn catalog(seed: u64) -> History {
     let mut rng = StdRng::seed_from_u64(seed);
     let second = |seconds: u64| Micros(seconds * 1_000_000);

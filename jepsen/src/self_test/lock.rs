@@ -15,8 +15,8 @@ const DELAY: u64 = 40;
 /// Number of holders.
 const HOLDERS: u64 = 25;
 
-/// Creates one holder after another. Most of them release the lock. The others are lost, and some of these still write
-/// later.
+/// Creates one holder after another. Most of them release the lock. The others are lost, and some of these
+/// still write later.
 pub(super) fn good(seed: u64) -> History {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut builder = HistoryBuilder::default();

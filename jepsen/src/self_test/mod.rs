@@ -1,8 +1,8 @@
 //! Tests the checkers: errors are planted in valid histories, and the checkers must find every one.
 //!
-//! The histories come from simulated clients of a registry without errors ([`good`]). So operations overlap, fail and
-//! lose their responses as in a real run. An error is planted only where it certainly breaks a promise. A checker fails
-//! the self-test if it misses an error, or if it reports one in a valid history.
+//! The histories come from simulated clients of a registry without errors ([`good`]). So operations overlap,
+//! fail and lose their responses as in a real run. An error is planted only where it certainly breaks a
+//! promise. A checker fails the self-test if it misses an error, or if it reports one in a valid history.
 
 mod append;
 mod backup;
@@ -66,7 +66,8 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// Returns whether the checker did what it must: it found the error in every history, or nothing in valid ones.
+    /// Returns whether the checker did what it must: it found the error in every history, or nothing in valid
+    /// ones.
     pub fn passed(&self) -> bool {
         match self.error {
             Some(_) => self.planted == SEEDS && self.found == self.planted,
@@ -239,7 +240,8 @@ const CHECKER_TESTS: &[CheckerTest] = &[
             ("unknown instance listed", plant_cluster::ghost),
         ],
     },
-    // These clusters always have a fault, so no time limit ever ends. But healthy instances must stay listed even then.
+    // These clusters always have a fault, so no time limit ever ends. But healthy instances must stay listed
+    // even then.
     CheckerTest {
         name: "catalog",
         good: good::catalog,

@@ -1,4 +1,5 @@
-//! Service that loses most of its instances at once, and errors planted in the lists of its passing instances.
+//! Service that loses most of its instances at once, and errors planted in the lists of its passing
+//! instances.
 
 use std::{net::SocketAddr, ops::Range};
 
@@ -18,7 +19,8 @@ const END: u64 = 100_000;
 /// Time in which a change of health must have become visible, in milliseconds.
 const SEEN_AFTER: u64 = 6_000;
 
-/// Creates a history in which all instances are always listed, except the one that fails alone while it is dead.
+/// Creates a history in which all instances are always listed, except the one that fails alone while it is
+/// dead.
 pub(super) fn good(seed: u64) -> History {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut builder = HistoryBuilder::default();

@@ -8,7 +8,8 @@ use rand::{RngExt, rngs::StdRng};
 
 use crate::history::{Call, History, Observation, Outcome, Response};
 
-/// Returns the lists of passing instances that were read within a range of seconds. `fresh` leaves out stale reads.
+/// Returns the lists of passing instances that were read within a range of seconds. `fresh` leaves out stale
+/// reads.
 fn views(history: &mut History, seconds: Range<u64>, fresh: bool) -> Vec<&mut Vec<String>> {
     let span = seconds.start * 1_000_000..seconds.end * 1_000_000;
     let operations = history.operations.iter_mut();

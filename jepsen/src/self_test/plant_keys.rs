@@ -1,5 +1,5 @@
-//! Errors planted in valid histories of keys and sets. The changed responses are such that no order of effects could
-//! explain them.
+//! Errors planted in valid histories of keys and sets. The changed responses are such that no order of
+//! effects could explain them.
 //!
 //! A function returns `None` if the history has no position for its error.
 
@@ -25,8 +25,8 @@ fn pick(rng: &mut StdRng, history: &History, holds: impl Fn(&Operation) -> bool)
     (!found.is_empty()).then(|| found[rng.random_range(0..found.len())])
 }
 
-/// Chooses two acknowledged writes with known indexes, of one key if `same_key` is true. The first one ended before the
-/// second began. Returns the row and the position of each.
+/// Chooses two acknowledged writes with known indexes, of one key if `same_key` is true. The first one ended
+/// before the second began. Returns the row and the position of each.
 fn two_writes(history: &History, rng: &mut StdRng, same_key: bool) -> Option<(Row, usize, Row, usize)> {
     for _ in 0..50 {
         let first = pick(rng, history, |one| written(one).is_some())?;
@@ -240,7 +240,8 @@ fn set_of(operation: &Operation) -> Option<(&str, bool, bool)> {
     }
 }
 
-/// Chooses a member whose addition satisfies `holds`. Returns its set, the member and the position of the addition.
+/// Chooses a member whose addition satisfies `holds`. Returns its set, the member and the position of the
+/// addition.
 fn member(
     history: &History,
     rng: &mut StdRng,

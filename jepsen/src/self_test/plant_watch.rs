@@ -140,8 +140,8 @@ pub(crate) fn watch_stops(history: &mut History, rng: &mut StdRng) -> Option<()>
     Some(())
 }
 
-/// Chooses a blocking query with its response. `holds` gets the operation, the index in the request and the index in
-/// the response.
+/// Chooses a blocking query with its response. `holds` gets the operation, the index in the request and the
+/// index in the response.
 fn answer(
     rng: &mut StdRng,
     history: &History,

@@ -1,5 +1,5 @@
-//! Simulated clients of a [`Store`] without errors. Their operations overlap, fail and stay without a response. Each
-//! takes effect at one moment between its start and its end.
+//! Simulated clients of a [`Store`] without errors. Their operations overlap, fail and stay without a
+//! response. Each takes effect at one moment between its start and its end.
 
 use std::{
     cmp::Reverse,

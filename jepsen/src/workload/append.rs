@@ -98,8 +98,8 @@ async fn work(mut worker: Worker, lists: Arc<Lists>) {
     }
 }
 
-/// Draws the next transaction of a client. `list` returns the key of the list in a slot, and `element` a number that
-/// nobody has appended.
+/// Draws the next transaction of a client. `list` returns the key of the list in a slot, and `element` a
+/// number that nobody has appended.
 pub(crate) fn transaction(
     rng: &mut StdRng,
     list: impl Fn(usize) -> String,

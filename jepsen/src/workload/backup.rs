@@ -1,5 +1,5 @@
-//! Key changes, and a client that saves snapshots of the whole state through one server after another. It restores each
-//! snapshot into a new directory, starts a server with it, and reads the state of that server.
+//! Key changes, and a client that saves snapshots of the whole state through one server after another. It
+//! restores each snapshot into a new directory, starts a server with it, and reads the state of that server.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -62,7 +62,8 @@ async fn save(mut worker: Worker) {
     let directory = context.directory.join(BACKUPS);
     for number in 1.. {
         let pause = Duration::from_millis(worker.rng.random_range(PAUSE_MS));
-        // If this directory can't be created, the history can't be written either, and that error ends the run.
+        // If this directory can't be created, the history can't be written either, and that error ends the
+        // run.
         if !context.rest(pause).await || std::fs::create_dir_all(&directory).is_err() {
             return;
         }
@@ -122,8 +123,8 @@ async fn rows(node: &NodeClient) -> Result<(Vec<Row>, u64), String> {
     }
 }
 
-/// Resumes a watch of the old cluster on the restored server, from the index of the snapshot. Returns the events, or
-/// `None` if the server responds that the changes in between are compacted.
+/// Resumes a watch of the old cluster on the restored server, from the index of the snapshot. Returns the
+/// events, or `None` if the server responds that the changes in between are compacted.
 async fn told(node: &NodeClient, index: u64) -> Result<Option<Vec<KeyEvent>>, String> {
     let request = node.native.client().watch.topics([Topic::prefix(PREFIX)]);
     let request = request.with_before().progress_every(PAUSE * 10);

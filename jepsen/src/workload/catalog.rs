@@ -1,4 +1,5 @@
-//! Services that register, fail, hang and deregister, while clients keep asking every server for the passing instances.
+//! Services that register, fail, hang and deregister, while clients keep asking every server for the passing
+//! instances.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::{
 };
 
 const SERVICES: [&str; 2] = ["photo", "video"];
-/// Instances of each service that stay up for the whole run. They are half of it, so that no dead instance is rightly listed
-/// while the servers hold a mass failure of the workload `outage`.
+/// Instances of each service that stay up for the whole run. They are half of it, so that no dead instance is
+/// rightly listed while the servers hold a mass failure of the workload `outage`.
 const STEADY: u64 = 3;
 /// Instances of each service that fail and recover.
 const UNSTEADY: u64 = 3;
@@ -132,7 +133,8 @@ impl Worker {
         recorder.saw(self.workload, "", Observation::Instance { id, state });
     }
 
-    /// Registers an instance, with retries at the same server. Registrations at two servers would make two instances.
+    /// Registers an instance, with retries at the same server. Registrations at two servers would make two
+    /// instances.
     pub(super) async fn register(&mut self, service: &str, id: &str, instance: &Instance, failures: u32) {
         let call = Call::RegisterInstance {
             service: service.to_owned(),

@@ -47,8 +47,8 @@ async fn status(node: &NodeClient) -> Option<proto::ServerStatusResponse> {
     timeout(SAMPLE_WITHIN, status).await.ok()?.ok()
 }
 
-/// Waits until every server has applied all changes that the cluster has acknowledged so far. Gives up at the deadline;
-/// the checkers then find the missing changes.
+/// Waits until every server has applied all changes that the cluster has acknowledged so far. Gives up at the
+/// deadline; the checkers then find the missing changes.
 pub async fn await_caught_up(context: &Context, deadline: Duration) {
     let until = Instant::now() + deadline;
     let nodes = context.clients();
@@ -82,8 +82,8 @@ async fn newest_index(nodes: &[NodeClient]) -> Option<u64> {
     None
 }
 
-/// Waits until all servers have the same content, and records the content of each. Gives up at the deadline, and
-/// records the contents of that moment.
+/// Waits until all servers have the same content, and records the content of each. Gives up at the deadline,
+/// and records the contents of that moment.
 pub async fn await_same_content(context: &Context, deadline: Duration) {
     let until = Instant::now() + deadline;
     let nodes = context.clients();
@@ -110,8 +110,8 @@ pub async fn await_same_content(context: &Context, deadline: Duration) {
     }
 }
 
-/// Returns the applied index of a server, and a checksum over all its keys and registered instances. The index is read
-/// first.
+/// Returns the applied index of a server, and a checksum over all its keys and registered instances. The
+/// index is read first.
 async fn content(node: &NodeClient) -> Option<(u64, u64)> {
     let index = status(node).await?.index;
     let client: &Client = node.native.stale();

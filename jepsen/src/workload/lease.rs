@@ -1,5 +1,5 @@
-//! Leases that are renewed through several servers for a while, and then expire or are revoked. Clients read each lease
-//! and its keys until it has ended, and watch streams report the deletion of the keys.
+//! Leases that are renewed through several servers for a while, and then expire or are revoked. Clients read
+//! each lease and its keys until it has ended, and watch streams report the deletion of the keys.
 
 use std::{sync::Arc, time::Duration};
 

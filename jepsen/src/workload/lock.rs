@@ -1,6 +1,6 @@
-//! Locks with a queue, and Consul's locks of keys. A holder writes to the resource that its lock guards, and shows its
-//! fencing number. Now and then a holder acts like a process that was paused: it stops its renewals and continues to
-//! write.
+//! Locks with a queue, and Consul's locks of keys. A holder writes to the resource that its lock guards, and
+//! shows its fencing number. Now and then a holder acts like a process that was paused: it stops its renewals
+//! and continues to write.
 
 use std::{
     collections::BTreeMap,
@@ -35,8 +35,8 @@ const LATE: Duration = Duration::from_secs(2);
 const DELAY_MS: std::ops::Range<u64> = 0..500;
 /// Pause between two writes or two attempts, in milliseconds.
 const PAUSE_MS: std::ops::Range<u64> = 40..150;
-/// Time at the end of a run in which every lock must become free. Leases live for a shorter time, and elections have
-/// ended.
+/// Time at the end of a run in which every lock must become free. Leases live for a shorter time, and
+/// elections have ended.
 const FREE_WITHIN: Duration = Duration::from_secs(20);
 /// Pause between two final attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

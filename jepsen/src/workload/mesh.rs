@@ -1,4 +1,5 @@
-//! Requests through sidecars, while an operator changes the split and rotates the CA's root through any server.
+//! Requests through sidecars, while an operator changes the split and rotates the CA's root through any
+//! server.
 //!
 //! Other clients call the same instances directly, which shows whether these would have served a request.
 

@@ -1,8 +1,8 @@
-//! Workloads of the clients. A workload runs through all faults until it is told to stop. When the cluster has had time
-//! to recover, it reads once more everything that must be there.
+//! Workloads of the clients. A workload runs through all faults until it is told to stop. When the cluster
+//! has had time to recover, it reads once more everything that must be there.
 //!
-//! The seed decides the operations of the clients, but not the times of the responses. So two runs with one seed are
-//! similar, not identical.
+//! The seed decides the operations of the clients, but not the times of the responses. So two runs with one
+//! seed are similar, not identical.
 
 mod append;
 mod backup;
@@ -72,7 +72,8 @@ impl Stop {
 }
 
 impl Context {
-    /// Creates a context, and the handle that stops its workloads. `directory` is for files other than the history.
+    /// Creates a context, and the handle that stops its workloads. `directory` is for files other than the
+    /// history.
     pub fn new(
         recorder: Recorder,
         endpoints: Endpoints,
@@ -158,10 +159,12 @@ impl Context {
         let _ = stopped.wait_for(|stopped| *stopped).await;
     }
 
-    /// Waits before the next operation of one of `workers` workers. Returns false if the worker must stop instead.
+    /// Waits before the next operation of one of `workers` workers. Returns false if the worker must stop
+    /// instead.
     async fn pace(&self, rng: &mut StdRng, workers: u32) -> bool {
         let mean = f64::from(workers) / f64::from(self.rate);
-        // The pauses are those of independent users: sometimes several operations come at once, sometimes none.
+        // The pauses are those of independent users: sometimes several operations come at once, sometimes
+        // none.
         let pause = -mean * rng.random_range(f64::EPSILON..1.0_f64).ln();
         self.rest(Duration::from_secs_f64(pause.min(10.0 * mean))).await
     }
@@ -223,8 +226,8 @@ pub fn start(workload: Workload, context: &Context) -> RunningWorkload {
 }
 
 impl RunningWorkload {
-    /// Waits for the workers, which must have been told to stop, and does the final reads. Call it when all servers
-    /// have caught up.
+    /// Waits for the workers, which must have been told to stop, and does the final reads. Call it when all
+    /// servers have caught up.
     ///
     /// # Errors
     /// A worker panicked. The error contains the name of the workload and the message.

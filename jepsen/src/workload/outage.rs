@@ -1,5 +1,5 @@
-//! Many instances that fail at once, as after a power failure of a rack or a routing failure, and a few that fail
-//! alone. Clients keep asking every server for the passing instances.
+//! Many instances that fail at once, as after a power failure of a rack or a routing failure, and a few that
+//! fail alone. Clients keep asking every server for the passing instances.
 
 use rand::{RngExt, seq::IndexedRandom};
 use tokio::task::JoinSet;
@@ -10,14 +10,16 @@ use crate::history::{InstanceState, Workload};
 const SERVICES: [&str; 2] = ["rack", "shelf"];
 /// Instances of each service.
 const SIZE: usize = 25;
-/// Instances of each service that fail at once: more than half, and more than the registry takes for independent
-/// failures.
+/// Instances of each service that fail at once: more than half, and more than the registry takes for
+/// independent failures.
 const TOGETHER: usize = 15;
 /// Instances of each service that fail alone.
 const ALONE: usize = 3;
-/// Time for which all instances are healthy, in milliseconds. It is longer than a server needs to notice the change.
+/// Time for which all instances are healthy, in milliseconds. It is longer than a server needs to notice the
+/// change.
 const WELL_MS: std::ops::Range<u64> = 5_000..8_000;
-/// Time for which some instances are dead, in milliseconds. It is longer than a server needs to notice the change.
+/// Time for which some instances are dead, in milliseconds. It is longer than a server needs to notice the
+/// change.
 const ILL_MS: std::ops::Range<u64> = 8_000..12_000;
 /// Failed probes that make an instance critical.
 const FAILURES: u32 = 1;

@@ -1,4 +1,5 @@
-//! Lease that a client owns, with the time until which it certainly lives. Used by the `lock` and `lease` workloads.
+//! Lease that a client owns, with the time until which it certainly lives. Used by the `lock` and `lease`
+//! workloads.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ pub(super) struct OwnedLease {
     pub(super) confirmed: Instant,
 }
 
-/// Registers the catalog node that sessions and native leases belong to. Returns false if the workload must stop.
+/// Registers the catalog node that sessions and native leases belong to. Returns false if the workload must
+/// stop.
 pub(super) async fn register_lease_node(context: &Context) -> bool {
     if context.used_of(NATIVE_AND_CONSUL).is_empty() {
         return true;

@@ -1,7 +1,8 @@
-//! Reads, writes, deletions and compare-and-set of single keys, by several clients at once and through all dialects.
+//! Reads, writes, deletions and compare-and-set of single keys, by several clients at once and through all
+//! dialects.
 //!
-//! The search for a linearization is short where few operations overlap. So only a few clients share a key, and a key
-//! is abandoned after some hundreds of operations.
+//! The search for a linearization is short where few operations overlap. So only a few clients share a key,
+//! and a key is abandoned after some hundreds of operations.
 
 use rand::RngExt;
 use tokio::task::JoinSet;
@@ -79,7 +80,8 @@ impl Client {
         match self.worker.rng.random_range(0..100) {
             0..35 => (dialect, Call::Read { key, stale: false }),
             35..40 => (dialect, Call::Read { key, stale: true }),
-            // Consul's API tells neither whether a deletion found a key nor its index. So few deletions use it.
+            // Consul's API tells neither whether a deletion found a key nor its index. So few deletions use
+            // it.
             40..44 => (self.worker.seldom_consul(), Call::Delete { key }),
             44..72 => match self.known.take() {
                 Some((reader, expect)) => {

@@ -1,9 +1,9 @@
 //! Writers that share a credential, which is revoked while they write.
 //!
-//! The workload goes from round to round. Each round has a set of its own, and a credential that allows additions to this
-//! set only. Many writers use it through all servers. Then the credential is revoked through one server, and as soon as
-//! that is acknowledged, the set is read. Some writers go on with the revoked credential during the next round. At the end
-//! every set is read again: it must not have changed.
+//! The workload goes from round to round. Each round has a set of its own, and a credential that allows
+//! additions to this set only. Many writers use it through all servers. Then the credential is revoked
+//! through one server, and as soon as that is acknowledged, the set is read. Some writers go on with the
+//! revoked credential during the next round. At the end every set is read again: it must not have changed.
 
 use std::{
     sync::{
@@ -86,7 +86,8 @@ async fn write(mut worker: Worker, newest: channel::Receiver<Newest>) {
     }
 }
 
-/// Begins one round after another: creates a credential, lets the writers use it, revokes it, and reads the set.
+/// Begins one round after another: creates a credential, lets the writers use it, revokes it, and reads the
+/// set.
 async fn revoke_repeatedly(mut worker: Worker, sender: channel::Sender<Newest>, rounds: Arc<Rounds>) {
     let context = worker.context.clone();
     while !context.is_stopped() {
@@ -118,8 +119,8 @@ async fn revoke_repeatedly(mut worker: Worker, sender: channel::Sender<Newest>, 
     }
 }
 
-/// Revokes a credential through one server after another, until one acknowledges it. Returns false if the worker must
-/// stop before that.
+/// Revokes a credential through one server after another, until one acknowledges it. Returns false if the
+/// worker must stop before that.
 async fn revoke(worker: &mut Worker, dialect: Dialect, set: &str, credential: String) -> bool {
     let context = worker.context.clone();
     let call = Call::RevokeCredential { set: set.to_owned(), credential };

@@ -1,5 +1,5 @@
-//! Additions of unique members by several clients, and reads of whole sets. At the end every set is read through every
-//! server, with linearizable and with stale reads.
+//! Additions of unique members by several clients, and reads of whole sets. At the end every set is read
+//! through every server, with linearizable and with stale reads.
 
 use std::{
     sync::{
@@ -19,7 +19,8 @@ use crate::{
 };
 
 const CLIENTS: u32 = 6;
-/// Members after which a new set is started. So a read fits into one page, and a line of the history stays readable.
+/// Members after which a new set is started. So a read fits into one page, and a line of the history stays
+/// readable.
 const MEMBERS: u64 = 400;
 /// Attempts for each final read.
 const LAST_READS: u32 = 5;

@@ -1,4 +1,5 @@
-//! Services with real Envoy sidecars, on the harness's own host: two versions of `api`, and a caller for each variant of xDS.
+//! Services with real Envoy sidecars, on the harness's own host: two versions of `api`, and a caller for each
+//! variant of xDS.
 
 use std::{
     io,
@@ -121,11 +122,12 @@ impl Sidecars {
 /// Number of the first split after the start.
 pub(super) const FIRST_SPLIT: u64 = 2;
 
-/// Stores a split for the services that the callers ask for. Each has the name of its caller, and leads to `api`.
+/// Stores a split for the services that the callers ask for. Each has the name of its caller, and leads to
+/// `api`.
 ///
-/// For the delta caller, versions come and go, so its sidecar adds and removes clusters, and opens new connections. For the other
-/// one only the shares change: with state of the world, a sidecar that changes servers may lose a removed cluster before its
-/// routes, which `docs/mesh.md` names as a limit.
+/// For the delta caller, versions come and go, so its sidecar adds and removes clusters, and opens new
+/// connections. For the other one only the shares change: with state of the world, a sidecar that changes
+/// servers may lose a removed cluster before its routes, which `docs/mesh.md` names as a limit.
 pub(super) async fn store_split(mesh: &Mesh, number: u64) -> Result<u64, spine_client::Error> {
     let (coming_and_going, shifting): (&[_], _) = match number % 3 {
         0 => (&[("v1", 100)], [("v1", 99), ("v2", 1)]),

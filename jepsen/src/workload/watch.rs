@@ -1,5 +1,5 @@
-//! Key changes, and clients that watch them: streams that stay at one server, streams that move from server to server
-//! and resume, and Consul's blocking queries.
+//! Key changes, and clients that watch them: streams that stay at one server, streams that move from server
+//! to server and resume, and Consul's blocking queries.
 
 mod etcd;
 
@@ -38,7 +38,8 @@ const STAY_MS: std::ops::Range<u64> = 1_000..6_000;
 const WAIT_MS: std::ops::Range<u64> = 1_000..8_000;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Watched prefix, and the last change, which the watchers must reach before they may end; 0 until it is known.
+/// Watched prefix, and the last change, which the watchers must reach before they may end; 0 until it is
+/// known.
 #[derive(Debug)]
 pub(super) struct WatchProgress {
     workload: Workload,
@@ -103,7 +104,8 @@ pub(super) fn start(context: &Context, workers: &mut JoinSet<()>) -> Arc<WatchPr
     progress
 }
 
-/// Starts the watchers of each dialect that has streams: one at each server, and `moving` that change their server.
+/// Starts the watchers of each dialect that has streams: one at each server, and `moving` that change their
+/// server.
 fn start_streams(context: &Context, workers: &mut JoinSet<()>, progress: &Arc<WatchProgress>, moving: usize) {
     if context.uses(Dialect::Etcd) {
         etcd::start(context, workers, progress, moving);

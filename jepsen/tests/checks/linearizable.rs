@@ -1,5 +1,5 @@
-//! Compares the search for a linearization with brute force on small histories, where every order of every subset is
-//! tried.
+//! Compares the search for a linearization with brute force on small histories, where every order of every
+//! subset is tried.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use spine_jepsen::{
 
 type Operation = Interval<Input, Output>;
 
-/// Returns whether some order explains every response. The order contains all operations with a response, and any of
-/// the others.
+/// Returns whether some order explains every response. The order contains all operations with a response, and
+/// any of the others.
 fn brute_force(operations: &[Operation], state: u32, left: &[usize]) -> bool {
     if left.iter().all(|at| operations[*at].output.is_none()) {
         return true;
@@ -83,8 +83,8 @@ fn both_answers_are_common_among_the_small_histories() {
 
 #[test]
 fn gives_up_at_the_time_limit() {
-    // Writes of unknown outcome, and a read that no write explains. The search would have to try every subset in every
-    // order.
+    // Writes of unknown outcome, and a read that no write explains. The search would have to try every subset
+    // in every order.
     let mut operations: Vec<Operation> = (1..60)
         .map(|value| Interval {
             start: Micros(0),

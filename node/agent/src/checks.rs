@@ -1,6 +1,7 @@
 //! Runs the checks of the host's services, and reports their changes to the servers.
 //!
-//! The servers keep the definitions. The agent learns them at its start and after each change, so it has no state of its own.
+//! The servers keep the definitions. The agent learns them at its start and after each change, so it has no
+//! state of its own.
 
 use std::{
     collections::{HashMap, HashSet},

@@ -1,5 +1,5 @@
-//! Relay for DNS: passes questions to the servers, and keeps the last response to each for the time when no server can be
-//! reached. It reads no more of a message than it needs to recognize an equal question.
+//! Relay for DNS: passes questions to the servers, and keeps the last response to each for the time when no
+//! server can be reached. It reads no more of a message than it needs to recognize an equal question.
 
 use std::{
     io,
@@ -227,8 +227,9 @@ fn question_end(message: &[u8]) -> Option<usize> {
     }
 }
 
-/// Part of a message by which an equal question is recognized: its flags, the name without regard to case, type and class,
-/// and the size and flags that the client's EDNS record gives. The id, cookies and the like differ each time.
+/// Part of a message by which an equal question is recognized: its flags, the name without regard to case,
+/// type and class, and the size and flags that the client's EDNS record gives. The id, cookies and the like
+/// differ each time.
 fn recognizable(message: &[u8]) -> Option<Box<[u8]>> {
     const EDNS: [u8; 3] = [0, 0, 41];
     /// Name, type, size and flags of the record, before its options.

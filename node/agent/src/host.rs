@@ -86,7 +86,8 @@ impl AgentEndpoints for AgentCalls {
     }
 }
 
-/// Keeps the host's definitions registered while its node is. They are removed with the node, and registered again with it.
+/// Keeps the host's definitions registered while its node is. They are removed with the node, and registered
+/// again with it.
 pub(super) async fn keep_definitions(
     calls: Arc<AgentCalls>,
     files: DefinitionFiles,
@@ -156,7 +157,8 @@ impl Lease {
                     self.report(Presence::Registered);
                     self.duration / 3
                 }
-                // The node was removed, for instance after a long absence, or the servers have something new to store.
+                // The node was removed, for instance after a long absence, or the servers have something new
+                // to store.
                 Renewal::Missing if is_registered => {
                     is_registered = false;
                     self.report(Presence::Unknown);

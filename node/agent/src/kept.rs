@@ -19,7 +19,8 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 const EFFECTIVE_CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 const X_CACHE: HeaderName = HeaderName::from_static("x-cache");
 
-/// The last response to each question, within a limit of bytes. The ones that were used the longest ago go first.
+/// The last response to each question, within a limit of bytes. The ones that were used the longest ago go
+/// first.
 #[derive(Debug)]
 pub(super) struct KeptAnswers(Cache<Question, KeptAnswer>);
 
@@ -51,8 +52,8 @@ impl KeptAnswers {
         self.0.insert(question.clone(), KeptAnswer { answer: answer.clone(), at: now }, bytes);
     }
 
-    /// Forgets the response to a question that a server has refused. If the credential itself has ended, all of its responses
-    /// go.
+    /// Forgets the response to a question that a server has refused. If the credential itself has ended, all
+    /// of its responses go.
     pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) {
         self.0.remove(question);
         if refusal.body.starts_with(UNKNOWN_CREDENTIAL) {

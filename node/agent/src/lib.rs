@@ -9,9 +9,9 @@
 //!  dns:     passes on DNS questions, and keeps the last responses
 //! ```
 //!
-//! The servers hold the whole state. The agent sends them the requests of the host's programs, with the name of its node, and
-//! the calls of `/v1/agent/` then act on that node. On disk it has only the id of the node. So nothing is lost if it is killed,
-//! and started again while its lease runs.
+//! The servers hold the whole state. The agent sends them the requests of the host's programs, with the name
+//! of its node, and the calls of `/v1/agent/` then act on that node. On disk it has only the id of the node.
+//! So nothing is lost if it is killed, and started again while its lease runs.
 //!
 //! [`read`] and [`kept`] decide and change nothing outside. Everything runs on one thread.
 //!
@@ -114,7 +114,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts an agent, and waits until a server has registered the host. If none answers, the agent runs all the same.
+    /// Starts an agent, and waits until a server has registered the host. If none answers, the agent runs all
+    /// the same.
     ///
     /// # Errors
     /// [`AgentError`].

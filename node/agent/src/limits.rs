@@ -8,12 +8,13 @@ pub const AGENT_LEASE_MIN: Duration = Duration::from_secs(3);
 pub const AGENT_LEASE_MAX: Duration = Duration::from_hours(1);
 /// Connections to each server that a host agent keeps open without using them.
 pub const AGENT_IDLE_CONNECTIONS_MAX: usize = 16;
-/// Bytes of a server's response that a host agent passes on. Snapshots are passed on in pieces, so they may be larger.
+/// Bytes of a server's response that a host agent passes on. Snapshots are passed on in pieces, so they may
+/// be larger.
 pub const AGENT_ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The same as [`UNSENT_BYTES_MAX`] for the port of a host agent.
 pub const AGENT_UNSENT_BYTES_MAX: usize = 2 * AGENT_ANSWER_BYTES_MAX;
-/// Bytes of a request that a host agent reads completely, so that it can send it to another server. Larger ones are passed on
-/// in pieces.
+/// Bytes of a request that a host agent reads completely, so that it can send it to another server. Larger
+/// ones are passed on in pieces.
 pub const AGENT_REQUEST_BYTES_MAX: usize = 2 << 20;
 /// Bytes of the responses that a host agent keeps for the time when no server can be reached.
 pub const AGENT_KEPT_BYTES_MAX: usize = 4 << 20;
@@ -21,5 +22,6 @@ pub const AGENT_KEPT_BYTES_MAX: usize = 4 << 20;
 pub const AGENT_PROBE_RUNS_MAX: usize = 64;
 /// Concurrent DNS questions of a host agent. Further ones aren't answered, and the client asks again.
 pub const AGENT_DNS_QUESTIONS_MAX: usize = 128;
-/// Bytes of the DNS questions and responses that a host agent keeps for the time when no server can be reached.
+/// Bytes of the DNS questions and responses that a host agent keeps for the time when no server can be
+/// reached.
 pub const AGENT_DNS_KEPT_BYTES_MAX: usize = 1 << 20;

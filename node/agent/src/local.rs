@@ -1,4 +1,5 @@
-//! Calls that concern the agent itself. They aren't passed on: `agent/leave` would make a server leave its cluster.
+//! Calls that concern the agent itself. They aren't passed on: `agent/leave` would make a server leave its
+//! cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -75,8 +76,8 @@ pub(super) struct Control {
 }
 
 impl Control {
-    /// Waits a moment for the registration of the host. Without it, a program that starts together with the agent couldn't
-    /// register its service.
+    /// Waits a moment for the registration of the host. Without it, a program that starts together with the
+    /// agent couldn't register its service.
     pub(super) async fn await_presence(&self) {
         let mut presence = self.presence.subscribe();
         let is_present = presence.wait_for(|now| *now != Presence::Unknown);

@@ -27,8 +27,8 @@ pub struct Options {
     /// Name of this host's node in the catalog [default: the machine's host name]
     #[arg(long, env = "SPINE_NAME", value_name = "NAME")]
     name: Option<String>,
-    /// Directory for the id of this host's node, the only data on disk [default: /var/lib/spine-agent for root, else
-    /// ~/.local/state/spine-agent]
+    /// Directory for the id of this host's node, the only data on disk [default: /var/lib/spine-agent for
+    /// root, else ~/.local/state/spine-agent]
     #[arg(long, env = "SPINE_AGENT_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Address for Consul's HTTP API [default: 127.0.0.1:8500]
@@ -40,33 +40,37 @@ pub struct Options {
     /// DNS addresses of the servers [default: the hosts of --join with port 8600]
     #[arg(long, env = "SPINE_AGENT_DNS_SERVERS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     dns_servers: Option<Vec<HostPort>>,
-    /// Directory with definitions of this host's services and checks, as Consul's agents read them: files in JSON and HCL. They
-    /// are read again at SIGHUP [default: none]
+    /// Directory with definitions of this host's services and checks, as Consul's agents read them: files in
+    /// JSON and HCL. They are read again at SIGHUP [default: none]
     #[arg(long, env = "SPINE_AGENT_CONFIG_DIR", value_name = "DIR")]
     config_dir: Option<PathBuf>,
-    /// Address of this host for the clients of its services [default: the one from which it reaches the servers]
+    /// Address of this host for the clients of its services [default: the one from which it reaches the
+    /// servers]
     #[arg(long, env = "SPINE_ADVERTISE_ADDR", value_name = "HOST")]
     advertise_addr: Option<String>,
     /// Metadata of this host's node, as KEY=VALUE
     #[arg(long, env = "SPINE_NODE_META", value_name = "KEY=VALUE,…", value_delimiter = ',')]
     node_meta: Vec<NodeMeta>,
-    /// Time after which the services of this host count as critical if nothing is heard from the agent [default: 30s]
+    /// Time after which the services of this host count as critical if nothing is heard from the agent
+    /// [default: 30s]
     #[arg(long, env = "SPINE_AGENT_LEASE", value_name = "TIME")]
     lease: Option<Span>,
-    /// Credential of the agent itself. It needs `node:write` for this host's node, and `service:read` for its services
+    /// Credential of the agent itself. It needs `node:write` for this host's node, and `service:read` for its
+    /// services
     #[arg(long, env = "SPINE_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// File that holds this credential. It is read again for each call
     #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
-    /// Credential for the HTTP requests of programs that send none. Every program of this host then has its rights
+    /// Credential for the HTTP requests of programs that send none. Every program of this host then has its
+    /// rights
     #[arg(long, env = "SPINE_AGENT_DEFAULT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     default_token: Option<Secret>,
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
     #[arg(long, alias = "ca-file", env = "SPINE_CA_FILE", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// Networks that health probes may reach. Link-local addresses and cloud metadata services are always denied
-    /// [default: all others]
+    /// Networks that health probes may reach. Link-local addresses and cloud metadata services are always
+    /// denied [default: all others]
     #[arg(long, env = "SPINE_PROBE_ALLOW", value_name = "CIDR,…", value_delimiter = ',')]
     probe_allow: Option<Vec<ipnet::IpNet>>,
     /// Lowest level that is logged: error, warn, info, debug or trace

@@ -3,7 +3,8 @@
 //! - Clients that wait for the same change share one request to a server.
 //! - While no server can be reached, or there is no leader, reads get the last response, with its age.
 //! - Only a server answers writes. If its response is lost, the client is told that the outcome is unknown.
-//! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and gets no default token.
+//! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and
+//!   gets no default token.
 
 use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
@@ -139,7 +140,8 @@ impl Proxy {
         answering.await
     }
 
-    /// Reads from a server. If there is none, the last response serves, after the time for which the client waits.
+    /// Reads from a server. If there is none, the last response serves, after the time for which the client
+    /// waits.
     async fn read_alone(self: Arc<Self>, read: Read, headers: HeaderMap) -> Outcome {
         let until = Instant::now() + read.wait.unwrap_or_default();
         let mut request = ServerRequest {
@@ -208,7 +210,8 @@ impl Proxy {
         }
     }
 
-    /// Headers for the server: those of the client, with its credential in one place, and the name of this host with its proof.
+    /// Headers for the server: those of the client, with its credential in one place, and the name of this
+    /// host with its proof.
     fn headers(&self, parts: &Parts) -> HeaderMap {
         let mut headers = parts.headers.clone();
         remove_all(&mut headers, &OF_CONNECTION);

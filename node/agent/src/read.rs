@@ -1,13 +1,13 @@
-//! Decisions about reads: which of them are equal, which may be answered from an earlier response, and for how long one waits.
-//! Nothing here blocks.
+//! Decisions about reads: which of them are equal, which may be answered from an earlier response, and for
+//! how long one waits. Nothing here blocks.
 
 use std::time::Duration;
 
 use http::{HeaderMap, Uri, header};
 use spine_consul::{credential_of, limits::WAIT_DEFAULT};
 
-/// Paths whose responses are kept for the time when no server can be reached. Sessions, access control and secrets are left
-/// out: there, an old response does harm.
+/// Paths whose responses are kept for the time when no server can be reached. Sessions, access control and
+/// secrets are left out: there, an old response does harm.
 const KEPT: &[&str] = &[
     "/v1/catalog/",
     "/v1/health/",
@@ -78,8 +78,8 @@ impl Read {
         }
     }
 
-    /// True if equal reads may share one request. A read that doesn't wait may follow a write, whose result a response that
-    /// is already on its way doesn't have.
+    /// True if equal reads may share one request. A read that doesn't wait may follow a write, whose result a
+    /// response that is already on its way doesn't have.
     pub(super) fn is_shared(&self) -> bool {
         self.wait.is_some() && self.may_be_old
     }

@@ -1,7 +1,7 @@
 //! Requests to the servers, over connections that are kept open.
 //!
-//! A request goes to the server that answered last. If that one can't be reached, the next one gets it. A request that may
-//! have reached a server is sent again only if it is a read.
+//! A request goes to the server that answered last. If that one can't be reached, the next one gets it. A
+//! request that may have reached a server is sent again only if it is a read.
 
 use std::{
     sync::{
@@ -101,7 +101,8 @@ enum Attempt {
 }
 
 impl Servers {
-    /// Creates the list. `first` selects the server that is used first, so that not all agents use the same one.
+    /// Creates the list. `first` selects the server that is used first, so that not all agents use the same
+    /// one.
     pub(super) fn new(
         net: Arc<dyn Net>,
         tls: Option<Arc<ClientConfig>>,
@@ -119,7 +120,8 @@ impl Servers {
         }
     }
 
-    /// True if the last request reached no server. The renewals of the host's lease find out when one is back.
+    /// True if the last request reached no server. The renewals of the host's lease find out when one is
+    /// back.
     pub(super) fn are_lost(&self) -> bool {
         self.are_lost.load(Ordering::Relaxed)
     }
@@ -169,8 +171,8 @@ impl Servers {
         timeout(request.within, exchange).await.unwrap_or_else(|_| Err(NoAnswer::Unknown(silent())))
     }
 
-    /// Sends a request with a body that can be read once, and returns the response without reading its body. For
-    /// snapshots, which may be larger than the memory of an agent.
+    /// Sends a request with a body that can be read once, and returns the response without reading its body.
+    /// For snapshots, which may be larger than the memory of an agent.
     pub(super) async fn stream(
         &self,
         request: &ServerRequest,
@@ -186,8 +188,8 @@ impl Servers {
         }
     }
 
-    /// Sends a request once, over an open connection or a new one. The server may close an open connection at any moment,
-    /// so a request that it hasn't received is sent over a new one.
+    /// Sends a request once, over an open connection or a new one. The server may close an open connection at
+    /// any moment, so a request that it hasn't received is sent over a new one.
     async fn attempt(
         &self,
         server: &Server,

@@ -65,7 +65,8 @@ impl Tokens {
         }
     }
 
-    /// Header value by which servers recognize this agent. It is empty if the agent has no token that can be read and sent.
+    /// Header value by which servers recognize this agent. It is empty if the agent has no token that can be
+    /// read and sent.
     pub(super) fn proof(&self) -> HeaderValue {
         let token = self.of_agent().ok().flatten();
         let token = token.and_then(|token| HeaderValue::try_from(token).ok());

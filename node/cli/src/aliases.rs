@@ -1,5 +1,5 @@
-//! Command lines in the style of `consul` and `etcdctl`, converted to Spine's own: other names of commands, options
-//! with a single dash, and options before the command.
+//! Command lines in the style of `consul` and `etcdctl`, converted to Spine's own: other names of commands,
+//! options with a single dash, and options before the command.
 
 use std::{collections::BTreeSet, ffi::OsString};
 
@@ -76,8 +76,8 @@ pub fn hint(command: &str) -> Option<&'static str> {
     known.map(|(_, hint)| *hint)
 }
 
-/// Changes `-recurse` to `--recurse` if there is such an option. Words after `--` aren't changed, and neither are the
-/// words after the options of a `put`, because a value may look like an option.
+/// Changes `-recurse` to `--recurse` if there is such an option. Words after `--` aren't changed, and neither
+/// are the words after the options of a `put`, because a value may look like an option.
 fn double_dashes(words: &mut [OsString], known: &BTreeSet<String>) {
     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
     let end = match words[..end].iter().position(|word| word == "put") {

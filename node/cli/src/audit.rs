@@ -17,7 +17,8 @@ use super::{
     print::{self, Row},
 };
 
-/// Show who changed what, when, and with which credential: one record for each change in the modes writes and all
+/// Show who changed what, when, and with which credential: one record for each change in the modes writes and
+/// all
 #[derive(Args, Debug)]
 pub struct Audit {
     #[command(subcommand)]

@@ -32,7 +32,8 @@ enum CaCommand {
     Roots,
     /// Make a new root. The old one stays trusted for two lifetimes of a leaf certificate
     Rotate,
-    /// Stop trusting the old roots now. Whoever still has a certificate from one of them can't connect any more
+    /// Stop trusting the old roots now. Whoever still has a certificate from one of them can't connect any
+    /// more
     Retire,
     /// Change the settings
     Set {

@@ -1,5 +1,5 @@
-//! Completion in the shell. At each Tab the shell's script runs this program, which completes commands and options from
-//! their definitions, and names of services and keys from the running cluster.
+//! Completion in the shell. At each Tab the shell's script runs this program, which completes commands and
+//! options from their definitions, and names of services and keys from the running cluster.
 
 use std::{ffi::OsStr, time::Duration};
 
@@ -35,7 +35,8 @@ pub(super) fn print_script(streams: &mut Streams<'_>, shell: Shell, program: &st
     Ok(())
 }
 
-/// Prints completions and ends the process, if a shell's script has started it. Call it before any thread starts.
+/// Prints completions and ends the process, if a shell's script has started it. Call it before any thread
+/// starts.
 pub fn answer_shell(program: fn() -> Command) {
     CompleteEnv::with_factory(|| with_names(program(), program)).var(VARIABLE).complete();
 }
@@ -63,7 +64,8 @@ fn kind_of(argument: &Arg) -> Option<NameKind> {
     }
 }
 
-/// Names that begin with what is typed. `None` if the cluster doesn't answer: an error would garble the user's line.
+/// Names that begin with what is typed. `None` if the cluster doesn't answer: an error would garble the
+/// user's line.
 fn candidates(program: Command, kind: NameKind, typed: &OsStr) -> Option<Vec<CompletionCandidate>> {
     let typed = typed.to_str()?;
     let connection = typed_connection(program)?;

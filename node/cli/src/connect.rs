@@ -51,7 +51,8 @@ struct Sidecar {
     /// Port for other proxies [default: the registered one, or the first free one from 21000]
     #[arg(long)]
     port: Option<u16>,
-    /// Service that the instance calls, and the port for it on 127.0.0.1; may be repeated [default: the registered ones]
+    /// Service that the instance calls, and the port for it on 127.0.0.1; may be repeated [default: the
+    /// registered ones]
     #[arg(long = "upstream", value_name = "SERVICE[:PORTNAME]=PORT", value_parser = upstream)]
     upstreams: Vec<proto::Upstream>,
     #[command(flatten)]
@@ -80,7 +81,8 @@ impl Connect {
 }
 
 impl Sidecar {
-    /// Registers the sidecar, unless it is named by its own id. Returns its identity and the address for its metrics.
+    /// Registers the sidecar, unless it is named by its own id. Returns its identity and the address for its
+    /// metrics.
     async fn register(&mut self, client: &Client) -> Result<(Identity, IpAddr), Failure> {
         let any = Ipv4Addr::UNSPECIFIED.into();
         if let Some(id) = &self.proxy_id {

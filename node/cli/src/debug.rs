@@ -1,8 +1,8 @@
 //! `spine debug`: collects data for a bug report in a file that can be given to strangers.
 //!
 //! `Debug` lists the content. No server puts a key, a value, a path or a credential into its response
-//! ([`Admin.Debug`](spine_client::proto)), and there is no other source. The size is limited by [`PART_BYTES_MAX`], and
-//! the time for each server by `--timeout`.
+//! ([`Admin.Debug`](spine_client::proto)), and there is no other source. The size is limited by
+//! [`PART_BYTES_MAX`], and the time for each server by `--timeout`.
 
 use std::{
     fmt::Write as _,
@@ -30,9 +30,9 @@ const PART_BYTES_MAX: usize = 4 << 20;
 /// Limit of servers in a bundle. No cluster has more.
 const SERVERS_MAX: usize = 64;
 
-/// Collect data for a bug report in a file: the members, the findings of `spine doctor`, and for each server its
-/// metrics, configuration, newest log lines, threads and the number of rows in its tables. It contains no keys, values,
-/// paths or credentials.
+/// Collect data for a bug report in a file: the members, the findings of `spine doctor`, and for each server
+/// its metrics, configuration, newest log lines, threads and the number of rows in its tables. It contains no
+/// keys, values, paths or credentials.
 #[derive(Args, Debug)]
 pub struct Debug {
     /// File to create; it must not exist. - writes to the standard output

@@ -1,8 +1,9 @@
 //! `spine doctor`: checks a cluster for problems and says how to solve them.
 //!
-//! The command asks every member separately, and connects to each address that a member advertises. So it notices
-//! differences between the views of the servers, and between theirs and a client's. This module collects the facts.
-//! [`mod@diagnose`] derives the findings from them, without any I/O. [`local`] checks a data directory without a server.
+//! The command asks every member separately, and connects to each address that a member advertises. So it
+//! notices differences between the views of the servers, and between theirs and a client's. This module
+//! collects the facts. [`mod@diagnose`] derives the findings from them, without any I/O. [`local`] checks a
+//! data directory without a server.
 
 mod diagnose;
 mod finding;

@@ -27,8 +27,8 @@ pub struct Gateway {
     /// Name of the gateway's config entry, and its name in intentions
     #[arg(long, default_value = "gateway", value_parser = ServiceName::parse)]
     name: ServiceName,
-    /// Route; may be repeated. Options: rate=N (requests a second), burst=N, rewrite=/PATH, public (no check of the caller).
-    /// The routes replace all that is stored for the gateway [default: the stored ones]
+    /// Route; may be repeated. Options: rate=N (requests a second), burst=N, rewrite=/PATH, public (no check
+    /// of the caller). The routes replace all that is stored for the gateway [default: the stored ones]
     #[arg(long = "route", value_name = "[HOST]/PATH=SERVICE[,OPTION]…", value_parser = route)]
     routes: Vec<RouteOption>,
     /// File with the certificate chain for callers

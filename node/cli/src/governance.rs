@@ -46,8 +46,8 @@ enum GovernanceCommand {
     },
     /// Replace the root authority after its key was lost. Run this on the machines of most servers
     ///
-    /// The grants of the old key end once most servers have the same request. Nothing else is asked for, so only the user
-    /// as whom the server runs can do this.
+    /// The grants of the old key end once most servers have the same request. Nothing else is asked for, so
+    /// only the user as whom the server runs can do this.
     ReplaceRoot(replace_root::ReplaceRoot),
 }
 

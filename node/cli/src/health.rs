@@ -1,6 +1,6 @@
-//! `spine health`: shows and controls the hold of a mass failure. When many instances turn critical at once, Spine
-//! suspects its own network and holds them: none is deregistered, and a service with less than half of its instances
-//! left is served as if they were passing.
+//! `spine health`: shows and controls the hold of a mass failure. When many instances turn critical at once,
+//! Spine suspects its own network and holds them: none is deregistered, and a service with less than half of
+//! its instances left is served as if they were passing.
 
 use std::time::Duration;
 
@@ -13,8 +13,9 @@ use super::{
     facts::{self, Fact, Report},
 };
 
-/// Show whether a mass failure is held, end the hold, or limit its duration. During a hold, no critical instance is
-/// deregistered, and a service with less than half of its instances left is served as if they were passing.
+/// Show whether a mass failure is held, end the hold, or limit its duration. During a hold, no critical
+/// instance is deregistered, and a service with less than half of its instances left is served as if they
+/// were passing.
 #[derive(Args, Debug)]
 pub struct Health {
     #[command(subcommand)]

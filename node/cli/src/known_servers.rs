@@ -1,5 +1,5 @@
-//! Cache of the servers of recently used clusters. If a command can't reach any of the servers that it was given, it
-//! uses other servers of the same cluster.
+//! Cache of the servers of recently used clusters. If a command can't reach any of the servers that it was
+//! given, it uses other servers of the same cluster.
 
 #![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 

@@ -21,7 +21,8 @@ use super::{
     transfer,
 };
 
-/// Limit for a value from the standard input, above the cluster's limit. It ends the read from an endless pipe.
+/// Limit for a value from the standard input, above the cluster's limit. It ends the read from an endless
+/// pipe.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
 
 /// Read and write keys.
@@ -81,8 +82,8 @@ enum KvCommand {
         #[command(flatten)]
         condition: DeleteCondition,
     },
-    /// Delete the history of keys before a revision. Old history is removed automatically; this command removes it at
-    /// once
+    /// Delete the history of keys before a revision. Old history is removed automatically; this command
+    /// removes it at once
     Compact {
         /// Oldest revision that remains readable
         revision: u64,
@@ -185,8 +186,8 @@ impl Kv {
     }
 }
 
-/// Returns the bytes to store. A value such as `@file` is stored as text. If that file exists, a note mentions the
-/// option `--file`.
+/// Returns the bytes to store. A value such as `@file` is stored as text. If that file exists, a note
+/// mentions the option `--file`.
 fn value_to_put(
     streams: &mut Streams<'_>,
     value: Option<String>,

@@ -1,9 +1,9 @@
-//! Client commands of `spine`. They use the native API of a running cluster. The exception is [`recover`], for a
-//! cluster that no longer runs.
+//! Client commands of `spine`. They use the native API of a running cluster. The exception is [`recover`],
+//! for a cluster that no longer runs.
 //!
-//! Each command has three steps: it turns its arguments into one or two calls of `spine-client`, the response into
-//! rows, and the rows into a table, JSON or YAML ([`print`](mod@print)). An error is printed on one line, with its cause and
-//! remedy, and sets the exit code ([`exit`]).
+//! Each command has three steps: it turns its arguments into one or two calls of `spine-client`, the response
+//! into rows, and the rows into a table, JSON or YAML ([`print`](mod@print)). An error is printed on one
+//! line, with its cause and remedy, and sets the exit code ([`exit`]).
 //!
 //! The crate may depend on every other one, because some commands work on a server's files. Only the program
 //! `spine` depends on it.
@@ -169,7 +169,8 @@ pub struct Connection {
     stale: bool,
 }
 
-/// Options for TLS with the servers. It is used with `https://HOST:PORT`, and whenever one of the files is given.
+/// Options for TLS with the servers. It is used with `https://HOST:PORT`, and whenever one of the files is
+/// given.
 #[derive(Args, Clone, Debug)]
 struct ConnectionTls {
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
@@ -203,8 +204,8 @@ impl Connection {
         Self { token: Some(token.to_owned()), token_file: None, ..self }
     }
 
-    /// Creates a client for the given servers. If none of them can be reached, it uses other known servers of their
-    /// cluster.
+    /// Creates a client for the given servers. If none of them can be reached, it uses other known servers of
+    /// their cluster.
     async fn client(&self, streams: &mut Streams<'_>) -> Result<Client, Failure> {
         let mut client = self.client_for(&self.addr)?;
         if let Some(directory) = streams.known {
@@ -220,13 +221,14 @@ impl Connection {
         Ok(if self.stale { client.stale() } else { client })
     }
 
-    /// Creates a client for these servers, with the same options. A scheme in `--addr` holds for them as well, so that
-    /// nothing is sent in plain text to servers that are learned from a cluster with TLS.
+    /// Creates a client for these servers, with the same options. A scheme in `--addr` holds for them as
+    /// well, so that nothing is sent in plain text to servers that are learned from a cluster with TLS.
     fn client_for(&self, addresses: &str) -> Result<Client, Error> {
         self.builder_for(addresses)?.build()
     }
 
-    /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost one didn't answer.
+    /// Creates a client for a long run. It learns all servers of the cluster, and repeats a write that a lost
+    /// one didn't answer.
     fn lasting_client(&self) -> Result<Client, Error> {
         self.builder_for(&self.addr)?.follow_members(true).exactly_once(true).build()
     }
@@ -289,7 +291,8 @@ pub struct Streams<'a> {
     pub progress: &'a (dyn Fn() -> ProgressDrawTarget + Send + Sync),
 }
 
-/// Runs a command. `program` is the definition of the whole command line, for which completion scripts are printed.
+/// Runs a command. `program` is the definition of the whole command line, for which completion scripts are
+/// printed.
 // Boxed, so that this crate contains the machine code. An async function is compiled where it is awaited.
 pub fn run<'a>(
     command: ClientCommand,
@@ -361,8 +364,8 @@ async fn dispatch(
 /// Length of a word of the command line, in bytes, beyond which an error doesn't repeat it.
 const SHOWN_BYTES_MAX: usize = 100;
 
-/// Removes long words from an error about the command line. A grant may stand in the place of something else, and errors
-/// of scripts end up in logs.
+/// Removes long words from an error about the command line. A grant may stand in the place of something else,
+/// and errors of scripts end up in logs.
 pub fn without_credentials(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
         if let Some(ContextValue::String(word)) = error.get(kind)

@@ -1,8 +1,9 @@
 //! `spine lock`: runs a command while it holds a lock, and ends it if the lock is lost.
 //!
-//! The command leads its own process group, so that its child processes get the signals as well, and end when the lock
-//! is lost. It gets the fencing number of the lock. Any resource that it writes to should reject a lower number than it
-//! has seen, because a lock can't stop a process that was suspended and continues after the lock was lost.
+//! The command leads its own process group, so that its child processes get the signals as well, and end when
+//! the lock is lost. It gets the fencing number of the lock. Any resource that it writes to should reject a
+//! lower number than it has seen, because a lock can't stop a process that was suspended and continues after
+//! the lock was lost.
 
 use std::{
     ffi::OsString,
@@ -39,9 +40,9 @@ const FORWARDED_SIGNALS: [(SignalKind, Signal); 6] = [
     (SignalKind::user_defined2(), Signal::USR2),
 ];
 
-/// Run a command while holding a lock. The environment variable `SPINE_FENCE` contains its fencing number. If the lock
-/// is lost, the command is ended. The exit code is that of the command, 7 if the lock was lost, and 4 if it couldn't be
-/// acquired in time (--wait).
+/// Run a command while holding a lock. The environment variable `SPINE_FENCE` contains its fencing number. If
+/// the lock is lost, the command is ended. The exit code is that of the command, 7 if the lock was lost, and
+/// 4 if it couldn't be acquired in time (--wait).
 #[derive(Args, Debug)]
 pub struct Lock {
     /// Name of the lock

@@ -57,8 +57,8 @@ impl Logout {
     }
 }
 
-/// Writes a secret to a file that only its owner can read. An existing file is replaced as a whole, so that a program that
-/// reads it again never sees a part.
+/// Writes a secret to a file that only its owner can read. An existing file is replaced as a whole, so that a
+/// program that reads it again never sees a part.
 #[expect(clippy::disallowed_methods, reason = "a file of the user, not of the server")]
 fn write_secret(path: &Path, secret: &str) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();

@@ -18,12 +18,13 @@ pub struct Members {
 
 #[derive(Debug, Subcommand)]
 enum MembersCommand {
-    /// Remove a server permanently. If it is running, it stops. The command is rejected if too few other servers
-    /// respond
+    /// Remove a server permanently. If it is running, it stops. The command is rejected if too few other
+    /// servers respond
     Remove {
         /// Name of the server
         name: String,
-        /// Remove it even if too few other servers respond. Nothing can be written then until enough of them are back
+        /// Remove it even if too few other servers respond. Nothing can be written then until enough of them
+        /// are back
         #[arg(long)]
         force: bool,
     },
@@ -71,7 +72,8 @@ impl Members {
         }
     }
 
-    /// Asks the leader to transfer leadership. Returns the new leader's name, or `None` if that fails as well.
+    /// Asks the leader to transfer leadership. Returns the new leader's name, or `None` if that fails as
+    /// well.
     async fn transfer_at_leader(&self, client: &Client, name: Option<&str>) -> Option<String> {
         let members = client.members.overview().await.ok()?.members;
         let leader = members.into_iter().find(|member| member.leader)?;
@@ -80,7 +82,8 @@ impl Members {
     }
 }
 
-/// Make a server leave the cluster permanently and stop. The command is rejected if too few other servers respond.
+/// Make a server leave the cluster permanently and stop. The command is rejected if too few other servers
+/// respond.
 #[derive(Args, Debug)]
 pub struct Leave {
     #[command(flatten)]

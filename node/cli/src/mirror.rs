@@ -25,7 +25,8 @@ use super::{
     progress,
 };
 
-/// Copy keys and services between Spine and the registry that it replaces, so that clients can move one by one.
+/// Copy keys and services between Spine and the registry that it replaces, so that clients can move one by
+/// one.
 #[derive(Args, Debug)]
 pub struct Mirror {
     #[command(subcommand)]
@@ -85,9 +86,11 @@ enum MirrorCommand {
 
 #[derive(Args, Debug)]
 struct MirrorRun {
-    /// Address of the old registry: HOST, HOST:PORT or a URL [default: the one in the variables of its own command line]
+    /// Address of the old registry: HOST, HOST:PORT or a URL [default: the one in the variables of its own
+    /// command line]
     url: Option<String>,
-    /// Prefix of the keys to mirror; may be repeated [default: all keys at the first start, later the same as before]
+    /// Prefix of the keys to mirror; may be repeated [default: all keys at the first start, later the same as
+    /// before]
     #[arg(long)]
     prefix: Vec<String>,
     /// Add no prefix: at the first start, only services are mirrored
@@ -96,10 +99,12 @@ struct MirrorRun {
     /// Replace the keys that Spine has under a new prefix, or that were copied from another address
     #[arg(long)]
     overwrite: bool,
-    /// Accept this cluster in the place of the one from which the copies are. The refusal of a start gives its name
+    /// Accept this cluster in the place of the one from which the copies are. The refusal of a start gives
+    /// its name
     #[arg(long, value_name = "NAME")]
     old_cluster: Option<String>,
-    /// Directory for the export of the old registry's keys [default: the current one, or else the temporary one]
+    /// Directory for the export of the old registry's keys [default: the current one, or else the temporary
+    /// one]
     #[arg(long, value_name = "DIRECTORY")]
     export_dir: Option<PathBuf>,
     #[command(flatten)]

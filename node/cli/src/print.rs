@@ -122,8 +122,8 @@ fn cut(cell: &str, room: usize) -> Cow<'_, str> {
     (begin + "…").into()
 }
 
-/// Replaces characters that would move the terminal's cursor or change the direction of the text. An empty cell becomes
-/// "-".
+/// Replaces characters that would move the terminal's cursor or change the direction of the text. An empty
+/// cell becomes "-".
 fn sanitize(cell: &str) -> String {
     let is_mark = |c| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let shown = |c: char| if c.is_control() || is_mark(c) { '·' } else { c };

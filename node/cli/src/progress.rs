@@ -14,8 +14,8 @@ const TEMPLATE: &str =
 pub(super) struct ByteProgress(ProgressBar);
 
 impl ByteProgress {
-    /// Creates a bar that is full at `bytes`. It is drawn after the first call of [`set`](Self::set), and only on a
-    /// terminal.
+    /// Creates a bar that is full at `bytes`. It is drawn after the first call of [`set`](Self::set), and
+    /// only on a terminal.
     pub(super) fn new(streams: &Streams<'_>, bytes: u64) -> Self {
         Self(styled(streams, Some(bytes), TEMPLATE))
     }
@@ -25,7 +25,8 @@ impl ByteProgress {
         Self(self.0.with_message("about "))
     }
 
-    /// Shows that `bytes` of the step `what` are done. A new step restarts the estimate of the remaining time.
+    /// Shows that `bytes` of the step `what` are done. A new step restarts the estimate of the remaining
+    /// time.
     pub(super) fn set(&self, what: &'static str, bytes: u64) {
         if self.0.prefix() != what {
             self.0.set_prefix(what);

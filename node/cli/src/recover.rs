@@ -1,4 +1,5 @@
-//! `spine recover`: starts a new cluster from the data of one server, after most voters of the old one were lost.
+//! `spine recover`: starts a new cluster from the data of one server, after most voters of the old one were
+//! lost.
 
 use std::{
     collections::BTreeSet,
@@ -35,8 +36,8 @@ const ATTEMPTS: u32 = 4;
 
 /// Start a new cluster from the data of one stopped server, if most voters are lost permanently.
 ///
-/// Writes that only the lost servers had are lost. First inspect every remaining server, and use the one with the most
-/// recent log.
+/// Writes that only the lost servers had are lost. First inspect every remaining server, and use the one with
+/// the most recent log.
 #[derive(Args, Debug)]
 pub struct Recover {
     /// Data directory of the stopped server
@@ -146,7 +147,8 @@ fn failure(error: &StartError) -> Failure {
     }
 }
 
-/// Fails if another server of the cluster runs. It may have more data, and the cluster may not be lost at all.
+/// Fails if another server of the cluster runs. It may have more data, and the cluster may not be lost at
+/// all.
 async fn ensure_no_server_runs(world: &World, me: &Survivor) -> Result<(), Failure> {
     let links = Links::new(world.net.clone(), Timing::default());
     let addresses: BTreeSet<_> = me

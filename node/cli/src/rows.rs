@@ -1,5 +1,5 @@
-//! Rows that the commands print. Their JSON is a stable interface: fields are added, but never renamed or removed.
-//! Bytes that aren't text are encoded in base64, in a field with a corresponding name.
+//! Rows that the commands print. Their JSON is a stable interface: fields are added, but never renamed or
+//! removed. Bytes that aren't text are encoded in base64, in a field with a corresponding name.
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,8 @@ use super::{
     print::{self, Row},
 };
 
-/// Limit for a value from a file or the standard input, above the cluster's limit. It ends the read from an endless pipe.
+/// Limit for a value from a file or the standard input, above the cluster's limit. It ends the read from an
+/// endless pipe.
 const VALUE_BYTES_MAX: u64 = 1 << 20;
 
 /// Read and write secrets: encrypted values with numbered versions.
@@ -52,8 +53,9 @@ enum SecretCommand {
         #[arg(default_value = "")]
         prefix: String,
     },
-    /// Store a new random value as the next version of a secret: 64 hexadecimal digits. Older versions stay readable with
-    /// `get --version`. Nobody else learns the new value: tell it to whatever checks the secret, such as the database
+    /// Store a new random value as the next version of a secret: 64 hexadecimal digits. Older versions stay
+    /// readable with `get --version`. Nobody else learns the new value: tell it to whatever checks the
+    /// secret, such as the database
     Rotate {
         /// Name of the secret
         name: String,
@@ -70,7 +72,8 @@ enum SecretCommand {
 struct Put {
     /// Name of the secret
     name: String,
-    /// The value; - reads it from the standard input. Other users of this machine can see the arguments of a command
+    /// The value; - reads it from the standard input. Other users of this machine can see the arguments of a
+    /// command
     #[arg(default_value = "-", allow_hyphen_values = true)]
     value: String,
     /// Store the content of this file

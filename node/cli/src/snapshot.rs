@@ -33,8 +33,8 @@ use super::{
 
 /// File name that stands for the standard output.
 const OUTPUT: &str = "-";
-/// Upper limit of `--skip-numbers`. Even after several restores, indexes and revisions must stay within the numbers
-/// that JSON parsers represent exactly.
+/// Upper limit of `--skip-numbers`. Even after several restores, indexes and revisions must stay within the
+/// numbers that JSON parsers represent exactly.
 const NUMBERS_SKIPPED_MAX: u64 = NUMBERS_SKIPPED * 100_000;
 
 /// Save the state of the cluster in a file, or start a new cluster from one
@@ -55,25 +55,26 @@ enum SnapshotCommand {
         /// File to create; it must not exist. - writes to the standard output
         file: PathBuf,
     },
-    /// Create the data directory of a new cluster with the state in a file. Then start one server with it, without
-    /// --initial-cluster
+    /// Create the data directory of a new cluster with the state in a file. Then start one server with it,
+    /// without --initial-cluster
     ///
-    /// The new cluster skips enough indexes and revisions that it never reuses a number of the old one, such as the
-    /// fencing number of a lock. Watches from the old cluster get an error and must start again. Old versions of keys
-    /// are not restored. Leases and TTLs start with their full time.
+    /// The new cluster skips enough indexes and revisions that it never reuses a number of the old one, such
+    /// as the fencing number of a lock. Watches from the old cluster get an error and must start again. Old
+    /// versions of keys are not restored. Leases and TTLs start with their full time.
     Restore {
         /// Path of the file
         file: PathBuf,
         /// Directory to create; it must be empty or not exist. It may be a mount point
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
-        /// Number of indexes and revisions to skip. If another cluster that was restored from this file has been in
-        /// use, add a thousand million to the number that it was given, so that its numbers aren't reused either
+        /// Number of indexes and revisions to skip. If another cluster that was restored from this file has
+        /// been in use, add a thousand million to the number that it was given, so that its numbers aren't
+        /// reused either
         #[arg(long, value_name = "N", default_value_t = NUMBERS_SKIPPED,
               value_parser = value_parser!(u64).range(NUMBERS_SKIPPED..=NUMBERS_SKIPPED_MAX))]
         skip_numbers: u64,
-        /// Refuse all grants that were issued before this time, such as 2026-12-24T08:00:00Z. Revocations that were made
-        /// after the snapshot are missing in it, so revoked grants would be valid again
+        /// Refuse all grants that were issued before this time, such as 2026-12-24T08:00:00Z. Revocations
+        /// that were made after the snapshot are missing in it, so revoked grants would be valid again
         #[arg(long, value_parser = grant::time, value_name = "TIME")]
         refuse_grants_before: Option<WallTime>,
     },
@@ -244,7 +245,8 @@ impl Report for RestoreReport {
     }
 }
 
-/// Restores a file into a directory. Skips a number of indexes and revisions, and refuses grants from before a time.
+/// Restores a file into a directory. Skips a number of indexes and revisions, and refuses grants from before
+/// a time.
 fn restore(
     file: &Path,
     (skipped, refuse_grants_before): (u64, Option<WallTime>),

@@ -1,7 +1,8 @@
 //! `spine split`: splits the mesh's requests for a service between its versions.
 //!
-//! It writes the config entries that one would write by hand: a subset for each version in the `service-resolver`, then the
-//! `service-splitter`. Only the splitter moves traffic, so an interrupted command can simply be repeated.
+//! It writes the config entries that one would write by hand: a subset for each version in the
+//! `service-resolver`, then the `service-splitter`. Only the splitter moves traffic, so an interrupted
+//! command can simply be repeated.
 
 use std::time::Duration;
 
@@ -110,7 +111,8 @@ impl Split {
         splitter.store(mesh).await
     }
 
-    /// Sets or checks the protocol. It is never guessed: proxies that take a database for HTTP would cut off its clients.
+    /// Sets or checks the protocol. It is never guessed: proxies that take a database for HTTP would cut off
+    /// its clients.
     async fn ensure_protocol(&self, mesh: &Mesh) -> Result<(), Failure> {
         let mut own = EditedEntry::read(mesh, "service-defaults", &self.service).await?;
         if let Some(protocol) = &self.protocol {
@@ -174,7 +176,8 @@ impl EditedEntry {
     }
 }
 
-/// Subset of the instances that have a version as metadata or as a tag. As in lookups, a leading `v` doesn't matter.
+/// Subset of the instances that have a version as metadata or as a tag. As in lookups, a leading `v` doesn't
+/// matter.
 fn subset(version: &str) -> Value {
     let bare = version.strip_prefix('v').unwrap_or(version);
     let test = |text: &str| format!(r#"Service.Meta.version == "{text}" or "{text}" in Service.Tags"#);

@@ -39,8 +39,8 @@ pub struct Tls {
 
 #[derive(Debug, Subcommand)]
 enum TlsCommand {
-    /// Make a CA for development, and certificates for servers and clients. If the directory holds a CA already, it
-    /// signs further certificates
+    /// Make a CA for development, and certificates for servers and clients. If the directory holds a CA
+    /// already, it signs further certificates
     Init(Init),
 }
 
@@ -52,8 +52,8 @@ struct Init {
     /// Datacenter of the servers. Their certificates carry the name server.DATACENTER.spine
     #[arg(long, env = "SPINE_DATACENTER", default_value = defaults::DATACENTER, value_name = "NAME")]
     datacenter: String,
-    /// Host names or addresses at which clients reach the servers. Each server gets its own certificate [default with a
-    /// new CA: one certificate for servers on this machine]
+    /// Host names or addresses at which clients reach the servers. Each server gets its own certificate
+    /// [default with a new CA: one certificate for servers on this machine]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
     server: Vec<String>,
     /// Names of clients. Each gets its own certificate [default with a new CA: client]

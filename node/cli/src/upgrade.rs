@@ -1,5 +1,5 @@
-//! `spine upgrade`: shows the status of an upgrade and makes it final. Until then, the servers can go back to the older
-//! release.
+//! `spine upgrade`: shows the status of an upgrade and makes it final. Until then, the servers can go back to
+//! the older release.
 
 use std::time::Duration;
 
@@ -26,11 +26,11 @@ pub struct Upgrade {
 
 #[derive(Debug, Subcommand)]
 enum UpgradeCommand {
-    /// Show whether the servers can still go back to the older release, until when, and which servers need to be
-    /// upgraded
+    /// Show whether the servers can still go back to the older release, until when, and which servers need to
+    /// be upgraded
     Status,
-    /// Make the upgrade final. The cluster starts to use the new features, and no server can go back to the older
-    /// release. The command is rejected while a server runs an older one
+    /// Make the upgrade final. The cluster starts to use the new features, and no server can go back to the
+    /// older release. The command is rejected while a server runs an older one
     Finalize,
 }
 

@@ -17,7 +17,8 @@ use super::{
     rows::{CheckRow, InstanceRow, Key, KeyRow, MemberRow, NodeRow},
 };
 
-/// Print changes as they happen, one JSON event per line, until interrupted. Without a topic, all changes are printed.
+/// Print changes as they happen, one JSON event per line, until interrupted. Without a topic, all changes are
+/// printed.
 #[derive(Args, Debug)]
 pub struct Watch {
     #[command(flatten)]

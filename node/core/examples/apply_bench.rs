@@ -1,8 +1,8 @@
 //! Benchmark of puts in [`State::apply`]: values of 256 bytes under random keys, 64 requests in an entry.
 //!
-//! `cargo run --release -p spine-core --example apply_bench` prints the microseconds for each put, of new keys and of
-//! existing ones. It measures with and without a clone of the state held after each entry, as the node publishes it, and
-//! with an audit record for each put.
+//! `cargo run --release -p spine-core --example apply_bench` prints the microseconds for each put, of new
+//! keys and of existing ones. It measures with and without a clone of the state held after each entry, as the
+//! node publishes it, and with an audit record for each put.
 // A benchmark measures and prints. The bans on both are for the core itself.
 #![allow(clippy::print_stdout, clippy::cast_precision_loss)]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]

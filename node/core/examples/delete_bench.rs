@@ -1,9 +1,9 @@
 //! Benchmark of deletions of many keys: measures the delay that a deletion causes for the entries after it.
 //!
-//! `cargo run --release -p spine-core --example delete_bench` deletes ranges of several sizes from a state with twice
-//! as many keys, and publishes the state after each entry as the node does. It prints the time of the deletion itself,
-//! and of the slowest entry that archives its keys afterwards. Times are processor times, so other programs don't
-//! count.
+//! `cargo run --release -p spine-core --example delete_bench` deletes ranges of several sizes from a state
+//! with twice as many keys, and publishes the state after each entry as the node does. It prints the time of
+//! the deletion itself, and of the slowest entry that archives its keys afterwards. Times are processor
+//! times, so other programs don't count.
 // A benchmark measures and prints. The bans on both are for the core itself.
 #![allow(clippy::print_stdout, clippy::disallowed_types, clippy::disallowed_methods)]
 

@@ -1,7 +1,8 @@
 //! Change log: the newest events of all tables, replicated and bounded. Watchers read from it.
 //!
-//! The events of a request are stored, read and dropped together. Each request also stores the total number and size of
-//! all events up to it. So any number of old requests can be dropped in one step, whatever they hold.
+//! The events of a request are stored, read and dropped together. Each request also stores the total number
+//! and size of all events up to it. So any number of old requests can be dropped in one step, whatever they
+//! hold.
 
 use std::sync::Arc;
 
@@ -20,8 +21,8 @@ pub struct ChangeLog {
     /// Totals of the dropped events.
     dropped_totals: EventTotals,
     pub(crate) dropped: Index,
-    /// Dropped requests that still take memory. A few are freed with each new request, because freeing all at once can
-    /// take as long as thousands of writes.
+    /// Dropped requests that still take memory. A few are freed with each new request, because freeing all at
+    /// once can take as long as thousands of writes.
     leftover: Tree<Index, LoggedRequest>,
 }
 
@@ -102,9 +103,9 @@ impl ChangeLog {
         self.requests.last().map_or(self.dropped_totals, |(_, last)| last.through)
     }
 
-    /// Events from index `from` on that touch `interest`, about `max` at most. The events of one request are never
-    /// split. If events are left out, the second value is the index up to which the result is complete. It is `None` if
-    /// the result has all events.
+    /// Events from index `from` on that touch `interest`, about `max` at most. The events of one request are
+    /// never split. If events are left out, the second value is the index up to which the result is complete.
+    /// It is `None` if the result has all events.
     pub fn since(&self, from: Index, interest: &[Topic], max: usize) -> (Vec<Event>, Option<Index>) {
         let mut found: Vec<Event> = Vec::new();
         for (_, request) in self.requests.range(from..) {
@@ -139,8 +140,8 @@ impl ChangeLog {
         !numbered.any(|(event, number)| number > max || looked_for(event))
     }
 
-    /// Events of one row, the oldest first, as far as the log goes back. It scans all events. Spine itself only reads
-    /// by topic; this is for programs that embed the core and want the history of one row.
+    /// Events of one row, the oldest first, as far as the log goes back. It scans all events. Spine itself
+    /// only reads by topic; this is for programs that embed the core and want the history of one row.
     pub fn of_row(&self, row: &RowId) -> impl Iterator<Item = Event> {
         self.events().map(|(_, event)| event).filter(move |event| event.change.row() == *row)
     }
@@ -194,7 +195,8 @@ impl ChangeLog {
             }
         };
         let enough = |count| through.since(dropped_with(count).1).is_kept(quota);
-        // Finds the number of requests to drop. It is nearly always 0 or 1, but a large request may push out many.
+        // Finds the number of requests to drop. It is nearly always 0 or 1, but a large request may push out
+        // many.
         let mut too_few = 0;
         let mut count = 0;
         while !enough(count) {
@@ -290,8 +292,8 @@ mod tests {
     #[test]
     fn oldest_requests_are_dropped_whole() {
         let (mut log, mut naive) = (ChangeLog::default(), Naive::default());
-        // In unit tests the limit is 12 events. A quota that is a fraction of the default leaves room for about as many
-        // bytes.
+        // In unit tests the limit is 12 events. A quota that is a fraction of the default leaves room for
+        // about as many bytes.
         let plays = (1..400_u64)
             .map(|index| (index, index * index % 15, [1, 1, 1, 20, 40][(index / 7 % 5) as usize]));
         for (index, events, fraction) in plays {

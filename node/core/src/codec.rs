@@ -1,7 +1,8 @@
 //! Encoding of entries and rows.
 //!
-//! An encoded entry begins with a format number. Enum variants are only appended. No other file of this crate uses
-//! bincode, and golden files hold the bytes that it produces, so it can be replaced by another encoder if necessary.
+//! An encoded entry begins with a format number. Enum variants are only appended. No other file of this crate
+//! uses bincode, and golden files hold the bytes that it produces, so it can be replaced by another encoder
+//! if necessary.
 
 mod formats;
 
@@ -75,7 +76,8 @@ pub fn encode_row<T: Serialize>(row: &T) -> Vec<u8> {
     options().serialize(row).expect("a row within its bounds can be encoded")
 }
 
-/// Encodes a row as [`encode_row`] does, without measuring it first. The result has unused capacity, and isn't meant to be kept.
+/// Encodes a row as [`encode_row`] does, without measuring it first. The result has unused capacity, and
+/// isn't meant to be kept.
 pub(crate) fn encode_transient<T: Serialize>(row: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(512);
     let encoded = options().with_no_limit().serialize_into(&mut bytes, row);

@@ -1,8 +1,8 @@
 //! Commands: the only way to change the state.
 //!
-//! The leader puts requests that arrive at the same time into one [`Entry`]. Each [`Request`] of an entry gets its own
-//! [`Index`] when the entry is applied. New variants of the enums are only appended, because the numbers of the
-//! variants are in the log of every cluster.
+//! The leader puts requests that arrive at the same time into one [`Entry`]. Each [`Request`] of an entry
+//! gets its own [`Index`] when the entry is applied. New variants of the enums are only appended, because the
+//! numbers of the variants are in the log of every cluster.
 
 mod autopilot;
 mod catalog_txn;
@@ -129,8 +129,8 @@ pub struct RequestId {
     pub session: SessionId,
     /// Sequence number. The client raises it by 1 for each request.
     pub sequence: u64,
-    /// Highest sequence number up to which the client has received all responses. The outcomes up to this number may be
-    /// dropped.
+    /// Highest sequence number up to which the client has received all responses. The outcomes up to this
+    /// number may be dropped.
     pub answered_up_to: u64,
 }
 
@@ -165,26 +165,27 @@ pub enum Command {
     CaRootSet(CaRoot),
     /// Raise the feature level to this number. Proposed once every server supports it.
     RulesRaise(u32),
-    /// Set a member's status. The leader proposes it when it loses contact to a server or receives from it again.
+    /// Set a member's status. The leader proposes it when it loses contact to a server or receives from it
+    /// again.
     MemberStatus(MemberReport),
     /// Store a CA root and make it the active one, if there is none yet.
     CaRootInitial(CaRoot),
     /// Execute several conditions and operations on keys atomically.
     Txn(Txn),
-    /// Create a lease with terms: a lease can end with its node or with a check, and can delete the keys that it
-    /// locked.
+    /// Create a lease with terms: a lease can end with its node or with a check, and can delete the keys that
+    /// it locked.
     LeaseOpen(Box<LeaseOpen>),
     /// Remove a server from the members.
     MemberRemove(MemberName),
     /// Execute several operations on the catalog, on keys and on leases atomically.
     CatalogTxn(CatalogTxn),
-    /// Set the quota of the state, in bytes. Proposed by a leader that is configured with another quota than the one in
-    /// force.
+    /// Set the quota of the state, in bytes. Proposed by a leader that is configured with another quota than
+    /// the one in force.
     QuotaSet(u64),
     /// Register or replace a node, an instance and checks in one step, with details.
     Registration(Box<Registration>),
-    /// Set for how long a mass failure is held. 0 disables holding. Proposed by a leader that is configured with
-    /// another limit than the one in force.
+    /// Set for how long a mass failure is held. 0 disables holding. Proposed by a leader that is configured
+    /// with another limit than the one in force.
     HoldLimitSet(Ttl),
     /// End the hold of a mass failure.
     HoldRelease,
@@ -281,7 +282,8 @@ pub struct Register {
     pub checks: Vec<CheckDefinition>,
     /// Treatment of checks that exist already.
     pub existing: ExistingChecks,
-    /// Time to live of a registration without checks that the client repeats as a heartbeat (`--default-service-ttl`).
+    /// Time to live of a registration without checks that the client repeats as a heartbeat
+    /// (`--default-service-ttl`).
     pub heartbeat: Option<Ttl>,
 }
 
@@ -346,7 +348,8 @@ pub struct ServiceAddress {
     pub port: u16,
 }
 
-/// Weights of an instance for load balancing, by its health. With weight 0 it is registered but gets no traffic.
+/// Weights of an instance for load balancing, by its health. With weight 0 it is registered but gets no
+/// traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Weights {
     /// Weight while all checks pass.
@@ -457,7 +460,8 @@ pub struct HttpProbe {
     pub tls_skip_verify: bool,
     /// Server name for SNI and certificate verification. Empty means the host of the URL.
     pub tls_server_name: Arc<str>,
-    /// Stored for clients that set it. It has no effect: [`CheckDetails::follow_redirects`] decides about redirects.
+    /// Stored for clients that set it. It has no effect: [`CheckDetails::follow_redirects`] decides about
+    /// redirects.
     pub disable_redirects: bool,
     /// Interval and timeout.
     pub pace: Pace,
@@ -542,8 +546,8 @@ pub enum Scope {
     /// Only the named node.
     #[default]
     Node,
-    /// The named node first, then the nodes of the other servers. A client behind a load balancer needn't know which
-    /// server took its registration. Several matches are rejected as ambiguous.
+    /// The named node first, then the nodes of the other servers. A client behind a load balancer needn't
+    /// know which server took its registration. Several matches are rejected as ambiguous.
     Servers,
 }
 
@@ -569,20 +573,22 @@ pub struct CheckUpdate {
 pub enum UpdateSource {
     /// The service itself. The check must be a TTL check.
     Service,
-    /// The service itself, where the id may also be that of an instance. Then the check `service:ID` is meant. If it
-    /// doesn't exist, it is created as a TTL check with this time to live.
+    /// The service itself, where the id may also be that of an instance. Then the check `service:ID` is
+    /// meant. If it doesn't exist, it is created as a TTL check with this time to live.
     ServiceOrImplicit(Ttl),
     /// Server that probes the check.
     Probe(Assignment),
 }
 
-/// Assignment of a check to the server that probes it. A result under an outdated assignment is rejected. So a server
-/// that was cut off can't overwrite the result of its successor, not even after the check was assigned to it again.
+/// Assignment of a check to the server that probes it. A result under an outdated assignment is rejected. So
+/// a server that was cut off can't overwrite the result of its successor, not even after the check was
+/// assigned to it again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Assignment {
     /// Member that runs the probe.
     pub member: NodeName,
-    /// Index at which the check's definition last changed or the check was assigned to this member, whichever is newer.
+    /// Index at which the check's definition last changed or the check was assigned to this member, whichever
+    /// is newer.
     pub since: Index,
 }
 

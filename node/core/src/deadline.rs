@@ -1,4 +1,5 @@
-//! Deadlines of everything that expires, ordered by time. When the earliest is due, the leader proposes a `Pulse`.
+//! Deadlines of everything that expires, ordered by time. When the earliest is due, the leader proposes a
+//! `Pulse`.
 
 use std::sync::Arc;
 
@@ -56,8 +57,8 @@ impl Stamped for Deadline {
     }
 }
 
-/// Table of deadlines. Renewals move deadlines ahead. This writes only the row: the position in the queue stays, and is
-/// corrected when the queue reaches it.
+/// Table of deadlines. Renewals move deadlines ahead. This writes only the row: the position in the queue
+/// stays, and is corrected when the queue reaches it.
 #[derive(Clone, Debug, Default)]
 pub struct Deadlines {
     pub(crate) rows: Table<DeadlineKey, Deadline>,
@@ -109,8 +110,8 @@ impl Deadlines {
         self.queue.first().map(|((at, _), ())| *at)
     }
 
-    /// Removes and returns the earliest deadline that is due at `now`. Each examined position of the queue costs 1 of
-    /// `budget`.
+    /// Removes and returns the earliest deadline that is due at `now`. Each examined position of the queue
+    /// costs 1 of `budget`.
     pub fn pop(&mut self, now: Time, budget: &mut usize) -> Option<(Time, DeadlineKey)> {
         while *budget > 0 {
             let ((queued, key), ()) = self.queue.first()?;
@@ -126,7 +127,8 @@ impl Deadlines {
                 self.rows.remove(&key);
                 return Some((row.at, key));
             }
-            // The deadline was moved ahead. Even if it is due as well, deadlines with an earlier time come first.
+            // The deadline was moved ahead. Even if it is due as well, deadlines with an earlier time come
+            // first.
             let queued = self.enqueue(row.at, &key);
             self.rows.put(key, Deadline { at: row.at, queued });
         }

@@ -1,8 +1,8 @@
 //! Request sessions, by which requests are applied exactly once.
 //!
-//! A client opens a session through the log and numbers its requests. A request may be sent again, through another node
-//! or after a lost response. It is not applied again then: it gets the outcome of its first application. Outcomes are
-//! dropped once the client acknowledges them.
+//! A client opens a session through the log and numbers its requests. A request may be sent again, through
+//! another node or after a lost response. It is not applied again then: it gets the outcome of its first
+//! application. Outcomes are dropped once the client acknowledges them.
 
 use std::sync::Arc;
 
@@ -45,11 +45,11 @@ impl Stamped for [Need] {
     }
 }
 
-/// Table of request sessions. `by_deadline` is derived. Each use moves a session's deadline to a fixed time from now,
-/// so the least recently used session has the earliest deadline.
+/// Table of request sessions. `by_deadline` is derived. Each use moves a session's deadline to a fixed time
+/// from now, so the least recently used session has the earliest deadline.
 ///
-/// Outcomes are separate rows, because a server that forwards its clients' requests keeps a thousand of them in one
-/// session, and each request writes one.
+/// Outcomes are separate rows, because a server that forwards its clients' requests keeps a thousand of them
+/// in one session, and each request writes one.
 #[derive(Clone, Debug, Default)]
 pub struct Sessions {
     pub(crate) rows: Table<SessionId, Session>,
@@ -109,8 +109,8 @@ impl Sessions {
         if let Some(applied) = self.outcomes.get(&(request.session, request.sequence)) {
             return Ok(Some(applied.clone()));
         }
-        // Outcomes that remain after the acknowledgement in this request. An acknowledgement makes room only if it
-        // covers a stored outcome.
+        // Outcomes that remain after the acknowledgement in this request. An acknowledgement makes room only
+        // if it covers a stored outcome.
         let unanswered =
             (request.session, request.acknowledged().saturating_add(1))..=(request.session, u64::MAX);
         if self.outcomes.count(unanswered) >= limits::SESSION_OUTCOMES_MAX {
@@ -119,7 +119,8 @@ impl Sessions {
         Ok(None)
     }
 
-    /// Stores the outcome of a request that [`Sessions::recall`] found to be new, and drops acknowledged outcomes.
+    /// Stores the outcome of a request that [`Sessions::recall`] found to be new, and drops acknowledged
+    /// outcomes.
     pub(crate) fn remember(&mut self, request: &RequestId, applied: &Applied, needs: Vec<Need>) {
         let Some(session) = self.rows.get(&request.session).copied() else {
             return;
@@ -171,11 +172,12 @@ impl RequestId {
     }
 }
 
-/// Form in which an outcome is stored. If a success or its needs are too large, only the fact that it was applied is
-/// kept. A rejection that is too large isn't stored at all: it wrote nothing, so a repeat can be executed again.
+/// Form in which an outcome is stored. If a success or its needs are too large, only the fact that it was
+/// applied is kept. A rejection that is too large isn't stored at all: it wrote nothing, so a repeat can be
+/// executed again.
 ///
-/// A request with an outdated authorization is authorized afresh and proposed again under the same number, so its rejection
-/// isn't its outcome.
+/// A request with an outdated authorization is authorized afresh and proposed again under the same number, so
+/// its rejection isn't its outcome.
 fn outcome_to_keep(applied: &Applied, needs: &[Need]) -> Option<Applied> {
     if let Err(Rejection::StaleAuthorization(_)) = applied.result {
         return None;

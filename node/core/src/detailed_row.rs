@@ -1,7 +1,8 @@
-//! Encoding of the rows of nodes, instances and checks. Rows with details have their own form, which came with feature level 3.
+//! Encoding of the rows of nodes, instances and checks. Rows with details have their own form, which came
+//! with feature level 3.
 //!
-//! Each of these rows begins with the name of a node, which is never empty. So an empty name marks the form with
-//! details:
+//! Each of these rows begins with the name of a node, which is never empty. So an empty name marks the form
+//! with details:
 //!
 //! ```text
 //! node name, rest of the row

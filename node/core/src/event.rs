@@ -1,8 +1,8 @@
 //! Events and topics: events describe changes, and topics are what watchers wait for.
 //!
-//! Applying a request yields [`Event`]s, one for each changed row. A watcher names the [`Topic`]s that it waits for,
-//! and each event lists the topics that it touches. The hub wakes watchers by topic. A woken watcher reads the new
-//! events from the change log.
+//! Applying a request yields [`Event`]s, one for each changed row. A watcher names the [`Topic`]s that it
+//! waits for, and each event lists the topics that it touches. The hub wakes watchers by topic. A woken
+//! watcher reads the new events from the change log.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -66,25 +66,25 @@ pub enum Change {
     CaRoots(Arc<CaRoot>),
     /// Status of a member: the leader lost contact to it, or receives from it again.
     MemberStatus(Arc<Member>, Delta<Liveness>),
-    /// Instances of a service became suspects of a mass failure (`true`), or stopped being suspects. The service's
-    /// answers may change.
+    /// Instances of a service became suspects of a mass failure (`true`), or stopped being suspects. The
+    /// service's answers may change.
     Hold(ServiceName, bool),
     /// Row of a governance table. The event doesn't hold the row, because most watchers mustn't see it.
     Governance(GovernanceRowId),
     /// Secret with this name. The event doesn't hold its value.
     Secret(Arc<str>),
-    /// Item that clients store for others, such as a prepared query, was stored (`true`) or removed. The event doesn't hold
-    /// its content.
+    /// Item that clients store for others, such as a prepared query, was stored (`true`) or removed. The
+    /// event doesn't hold its content.
     Stored(StoredItem, bool),
-    /// One request deleted many keys. The change log returns one event for each key: see [`Event::each`]. It must stay the
-    /// last variant: a skipped one before others would shift their numbers when they are read.
+    /// One request deleted many keys. The change log returns one event for each key: see [`Event::each`]. It
+    /// must stay the last variant: a skipped one before others would shift their numbers when they are read.
     #[serde(skip)]
     KeysDeleted(DeletedKeys),
 }
 
 impl Event {
-    /// Splits the event into one event for each row that touches `interest`. Keys deleted by one request give the same
-    /// events as if they had been deleted separately.
+    /// Splits the event into one event for each row that touches `interest`. Keys deleted by one request give
+    /// the same events as if they had been deleted separately.
     pub fn each(&self, interest: &[Topic]) -> impl Iterator<Item = Self> + use<> {
         let touches = |change: &Change| interest.iter().any(|topic| change.touches(topic));
         let (one, many) = match &self.change {
@@ -149,9 +149,10 @@ pub enum Topic {
     CaRoots,
     /// All changes.
     All,
-    /// Endpoints of one service: its instances with their checks, and the nodes of these instances with their checks.
-    /// The state knows these nodes, so [`State::services_touched`] finds the services that an event concerns. The state
-    /// doesn't store an index for this topic: it is the newest index of the topics that it covers.
+    /// Endpoints of one service: its instances with their checks, and the nodes of these instances with their
+    /// checks. The state knows these nodes, so [`State::services_touched`] finds the services that an event
+    /// concerns. The state doesn't store an index for this topic: it is the newest index of the topics that
+    /// it covers.
     Endpoints(ServiceName),
     /// Governance tables: settings, credentials and what they refer to.
     Governance,
@@ -172,13 +173,15 @@ pub enum Topic {
     ConfigEntry(ConfigKey),
     /// Config entries of one kind. Its index is that of [`Topic::ConfigEntries`].
     ConfigKind(ConfigKind),
-    /// Rights of the holder of the token with this accessor id: the governance tables without the other tokens. The state
-    /// doesn't store an index for this topic: it is that of [`Governance`](Self::Governance).
+    /// Rights of the holder of the token with this accessor id: the governance tables without the other
+    /// tokens. The state doesn't store an index for this topic: it is that of
+    /// [`Governance`](Self::Governance).
     Rights(Arc<str>),
 }
 
 impl Topic {
-    /// Converts the topic to the form in which topics are compared: names of services and nodes in lower case.
+    /// Converts the topic to the form in which topics are compared: names of services and nodes in lower
+    /// case.
     #[must_use]
     pub fn folded(&self) -> Self {
         match self {
@@ -232,16 +235,16 @@ impl Change {
         }
     }
 
-    /// Topics that the change touches, except for [`Topic::All`] and topics of keys. The latter are intervals, so they
-    /// are matched by [`Change::key`] and [`DeletedKeys`].
+    /// Topics that the change touches, except for [`Topic::All`] and topics of keys. The latter are
+    /// intervals, so they are matched by [`Change::key`] and [`DeletedKeys`].
     pub fn topics(&self) -> Vec<Topic> {
         match self {
             Self::Key(..) | Self::KeysDeleted(_) => Vec::new(),
             Self::Node(name, delta) => {
                 let mut topics = vec![Topic::Nodes, Topic::Node(name.clone())];
                 if delta.before.is_some() && delta.after.is_some() {
-                    // Answers on checks contain the node. A new node has no checks, and the checks of a removed node
-                    // were removed before it.
+                    // Answers on checks contain the node. A new node has no checks, and the checks of a
+                    // removed node were removed before it.
                     topics.push(Topic::Checks);
                 }
                 topics
@@ -270,8 +273,8 @@ impl Change {
         if let Self::Key(key, _) = self { Some(key) } else { None }
     }
 
-    /// True if the change touches `topic`. For [`Topic::Endpoints`] a change of any node counts, because the service
-    /// may have an instance there.
+    /// True if the change touches `topic`. For [`Topic::Endpoints`] a change of any node counts, because the
+    /// service may have an instance there.
     pub fn touches(&self, topic: &Topic) -> bool {
         match topic {
             Topic::All => true,
@@ -301,8 +304,8 @@ impl Change {
 }
 
 impl State {
-    /// Services, by their names in lower case, whose [`Topic::Endpoints`] the given events touch. The events must be
-    /// those that led to this state.
+    /// Services, by their names in lower case, whose [`Topic::Endpoints`] the given events touch. The events
+    /// must be those that led to this state.
     ///
     /// An instance that has left its node since then has an event of its own, which names the service.
     pub fn services_touched(&self, events: &[Event]) -> BTreeSet<ServiceName> {
@@ -322,8 +325,9 @@ impl State {
         services
     }
 
-    /// True if nothing in `interest` has changed after index `since`. Also false if the change log doesn't reach back
-    /// that far, or if there are so many events that repeating the query is cheaper than scanning them.
+    /// True if nothing in `interest` has changed after index `since`. Also false if the change log doesn't
+    /// reach back that far, or if there are so many events that repeating the query is cheaper than scanning
+    /// them.
     pub fn is_quiet(&self, interest: &[Topic], since: Index) -> bool {
         // The indexes of these topics also rise without an event that touches them.
         let has_risen = |topic: &Topic| {

@@ -1,4 +1,5 @@
-//! Table of the state machine's features and their feature levels. [`crate::rules`] says how the level is raised.
+//! Table of the state machine's features and their feature levels. [`crate::rules`] says how the level is
+//! raised.
 
 use crate::state::State;
 

@@ -28,14 +28,14 @@ macro_rules! counter {
 }
 
 counter! {
-    /// Index: counter of the core. It is raised by 1 for each applied request, and stored in each row that the request
-    /// changed. It is the index of Consul's API, and blocking queries and watches wait for it. It is not a position of
-    /// the Raft log.
+    /// Index: counter of the core. It is raised by 1 for each applied request, and stored in each row that
+    /// the request changed. It is the index of Consul's API, and blocking queries and watches wait for it. It
+    /// is not a position of the Raft log.
     Index
 }
 counter! {
-    /// Revision: counter of etcd, only for keys. It is raised by 1 for each request that changes at least one key. A
-    /// new store is at revision 1.
+    /// Revision: counter of etcd, only for keys. It is raised by 1 for each request that changes at least one
+    /// key. A new store is at revision 1.
     Revision
 }
 counter! {
@@ -181,8 +181,8 @@ pub(crate) fn check_name(what: &str, text: &str) -> Result<(), NameError> {
 /// Key of the key/value store: raw bytes in byte order. A slash has no meaning.
 pub type Key = Bytes;
 
-/// Id of a lease. Rows that must not outlive their owner belong to a lease. An etcd lease id is the lower 64 bits, and
-/// the UUID of a Consul session is the whole number.
+/// Id of a lease. Rows that must not outlive their owner belong to a lease. An etcd lease id is the lower 64
+/// bits, and the UUID of a Consul session is the whole number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseId(pub u128);
 

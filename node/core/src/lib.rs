@@ -1,13 +1,14 @@
 //! Core of Spine: the replicated state machine of the registry, without network, disk or clock.
 //!
-//! A [`State`] holds the service catalog, the key/value store, health checks, leases and the members of the cluster.
-//! [`State::apply`] applies an [`Entry`] of the replicated log and returns the result of each request in it. A
-//! [`Query`] reads the state. This crate does no I/O, reads no clock, draws no random numbers and doesn't depend on the
-//! order of hash maps. So the same entries always give the same state on every node.
+//! A [`State`] holds the service catalog, the key/value store, health checks, leases and the members of the
+//! cluster. [`State::apply`] applies an [`Entry`] of the replicated log and returns the result of each
+//! request in it. A [`Query`] reads the state. This crate does no I/O, reads no clock, draws no random
+//! numbers and doesn't depend on the order of hash maps. So the same entries always give the same state on
+//! every node.
 //!
-//! There are two counters. [`Index`] is raised by 1 for each applied request and stored in each row that the request
-//! changed. Blocking queries and watches wait for it. [`Revision`] is etcd's counter for keys. Time is data: entries
-//! carry *cluster time*, and all deadlines use it.
+//! There are two counters. [`Index`] is raised by 1 for each applied request and stored in each row that the
+//! request changed. Blocking queries and watches wait for it. [`Revision`] is etcd's counter for keys. Time
+//! is data: entries carry *cluster time*, and all deadlines use it.
 //!
 //! ```
 //! use spine_core::{Command, Entry, GetKey, Guard, Put, Query, Repeat, Request, State, Time, Topic, WallTime};

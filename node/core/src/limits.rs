@@ -1,12 +1,13 @@
 //! Limits of the replicated state. A command beyond a limit is rejected with
-//! [`Rejection::TooLarge`](crate::Rejection::TooLarge) or [`Rejection::TooMany`](crate::Rejection::TooMany), which name
-//! the limit. The limits belong to the feature level: they must be the same on every node, and can't change for entries that
-//! were validated against them. Limits outside the state, for bodies, connections and queues, are in the `limits` modules of
-//! `spine-api` and of the node.
+//! [`Rejection::TooLarge`](crate::Rejection::TooLarge) or [`Rejection::TooMany`](crate::Rejection::TooMany),
+//! which name the limit. The limits belong to the feature level: they must be the same on every node, and
+//! can't change for entries that were validated against them. Limits outside the state, for bodies,
+//! connections and queues, are in the `limits` modules of `spine-api` and of the node.
 
 use crate::time::Ttl;
 
-/// Limit with a lower value for the scripts in `tests/bounds`. This crate's own unit tests run them and use `in_tests`.
+/// Limit with a lower value for the scripts in `tests/bounds`. This crate's own unit tests run them and use
+/// `in_tests`.
 const fn bound(value: usize, in_tests: usize) -> usize {
     if cfg!(test) { in_tests } else { value }
 }
@@ -47,15 +48,18 @@ pub const TTL_MAX: Ttl = Ttl::seconds(365 * 24 * 3600);
 pub const LEASE_TTL_MIN: Ttl = Ttl::seconds(2);
 /// Greatest number of checks with which one lease can end.
 pub const LEASE_CHECKS_MAX: usize = bound(64, 2);
-/// Greatest number of leases that end with one node. They are all marked in one entry when the node is removed.
+/// Greatest number of leases that end with one node. They are all marked in one entry when the node is
+/// removed.
 pub const NODE_LEASES_MAX: usize = bound(10_000, 2);
-/// Longest lock delay: the time after the end of a lease during which its locks can't be acquired. Limit of Consul.
+/// Longest lock delay: the time after the end of a lease during which its locks can't be acquired. Limit of
+/// Consul.
 pub const LOCK_DELAY_MAX: Ttl = Ttl::seconds(60);
 /// Time after which a lease without a time to live ends if the server of its node stays lost.
 pub const LEASE_ORPHAN_AFTER: Ttl = Ttl::seconds(60);
 /// Greatest number of locked keys and running lock delays together.
 pub const LOCKS_MAX: usize = bound(1_000_000, 4);
-/// Greatest number of conditions of a transaction, and of operations in each of its lists. Limit of Consul and etcd.
+/// Greatest number of conditions of a transaction, and of operations in each of its lists. Limit of Consul
+/// and etcd.
 pub const TXN_OPS_MAX: usize = bound(128, 3);
 /// Greatest encoded size of a transaction, in bytes.
 pub const TXN_BYTES_MAX: usize = bound(2 << 20, 1 << 10);
@@ -65,14 +69,14 @@ pub const TXN_ROWS_MAX: usize = bound(10_000, 5);
 pub const TXN_ANSWER_BYTES_MAX: usize = bound(1 << 20, 128);
 /// Greatest number of request sessions.
 pub const SESSIONS_MAX: usize = bound(10_000, 3);
-/// Greatest number of request sessions at which a client can open another one. The rest is reserved for servers, which
-/// forward requests through their own sessions. Otherwise clients could keep a newly started server from forwarding
-/// requests.
+/// Greatest number of request sessions at which a client can open another one. The rest is reserved for
+/// servers, which forward requests through their own sessions. Otherwise clients could keep a newly started
+/// server from forwarding requests.
 pub const CLIENT_SESSIONS_MAX: usize = bound(9_000, 2);
 /// Greatest number of unacknowledged outcomes in one request session.
 pub const SESSION_OUTCOMES_MAX: usize = bound(1_024, 3);
-/// Greatest size of an outcome that a session stores completely, in bytes. Of a larger one it stores only that it was
-/// applied.
+/// Greatest size of an outcome that a session stores completely, in bytes. Of a larger one it stores only
+/// that it was applied.
 pub const SESSION_OUTCOME_BYTES_MAX: usize = bound(1 << 10, 64);
 /// Idle time after which a request session can be replaced. When all sessions are in use, a new one
 /// replaces the least recently used one. This time is longer than any request is retried.
@@ -81,27 +85,28 @@ pub const SESSION_REPLACEABLE_AFTER: Ttl = Ttl::seconds(60);
 pub const SESSION_IDLE: Ttl = Ttl::seconds(3600);
 /// Greatest number of events in the change log.
 pub const LOG_EVENTS_MAX: usize = bound(100_000, 12);
-/// Greatest encoded size of the events in the change log, in bytes. It shrinks in proportion to a quota below the
-/// default. Otherwise the events of deleted rows would keep the quota full.
+/// Greatest encoded size of the events in the change log, in bytes. It shrinks in proportion to a quota below
+/// the default. Otherwise the events of deleted rows would keep the quota full.
 pub const LOG_BYTES_MAX: u64 = bound(256 << 20, 4 << 10) as u64;
 /// Greatest number of tombstones of a table. Dropping the oldest one raises the table's floor.
 pub const TOMBSTONES_MAX: usize = bound(100_000, 4);
 /// Greatest number of rows that one `Pulse` examines. The next pulse continues.
 pub const PULSE_ROWS_MAX: usize = bound(1_000, 6);
-/// Number of examined rows for which an ended one counts since level 7. Writes after a pulse wait for its work.
+/// Number of examined rows for which an ended one counts since level 7. Writes after a pulse wait for its
+/// work.
 pub(crate) const PULSE_ROW_COST: usize = bound(8, 1);
 /// Number of compacted versions that an entry drops, in addition to twice the number of its own changes.
 pub const COMPACT_VERSIONS_PER_ENTRY: usize = bound(256, 4);
 /// Greatest number of compacted versions that an entry drops, regardless of its own changes.
 pub const COMPACT_VERSIONS_MAX: usize = bound(16_384, 8);
-/// Greatest number of keys that a deletion moves into the history itself. A deletion of more keys leaves all of them to
-/// later entries.
+/// Greatest number of keys that a deletion moves into the history itself. A deletion of more keys leaves all
+/// of them to later entries.
 pub const DELETE_ARCHIVED_AT_ONCE_MAX: usize = bound(256, 4);
-/// Greatest number of deletions whose rows are not all in the history yet. A further deletion moves its rows there
-/// itself. The number is small because every read of keys looks at each of these deletions.
+/// Greatest number of deletions whose rows are not all in the history yet. A further deletion moves its rows
+/// there itself. The number is small because every read of keys looks at each of these deletions.
 pub const DELETIONS_UNARCHIVED_MAX: usize = bound(64, 2);
-/// Greatest number of keys of such a further deletion, since level 8. A larger one leaves its rows to later entries all the
-/// same. Few of those can wait, because their rows count towards the quota.
+/// Greatest number of keys of such a further deletion, since level 8. A larger one leaves its rows to later
+/// entries all the same. Few of those can wait, because their rows count towards the quota.
 pub const DELETE_ARCHIVED_IN_BACKLOG_MAX: usize = bound(10_000, 6);
 /// Greatest number of requests in one entry.
 pub const ENTRY_REQUESTS_MAX: usize = 1_024;
@@ -109,13 +114,13 @@ pub const ENTRY_REQUESTS_MAX: usize = 1_024;
 pub const ENTRY_RENEWALS_MAX: usize = bound(16_384, 3);
 /// Greatest size of an encoded entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 3 << 20;
-/// Default quota: the greatest size of the state, history included, in bytes. Above it, writes that make the state grow
-/// are rejected, but never deletes. An operator may set a smaller quota.
+/// Default quota: the greatest size of the state, history included, in bytes. Above it, writes that make the
+/// state grow are rejected, but never deletes. An operator may set a smaller quota.
 pub const STATE_BYTES_MAX: u64 = bound(4 << 30, 16 << 10) as u64;
 /// Smallest quota, in bytes. It has room for a few of the largest writes.
 pub const STATE_QUOTA_MIN: u64 = bound(16 << 20, 4 << 10) as u64;
-/// Time after which a changed output of a check is published if the check's status hasn't changed meanwhile. Default of
-/// Consul.
+/// Time after which a changed output of a check is published if the check's status hasn't changed meanwhile.
+/// Default of Consul.
 pub const OUTPUT_TOLD_AFTER: Ttl = Ttl::seconds(300);
 /// Smallest number of instances that must become critical to count as a mass failure.
 pub const MASS_FAILURE_MIN: usize = 20;
@@ -139,7 +144,8 @@ pub const CA_ROOTS_MAX: usize = bound(8, 2);
 pub const CA_ROOT_BYTES_MAX: usize = bound(64 << 10, 512);
 /// Lifetime of leaf certificates unless another is set. Default of Consul.
 pub const LEAF_TTL_DEFAULT: Ttl = Ttl::seconds(72 * 3600);
-/// Shortest lifetime of leaf certificates. Their times are whole seconds, and the last third must suffice for a renewal.
+/// Shortest lifetime of leaf certificates. Their times are whole seconds, and the last third must suffice for
+/// a renewal.
 pub const LEAF_TTL_MIN: Ttl = Ttl::seconds(6);
 /// Longest lifetime of leaf certificates. Limit of Consul.
 pub const LEAF_TTL_MAX: Ttl = Ttl::seconds(365 * 24 * 3600);
@@ -157,7 +163,8 @@ pub const GOVERNANCE_ROWS_MAX: usize = bound(10_000, 3);
 pub const GOVERNANCE_ROW_BYTES_MAX: usize = bound(768 << 10, 1 << 10);
 /// Greatest number of tokens.
 pub const TOKENS_MAX: usize = bound(100_000, 3);
-/// Greatest number of policies, of roles, of service identities and of node identities of one token, role or user.
+/// Greatest number of policies, of roles, of service identities and of node identities of one token, role or
+/// user.
 pub const ACCESS_LINKS_MAX: usize = bound(64, 2);
 /// Greatest number of authorities from the root to one that signs grants.
 pub const AUTHORITY_CHAIN_MAX: usize = bound(8, 3);
@@ -179,7 +186,8 @@ pub const AUDIT_AGE_DEFAULT: Ttl = Ttl::seconds(90 * 24 * 3600);
 pub const AUDIT_AGE_MIN: Ttl = Ttl::seconds(24 * 3600);
 /// Longest time for which an operator can choose to keep audit records.
 pub const AUDIT_AGE_MAX: Ttl = Ttl::seconds(3_650 * 24 * 3600);
-/// Greatest encoded size of all audit records, in bytes. It shrinks in proportion to a quota below the default.
+/// Greatest encoded size of all audit records, in bytes. It shrinks in proportion to a quota below the
+/// default.
 pub const AUDIT_BYTES_MAX: u64 = bound(256 << 20, 2 << 10) as u64;
 /// Number of old audit records that an entry drops, in addition to twice the number of its requests.
 pub const AUDIT_DROPPED_PER_ENTRY: usize = bound(256, 2);
@@ -195,7 +203,8 @@ pub const AUDIT_PAGE_BYTES_MAX: usize = bound(1 << 20, 128);
 pub const SECRETS_MAX: usize = bound(10_000, 2);
 /// Greatest number of versions of a secret that are kept. A further one replaces the oldest.
 pub const SECRET_VERSIONS_MAX: usize = bound(10, 3);
-/// Greatest size of an encrypted value of a secret, in bytes: 64 KiB with the nonce and the authentication tag.
+/// Greatest size of an encrypted value of a secret, in bytes: 64 KiB with the nonce and the authentication
+/// tag.
 pub const ENCRYPTED_VALUE_BYTES_MAX: usize = bound((64 << 10) + 64, 64);
 /// Greatest size of a sealed data key, or of a CA root's sealed private key, in bytes.
 pub const SEALED_KEY_BYTES_MAX: usize = bound(4 << 10, 64);
@@ -213,7 +222,8 @@ pub const PREPARED_QUERY_BYTES_MAX: usize = bound(16 << 10, 256);
 pub const QUERY_REGEX_BYTES_MAX: usize = REGEX_COMPILED_BYTES_MAX;
 /// Greatest number of compiled regular expressions of query templates that a server keeps. It is no rule.
 pub const QUERY_REGEXES_KEPT_MAX: usize = bound(128, 3);
-/// Greatest size of a new prepared query's name, and of what may follow the name of a template, in bytes. It is no rule.
+/// Greatest size of a new prepared query's name, and of what may follow the name of a template, in bytes. It
+/// is no rule.
 pub const QUERY_NAME_BYTES_MAX: usize = 512;
 /// Greatest [work](crate::work) of one command, without its deletions, in steps.
 pub const COMMAND_WORK_MAX: u64 = 500_000;
@@ -223,19 +233,22 @@ pub const ENTRY_WORK_MAX: u64 = 500_000;
 pub const READ_TXN_WORK_MAX: u64 = 20_000_000;
 /// Greatest number of targets of the resolvers in a discovery chain, failover included. Since level 8.
 pub const CHAIN_TARGETS_MAX: usize = 10_000;
-/// Greatest work of a discovery chain that may share its services with any number of other chains, in steps. Since level 8.
+/// Greatest work of a discovery chain that may share its services with any number of other chains, in steps.
+/// Since level 8.
 pub const SMALL_CHAIN_WORK_MAX: u64 = 500;
-/// Greatest length of a regular expression, in bytes. This limit and the next four aren't replicated: the server that gets a
-/// request checks them.
+/// Greatest length of a regular expression, in bytes. This limit and the next four aren't replicated: the
+/// server that gets a request checks them.
 pub const REGEX_BYTES_MAX: usize = 8 << 10;
-/// Greatest number of capture groups of a regular expression. A match needs memory for each of them in each state.
+/// Greatest number of capture groups of a regular expression. A match needs memory for each of them in each
+/// state.
 pub const REGEX_GROUPS_MAX: usize = 64;
 /// Greatest number of Unicode classes, such as `\w` or `\pL`, in a regular expression.
 pub const REGEX_CLASSES_MAX: usize = 64;
-/// Greatest number of characters in the classes of a regular expression in which case is ignored. It is a little more than
-/// Unicode has.
+/// Greatest number of characters in the classes of a regular expression in which case is ignored. It is a
+/// little more than Unicode has.
 pub const REGEX_FOLDED_MAX: usize = 1_500_000;
-/// Greatest size of a compiled regular expression, in bytes. Each repetition of a class such as `\pL` takes up to 50 KB.
+/// Greatest size of a compiled regular expression, in bytes. Each repetition of a class such as `\pL` takes
+/// up to 50 KB.
 pub const REGEX_COMPILED_BYTES_MAX: usize = 2 << 20;
 /// Greatest number of config entries.
 pub const CONFIG_ENTRIES_MAX: usize = bound(10_000, 5);
@@ -257,7 +270,8 @@ pub const MIRROR_UPDATE_BYTES_MAX: usize = bound(64 << 10, 64);
 pub const MIRROR_SAFEGUARDS_BYTES_MAX: usize = bound(1 << 20, 64);
 /// Greatest size of a value that a nested transaction writes, in bytes. Limit of etcd for a whole request.
 pub const LARGE_VALUE_BYTES_MAX: usize = 1_536 << 10;
-/// Greatest number of operations that a nested transaction executes and of rows that it compares, sorts or returns.
+/// Greatest number of operations that a nested transaction executes and of rows that it compares, sorts or
+/// returns.
 pub const NESTED_TXN_ROWS_MAX: usize = bound(50_000, 5);
 /// Greatest encoded size of the rows that a nested transaction returns, in bytes.
 pub const NESTED_TXN_ANSWER_BYTES_MAX: usize = bound(4 << 20, 64);

@@ -33,8 +33,8 @@ pub struct Member {
     pub rules: u32,
 }
 
-/// Status of a server, reported by the leader. It names the server's id as well, so that a report about a replaced
-/// server can't change its successor of the same name.
+/// Status of a server, reported by the leader. It names the server's id as well, so that a report about a
+/// replaced server can't change its successor of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
     /// Name of the server.
@@ -45,8 +45,8 @@ pub struct MemberReport {
     pub status: MemberStatus,
 }
 
-/// Name and id of a server. The id ensures that a command for a replaced server doesn't affect its successor of the
-/// same name.
+/// Name and id of a server. The id ensures that a command for a replaced server doesn't affect its successor
+/// of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberName {
     /// Name of the server.
@@ -58,8 +58,8 @@ pub struct MemberName {
 /// Addresses by the name of the service behind them, such as `https`.
 pub type Addresses = BTreeMap<Arc<str>, Arc<str>>;
 
-/// Further addresses of a server. They are not in [`Member`], because its encoding is by position and can't get new
-/// fields.
+/// Further addresses of a server. They are not in [`Member`], because its encoding is by position and can't
+/// get new fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberAddresses {
     /// Server.
@@ -88,8 +88,8 @@ impl MemberStatus {
     }
 }
 
-/// Status of a server, with its last change. A server that was never lost has no row until another server is removed. A
-/// removed server has a row while something is registered on its node.
+/// Status of a server, with its last change. A server that was never lost has no row until another server is
+/// removed. A removed server has a row while something is registered on its node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Liveness {
     /// Status.

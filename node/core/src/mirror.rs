@@ -1,14 +1,16 @@
-//! Record of the mirror: the program that copies keys and services between this cluster and the registry that it replaces.
+//! Record of the mirror: the program that copies keys and services between this cluster and the registry that
+//! it replaces.
 //!
-//! The record is the mirror's lock, and names the owner of each mirrored key. Clients write a key at its owner, and the
-//! mirror copies it to the other side. A cutover changes the owner of a prefix:
+//! The record is the mirror's lock, and names the owner of each mirrored key. Clients write a key at its
+//! owner, and the mirror copies it to the other side. A cutover changes the owner of a prefix:
 //!
 //! ```text
 //!   owner: old registry ──BeginCutover──► nobody writes ──FinishCutover──► owner: Spine
 //!                       ◄──FinishCutover── nobody writes ◄──BeginCutover──
 //! ```
 //!
-//! The mirror's [`Safeguards`] are stored beside the record, so that a mirror on any machine continues with them.
+//! The mirror's [`Safeguards`] are stored beside the record, so that a mirror on any machine continues with
+//! them.
 //!
 //! Invariants:
 //! - A confirmation belongs to the plan that it names, and ends with that plan.
@@ -31,7 +33,8 @@ use crate::{
     time::WallTime,
 };
 
-/// Name of the metadata that marks a node or an instance as a copy. Its value names the registry that has the original.
+/// Name of the metadata that marks a node or an instance as a copy. Its value names the registry that has the
+/// original.
 pub const ORIGIN_MARK: &str = "spine-mirror-origin";
 /// Beginning of the names of the nodes that hold copies.
 pub const NODE_PREFIX: &str = "mirror-";
@@ -47,7 +50,8 @@ pub struct Mirror {
     pub ownership: Ownership,
     /// Result of the last cutover, for people.
     pub cutover_notes: Vec<Arc<str>>,
-    /// Time of the last report that all copies are up to date, for people. `None` before the first copy is complete.
+    /// Time of the last report that all copies are up to date, for people. `None` before the first copy is
+    /// complete.
     pub synced: Option<WallTime>,
     /// Problems in the last report, for people.
     pub notes: Vec<Arc<str>>,
@@ -218,7 +222,8 @@ pub struct MirrorStart {
     pub origin: Arc<str>,
     /// Prefixes to mirror. The old registry owns those that aren't mirrored yet.
     pub prefixes: Vec<Key>,
-    /// True if keys of this cluster may be lost: those under a new prefix, and the copies from another origin.
+    /// True if keys of this cluster may be lost: those under a new prefix, and the copies from another
+    /// origin.
     pub overwrite: bool,
 }
 
@@ -253,12 +258,14 @@ impl MirrorUpdate {
         }
     }
 
-    /// True if the request makes the state grow by more than the record and the safeguards, which have small bounds.
+    /// True if the request makes the state grow by more than the record and the safeguards, which have small
+    /// bounds.
     pub(crate) fn grows(&self) -> bool {
         matches!(self, Self::Copy { txn, .. } if txn.grows())
     }
 
-    /// True if the request changes who holds the lock or may write, or confirms deletions, which the audit trail records.
+    /// True if the request changes who holds the lock or may write, or confirms deletions, which the audit
+    /// trail records.
     pub(crate) fn changes_ownership(&self) -> bool {
         !matches!(self, Self::Copy { .. } | Self::Report { .. } | Self::Remember { .. })
     }

@@ -1,5 +1,5 @@
-//! Results of requests. A request either has an [`Outcome`] or a [`Rejection`]. A rejection is deterministic: every
-//! node gives the same one, and a rejected request writes nothing.
+//! Results of requests. A request either has an [`Outcome`] or a [`Rejection`]. A rejection is deterministic:
+//! every node gives the same one, and a rejected request writes nothing.
 
 mod txn;
 
@@ -218,7 +218,8 @@ pub enum SecretDone {
     },
     /// A data key or a sealed form was stored.
     KeyStored,
-    /// Another key or sealed form was stored in the meantime, or the key doesn't exist any more. Nothing was written.
+    /// Another key or sealed form was stored in the meantime, or the key doesn't exist any more. Nothing was
+    /// written.
     KeyConflict,
 }
 
@@ -236,9 +237,11 @@ impl SecretDone {
 /// Result of one renewal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Renewed {
-    /// The deadline was moved and is this far ahead. `None` if the renewed lease or registration has no deadline.
+    /// The deadline was moved and is this far ahead. `None` if the renewed lease or registration has no
+    /// deadline.
     Until(Option<Ttl>),
-    /// The row does not exist or differs from what the client sent. The client's full command must be applied.
+    /// The row does not exist or differs from what the client sent. The client's full command must be
+    /// applied.
     NotARenewal,
     /// A right or a credential changed since the renewal was authorized. The leader authorizes it again.
     StaleAuthorization(Stale),
@@ -343,15 +346,16 @@ pub enum Rejection {
         /// Sequence number of the request.
         sequence: u64,
     },
-    /// The feature level can't be raised to this number: this release doesn't know it, or it isn't above the level in force.
+    /// The feature level can't be raised to this number: this release doesn't know it, or it isn't above the
+    /// level in force.
     #[error("rules {asked} can't follow rules {current}")]
     RulesUnsupported {
         /// Requested feature level.
         asked: u32,
         /// Feature level in force.
         current: u32,
-        /// Feature level in force, repeated. The newest level that a release knows must not be part of an outcome, because it
-        /// differs between releases.
+        /// Feature level in force, repeated. The newest level that a release knows must not be part of an
+        /// outcome, because it differs between releases.
         known: u32,
     },
     /// The member does not exist, or its name belongs to a server with another id.
@@ -378,8 +382,8 @@ pub enum Rejection {
     /// The author may not do this. The leader refuses such a request before it is proposed.
     #[error("{0}")]
     Forbidden(Arc<Refusal>),
-    /// A right or a credential changed between the authorization of the request and its application. The leader
-    /// authorizes it again and proposes it once more.
+    /// A right or a credential changed between the authorization of the request and its application. The
+    /// leader authorizes it again and proposes it once more.
     #[error("the authorization of the request is outdated: {0}")]
     StaleAuthorization(Stale),
     /// The first management token was created before.

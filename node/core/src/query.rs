@@ -1,10 +1,10 @@
 //! Queries: reads of the state.
 //!
-//! A query is a value that implements [`Query`]. Run on a [`State`], it gives an [`Answer`]: the value, its newest
-//! [`Index`], and the [`Interest`], which is the list of topics that the value depends on. A change outside these
-//! topics can't change the answer. A change in one of them always raises the index. So a blocking query reads the
-//! [head](Query::head), which is the answer without its value. If the index is not greater than the client's, it waits
-//! for the interest and reads the head again. Then it reads the value.
+//! A query is a value that implements [`Query`]. Run on a [`State`], it gives an [`Answer`]: the value, its
+//! newest [`Index`], and the [`Interest`], which is the list of topics that the value depends on. A change
+//! outside these topics can't change the answer. A change in one of them always raises the index. So a
+//! blocking query reads the [head](Query::head), which is the answer without its value. If the index is not
+//! greater than the client's, it waits for the interest and reads the head again. Then it reads the value.
 
 mod audit;
 mod checks;
@@ -79,12 +79,14 @@ pub trait Query: Send + Sync {
     /// Reads the answer from `state`.
     fn ask(&self, state: &State) -> Answer<Self::Value>;
 
-    /// Reads the answer without its value, to see if there is something new. Much cheaper if the value is long.
+    /// Reads the answer without its value, to see if there is something new. Much cheaper if the value is
+    /// long.
     fn head(&self, state: &State) -> Answer<()> {
         self.ask(state).with(())
     }
 
-    /// True if reading and encoding the answer may take so long that it would delay other requests noticeably.
+    /// True if reading and encoding the answer may take so long that it would delay other requests
+    /// noticeably.
     fn is_large(&self, _state: &State) -> bool {
         false
     }
@@ -92,8 +94,8 @@ pub trait Query: Send + Sync {
     /// Removes from the value everything that the reader may not read.
     ///
     /// # Errors
-    /// The need without which there is no answer. A page of a list needs the right to the whole list: with rows left
-    /// out, it would look like the last one.
+    /// The need without which there is no answer. A page of a list needs the right to the whole list: with
+    /// rows left out, it would look like the last one.
     fn restrict(&self, value: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need>;
 
     /// Modes in which reading the answer needs rights.
@@ -101,13 +103,15 @@ pub trait Query: Send + Sync {
         Secrecy::Governed
     }
 
-    /// Function that finds the checks in the value, so that their secrets can be left out. `None` if it never has one.
+    /// Function that finds the checks in the value, so that their secrets can be left out. `None` if it never
+    /// has one.
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         None
     }
 }
 
-/// Number of rows above which an answer is large. Reading and encoding this many instances takes about 0.1 ms.
+/// Number of rows above which an answer is large. Reading and encoding this many instances takes about 0.1
+/// ms.
 const LARGE_ROWS: usize = 32;
 /// Bytes of values above which an answer is large.
 const LARGE_BYTES: usize = 64 << 10;
@@ -130,8 +134,9 @@ fn has_long_values<'a>(rows: impl IntoIterator<Item = &'a Arc<KvRow>>) -> bool {
 pub struct Answer<T> {
     /// Value that was read.
     pub value: T,
-    /// Newest index of the topics in `interest`, deletions included. It never falls between two answers to one query.
-    /// It is at least 1, because clients take 0 for "no index". A cluster's first request is its leader's own.
+    /// Newest index of the topics in `interest`, deletions included. It never falls between two answers to
+    /// one query. It is at least 1, because clients take 0 for "no index". A cluster's first request is its
+    /// leader's own.
     pub index: Index,
     /// Topics that the value depends on.
     pub interest: Interest,
@@ -151,7 +156,8 @@ impl<T> Answer<T> {
     }
 }
 
-/// Head of another query as a query of its own. Its answer changes with that of the other one, and has no value.
+/// Head of another query as a query of its own. Its answer changes with that of the other one, and has no
+/// value.
 #[derive(Clone, Copy, Debug)]
 pub struct HeadOf<Q>(pub Q);
 
@@ -378,16 +384,17 @@ fn newest_index_on<'a>(
     topics.map(|topic| state.newest(&topic)).max().unwrap_or_default()
 }
 
-/// Same as [`newest_index_on`], but found in the newest events of the change log, and only for nodes that `counts`
-/// accepts. `None` if these events touch none of them. So a woken watcher needn't look at every node.
+/// Same as [`newest_index_on`], but found in the newest events of the change log, and only for nodes that
+/// `counts` accepts. `None` if these events touch none of them. So a woken watcher needn't look at every
+/// node.
 fn newest_index_in_log(
     state: &State,
     service: &ServiceName,
     counts: impl Fn(&NodeName) -> bool,
 ) -> Option<Index> {
     if !state.has_service(service) {
-        // The service's tombstone may have been dropped. Then the floor replaces it, which is newer than the last
-        // event.
+        // The service's tombstone may have been dropped. Then the floor replaces it, which is newer than the
+        // last event.
         return None;
     }
     let concerns = |topic: &Topic| match topic {

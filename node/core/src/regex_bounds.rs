@@ -1,11 +1,12 @@
 //! Regular expressions from clients, compiled in bounded time and memory.
 //!
-//! The size limit of the crate `regex` only ends the last step of a compilation. Before it, Unicode classes are looked up,
-//! and where case is ignored each character of a class is folded: `(?i)\p{Any}` takes 5 ms. So the syntax tree is checked
-//! first.
+//! The size limit of the crate `regex` only ends the last step of a compilation. Before it, Unicode classes
+//! are looked up, and where case is ignored each character of a class is folded: `(?i)\p{Any}` takes 5 ms. So
+//! the syntax tree is checked first.
 //!
-//! The classes `\w`, `\d` and `\s` and the boundary `\b` are those of Unicode, as they were for the expressions that 0.4.0 has
-//! stored. An expression that is too large with them, such as `\w{1,63}`, gets those of ASCII, as in Consul.
+//! The classes `\w`, `\d` and `\s` and the boundary `\b` are those of Unicode, as they were for the
+//! expressions that 0.4.0 has stored. An expression that is too large with them, such as `\w{1,63}`, gets
+//! those of ASCII, as in Consul.
 //!
 //! No rule of the state machine may depend on this module, because releases differ in what they accept.
 
@@ -67,7 +68,8 @@ pub enum RegexError {
     TooLarge,
 }
 
-/// Compiles a regular expression. The most expensive ones take some tens of milliseconds, whether they are accepted or not.
+/// Compiles a regular expression. The most expensive ones take some tens of milliseconds, whether they are
+/// accepted or not.
 ///
 /// # Errors
 /// The syntax is wrong, or a limit is exceeded.
@@ -76,7 +78,8 @@ pub fn compile(pattern: &str) -> Result<Regex, RegexError> {
     compile_stored(pattern)
 }
 
-/// Checks a regular expression for a proxy, which matches bytes and knows no Unicode classes. That takes about 1 ms at most.
+/// Checks a regular expression for a proxy, which matches bytes and knows no Unicode classes. That takes
+/// about 1 ms at most.
 ///
 /// # Errors
 /// The syntax is wrong, or a limit is exceeded.
@@ -97,8 +100,8 @@ fn check_tree(pattern: &str, has_unicode: bool) -> Result<(), RegexError> {
     cost.expression(&tree).map(drop)
 }
 
-/// Compiles a regular expression that is stored in the state, perhaps by a release with wider limits. Only the size is
-/// limited, so this may take seconds: keep the result.
+/// Compiles a regular expression that is stored in the state, perhaps by a release with wider limits. Only
+/// the size is limited, so this may take seconds: keep the result.
 ///
 /// # Errors
 /// The syntax is wrong, or the result is too large.
@@ -120,8 +123,8 @@ fn build(pattern: &str) -> Result<Regex, RegexError> {
     })
 }
 
-/// Text of an expression with the meanings that `\w`, `\d`, `\s`, `\b` and their negations have in Go. `None` if the syntax
-/// is wrong.
+/// Text of an expression with the meanings that `\w`, `\d`, `\s`, `\b` and their negations have in Go. `None`
+/// if the syntax is wrong.
 fn with_ascii_classes(pattern: &str) -> Option<String> {
     let tree = ast::parse::Parser::new().parse(pattern).ok()?;
     let Ok(spans) = ast::visit(&tree, Escapes(Vec::new()));
@@ -237,7 +240,8 @@ impl TreeCost<'_> {
         Ok(())
     }
 
-    /// Counts the content of brackets, or an operand of `&&`, `--` or `~~`. Returns an upper bound of its characters.
+    /// Counts the content of brackets, or an operand of `&&`, `--` or `~~`. Returns an upper bound of its
+    /// characters.
     fn folded_set(&mut self, set: &ClassSet) -> Result<usize, RegexError> {
         let characters = match set {
             ClassSet::Item(item) => self.item(item)?,
@@ -263,7 +267,8 @@ impl TreeCost<'_> {
         Ok(if is_negated { ALL_CHARACTERS } else { characters })
     }
 
-    /// Counts a class such as `\pL`. Returns the number of its characters before a negation, which follows the folding.
+    /// Counts a class such as `\pL`. Returns the number of its characters before a negation, which follows
+    /// the folding.
     fn unicode_class(&mut self, class: &ast::ClassUnicode) -> Result<usize, RegexError> {
         let mut positive = class.clone();
         positive.negated ^= class.is_negated();

@@ -1,19 +1,19 @@
-//! Feature levels: numbered versions of the state machine's behaviour. Flags, fields, commands and messages call
-//! the feature level "rules". It has nothing to do with [access rules](crate::access).
+//! Feature levels: numbered versions of the state machine's behaviour. Flags, fields, commands and messages
+//! call the feature level "rules". It has nothing to do with [access rules](crate::access).
 //!
-//! During an upgrade, servers of two releases apply the same log and must reach the same state. So the effect of
-//! an entry depends on the *feature level in force*, a number in the state, and never on the release of the
-//! server. A release that adds a command or changes the effect of one brings a new level. [`Feature`] lists what
-//! each level has.
+//! During an upgrade, servers of two releases apply the same log and must reach the same state. So the effect
+//! of an entry depends on the *feature level in force*, a number in the state, and never on the release of
+//! the server. A release that adds a command or changes the effect of one brings a new level. [`Feature`]
+//! lists what each level has.
 //!
 //! An entry raises the level ([`Command::RulesRaise`]) once the upgrade is final: either every server has
-//! supported the new level for some days, or an operator has finished the upgrade. Until then, commands of the
-//! new level are rejected ([`State::admits`]). They are rejected before they are proposed, because an older
-//! release can't even decode them, and again when they are applied. The level never falls, because the log holds
-//! commands that need it.
+//! supported the new level for some days, or an operator has finished the upgrade. Until then, commands of
+//! the new level are rejected ([`State::admits`]). They are rejected before they are proposed, because an
+//! older release can't even decode them, and again when they are applied. The level never falls, because the
+//! log holds commands that need it.
 //!
-//! The formats of entries, rows and snapshots depend on the same number: nothing is written in a format that the
-//! level in force doesn't have.
+//! The formats of entries, rows and snapshots depend on the same number: nothing is written in a format that
+//! the level in force doesn't have.
 
 use crate::{
     command::{Command, Entry},
@@ -67,7 +67,8 @@ impl State {
             return Err(Rejection::RulesUnsupported {
                 asked: level,
                 current: self.feature_level,
-                // Not `RULES_KNOWN`, because a session may store the outcome, which must not depend on the release.
+                // Not `RULES_KNOWN`, because a session may store the outcome, which must not depend on the
+                // release.
                 known: self.feature_level,
             });
         }

@@ -1,8 +1,8 @@
 //! Snapshots: the state as a sequence of chunks.
 //!
 //! A snapshot is a stream of rows, each with its length before it. The stream is cut into chunks of at most
-//! [`CHUNK_BYTES`], regardless of where rows end. The transport must keep the order of the chunks and protect each with
-//! a checksum. The digest in the header verifies the whole state.
+//! [`CHUNK_BYTES`], regardless of where rows end. The transport must keep the order of the chunks and protect
+//! each with a checksum. The digest in the header verifies the whole state.
 
 use serde::{Deserialize, Serialize};
 

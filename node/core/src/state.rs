@@ -1,9 +1,9 @@
-//! State of the registry, as a value. Its tables are persistent maps, so a clone costs next to nothing, and a reader's
-//! clone stays as it is while the next state is made.
+//! State of the registry, as a value. Its tables are persistent maps, so a clone costs next to nothing, and a
+//! reader's clone stays as it is while the next state is made.
 //!
-//! [`State::apply`] is the only way to change the state. It reads no clock, draws no random number and does no I/O. So
-//! the same entries give the same state on every node, and [`State::digest`] proves it. A command is either rejected
-//! before anything is written, or executed completely.
+//! [`State::apply`] is the only way to change the state. It reads no clock, draws no random number and does
+//! no I/O. So the same entries give the same state on every node, and [`State::digest`] proves it. A command
+//! is either rejected before anything is written, or executed completely.
 
 mod audit;
 mod ca;
@@ -192,9 +192,9 @@ impl State {
         batch
     }
 
-    /// Number of old versions that an entry drops, given the number of its changes. It drops more versions than it
-    /// makes, so that the sweep keeps up with any load. A rewritten key leaves two rows to drop: its old version and
-    /// its entry in `revisions`.
+    /// Number of old versions that an entry drops, given the number of its changes. It drops more versions
+    /// than it makes, so that the sweep keeps up with any load. A rewritten key leaves two rows to drop: its
+    /// old version and its entry in `revisions`.
     fn sweep_budget(&self, changes: usize) -> usize {
         let pace = if self.has(Feature::SweepFollowsWrites) { 2 * changes } else { 0 };
         (limits::COMPACT_VERSIONS_PER_ENTRY + pace).min(limits::COMPACT_VERSIONS_MAX)
@@ -234,7 +234,8 @@ impl State {
         (applied, w.events)
     }
 
-    /// Calls the function that executes the command. `needs` are those of the command, if they are known already.
+    /// Calls the function that executes the command. `needs` are those of the command, if they are known
+    /// already.
     fn dispatch(
         &mut self,
         w: &mut Writer,
@@ -306,8 +307,8 @@ impl State {
         Ok(())
     }
 
-    /// Sets the quota. The default is stored as `None`, so that a state whose quota was reset equals one that never had
-    /// another.
+    /// Sets the quota. The default is stored as `None`, so that a state whose quota was reset equals one that
+    /// never had another.
     fn set_quota(&mut self, bytes: u64) -> Outcome {
         self.quota = (bytes < limits::STATE_BYTES_MAX).then_some(bytes);
         Outcome::QuotaSet(bytes)
@@ -332,13 +333,14 @@ impl State {
         }
     }
 
-    /// Converts a topic to the form in which its index is stored. Before feature level 3, names were compared with regard to
-    /// case.
+    /// Converts a topic to the form in which its index is stored. Before feature level 3, names were compared
+    /// with regard to case.
     fn topic_key(&self, topic: Topic) -> Topic {
         if self.has(Feature::NamesIgnoreCase) { topic.folded() } else { topic }
     }
 
-    /// Moves the topics of removed nodes and services to the removed topics, of which a bounded number is kept.
+    /// Moves the topics of removed nodes and services to the removed topics, of which a bounded number is
+    /// kept.
     fn remove_topics(&mut self, change: &Change) {
         if let Change::Instance(_, Delta { before: Some(before), .. }) = change
             && let Some(service) = before.proxied_service()
@@ -382,7 +384,8 @@ impl State {
         self.instances_of(name).next().is_some()
     }
 
-    /// True if both names mean the same service. Before feature level 3, names were compared with regard to case.
+    /// True if both names mean the same service. Before feature level 3, names were compared with regard to
+    /// case.
     pub(crate) fn is_same_service(&self, name: &ServiceName, asked: &ServiceName) -> bool {
         name == asked || (self.has(Feature::NamesIgnoreCase) && name.folded() == asked.folded())
     }
@@ -394,8 +397,8 @@ impl State {
         instances.filter(move |instance| self.is_same_service(&instance.service.name, &asked))
     }
 
-    /// Number of changes of a check's output without a change of its status, counted by this server since it loaded the
-    /// state. Two answers with the same index may differ in these outputs.
+    /// Number of changes of a check's output without a change of its status, counted by this server since it
+    /// loaded the state. Two answers with the same index may differ in these outputs.
     pub fn outputs_changed(&self) -> u64 {
         self.outputs_changed
     }

@@ -90,7 +90,8 @@ impl<K: Ord + Clone + Serialize, V: Clone + Stamped + Serialize> Table<K, V> {
         self.rows.take_range(range)
     }
 
-    /// Takes one row out of the table. Digest and size still include it, as with [`take_range`](Self::take_range).
+    /// Takes one row out of the table. Digest and size still include it, as with
+    /// [`take_range`](Self::take_range).
     pub(crate) fn take(&mut self, key: &K) -> Option<V> {
         self.rows.remove(key)
     }
@@ -130,9 +131,10 @@ pub fn row_digest(row: &[u8]) -> u128 {
     xxhash_rust::xxh3::xxh3_128(row)
 }
 
-/// Tombstones: for each removed key of a table, the index of its removal. They keep the newest index of an interval
-/// from falling after a removal. Their number is bounded. Dropping the oldest one raises `floor`, which then counts as
-/// a removal in every interval. This can cause a needless wake-up, but never a missed one.
+/// Tombstones: for each removed key of a table, the index of its removal. They keep the newest index of an
+/// interval from falling after a removal. Their number is bounded. Dropping the oldest one raises `floor`,
+/// which then counts as a removal in every interval. This can cause a needless wake-up, but never a missed
+/// one.
 #[derive(Clone, Debug)]
 pub struct Tombstones<K> {
     pub(crate) by_key: Tree<K, Index>,

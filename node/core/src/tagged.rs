@@ -1,8 +1,9 @@
 //! Structures that can get new fields in later releases.
 //!
-//! Entries and rows are encoded by position, so an ordinary stored structure can't get new fields. A structure declared
-//! with [`tagged_fields!`] can: only the fields that differ from their defaults are encoded, each with its number. A
-//! new field is appended at the end and needs a new feature level. Stored data stays valid.
+//! Entries and rows are encoded by position, so an ordinary stored structure can't get new fields. A
+//! structure declared with [`tagged_fields!`] can: only the fields that differ from their defaults are
+//! encoded, each with its number. A new field is appended at the end and needs a new feature level. Stored
+//! data stays valid.
 
 /// Declares such a structure, and an enum with one variant for each encoded field.
 macro_rules! tagged_fields {

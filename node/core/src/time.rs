@@ -1,10 +1,12 @@
-//! Time as data. The core reads no clock: each entry carries its *cluster time*, and only this time moves deadlines.
+//! Time as data. The core reads no clock: each entry carries its *cluster time*, and only this time moves
+//! deadlines.
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// Cluster time, in milliseconds since bootstrap. The leader stamps it from its monotonic clock. It never falls.
+/// Cluster time, in milliseconds since bootstrap. The leader stamps it from its monotonic clock. It never
+/// falls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Time(pub u64);
 
@@ -32,8 +34,9 @@ impl fmt::Display for WallTime {
         let seconds = self.0 / 1_000;
         let days = seconds / 86_400;
         let second = seconds % 86_400;
-        // In this calculation years begin in March. So the leap day is the last day of its year, and all eras of 400
-        // years have the same length. The Unix epoch is 719,468 days after the start of the calculation's calendar.
+        // In this calculation years begin in March. So the leap day is the last day of its year, and all eras
+        // of 400 years have the same length. The Unix epoch is 719,468 days after the start of the
+        // calculation's calendar.
         let days = days + 719_468;
         let era = days / 146_097;
         let day = days % 146_097;

@@ -1,4 +1,5 @@
-//! Index of the last change of each topic. The index of a query's answer is the newest index of the query's topics.
+//! Index of the last change of each topic. The index of a query's answer is the newest index of the query's
+//! topics.
 
 use crate::{
     event::Topic,
@@ -13,9 +14,9 @@ impl Stamped for Index {
     }
 }
 
-/// Index of the last change of each topic, except for topics of keys: their indexes are in the key rows. The topic of a
-/// removed service or node moves to `gone`, which keeps a bounded number. The floor of `gone` replaces the indexes that
-/// it dropped.
+/// Index of the last change of each topic, except for topics of keys: their indexes are in the key rows. The
+/// topic of a removed service or node moves to `gone`, which keeps a bounded number. The floor of `gone`
+/// replaces the indexes that it dropped.
 #[derive(Clone, Debug, Default)]
 pub struct Touched {
     pub(crate) live: Table<Topic, Index>,
@@ -25,7 +26,8 @@ pub struct Touched {
 impl Touched {
     /// Records a change of `topic` at `index`.
     pub fn touch(&mut self, topic: Topic, index: Index) {
-        // Their indexes follow from other rows. Storing them would change the digest of states at every feature level.
+        // Their indexes follow from other rows. Storing them would change the digest of states at every
+        // feature level.
         if matches!(topic, Topic::ConfigEntry(_) | Topic::ConfigKind(_)) {
             return;
         }
@@ -33,7 +35,8 @@ impl Touched {
         self.live.put(topic, index);
     }
 
-    /// Merges topics whose names differ only in case. From feature level 3 on, names are compared without regard to case.
+    /// Merges topics whose names differ only in case. From feature level 3 on, names are compared without
+    /// regard to case.
     pub(crate) fn fold(&mut self) {
         let spelled = |topic: &Topic| topic.folded() != *topic;
         let live: Vec<_> = self.live.iter().map(|(topic, index)| (topic.clone(), *index)).collect();

@@ -1,16 +1,17 @@
 //! Persistent ordered map. All tables of the state are made of it.
 //!
-//! [`Tree`] is a B+tree whose nodes are shared between versions. A clone only counts a reference, and later changes of
-//! the original don't affect it. A write copies the nodes on its path that another version shares, and changes the
-//! others in place. So the first write after a clone copies a few nodes, and the following writes copy next to nothing.
+//! [`Tree`] is a B+tree whose nodes are shared between versions. A clone only counts a reference, and later
+//! changes of the original don't affect it. A write copies the nodes on its path that another version shares,
+//! and changes the others in place. So the first write after a clone copies a few nodes, and the following
+//! writes copy next to nothing.
 //!
-//! Each branch stores the number of entries and the greatest [`Index`] of each subtree. So three frequent queries take
-//! time in proportion to the tree's height, however wide the range is: the number of rows in a range ([`Tree::count`]),
-//! its newest change ([`Tree::newest`]), and the start of its page `n` ([`Tree::nth`], and `skip` on any iterator of
-//! this module).
+//! Each branch stores the number of entries and the greatest [`Index`] of each subtree. So three frequent
+//! queries take time in proportion to the tree's height, however wide the range is: the number of rows in a
+//! range ([`Tree::count`]), its newest change ([`Tree::newest`]), and the start of its page `n`
+//! ([`Tree::nth`], and `skip` on any iterator of this module).
 //!
-//! All three use the *rank* of an entry: the number of entries before it. A range of keys is converted to a range of
-//! ranks once. Counting, aggregating and iterating then use the ranks.
+//! All three use the *rank* of an entry: the number of entries before it. A range of keys is converted to a
+//! range of ranks once. Counting, aggregating and iterating then use the ranks.
 
 mod iter;
 mod node;
@@ -31,8 +32,8 @@ use crate::id::Index;
 
 /// Value with the [`Index`] of its last change, as a [`Tree`] needs it.
 ///
-/// The index must not change while the value is in a tree, because the tree stores aggregates of it. Values whose
-/// newest index is never queried return `Index(0)`, as `()` does.
+/// The index must not change while the value is in a tree, because the tree stores aggregates of it. Values
+/// whose newest index is never queried return `Index(0)`, as `()` does.
 pub trait Stamped {
     /// Index of the request that last changed this value.
     fn index(&self) -> Index;
@@ -50,9 +51,11 @@ impl<T: Stamped + ?Sized> Stamped for Arc<T> {
     }
 }
 
-/// Persistent ordered map from `K` to `V`. It also gives the number of entries and the newest [`Index`] of any range.
+/// Persistent ordered map from `K` to `V`. It also gives the number of entries and the newest [`Index`] of
+/// any range.
 ///
-/// `clone` is O(1). A range whose start is after its end is empty and doesn't panic, because ranges come from clients.
+/// `clone` is O(1). A range whose start is after its end is empty and doesn't panic, because ranges come from
+/// clients.
 pub struct Tree<K, V> {
     root: Arc<TreeNode<K, V>>,
     summary: Summary,
@@ -118,8 +121,8 @@ impl<K: Ord, V> Tree<K, V> {
         self.get(key).is_some()
     }
 
-    /// Entries whose keys are in `range`. The iterator works from both ends. O(log n) to start, O(1) for each entry;
-    /// `skip(n)` is O(log n).
+    /// Entries whose keys are in `range`. The iterator works from both ends. O(log n) to start, O(1) for each
+    /// entry; `skip(n)` is O(log n).
     pub fn range<Q: Ord + ?Sized>(&self, range: impl RangeBounds<Q>) -> Iter<'_, K, V>
     where
         K: Borrow<Q>,
@@ -171,8 +174,8 @@ impl<K: Ord, V: Stamped> Tree<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
-    /// Stores `value` under `key` and returns the previous value. An equal key in the map is kept, as in the maps of
-    /// the standard library.
+    /// Stores `value` under `key` and returns the previous value. An equal key in the map is kept, as in the
+    /// maps of the standard library.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let index = value.index();
         let (before, split) = Arc::make_mut(&mut self.root).insert(key, value, true);
@@ -200,8 +203,8 @@ impl<K: Ord + Clone, V: Clone + Stamped> Tree<K, V> {
         Some(removed)
     }
 
-    /// Removes the entries whose keys are in `range` and returns them as a tree. O(log n): subtrees that are completely
-    /// in the range are moved without being copied.
+    /// Removes the entries whose keys are in `range` and returns them as a tree. O(log n): subtrees that are
+    /// completely in the range are moved without being copied.
     pub fn take_range<Q: Ord + ?Sized>(&mut self, range: impl RangeBounds<Q>) -> Self
     where
         K: Borrow<Q>,

@@ -1,6 +1,6 @@
-//! Validation of commands: sizes, names and ranges, regardless of the state. Commands are validated before they are
-//! proposed, to save a round trip, and again when they are applied, because then the check holds whatever server
-//! proposed them.
+//! Validation of commands: sizes, names and ranges, regardless of the state. Commands are validated before
+//! they are proposed, to save a round trip, and again when they are applied, because then the check holds
+//! whatever server proposed them.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,10 +1,12 @@
-//! Work of commands, counted in steps. One step is the visit of one row, and takes about 0.1 µs in a large state.
+//! Work of commands, counted in steps. One step is the visit of one row, and takes about 0.1 µs in a large
+//! state.
 //!
-//! [`State::check_work`](crate::State::check_work) counts the steps of a command before they are done. The tables know the
-//! number of rows of any interval, so counting is much cheaper than executing. The count is used twice:
+//! [`State::check_work`](crate::State::check_work) counts the steps of a command before they are done. The
+//! tables know the number of rows of any interval, so counting is much cheaper than executing. The count is
+//! used twice:
 //!
-//! - A command above [`limits::COMMAND_WORK_MAX`] is refused: by the leader, and since level 8 also when it is applied. Steps
-//!   that delete something never count towards this limit.
+//! - A command above [`limits::COMMAND_WORK_MAX`] is refused: by the leader, and since level 8 also when it
+//!   is applied. Steps that delete something never count towards this limit.
 //! - The leader ends an entry before its requests exceed [`limits::ENTRY_WORK_MAX`]: see [`EntryWork`].
 //!
 //! The weights below decide the results of entries, so changing one needs a new feature level.

@@ -1,4 +1,5 @@
-//! Messages and clients of etcd's v3 API. Packages, names and numbers are etcd's, because its clients rely on them.
+//! Messages and clients of etcd's v3 API. Packages, names and numbers are etcd's, because its clients rely on
+//! them.
 
 #![allow(
     missing_docs,

@@ -17,16 +17,16 @@ pub(crate) type TokenHash = [u8; 32];
 
 /// Cache of verified grants, so that the signatures of a grant are checked once and not with each request.
 ///
-/// It finds a grant by the digest of its text, and doesn't keep the text. Texts whose signatures are wrong are remembered
-/// elsewhere, so a stranger can't displace the grants in use.
+/// It finds a grant by the digest of its text, and doesn't keep the text. Texts whose signatures are wrong
+/// are remembered elsewhere, so a stranger can't displace the grants in use.
 #[derive(Debug)]
 pub struct GrantCache {
     generations: Mutex<Generations>,
     forged: Mutex<ForgedGrants>,
 }
 
-/// Cached grants in two generations. A grant moves to the recent generation when it is used. When that one is full, it
-/// becomes the old one, and what was in the old one is dropped.
+/// Cached grants in two generations. A grant moves to the recent generation when it is used. When that one is
+/// full, it becomes the old one, and what was in the old one is dropped.
 #[derive(Debug)]
 struct Generations {
     recent: HashMap<TokenHash, CachedGrant>,

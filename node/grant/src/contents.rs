@@ -37,8 +37,8 @@ pub struct Contents {
 /// Block of a grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// Id by which the block is revoked, with all grants that were narrowed from it. It is the beginning of the SHA-256
-    /// digest of the block's signature.
+    /// Id by which the block is revoked, with all grants that were narrowed from it. It is the beginning of
+    /// the SHA-256 digest of the block's signature.
     pub id: Bytes,
     /// Restrictions that the block adds.
     pub restrictions: Restrictions,

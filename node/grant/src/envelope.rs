@@ -57,8 +57,8 @@ impl Envelope {
 
 /// True if a block has nothing but Ed25519 keys and no signature of a third party.
 ///
-/// The id of a block comes from its signature. With ECDSA, the format's other algorithm, anybody can change a signature
-/// into another valid one. A revoked grant would be valid again.
+/// The id of a block comes from its signature. With ECDSA, the format's other algorithm, anybody can change a
+/// signature into another valid one. A revoked grant would be valid again.
 fn is_supported(block: &SignedBlock) -> bool {
     block.next_key.algorithm == Algorithm::Ed25519 as i32 && block.external_signature.is_none()
 }

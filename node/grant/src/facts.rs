@@ -12,8 +12,8 @@
 //! dialect("consul");
 //! ```
 //!
-//! Names that aren't UTF-8 are bytes. Other tools can write these facts, too. Everything else is refused, because to
-//! ignore it could allow more than its author meant.
+//! Names that aren't UTF-8 are bytes. Other tools can write these facts, too. Everything else is refused,
+//! because to ignore it could allow more than its author meant.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -53,8 +53,8 @@ pub(crate) struct BlockFacts {
 }
 
 impl BlockFacts {
-    /// Reads a block. `symbols` has the strings of the blocks before it, and gets those of this one. `None` if the block
-    /// is damaged or says something else than these facts.
+    /// Reads a block. `symbols` has the strings of the blocks before it, and gets those of this one. `None`
+    /// if the block is damaged or says something else than these facts.
     pub(crate) fn read(block: &[u8], symbols: &mut SymbolTable) -> Option<Self> {
         let block = schema::Block::decode(block).ok()?;
         // Refuses versions of the format that are newer than the crate.

@@ -6,7 +6,8 @@ use spine_core::Index;
 
 use crate::{cache::TokenHash, limits};
 
-/// Texts of forged grants, by their hashes, so that a client that repeats one costs no further check of its signatures.
+/// Texts of forged grants, by their hashes, so that a client that repeats one costs no further check of its
+/// signatures.
 ///
 /// Another key may be registered later, so the memory is empty again after each change of the governance.
 #[derive(Debug, Default)]

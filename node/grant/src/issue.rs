@@ -82,11 +82,12 @@ pub fn issue(grant: &NewGrant, key: &SigningKey) -> Result<GrantToken, IssueErro
     checked(signed.and_then(|signed| signed.to_vec()))
 }
 
-/// Appends a block to a grant. No key is needed. The new grant has an id of its own, so it can be revoked alone.
+/// Appends a block to a grant. No key is needed. The new grant has an id of its own, so it can be revoked
+/// alone.
 ///
 /// # Errors
-/// Among others, [`IssueError::Wider`] if the new rules would allow more than the grant. This is for the user: such a
-/// block would have no effect.
+/// Among others, [`IssueError::Wider`] if the new rules would allow more than the grant. This is for the
+/// user: such a block would have no effect.
 pub fn narrow(token: &str, restrictions: &Restrictions) -> Result<GrantToken, IssueError> {
     let envelope = Envelope::open(token).map_err(|_| IssueError::Malformed)?;
     let contents = Contents::of(&envelope).map_err(|_| IssueError::Malformed)?;

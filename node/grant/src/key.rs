@@ -4,7 +4,8 @@ use std::fmt;
 
 use biscuit_auth::{Algorithm, KeyPair, PrivateKey};
 
-/// Signing key of an authority. It is a secret that no server has. `Debug` shows only the id of its public key.
+/// Signing key of an authority. It is a secret that no server has. `Debug` shows only the id of its public
+/// key.
 pub struct SigningKey(KeyPair);
 
 /// Public key of an authority.
@@ -16,7 +17,8 @@ pub struct PublicKey([u8; 32]);
 pub struct KeyId(pub u32);
 
 impl KeyId {
-    /// Id of a key, given its bytes. `None` if there are fewer than four. The key isn't checked, which costs far more.
+    /// Id of a key, given its bytes. `None` if there are fewer than four. The key isn't checked, which costs
+    /// far more.
     pub(crate) fn of(key: &[u8]) -> Option<Self> {
         key.first_chunk().map(|first| Self(u32::from_be_bytes(*first)))
     }

@@ -72,8 +72,8 @@ impl SigningKey {
         })
     }
 
-    /// Writes the key pair into a directory: [`SIGNING_KEY_FILE`] with mode 0600, and [`PUBLIC_KEY_FILE`]. The directory
-    /// is created if it doesn't exist.
+    /// Writes the key pair into a directory: [`SIGNING_KEY_FILE`] with mode 0600, and [`PUBLIC_KEY_FILE`].
+    /// The directory is created if it doesn't exist.
     pub fn write(&self, directory: &Path) -> Result<(), KeyFileError> {
         let [key, public] = [SIGNING_KEY_FILE, PUBLIC_KEY_FILE].map(|name| directory.join(name));
         if let Some(path) = [&key, &public].into_iter().find(|path| path.exists()) {

@@ -1,17 +1,18 @@
 //! Grants: credentials that an authority signs without asking a server.
 //!
-//! A grant is a token of the format Biscuit v3. Its first block has the subject, the rights and the times, signed with
-//! the key of an authority. Whoever holds a grant can [`narrow`] it: this appends a block, which can only take rights
-//! away. Each block has an id by which it can be revoked, with all grants that were narrowed from it.
+//! A grant is a token of the format Biscuit v3. Its first block has the subject, the rights and the times,
+//! signed with the key of an authority. Whoever holds a grant can [`narrow`] it: this appends a block, which
+//! can only take rights away. Each block has an id by which it can be revoked, with all grants that were
+//! narrowed from it.
 //!
 //! ```text
 //! issue ──► GrantToken ──► narrow ──► GrantToken ──► SignedGrant::check ──► SignedGrant::judge ──► Grant
 //!           SigningKey                               public keys            authorities, revocations
 //! ```
 //!
-//! The signatures of a grant are checked once, and [`GrantCache`] keeps the result. Whether the grant is accepted is
-//! judged anew when the [`Governance`](spine_core::access::Governance) has changed. Servers have public keys only, so
-//! nobody can issue a grant with what is on a server.
+//! The signatures of a grant are checked once, and [`GrantCache`] keeps the result. Whether the grant is
+//! accepted is judged anew when the [`Governance`](spine_core::access::Governance) has changed. Servers have
+//! public keys only, so nobody can issue a grant with what is on a server.
 //!
 //! ```
 //! use spine_core::{

@@ -31,8 +31,8 @@ pub struct Caveats {
 }
 
 impl Caveats {
-    /// True if an instance may be registered with this address. A host name isn't in any range, because it can be made to
-    /// lead anywhere later.
+    /// True if an instance may be registered with this address. A host name isn't in any range, because it
+    /// can be made to lead anywhere later.
     pub fn allow_instance_at(&self, address: &str) -> bool {
         self.addresses.as_ref().is_none_or(|ranges| {
             let address: Result<IpAddr, _> = address.parse();

@@ -16,8 +16,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Text of a grant, as clients send it. It is a secret, because whoever has it has the rights of the grant. `Debug`
-/// doesn't show it.
+/// Text of a grant, as clients send it. It is a secret, because whoever has it has the rights of the grant.
+/// `Debug` doesn't show it.
 #[derive(Clone)]
 pub struct GrantToken(String);
 

@@ -26,8 +26,8 @@ pub struct Grant {
     pub issued: WallTime,
 }
 
-/// Grant with valid signatures. They stay valid, so they are checked once. Whether the grant is accepted also depends on
-/// the authorities and the revocations. No part of this can be used as a credential.
+/// Grant with valid signatures. They stay valid, so they are checked once. Whether the grant is accepted also
+/// depends on the authorities and the revocations. No part of this can be used as a credential.
 #[derive(Clone, Debug)]
 pub struct SignedGrant {
     /// Key with which the first block was signed.
@@ -41,7 +41,8 @@ impl SignedGrant {
     /// Reads a grant and checks its signatures with the public keys of the registered authorities.
     ///
     /// # Errors
-    /// [`Reason::Malformed`], [`Reason::UnknownAuthority`], [`Reason::BadSignature`] or [`Reason::TooManyRules`].
+    /// [`Reason::Malformed`], [`Reason::UnknownAuthority`], [`Reason::BadSignature`] or
+    /// [`Reason::TooManyRules`].
     pub fn check(token: &str, governance: &Governance) -> Result<Self, Reason> {
         let envelope = Envelope::open(token)?;
         let key_id = envelope.key_id().ok_or(Reason::UnknownAuthority)?;
@@ -59,8 +60,8 @@ impl SignedGrant {
         })
     }
 
-    /// True if the authority still has the key with which the grant was signed. Otherwise the signatures must be checked
-    /// again.
+    /// True if the authority still has the key with which the grant was signed. Otherwise the signatures must
+    /// be checked again.
     pub fn is_current(&self, governance: &Governance) -> bool {
         let authority = governance.authorities().get(&self.claims.authority);
         authority.is_some_and(|row| row.content.key == self.signer)

@@ -11,8 +11,8 @@ use crate::Error;
 /// Pause after a first error. It doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(3);
-/// Time after which a copier's last word says nothing about the present. A copier that isn't waiting for an answer speaks after
-/// each check and each attempt, so this is longer than their intervals.
+/// Time after which a copier's last word says nothing about the present. A copier that isn't waiting for an
+/// answer speaks after each check and each attempt, so this is longer than their intervals.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const COMPARING: &str = "the comparison isn't finished";
 /// Greatest number of notes in one request. Together they stay below the size that Spine accepts.
@@ -98,7 +98,8 @@ pub(crate) fn are_updated_since(conditions: &[&Condition], time: Instant) -> boo
     conditions.iter().all(|condition| condition.progress.lock().updated >= time)
 }
 
-/// Report on all copiers. A silent one is behind, and its notes are left out, because they may not hold any more.
+/// Report on all copiers. A silent one is behind, and its notes are left out, because they may not hold any
+/// more.
 pub(crate) fn report(conditions: &[&Condition], now: Instant) -> v1::MirrorReport {
     let mut synced = true;
     let mut notes = Vec::new();

@@ -118,7 +118,8 @@ impl KeyStore for Etcd {
 
     async fn check_reads(&self, prefixes: &[Key]) -> Result<()> {
         for prefix in prefixes {
-            // etcd checks the rights for both branches of a transaction, and reads nothing for the one that it doesn't take.
+            // etcd checks the rights for both branches of a transaction, and reads nothing for the one that
+            // it doesn't take.
             let request = json!({"failure": [{"request_range": interval(prefix)}]});
             match self.call("/v3/kv/txn", &request).await {
                 Err(Error::Refused { status, .. }) if status == StatusCode::FORBIDDEN => {

@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use crate::{Error, Result};
 
-/// Time for which a watch or a blocking query waits for a change. Then it is sent again, which finds out a server that hangs.
+/// Time for which a watch or a blocking query waits for a change. Then it is sent again, which finds out a
+/// server that hangs.
 pub(crate) const WATCH_TIME: Duration = Duration::from_secs(10);
 /// Silence after which a request has failed.
 const SILENCE_MAX: Duration = Duration::from_secs(30);

@@ -1,4 +1,5 @@
-//! Decisions about the old registry as a whole: is it the same cluster, and has it gone back to an older state?
+//! Decisions about the old registry as a whole: is it the same cluster, and has it gone back to an older
+//! state?
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result, record::short_id};
 
-/// Marks by which a cluster is recognized. Consul has no id that every token can read, so each may be unknown and empty.
+/// Marks by which a cluster is recognized. Consul has no id that every token can read, so each may be unknown
+/// and empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Identity {
@@ -26,7 +28,8 @@ impl Identity {
         short_id(self.id.iter().chain(&self.servers).chain(addresses))
     }
 
-    /// True if a mark that both have differs. Servers are replaced one by one, so one common server is enough.
+    /// True if a mark that both have differs. Servers are replaced one by one, so one common server is
+    /// enough.
     fn contradicts(&self, other: &Self) -> bool {
         let differs = |one: &BTreeSet<String>, other: &BTreeSet<String>| {
             (!one.is_empty() && !other.is_empty()).then(|| one.is_disjoint(other))
@@ -45,7 +48,8 @@ pub(crate) struct KnownCluster {
     pub(crate) identity: Identity,
     /// Index or revision of its keys.
     position: u64,
-    /// Number of breaks in its history. What the mirror knew about its keys before a break isn't true any more.
+    /// Number of breaks in its history. What the mirror knew about its keys before a break isn't true any
+    /// more.
     pub(crate) epoch: u64,
 }
 

@@ -1,7 +1,8 @@
-//! Checks on which the copiers rely before they write: the old registry is the known cluster, and the credentials of both
-//! sides read all mirrored keys.
+//! Checks on which the copiers rely before they write: the old registry is the known cluster, and the
+//! credentials of both sides read all mirrored keys.
 //!
-//! No registry tells a client that its rights have changed, so the checks are repeated. The copiers share them.
+//! No registry tells a client that its rights have changed, so the checks are repeated. The copiers share
+//! them.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},

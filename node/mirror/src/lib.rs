@@ -1,4 +1,5 @@
-//! The mirror: copies keys and services between Spine and the registry that it replaces, so that clients can move one by one.
+//! The mirror: copies keys and services between Spine and the registry that it replaces, so that clients can
+//! move one by one.
 //!
 //! ```text
 //!                 ┌── keys:     from the owner of each key to the other side ──┐
@@ -8,13 +9,13 @@
 //!  operate:  cutover, confirmation, comparison and end, for the operator
 //! ```
 //!
-//! The mirror is a client of both registries, and stores nothing itself. Its lock, the owners of the keys and its safeguards
-//! are in Spine's state ([`spine_core::mirror`]). After an error a copier reads both sides again, so every write may be repeated,
-//! and the process may be killed at any time. The modules `plan` decide what to write, and the modules `guard` which deletions
-//! are held, without I/O.
+//! The mirror is a client of both registries, and stores nothing itself. Its lock, the owners of the keys and
+//! its safeguards are in Spine's state ([`spine_core::mirror`]). After an error a copier reads both sides
+//! again, so every write may be repeated, and the process may be killed at any time. The modules `plan`
+//! decide what to write, and the modules `guard` which deletions are held, without I/O.
 //!
-//! Invariant: no wrong answer makes a key vanish from both sides. If the owner has really lost a key, and nothing tells that from
-//! a client's deletion, its copy is protected only by the limit on deletions.
+//! Invariant: no wrong answer makes a key vanish from both sides. If the owner has really lost a key, and
+//! nothing tells that from a client's deletion, its copy is protected only by the limit on deletions.
 
 mod condition;
 mod consul;

@@ -48,7 +48,8 @@ pub struct CutoverOutcome {
     pub notes: Vec<String>,
 }
 
-/// Asks the running mirror to give a prefix to a side, and waits for the result. `None` is the side that doesn't own it.
+/// Asks the running mirror to give a prefix to a side, and waits for the result. `None` is the side that
+/// doesn't own it.
 ///
 /// # Errors
 /// No mirror runs, the prefix isn't mirrored, or another cutover is under way.
@@ -219,8 +220,8 @@ fn difference(side: Side, has_original: bool) -> String {
     format!("{state} in {}", pair::name(side))
 }
 
-/// Ends mirroring: lets clients write all keys in Spine, and removes the copies of instances from Spine and from `old`. Returns
-/// the number of these copies. It may be repeated.
+/// Ends mirroring: lets clients write all keys in Spine, and removes the copies of instances from Spine and
+/// from `old`. Returns the number of these copies. It may be repeated.
 ///
 /// # Errors
 /// The mirror still runs, anything is missing or held, or a registry can't be used.

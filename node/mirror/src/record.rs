@@ -84,7 +84,8 @@ impl<'a> Slot<'a> {
     }
 }
 
-/// Short name for a list of texts, which an operator can type. Every mirror gives the same list the same name.
+/// Short name for a list of texts, which an operator can type. Every mirror gives the same list the same
+/// name.
 pub(crate) fn short_id<T: AsRef<[u8]>>(parts: impl IntoIterator<Item = T>) -> String {
     let mut hash = Xxh3::new();
     for part in parts {

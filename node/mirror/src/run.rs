@@ -43,7 +43,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Settings of a mirror.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// Prefixes to mirror, beside those of earlier runs. `None` means all keys at the first start, and adds none later.
+    /// Prefixes to mirror, beside those of earlier runs. `None` means all keys at the first start, and adds
+    /// none later.
     pub prefixes: Option<Vec<Key>>,
     /// True if keys of Spine may be lost: those under a new prefix, and the copies from another address.
     pub overwrite: bool,
@@ -52,8 +53,8 @@ pub struct Settings {
 /// Mirrors until `stop` completes. While another mirror runs, this one waits to take its place.
 ///
 /// # Errors
-/// At the start, a registry can't be used, a credential can't read all that is mirrored, or the old registry is another cluster.
-/// Or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
+/// At the start, a registry can't be used, a credential can't read all that is mirrored, or the old registry
+/// is another cluster. Or Spine refuses the mirror. Other errors are logged, and the mirror tries again.
 pub fn run(
     client: Client,
     old: OldRegistry,
@@ -164,7 +165,8 @@ async fn copy(spine: &Spine, old: &OldRegistry, earlier_roots: &[Key]) -> Error 
     }
 }
 
-/// Reads the record, and removes the safeguards for which this mirror has no copier. Nobody would carry out their plans.
+/// Reads the record, and removes the safeguards for which this mirror has no copier. Nobody would carry out
+/// their plans.
 async fn current_record(spine: &Spine, old: &OldRegistry) -> Result<Record> {
     let record = spine.record().await?;
     let roots = record.ownership.roots();
@@ -181,13 +183,15 @@ async fn current_record(spine: &Spine, old: &OldRegistry) -> Result<Record> {
     Ok(record)
 }
 
-/// Reports the condition of the copiers, and wakes them while a cutover or a confirmation waits. Ends when a report is refused.
+/// Reports the condition of the copiers, and wakes them while a cutover or a confirmation waits. Ends when a
+/// report is refused.
 async fn keep_record(spine: &Spine, conditions: &[&Condition], requests: &watch::Sender<()>) -> Error {
     let mut reported = v1::MirrorReport::default();
     let mut due = Instant::now();
     loop {
         let report = condition::report(conditions, Instant::now());
-        // Spine counts the age of the copies from the report, so a repeated one needs a new word of each copier.
+        // Spine counts the age of the copies from the report, so a repeated one needs a new word of each
+        // copier.
         if report != reported || condition::are_updated_since(conditions, due) {
             match spine.update(Update::Report(report.clone())).await {
                 Ok(()) => (reported, due) = (report, Instant::now() + REPORT_INTERVAL),

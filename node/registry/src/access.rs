@@ -1,7 +1,8 @@
 //! Access control: the holder of a request's credential, and whether it may do what the request needs.
 //!
-//! The decisions are in [`spine_core::access`]. This module adds what they need from outside: the clock, the hash of a secret,
-//! and caches of the principals. The leader authorizes writes here, and each server restricts its answers.
+//! The decisions are in [`spine_core::access`]. This module adds what they need from outside: the clock, the
+//! hash of a secret, and caches of the principals. The leader authorizes writes here, and each server
+//! restricts its answers.
 
 mod holder;
 mod identities;
@@ -43,7 +44,8 @@ pub fn hash_secret(secret: &str) -> SecretHash {
     SecretHash(Sha256::digest(secret.as_bytes()).into())
 }
 
-/// Checks that a server may switch to a mode. `ports` are the options of its ports that other machines reach in plain text.
+/// Checks that a server may switch to a mode. `ports` are the options of its ports that other machines reach
+/// in plain text.
 ///
 /// # Errors
 /// [`Error::Unsafe`] if credentials would cross the network in plain text.
@@ -190,8 +192,8 @@ impl AccessControl {
         self.holders.identities.get()
     }
 
-    /// Fetches what this server needs to verify a credential. Whoever takes a request calls this before the request is
-    /// authorized, because the authorizer doesn't wait.
+    /// Fetches what this server needs to verify a credential. Whoever takes a request calls this before the
+    /// request is authorized, because the authorizer doesn't wait.
     pub async fn prepare(&self, state: &State, credential: Option<&Credential>) {
         if let (Some(Credential(text)), Some(identities)) = (credential, self.identities())
             && state.governance().settings().content.mode != Mode::Open
@@ -200,7 +202,8 @@ impl AccessControl {
         }
     }
 
-    /// Does the same in the background, for a request that can't wait. It is refused if the keys aren't there yet.
+    /// Does the same in the background, for a request that can't wait. It is refused if the keys aren't there
+    /// yet.
     pub fn begin_to_prepare(&self, state: &Arc<State>, credential: &str) {
         let Some(identities) =
             self.identities().filter(|identities| identities.needs_keys(state.governance(), credential))
@@ -219,8 +222,8 @@ impl AccessControl {
         });
     }
 
-    /// True if this server accepts a credential of another system, such as a JWT. A server that refuses it may lack the
-    /// newest keys of its issuer.
+    /// True if this server accepts a credential of another system, such as a JWT. A server that refuses it
+    /// may lack the newest keys of its issuer.
     pub fn accepts_identity(&self, state: &State, Credential(text): &Credential) -> bool {
         let identities = self.identities().filter(|_| text.contains('.'));
         identities.is_some_and(|identities| identities.identify(state.governance(), text).is_ok())
@@ -242,7 +245,8 @@ impl AccessControl {
     /// Authorizes a write that may have a number in a request session.
     ///
     /// # Errors
-    /// [`Rejection::Forbidden`] with the reason, or [`Rejection::UnknownSession`] for the session of another client.
+    /// [`Rejection::Forbidden`] with the reason, or [`Rejection::UnknownSession`] for the session of another
+    /// client.
     pub fn authorize_numbered(
         &self,
         state: &State,
@@ -320,7 +324,8 @@ impl AccessControl {
         self.enforce(state, sender.dialect, principal(&holder), needs)
     }
 
-    /// Decides whether a credential would allow an access if everything needed a right. Nothing is counted or logged.
+    /// Decides whether a credential would allow an access if everything needed a right. Nothing is counted or
+    /// logged.
     pub(crate) fn explain(&self, state: &State, sender: Sender<'_>, need: &Need) -> Decision {
         self.explain_for(state.governance(), principal(&self.holders.find(state, sender)), need)
     }
@@ -339,7 +344,8 @@ impl AccessControl {
         authorizer.decide(principal, std::slice::from_ref(need), (self.wall)())
     }
 
-    /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read everything.
+    /// Rights that restrict the answer to a query. `None` if everybody may read it, or the sender may read
+    /// everything.
     pub(crate) fn reading<Q: Query>(&self, state: &State, cx: &Context, query: &Q) -> Option<ReadRights<'_>> {
         let sender = Sender::from(cx);
         let settings = &state.governance().settings().content;
@@ -400,7 +406,8 @@ pub(crate) struct ReadRights<'a> {
     holder: Result<Holder, Reason>,
 }
 
-/// Identity of the rights that restricted an answer. Two requests with equal ones get the same answers, whoever sends them.
+/// Identity of the rights that restricted an answer. Two requests with equal ones get the same answers,
+/// whoever sends them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[doc(hidden)]
 pub struct RightsId {
@@ -468,7 +475,8 @@ impl ReadRights<'_> {
         }
     }
 
-    /// Checks the sender's credential before a read without a value. A dry run reports a refusal only when the value is read.
+    /// Checks the sender's credential before a read without a value. A dry run reports a refusal only when
+    /// the value is read.
     pub(crate) fn check(&self, state: &State) -> Result<(), Error> {
         if self.is_dry_run { Ok(()) } else { self.check_credential(state) }
     }

@@ -1,8 +1,9 @@
-//! Identity with which a request was sent: a secret that is still to be checked, or a user that is already verified.
+//! Identity with which a request was sent: a secret that is still to be checked, or a user that is already
+//! verified.
 //!
-//! [`Context`] and the message that forwards a write have one field for both, a text. Neither can get another field:
-//! programs build a `Context` with a literal, and servers of release 0.4.0 read the message. Only this module knows
-//! how a user is written in that text: `"\n{auth revision}\n{name}"`.
+//! [`Context`] and the message that forwards a write have one field for both, a text. Neither can get another
+//! field: programs build a `Context` with a literal, and servers of release 0.4.0 read the message. Only this
+//! module knows how a user is written in that text: `"\n{auth revision}\n{name}"`.
 //!
 //! No text of a client can become a user:
 //! - The text counts as a user only in a request through etcd's API.

@@ -1,5 +1,5 @@
-//! Threads for requests that compile something: regular expressions, filters and long discovery chains. That may take a
-//! second, for which the threads that serve all clients must not wait.
+//! Threads for requests that compile something: regular expressions, filters and long discovery chains. That
+//! may take a second, for which the threads that serve all clients must not wait.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,8 @@ use crate::{
     registry::{Context, Error, Registry},
 };
 
-/// Number of requests that compile at the same time. With a second one, a slow request doesn't stop all others.
+/// Number of requests that compile at the same time. With a second one, a slow request doesn't stop all
+/// others.
 const THREADS: usize = 2;
 
 static COMPILING: LazyLock<WorkQueue> =
@@ -75,7 +76,8 @@ impl WorkQueue {
     }
 }
 
-/// Runs `work` on another thread. `turn` is a permit, which is held until the work ends, even if its request is cancelled.
+/// Runs `work` on another thread. `turn` is a permit, which is held until the work ends, even if its request
+/// is cancelled.
 pub async fn run_in_turn<T: Send + 'static>(
     turn: impl Send + 'static,
     work: impl FnOnce() -> T + Send + 'static,

@@ -1,8 +1,8 @@
 //! Content of the config entries for gateways: `ingress-gateway` and `jwt-provider`.
 //!
-//! The fields are Consul's. Spine adds the files of a certificate, and to each service of a listener a path, a rate limit
-//! and checks of the caller. Other fields are stored too, as in every entry. A misspelt one might have been a check, so
-//! what has such fields isn't served.
+//! The fields are Consul's. Spine adds the files of a certificate, and to each service of a listener a path,
+//! a rate limit and checks of the caller. Other fields are stored too, as in every entry. A misspelt one
+//! might have been a check, so what has such fields isn't served.
 
 mod jwt;
 
@@ -212,7 +212,8 @@ impl GatewayTls {
 }
 
 impl GatewayRoute {
-    /// Hosts in lower case and without ports. `*` stands for any. The default is Consul's: `SERVICE.ingress.*`.
+    /// Hosts in lower case and without ports. `*` stands for any. The default is Consul's:
+    /// `SERVICE.ingress.*`.
     pub fn hosts(&self) -> BTreeSet<String> {
         if self.hosts.is_empty() {
             return [format!("{}.ingress.*", self.name.to_ascii_lowercase())].into();

@@ -216,7 +216,8 @@ fn code(error: &Error) -> Code {
     }
 }
 
-/// `UNAUTHENTICATED` means that another credential is needed, `PERMISSION_DENIED` that this one lacks a right.
+/// `UNAUTHENTICATED` means that another credential is needed, `PERMISSION_DENIED` that this one lacks a
+/// right.
 fn code_of_refusal(refusal: &Refusal) -> Code {
     match (refusal.reason, &refusal.need) {
         (Reason::KeysUnavailable, _) => Code::Unavailable,

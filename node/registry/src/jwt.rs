@@ -1,7 +1,9 @@
-//! Format and signature of JWTs, for logins and for the tokens of etcd's users. Each of the two checks its own claims.
+//! Format and signature of JWTs, for logins and for the tokens of etcd's users. Each of the two checks its
+//! own claims.
 //!
-//! There are only algorithms with public keys. So a token can't be signed by HMAC with a public key as its secret,
-//! whatever its header says. etcd's API checks its HMACs itself, with a secret that only the servers have.
+//! There are only algorithms with public keys. So a token can't be signed by HMAC with a public key as its
+//! secret, whatever its header says. etcd's API checks its HMACs itself, with a secret that only the servers
+//! have.
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::signature::{

@@ -9,8 +9,8 @@ use spine_core::limits::VALUE_BYTES_MAX;
 pub const BODY_BYTES_MAX: usize = VALUE_BYTES_MAX;
 /// Longest time for receiving the body of an HTTP request or the message of a gRPC call.
 pub const BODY_TIME_MAX: Duration = Duration::from_secs(30);
-/// Size in bytes above which a body or a message is decoded only if its credential allows something. A login with the
-/// longest JWT is smaller.
+/// Size in bytes above which a body or a message is decoded only if its credential allows something. A login
+/// with the longest JWT is smaller.
 pub const UNCHECKED_BYTES_MAX: usize = 32 << 10;
 
 /// Default deadline of a request that does not block.
@@ -54,17 +54,19 @@ pub const PRINCIPALS_CACHED_MAX: usize = 16_384;
 pub const JWT_BYTES_MAX: usize = 16 << 10;
 /// Public keys of one auth method.
 pub const ISSUER_KEYS_MAX: usize = 64;
-/// Static keys of a new auth method that fit one algorithm. They have no ids, so a forged JWT is tried with each.
+/// Static keys of a new auth method that fit one algorithm. They have no ids, so a forged JWT is tried with
+/// each.
 pub const JWT_KEYS_TRIED_MAX: usize = 8;
 /// Credentials for which a server fetches keys in the background at the same time.
 pub const PREPARED_MAX: usize = 16;
-/// Requests in the queue for compiling, including those that run. Requests with costly filters have a second queue of this
-/// length.
+/// Requests in the queue for compiling, including those that run. Requests with costly filters have a second
+/// queue of this length.
 pub const COSTLY_REQUESTS_MAX: usize = 1_024;
 /// Size of one compiled regular expression of a filter, in bytes.
 pub const FILTER_REGEX_BYTES_MAX: usize = spine_core::limits::REGEX_COMPILED_BYTES_MAX;
 
-/// Leaf certificates that one cache keeps. Further ones replace others, which are signed again when they are needed.
+/// Leaf certificates that one cache keeps. Further ones replace others, which are signed again when they are
+/// needed.
 pub const LEAVES_KEPT_MAX: usize = 4_096;
 
 /// Pairs of host and path in one `ingress-gateway`, and its listeners.

@@ -1,5 +1,5 @@
-//! Registry in memory, without a cluster, a disk or a clock. Tests of the APIs and of clients use it. Time only passes
-//! when they call [`Local::advance`].
+//! Registry in memory, without a cluster, a disk or a clock. Tests of the APIs and of clients use it. Time
+//! only passes when they call [`Local::advance`].
 
 use std::{
     collections::BTreeMap,
@@ -34,8 +34,8 @@ pub struct Local {
     hub: Hub,
     /// State to which commands are applied, and the cluster time.
     now: Mutex<(State, Time)>,
-    /// Set while there is a leader. Without one, the registry responds like a server that has had no leader for some
-    /// time.
+    /// Set while there is a leader. Without one, the registry responds like a server that has had no leader
+    /// for some time.
     led: watch::Sender<bool>,
     /// Servers by id. The value is true for a voter and false for a learner.
     votes: Mutex<BTreeMap<u64, bool>>,

@@ -26,22 +26,23 @@ pub struct Blocking {
     pub until: Instant,
 }
 
-/// Function that reads from a view. It is a trait object, so that the code that waits is compiled once for all queries.
+/// Function that reads from a view. It is a trait object, so that the code that waits is compiled once for
+/// all queries.
 pub type ViewFn<'a, T> = dyn Fn(&View) -> Result<T, Error> + Send + Sync + 'a;
 
 /// Reads that are available for each registry.
 #[async_trait]
 pub trait Read {
-    /// Runs `query` on a state that satisfies the consistency. With `blocking`, waits until the index of the result is
-    /// greater than the client's, or until the timeout.
+    /// Runs `query` on a state that satisfies the consistency. With `blocking`, waits until the index of the
+    /// result is greater than the client's, or until the timeout.
     ///
-    /// If the client's index is greater than that of this server, the read waits for it. The client may also have its
-    /// index from before the cluster's data were replaced. A linearizable read then returns the current result with its
-    /// lower index.
+    /// If the client's index is greater than that of this server, the read waits for it. The client may also
+    /// have its index from before the cluster's data were replaced. A linearizable read then returns the
+    /// current result with its lower index.
     ///
-    /// A result without changes is confirmed at the time of the response: after the timeout, a linearizable read asks
-    /// the leader again. If the server is cut off from the cluster, a waiting linearizable read fails with
-    /// [`Error::NoLeader`]. A stale read continues to wait.
+    /// A result without changes is confirmed at the time of the response: after the timeout, a linearizable
+    /// read asks the leader again. If the server is cut off from the cluster, a waiting linearizable read
+    /// fails with [`Error::NoLeader`]. A stale read continues to wait.
     async fn read<Q: Query>(
         &self,
         cx: &Context,
@@ -55,8 +56,8 @@ pub trait Read {
     /// Returns a view of the newest state that this server has applied, which may lag behind. Never waits.
     fn newest_view(&self, cx: &Context) -> View;
 
-    /// Returns the view from which [`Read::read`] answers, for requests that read more from it than one answer. `head`
-    /// gives the index of the result, and the topics that it depends on.
+    /// Returns the view from which [`Read::read`] answers, for requests that read more from it than one
+    /// answer. `head` gives the index of the result, and the topics that it depends on.
     async fn view_after(
         &self,
         cx: &Context,
@@ -64,8 +65,8 @@ pub trait Read {
         head: &ViewFn<'_, Answer<()>>,
     ) -> Result<View, Error>;
 
-    /// Returns the first view that has what the caller waits for, beginning with `seen`. `awaits` gives the topics of
-    /// which a change may bring it, and `None` once it is there. Returns `None` after the timeout.
+    /// Returns the first view that has what the caller waits for, beginning with `seen`. `awaits` gives the
+    /// topics of which a change may bring it, and `None` once it is there. Returns `None` after the timeout.
     ///
     /// # Errors
     /// [`Error::NoLeader`] if the server is cut off from the cluster, unless `seen` belongs to a stale read.
@@ -79,10 +80,12 @@ pub trait Read {
     /// Feature level in force on this server.
     fn rules(&self) -> u32;
 
-    /// Creates a cursor over the events for `interest` after `from`, as the sender of a request may read them.
+    /// Creates a cursor over the events for `interest` after `from`, as the sender of a request may read
+    /// them.
     fn events(&self, cx: &Context, interest: Interest, from: Index) -> Cursor<'_>;
 
-    /// Creates a cursor over the events for `interest` after `from`, for the program that contains the registry.
+    /// Creates a cursor over the events for `interest` after `from`, for the program that contains the
+    /// registry.
     fn watch(&self, interest: Interest, from: Index) -> Cursor<'_>;
 
     /// Creates a subscription to keys for the sender of a request.
@@ -91,8 +94,8 @@ pub trait Read {
     /// As for [`Hub::enroll`].
     fn subscribe(&self, cx: &Context) -> Result<Subscription<'_>, Error>;
 
-    /// Waits until this server is cut off from its cluster and no longer ready. It then receives no changes, so waiting
-    /// for one is pointless.
+    /// Waits until this server is cut off from its cluster and no longer ready. It then receives no changes,
+    /// so waiting for one is pointless.
     async fn cut_off(&self);
 
     /// Waits until this server begins to stop, for responses that would never end otherwise.
@@ -130,8 +133,8 @@ impl<R: Registry + ?Sized> Read for R {
             return Ok(view);
         };
         if floor > view.index() && cx.consistency == Consistency::Linearizable {
-            // The leader's index is lower than the client's, so the cluster's data were replaced. Clients start again
-            // when they see this.
+            // The leader's index is lower than the client's, so the cluster's data were replaced. Clients
+            // start again when they see this.
             return Ok(view);
         }
         let awaits = |view: &View| {
@@ -158,8 +161,8 @@ impl<R: Registry + ?Sized> Read for R {
                 return Ok(None);
             }
             let mut ticket = self.hub().enroll(&interest)?;
-            // This view includes everything that was published before the ticket was created; later publications mark
-            // the ticket.
+            // This view includes everything that was published before the ticket was created; later
+            // publications mark the ticket.
             let fresh = self.newest_view(&cx);
             if fresh.index() > view.index() {
                 let again = awaits(&fresh)?;
@@ -169,8 +172,8 @@ impl<R: Registry + ?Sized> Read for R {
                     continue;
                 }
             }
-            // A waiting request keeps no state, because that would keep all data in memory that is overwritten in the
-            // meantime.
+            // A waiting request keeps no state, because that would keep all data in memory that is
+            // overwritten in the meantime.
             drop((view, fresh));
             tokio::select! {
                 biased;
@@ -234,8 +237,8 @@ pub enum CursorError {
     Registry(#[from] Error),
 }
 
-/// Position in the change log, with an interest. Between two batches it stores only an index, not a state. While it
-/// waits, each publication that doesn't concern the interest advances it.
+/// Position in the change log, with an interest. Between two batches it stores only an index, not a state.
+/// While it waits, each publication that doesn't concern the interest advances it.
 pub struct Cursor<'a> {
     hub: &'a Hub,
     access: &'a Arc<AccessControl>,
@@ -245,8 +248,8 @@ pub struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    /// Waits for the next events. With `idle`, returns an empty batch after this time without events; everything up to
-    /// its index was read.
+    /// Waits for the next events. With `idle`, returns an empty batch after this time without events;
+    /// everything up to its index was read.
     ///
     /// # Errors
     /// [`CursorError::Compacted`] if events that it had not returned were discarded.

@@ -21,22 +21,23 @@ use crate::{
     upgrade::UpgradeStatus,
 };
 
-/// Interface between the APIs and the cluster. [`crate::read`] implements reads and watches once for all APIs, on top
-/// of [`Registry::view`] and [`Registry::hub`].
+/// Interface between the APIs and the cluster. [`crate::read`] implements reads and watches once for all
+/// APIs, on top of [`Registry::view`] and [`Registry::hub`].
 ///
 /// An implementation must satisfy these conditions:
-/// - `propose` returns after the command is durable on a majority and applied on this server, so that the next read
-///   here includes
-///   it. If this is unknown at the deadline, it returns [`Error::Unknown`], never a failure.
+/// - `propose` returns after the command is durable on a majority and applied on this server, so that the
+///   next read here includes it. If this is unknown at the deadline, it returns [`Error::Unknown`], never a
+///   failure.
 /// - `view` returns a state that satisfies the requested consistency.
 /// - The state of the hub is never older than one that `view` has returned.
-/// - `ready` reports within seconds that this server has lost contact with its cluster. Waiting reads rely on this.
+/// - `ready` reports within seconds that this server has lost contact with its cluster. Waiting reads rely on
+///   this.
 #[async_trait]
 pub trait Registry: Send + Sync + 'static {
-    /// Proposes a command. A command that only repeats existing data, such as a heartbeat or a TTL report, is sent as a
-    /// renewal, and one log entry contains many of them. Its outcome is then
-    /// [`Outcome::Renewed`] with one item. A rejection by the core is in
-    /// [`Applied::result`], or is returned as [`Error::Refused`] if it was detected before the command was proposed.
+    /// Proposes a command. A command that only repeats existing data, such as a heartbeat or a TTL report, is
+    /// sent as a renewal, and one log entry contains many of them. Its outcome is then [`Outcome::Renewed`]
+    /// with one item. A rejection by the core is in [`Applied::result`], or is returned as [`Error::Refused`]
+    /// if it was detected before the command was proposed.
     async fn propose(&self, cx: &Context, command: Command) -> Result<Applied, Error>;
 
     /// Renews a lease or another deadline.
@@ -57,8 +58,8 @@ pub trait Registry: Send + Sync + 'static {
     /// Readiness of this server ([`NodeStatus::ready`]), with notification of changes.
     fn ready(&self) -> watch::Receiver<bool>;
 
-    /// Servers by Raft node id, as the newest entry of this server's log has them. The value is true for a voter and
-    /// false for a learner. Other servers are unknown. Local, never waits.
+    /// Servers by Raft node id, as the newest entry of this server's log has them. The value is true for a
+    /// voter and false for a learner. Other servers are unknown. Local, never waits.
     fn votes(&self) -> BTreeMap<u64, bool> {
         BTreeMap::new()
     }
@@ -91,8 +92,8 @@ pub struct Context {
     pub deadline: Instant,
     /// Consistency of reads.
     pub consistency: Consistency,
-    /// Request number for the only command that this call proposes. A command that is proposed again under the same
-    /// number isn't applied again.
+    /// Request number for the only command that this call proposes. A command that is proposed again under
+    /// the same number isn't applied again.
     pub request: Option<RequestId>,
 }
 
@@ -109,8 +110,8 @@ impl Context {
         }
     }
 
-    /// Returns the same context with the default deadline from now on, for steps after a wait that may have exceeded the
-    /// old one.
+    /// Returns the same context with the default deadline from now on, for steps after a wait that may have
+    /// exceeded the old one.
     #[must_use]
     pub fn with_default_deadline(&self) -> Self {
         Self { deadline: Instant::now() + crate::limits::REQUEST_DEADLINE, ..self.clone() }
@@ -176,8 +177,8 @@ pub enum Error {
     /// There is no server with this name.
     #[error("no server is named {0:?}")]
     NoMember(Arc<str>),
-    /// The cluster could not continue to work afterwards, so nothing was done. The text contains the reason and a
-    /// remedy.
+    /// The cluster could not continue to work afterwards, so nothing was done. The text contains the reason
+    /// and a remedy.
     #[error("{0}")]
     Unsafe(Arc<str>),
     /// This server doesn't have the sealing key that protects secrets. The text says how to set it.
@@ -227,8 +228,8 @@ pub struct NodeStatus {
     pub role: Role,
     /// Name of the leader, if one is known. A leader that has lost contact with a majority reports none.
     pub leader: Option<NodeName>,
-    /// Time since the last contact with the leader. It is zero on the leader itself, or the time since its last contact
-    /// with a majority if it has lost that.
+    /// Time since the last contact with the leader. It is zero on the leader itself, or the time since its
+    /// last contact with a majority if it has lost that.
     pub last_contact: Option<Duration>,
     /// Current Raft term.
     pub term: u64,
@@ -248,8 +249,8 @@ pub struct NodeStatus {
     pub state_bytes: u64,
     /// Size in bytes above which writes that enlarge the state are rejected.
     pub state_quota: u64,
-    /// Set if the server is ready to serve. It has then applied everything that it knew to be committed at its start,
-    /// has not been without a leader for long, and its disk accepts writes.
+    /// Set if the server is ready to serve. It has then applied everything that it knew to be committed at
+    /// its start, has not been without a leader for long, and its disk accepts writes.
     pub ready: bool,
 }
 
@@ -281,8 +282,8 @@ pub enum AdminCommand {
     },
     /// Report the state of the last upgrade.
     UpgradeStatus,
-    /// Enable the newest feature level that all servers support now. Downgrading to an older release is no longer
-    /// possible afterwards.
+    /// Enable the newest feature level that all servers support now. Downgrading to an older release is no
+    /// longer possible afterwards.
     FinalizeUpgrade,
 }
 

@@ -1,8 +1,8 @@
 //! Restoring a snapshot into a running cluster.
 //!
-//! A restore is a sequence of ordinary commands, so it works through every [`Registry`], and other clients see its steps.
-//! Each command may be repeated. An interrupted restore leaves a mixture of old and restored data, and the next one
-//! finishes it.
+//! A restore is a sequence of ordinary commands, so it works through every [`Registry`], and other clients
+//! see its steps. Each command may be repeated. An interrupted restore leaves a mixture of old and restored
+//! data, and the next one finishes it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +23,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Gives the registry the keys and the catalog of a saved state.
 ///
 /// # Errors
-/// Before anything is changed: the registry has no leader, or refuses the saved data as a whole. Later: a command failed.
+/// Before anything is changed: the registry has no leader, or refuses the saved data as a whole. Later: a
+/// command failed.
 pub async fn restore(registry: &dyn Registry, cx: &Context, saved: Arc<State>) -> Result<(), Error> {
     let present = registry.view(&cx.with_default_deadline()).await?;
     let compared = tokio::task::spawn_blocking(move || present.restoration(&saved));

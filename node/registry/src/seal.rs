@@ -1,12 +1,13 @@
-//! Sealing: encryption of the keys and values that must not stand in plain text in the log, the state and its copies.
+//! Sealing: encryption of the keys and values that must not stand in plain text in the log, the state and its
+//! copies.
 //!
 //! ```text
 //!  sealing key ── seals ──► private keys of the mesh's CA
 //!  (configured)        └──► data keys ── encrypt ──► values of secrets
 //! ```
 //!
-//! Everything is encrypted with XChaCha20-Poly1305. The associated data say what the plain text is, so nobody can pass
-//! one encrypted value off as another.
+//! Everything is encrypted with XChaCha20-Poly1305. The associated data say what the plain text is, so nobody
+//! can pass one encrypted value off as another.
 
 use std::{
     fmt::{self, Write as _},
@@ -216,9 +217,9 @@ impl SealKeys {
         self.keys.iter().map(|key| &key.id)
     }
 
-    /// Key with which new data are sealed: one that all of these members have as well, so that each of them can open
-    /// it. While the servers are being restarted with a new key, this is the old one. It is also chosen while the keys of
-    /// a member aren't known.
+    /// Key with which new data are sealed: one that all of these members have as well, so that each of them
+    /// can open it. While the servers are being restarted with a new key, this is the old one. It is also
+    /// chosen while the keys of a member aren't known.
     ///
     /// # Errors
     /// [`Error::NoSealKey`] if this server has none.

@@ -1,7 +1,8 @@
-//! Secrets for services: reads, writes, and new sealing keys, for every API and for programs that embed a registry.
+//! Secrets for services: reads, writes, and new sealing keys, for every API and for programs that embed a
+//! registry.
 //!
-//! A value is encrypted here before it is proposed, and decrypted here after its sender's rights were checked. Other
-//! servers, the log and the state only have the encrypted form.
+//! A value is encrypted here before it is proposed, and decrypted here after its sender's rights were
+//! checked. Other servers, the log and the state only have the encrypted form.
 
 use std::{fmt, sync::Arc};
 
@@ -53,7 +54,8 @@ impl fmt::Debug for Plain {
     }
 }
 
-/// Writes the next version of a secret. With `expected`, only if that is the newest version; 0 stands for a new secret.
+/// Writes the next version of a secret. With `expected`, only if that is the newest version; 0 stands for a
+/// new secret.
 ///
 /// # Errors
 /// [`Error::NoSealKey`] if this server has no sealing key.
@@ -140,8 +142,8 @@ pub async fn read(
     Ok(Some(Plain { value, version: version.clone() }))
 }
 
-/// Deletes a secret with all its versions. With `expected`, only if that is the newest version. Returns false if there is
-/// no such secret, and the newest version if it is another one.
+/// Deletes a secret with all its versions. With `expected`, only if that is the newest version. Returns false
+/// if there is no such secret, and the newest version if it is another one.
 ///
 /// # Errors
 /// Those of every write.
@@ -202,8 +204,8 @@ fn own_context(cx: &Context) -> Context {
 pub struct SealStatus {
     /// Sealing keys of all servers, this one first.
     pub members: Vec<MemberSealKeys>,
-    /// Ids of the data keys and of the CA roots, with those of the keys that seal them. Release 0.3.0 didn't store the
-    /// latter.
+    /// Ids of the data keys and of the CA roots, with those of the keys that seal them. Release 0.3.0 didn't
+    /// store the latter.
     pub sealed: Vec<(String, Option<KeyId>)>,
 }
 
@@ -232,8 +234,8 @@ fn each(keys: &SealedKeysView) -> impl Iterator<Item = (Sealed<'_>, &[u8])> {
     roots.chain(data_keys.map(|(id, sealed)| (Sealed::DataKey(id), &sealed[..])))
 }
 
-/// Seals everything with the newest sealing key of this server, and begins a new data key. Returns the id of the sealing
-/// key and the number of keys that were sealed again.
+/// Seals everything with the newest sealing key of this server, and begins a new data key. Returns the id of
+/// the sealing key and the number of keys that were sealed again.
 ///
 /// # Errors
 /// [`Error::Unsafe`] with the names of the members that don't have the key.

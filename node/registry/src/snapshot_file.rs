@@ -8,8 +8,9 @@
 //!   end     3, once, last: number of chunks, their size, and a SHA-256 of everything before this frame
 //! ```
 //!
-//! A frame's checksum covers its kind, its number and its body. So a lost, duplicated or swapped frame is detected.
-//! Nothing follows the end frame, except a [trailer for etcd's tools](Writer::finish_for_etcd). All numbers are little-endian.
+//! A frame's checksum covers its kind, its number and its body. So a lost, duplicated or swapped frame is
+//! detected. Nothing follows the end frame, except a [trailer for etcd's tools](Writer::finish_for_etcd). All
+//! numbers are little-endian.
 
 use std::io::{self, Read, Write};
 
@@ -157,8 +158,8 @@ impl<W: Write> Writer<W> {
         Ok((self.totals, self.out))
     }
 
-    /// Writes the end frame, and zeros up to a multiple of 512 bytes. Returns the output and its SHA-256, which the caller
-    /// must append. etcd's tools refuse a file with another end.
+    /// Writes the end frame, and zeros up to a multiple of 512 bytes. Returns the output and its SHA-256,
+    /// which the caller must append. etcd's tools refuse a file with another end.
     ///
     /// # Errors
     /// An error of the output.

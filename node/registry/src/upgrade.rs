@@ -9,8 +9,8 @@ pub struct UpgradeStatus {
     pub rules: u32,
     /// Next feature level. If it equals `rules`, the last upgrade is final.
     pub next_rules: u32,
-    /// Time until the next feature level is enabled automatically, which ends the possibility to downgrade. `None` if
-    /// it is in force already, or if it waits for the servers in `held_by` or for an operator.
+    /// Time until the next feature level is enabled automatically, which ends the possibility to downgrade.
+    /// `None` if it is in force already, or if it waits for the servers in `held_by` or for an operator.
     pub final_in: Option<Duration>,
     /// Servers that prevent the next feature level, each with the reason and a remedy.
     pub held_by: Vec<Arc<str>>,

@@ -16,8 +16,9 @@ use crate::{
 
 /// State at one index, as the sender of a request may read it.
 ///
-/// The APIs have no other access to the state. [`View::ask`] answers all of their queries, those of watches and blocking
-/// queries included. Here, and nowhere else, an answer is restricted to what the sender may read.
+/// The APIs have no other access to the state. [`View::ask`] answers all of their queries, those of watches
+/// and blocking queries included. Here, and nowhere else, an answer is restricted to what the sender may
+/// read.
 #[derive(Clone, Debug)]
 pub struct View {
     state: Arc<State>,
@@ -38,10 +39,12 @@ impl View {
         self
     }
 
-    /// Answers a query, without the rows that the sender may not read, and without the secrets of checks that it may not write.
+    /// Answers a query, without the rows that the sender may not read, and without the secrets of checks that
+    /// it may not write.
     ///
     /// # Errors
-    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at all.
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender may not read the answer at
+    /// all.
     pub fn ask<Q: Query>(&self, query: &Q) -> Result<Answer<Q::Value>, Error> {
         let mut answer = match self.access.reading(&self.state, &self.cx, query) {
             None => query.ask(&self.state),
@@ -56,8 +59,8 @@ impl View {
     /// Answers a query without the value, to see if there is something new.
     ///
     /// # Errors
-    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any more, or if it is
-    /// about to begin a wait for an answer that it may not read at all.
+    /// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden) if the sender's credential isn't valid any
+    /// more, or if it is about to begin a wait for an answer that it may not read at all.
     pub fn head<Q: Query>(&self, query: &Q) -> Result<Answer<()>, Error> {
         let reader = self.reader(query)?;
         reader.own_head(query, reader.common_head(query))
@@ -98,20 +101,23 @@ impl View {
         self.access.explain(&self.state, (&self.cx).into(), need)
     }
 
-    /// True if the sender may read data that needs a right in the mode `writes`, too. No refusal is counted or logged.
+    /// True if the sender may read data that needs a right in the mode `writes`, too. No refusal is counted
+    /// or logged.
     #[doc(hidden)]
     pub fn allows_protected(&self, need: &Need) -> bool {
         let settings = &self.state.governance().settings().content;
         settings.mode == Mode::Open || settings.dry_run || self.explain(need).allowed
     }
 
-    /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a query.
+    /// Topic of the changes that may alter the sender's rights. `None` if they don't restrict the answer to a
+    /// query.
     pub(crate) fn rights_topic<Q: Query>(&self, query: &Q) -> Option<Topic> {
         let rights = self.access.reading(&self.state, &self.cx, query);
         rights.map(|rights| rights.topic())
     }
 
-    /// True if reading and encoding the answer may take so long that it would delay other requests noticeably.
+    /// True if reading and encoding the answer may take so long that it would delay other requests
+    /// noticeably.
     pub fn is_large<Q: Query>(&self, query: &Q) -> bool {
         query.is_large(&self.state)
     }
@@ -131,7 +137,8 @@ impl View {
         self.state.revision()
     }
 
-    /// Governance revision. The sender's rights stay the same as long as it does, until the credential expires.
+    /// Governance revision. The sender's rights stay the same as long as it does, until the credential
+    /// expires.
     pub fn governance_revision(&self) -> Index {
         self.state.governance().revision()
     }
@@ -146,8 +153,8 @@ impl View {
         self.state.outputs_changed()
     }
 
-    /// True if nothing in `interest` has changed after index `since`. May also be false if something else has changed:
-    /// see [`State::is_quiet`].
+    /// True if nothing in `interest` has changed after index `since`. May also be false if something else has
+    /// changed: see [`State::is_quiet`].
     pub fn is_quiet(&self, interest: &[Topic], since: Index) -> bool {
         self.state.is_quiet(interest, since)
     }
@@ -191,8 +198,8 @@ impl CheckedReader<'_> {
             return Ok(common);
         };
         let head = rights.with_rights(&view.state, common);
-        // A request that would be refused mustn't wait first: it would take the place of another, and learn when the answer
-        // changes. Only the first view checks that, so a wake-up costs no answer.
+        // A request that would be refused mustn't wait first: it would take the place of another, and learn
+        // when the answer changes. Only the first view checks that, so a wake-up costs no answer.
         let will_wait = view.waits_beyond.is_some_and(|floor| head.index <= floor);
         if will_wait && !view.state.governance().settings().content.dry_run {
             if view.is_large(query) {

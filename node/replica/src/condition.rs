@@ -1,5 +1,5 @@
-//! Condition of the servers: speed of their logs, clocks and releases. Each server measures its own log, polls the
-//! other servers once a second, and answers their polls.
+//! Condition of the servers: speed of their logs, clocks and releases. Each server measures its own log,
+//! polls the other servers once a second, and answers their polls.
 //!
 //! ```text
 //!  the log's thread ──► Flushes ──► Pace ──┬──► polls of other servers: `peers::ConditionService`
@@ -9,12 +9,13 @@
 //!
 //! The condition has four uses:
 //! - `spine doctor` shows it, as each server sees it.
-//! - A leader whose disk is far slower than those of the other servers [hands leadership over](decide), as long as that
-//!   has no cost. All writes go through the leader's log. They wait for its disk as soon as another server is away, or
-//!   more writes arrive than the disk takes.
-//! - The feature level of a newer release waits until all servers have run it for some time. Each server reports since when it
-//!   does ([`ReleaseRun`]).
-//! - Secrets are sealed with a new key only once all servers have it. Each server reports the ids of its sealing keys.
+//! - A leader whose disk is far slower than those of the other servers [hands leadership over](decide), as
+//!   long as that has no cost. All writes go through the leader's log. They wait for its disk as soon as
+//!   another server is away, or more writes arrive than the disk takes.
+//! - The feature level of a newer release waits until all servers have run it for some time. Each server
+//!   reports since when it does ([`ReleaseRun`]).
+//! - Secrets are sealed with a new key only once all servers have it. Each server reports the ids of its
+//!   sealing keys.
 
 pub mod decide;
 mod flushes;
@@ -42,7 +43,8 @@ use crate::{
     world::clock::Clock,
 };
 
-/// Status of this server and of the other members, as far as this server knows it: disk speed, clock, release and keys.
+/// Status of this server and of the other members, as far as this server knows it: disk speed, clock, release
+/// and keys.
 #[derive(Debug)]
 pub struct PeerStatus {
     clock: Arc<dyn Clock>,
@@ -65,14 +67,15 @@ pub struct PeerStatus {
 #[deprecated(note = "renamed to `PeerStatus`")]
 pub type Condition = PeerStatus;
 
-/// Release data of a server: since when it runs its release, and for how long it holds a newer feature level back.
+/// Release data of a server: since when it runs its release, and for how long it holds a newer feature level
+/// back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReleaseRun {
-    /// Cluster time at which the server first ran a release that knows the same feature level, with no older release since.
-    /// `None`: it hasn't recorded that yet, or its release doesn't report it.
+    /// Cluster time at which the server first ran a release that knows the same feature level, with no older
+    /// release since. `None`: it hasn't recorded that yet, or its release doesn't report it.
     pub since: Option<Time>,
-    /// Time for which the server holds a newer feature level back while it leads. `None`: until an operator enables it, or its
-    /// release doesn't report it.
+    /// Time for which the server holds a newer feature level back while it leads. `None`: until an operator
+    /// enables it, or its release doesn't report it.
     pub hold: Option<Duration>,
 }
 
@@ -87,7 +90,8 @@ pub struct KnownCondition {
     pub answer: Option<Answer>,
     /// Reason why the last poll failed, if it did.
     pub failure: Option<String>,
-    /// Ids of its sealing keys, the newest first. `None`: it has never answered, or its release doesn't report them.
+    /// Ids of its sealing keys, the newest first. `None`: it has never answered, or its release doesn't
+    /// report them.
     pub seal_keys: Option<Vec<KeyId>>,
 }
 
@@ -98,7 +102,8 @@ pub struct Answer {
     pub at: Duration,
     /// Time from the request to the response.
     pub round_trip: Duration,
-    /// Milliseconds by which the member's wall clock is ahead of this server's, give or take half of the round trip.
+    /// Milliseconds by which the member's wall clock is ahead of this server's, give or take half of the
+    /// round trip.
     pub ahead_ms: i64,
     /// Speed of its log.
     pub pace: Pace,
@@ -113,7 +118,8 @@ pub struct Answer {
 }
 
 impl PeerStatus {
-    /// Creates the condition of a server that expects responses of other servers within `timing`. Nothing is known of them yet.
+    /// Creates the condition of a server that expects responses of other servers within `timing`. Nothing is
+    /// known of them yet.
     pub fn new(clock: Arc<dyn Clock>, timing: Timing) -> Self {
         Self {
             clock,
@@ -190,8 +196,8 @@ impl PeerStatus {
         aged.collect()
     }
 
-    /// Release data of all servers, including this one, whose node id is `own`. Servers that didn't answer the last
-    /// poll are left out.
+    /// Release data of all servers, including this one, whose node id is `own`. Servers that didn't answer
+    /// the last poll are left out.
     pub fn releases(&self, own: u64) -> BTreeMap<u64, ReleaseRun> {
         let peers = self.peers.lock();
         let answered = peers.iter().filter(|(_, seen)| seen.failure.is_none());
@@ -222,8 +228,8 @@ impl PeerStatus {
         self.root_key_file.get_or_init(|| file);
     }
 
-    /// Requests for a new root key, by server. `own` is the node id of this one. Servers that didn't answer the last poll
-    /// are left out.
+    /// Requests for a new root key, by server. `own` is the node id of this one. Servers that didn't answer
+    /// the last poll are left out.
     pub fn root_key_requests(&self, own: u64) -> BTreeMap<u64, RootKeyRequest> {
         let peers = self.peers.lock();
         let answered = peers.iter().filter(|(_, seen)| seen.failure.is_none());

@@ -1,4 +1,5 @@
-//! Outgoing connections of probes, logins and the host agent: TCP over a [`Net`], TLS, and one HTTP/1 exchange.
+//! Outgoing connections of probes, logins and the host agent: TCP over a [`Net`], TLS, and one HTTP/1
+//! exchange.
 //!
 //! Nothing here has a timeout, follows a redirect or keeps a connection. Each caller decides that for itself.
 
@@ -40,17 +41,18 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// Returns true if this server may not connect to the target. The error says nothing about the target then.
+    /// Returns true if this server may not connect to the target. The error says nothing about the target
+    /// then.
     pub(crate) fn is_denied(&self) -> bool {
         matches!(self, Self::Denied(_))
     }
 }
 
-/// Connects to the first address of a host that `guard` allows and that accepts the connection. Only a host that an
-/// operator has configured may go without a guard.
+/// Connects to the first address of a host that `guard` allows and that accepts the connection. Only a host
+/// that an operator has configured may go without a guard.
 ///
-/// The name is resolved once, and the same addresses are checked and connected to. So a name that later resolves to
-/// something else can't bypass the check.
+/// The name is resolved once, and the same addresses are checked and connected to. So a name that later
+/// resolves to something else can't bypass the check.
 ///
 /// # Errors
 /// [`DialError`].

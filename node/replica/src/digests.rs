@@ -1,10 +1,11 @@
-//! Comparison of the servers' states by their digests. All servers should hold the same state, because it follows from
-//! the log. This module checks that they do.
+//! Comparison of the servers' states by their digests. All servers should hold the same state, because it
+//! follows from the log. This module checks that they do.
 //!
-//! The task that applies entries records a *mark*, a [`DigestAtIndex`], whenever the index passes a multiple of 1,000. That is after the
-//! same entry on every server. Each server asks the other servers for their marks about once a second ([`peers`]), and
-//! compares them with its own ([`compare`]). A server that a majority of the voters contradicts has a wrong state, and
-//! ends before more is read from it. A peer that differs is named in the log and counted.
+//! The task that applies entries records a *mark*, a [`DigestAtIndex`], whenever the index passes a multiple
+//! of 1,000. That is after the same entry on every server. Each server asks the other servers for their marks
+//! about once a second ([`peers`]), and compares them with its own ([`compare`]). A server that a majority of
+//! the voters contradicts has a wrong state, and ends before more is read from it. A peer that differs is
+//! named in the log and counted.
 
 mod compare;
 pub mod peers;
@@ -51,8 +52,8 @@ impl fmt::Display for DigestAtIndex {
 pub struct Marks(Mutex<VecDeque<DigestAtIndex>>);
 
 impl Marks {
-    /// Records a mark if the entry that was just applied to `state` passed a multiple of 1,000. `before` is the index
-    /// of the state before that entry.
+    /// Records a mark if the entry that was just applied to `state` passed a multiple of 1,000. `before` is
+    /// the index of the state before that entry.
     pub fn record(&self, before: Index, state: &State) {
         let index = state.index();
         if index.0 / MARK_EVERY == before.0 / MARK_EVERY {

@@ -5,10 +5,10 @@
 //!  registry::barrier ┘  (link.rs)                                               as its own clients' requests
 //! ```
 //!
-//! Requests that arrive while calls are in progress are sent together in the next call, as the leader puts them
-//! together into entries. Each gets an answer of its own. A request that was sent and not answered is sent again to the
-//! next leader, under the number that it has in this node's own request session ([`session`]), so that it is applied
-//! once. Requests that arrive at [`service`] are never forwarded again.
+//! Requests that arrive while calls are in progress are sent together in the next call, as the leader puts
+//! them together into entries. Each gets an answer of its own. A request that was sent and not answered is
+//! sent again to the next leader, under the number that it has in this node's own request session
+//! ([`session`]), so that it is applied once. Requests that arrive at [`service`] are never forwarded again.
 
 pub mod link;
 pub mod service;

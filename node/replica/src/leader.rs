@@ -1,8 +1,8 @@
-//! Duties of a leader: it marks servers as failed or alive, ends what has expired, keeps cluster time in the log
-//! current, compacts history, and raises the feature level.
+//! Duties of a leader: it marks servers as failed or alive, ends what has expired, keeps cluster time in the
+//! log current, compacts history, and raises the feature level.
 //!
-//! The task that submits entries calls [`Duties::due`] many times a second. This module only decides, from what it is
-//! given.
+//! The task that submits entries calls [`Duties::due`] many times a second. This module only decides, from
+//! what it is given.
 
 #[cfg(test)]
 mod applied;
@@ -33,21 +33,22 @@ use crate::{
     raft::Timing,
 };
 
-/// Longest time without an entry while any deadline exists. After a restart of all voters, cluster time continues from
-/// the last entry.
+/// Longest time without an entry while any deadline exists. After a restart of all voters, cluster time
+/// continues from the last entry.
 pub const ENTRY_EVERY: Duration = Duration::from_secs(5);
-/// Interval at which entries are made while old versions of keys are being deleted. Each entry deletes some of them, so
-/// empty ones are made if there are no others.
+/// Interval at which entries are made while old versions of keys are being deleted. Each entry deletes some
+/// of them, so empty ones are made if there are no others.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
-/// Longest time without an entry while a newer feature level waits. That wait is measured in cluster time, which continues from
-/// the last entry after a restart of all voters.
+/// Longest time without an entry while a newer feature level waits. That wait is measured in cluster time,
+/// which continues from the last entry after a restart of all voters.
 const STAMP_EVERY: Duration = Duration::from_mins(10);
 
-/// Shortest time between two pulses. Deadlines within this time of each other are ended by one pulse. It is a fraction
-/// of the delay that deadlines may have.
+/// Shortest time between two pulses. Deadlines within this time of each other are ended by one pulse. It is a
+/// fraction of the delay that deadlines may have.
 const PULSE_EVERY: Duration = Duration::from_millis(50);
-/// An entry that continues the work of a pulse holds one pulse for each such time that the last entry took. Entries are thus as
-/// short as ending 20,000 rows a second allows. They grow with a slow processor, a slow disk or a long distance.
+/// An entry that continues the work of a pulse holds one pulse for each such time that the last entry took.
+/// Entries are thus as short as ending 20,000 rows a second allows. They grow with a slow processor, a slow
+/// disk or a long distance.
 const TIME_PER_PULSE: Duration = Duration::from_millis(6);
 
 /// Settings of a node for the time in which it leads.
@@ -249,8 +250,8 @@ impl Duties {
         }
     }
 
-    /// Returns whether a deadline is reached, and every renewal that existed at that moment is applied. So renewals
-    /// that came in time count, and later ones delay nothing.
+    /// Returns whether a deadline is reached, and every renewal that existed at that moment is applied. So
+    /// renewals that came in time count, and later ones delay nothing.
     fn may_pulse(&mut self, view: View<'_>) -> bool {
         let Some(deadline) = view.state.next_deadline() else {
             return false;
@@ -291,8 +292,8 @@ pub fn log_change(command: &Command) {
 
 /// Server in the state that is no longer a member by the log. It was a member when it was added to the state.
 ///
-/// A server is left out if another one of its name has replaced it. The new server's row replaces the old one, with
-/// everything that depends on it.
+/// A server is left out if another one of its name has replaced it. The new server's row replaces the old
+/// one, with everything that depends on it.
 fn removed_member(view: View<'_>) -> Option<MemberName> {
     if view.members.is_empty() {
         return None;
@@ -512,8 +513,8 @@ mod tests {
         let named = |members: &[(u64, &str)]| -> BTreeMap<_, _> {
             members.iter().map(|(id, name)| (*id, (*name).to_owned())).collect()
         };
-        // The members are unknown, or it is one, or another server of its name has replaced it and is not announced
-        // yet.
+        // The members are unknown, or it is one, or another server of its name has replaced it and is not
+        // announced yet.
         for members in [named(&[]), named(&[(1, "n1"), (2, "n2")]), named(&[(1, "n1"), (3, "n2")])] {
             let members = &members;
             let view = view(&state, 50);

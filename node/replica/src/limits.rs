@@ -1,19 +1,19 @@
 //! Limits on what clients, peers and targets of probes can make a server hold or wait for.
 //!
-//! `spine_core::limits` has the limits of the replicated state, `spine_registry::limits` those of the dialects. Whatever
-//! exceeds a limit is refused, cut off, or has to wait. A test reaches each of them.
+//! `spine_core::limits` has the limits of the replicated state, `spine_registry::limits` those of the
+//! dialects. Whatever exceeds a limit is refused, cut off, or has to wait. A test reaches each of them.
 
 use std::time::Duration;
 
 /// Time for a client's TLS handshake, which takes two round trips and a signature.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// Time for a client of a gRPC port, or of the port for peers, to send the HTTP/2 preface with which every such client
-/// begins.
+/// Time for a client of a gRPC port, or of the port for peers, to send the HTTP/2 preface with which every
+/// such client begins.
 pub const PREFACE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Silence on a gRPC connection after which the server sends a ping.
 pub const PING_EVERY: Duration = Duration::from_secs(30);
-/// Bytes of a request's head. They are counted after each read, so a head that arrives fast may have up to twice as
-/// many.
+/// Bytes of a request's head. They are counted after each read, so a head that arrives fast may have up to
+/// twice as many.
 pub const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// Concurrent calls on one gRPC connection.
 pub const STREAMS_MAX: u32 = 1_000;
@@ -21,44 +21,46 @@ pub const STREAMS_MAX: u32 = 1_000;
 pub const SUBMIT_SHARES: usize = 65_536;
 /// Bytes of one such share.
 pub const SUBMIT_SHARE_BYTES: u64 = 1 << 10;
-/// Entries that are proposed and not applied yet. A batch of renewals and one of the leader's duties may come on top.
-/// Enough to keep disk, network and apply busy at once, and few enough that entries grow under load, because requests
-/// that arrive meanwhile wait.
+/// Entries that are proposed and not applied yet. A batch of renewals and one of the leader's duties may come
+/// on top. Enough to keep disk, network and apply busy at once, and few enough that entries grow under load,
+/// because requests that arrive meanwhile wait.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// Time without an applied entry, although there are some to apply, after which a server isn't ready.
 pub const APPLY_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Concurrent calls with writes to the leader: enough to keep it busy, and few enough that each call carries many
-/// requests.
+/// Concurrent calls with writes to the leader: enough to keep it busy, and few enough that each call carries
+/// many requests.
 pub const FORWARD_CALLS_MAX: usize = 4;
-/// Concurrent calls from one follower that the leader accepts: those with writes, one with renewals, one for a read
-/// index, and as many that the follower has given up without the leader noticing yet. Each carries at most as much as
-/// an entry.
+/// Concurrent calls from one follower that the leader accepts: those with writes, one with renewals, one for
+/// a read index, and as many that the follower has given up without the leader noticing yet. Each carries at
+/// most as much as an entry.
 pub const PEER_FORWARD_CALLS_MAX: usize = 2 * (FORWARD_CALLS_MAX + 2);
 /// Longest time that a forwarded request waits, whatever its sender asks for: it would occupy a call.
 pub const FORWARDED_WAIT_MAX: Duration = Duration::from_mins(1);
-/// Bytes of the response to one forwarding call. Outcomes are short, and there are no more of them than requests.
+/// Bytes of the response to one forwarding call. Outcomes are short, and there are no more of them than
+/// requests.
 pub const FORWARD_ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Requests for a checkpoint that may wait while one is being written. Further ones are refused.
 pub const CHECKPOINT_ASKS_MAX: usize = 16;
-/// Digests of its state that a server keeps for comparison with the other servers: they cover the last 64,000 requests.
+/// Digests of its state that a server keeps for comparison with the other servers: they cover the last 64,000
+/// requests.
 pub const DIGEST_MARKS_MAX: usize = 64;
 /// Bytes of a message with such digests: all of them take 2 KiB.
 pub const DIGESTS_BYTES_MAX: usize = 8 << 10;
-/// Log writes whose durations are kept to measure the speed of the log: those of ten seconds, except on a very busy
-/// server.
+/// Log writes whose durations are kept to measure the speed of the log: those of ten seconds, except on a
+/// very busy server.
 pub const FLUSHES_KEPT_MAX: usize = 4_096;
 /// Bytes of a message about the condition of a server: it takes a few dozen.
 pub const CONDITION_BYTES_MAX: usize = 4 << 10;
 /// Readers that may wait for a read index. Each is a request that occupies a connection.
 pub const READERS_WAITING_MAX: usize = 65_536;
-/// Concurrent probes. Each occupies a connection. With the default timeout of 10 s and every target dead, 100 checks a
-/// second can still run.
+/// Concurrent probes. Each occupies a connection. With the default timeout of 10 s and every target dead, 100
+/// checks a second can still run.
 pub const PROBE_RUNS_MAX: usize = 1_024;
-/// Concurrent requests to other servers for a second probe after a failed one. Each takes as long as a probe. With
-/// every target dead, 50 a second get an answer.
+/// Concurrent requests to other servers for a second probe after a failed one. Each takes as long as a probe.
+/// With every target dead, 50 a second get an answer.
 pub const PROBE_QUESTIONS_MAX: usize = 512;
-/// Concurrent probes for other servers: as many as two of them may request. Requests of more than two go to different
-/// servers.
+/// Concurrent probes for other servers: as many as two of them may request. Requests of more than two go to
+/// different servers.
 pub const PEER_PROBE_RUNS_MAX: usize = 2 * PROBE_QUESTIONS_MAX;
 /// Bytes of such a request or its response: two names, or an output.
 pub const PROBE_OPINION_BYTES_MAX: usize = 8 << 10;
@@ -68,8 +70,8 @@ pub const PROBE_REPORTS_MAX: usize = 256;
 pub const PROBE_TIME_MAX: Duration = Duration::from_mins(1);
 /// Redirects that one probe follows. Consul makes 10 requests, so it follows one less.
 pub const PROBE_REDIRECTS_MAX: usize = 10;
-/// Bytes of the head of a target's response, counted like those of a request's head. A longer head makes the response
-/// invalid.
+/// Bytes of the head of a target's response, counted like those of a request's head. A longer head makes the
+/// response invalid.
 pub const PROBE_HEAD_BYTES_MAX: usize = 32 << 10;
 /// Bytes of a target's gRPC health response: a status of a few bytes.
 pub const PROBE_ANSWER_BYTES_MAX: usize = 4 << 10;
@@ -81,9 +83,11 @@ pub const LEARNERS_MAX: usize = 4;
 pub const MEMBERSHIP_BYTES_MAX: usize = 64 << 10;
 /// Earlier clusters that a recovered cluster remembers: the latest ones. Each was given up for lost.
 pub const LINEAGE_MAX: usize = 16;
-/// Concurrent connections of peers. Each peer uses a few lanes, and leaves one connection behind when it reconnects.
+/// Concurrent connections of peers. Each peer uses a few lanes, and leaves one connection behind when it
+/// reconnects.
 pub const PEER_CONNECTIONS_MAX: usize = 256;
-/// Bytes that a peer may send on one call before they are consumed. A message with entries has about a megabyte.
+/// Bytes that a peer may send on one call before they are consumed. A message with entries has about a
+/// megabyte.
 pub const PEER_STREAM_WINDOW: u32 = 8 << 20;
 /// The same for one connection.
 pub const PEER_CONNECTION_WINDOW: u32 = 16 << 20;
@@ -93,6 +97,6 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 5 << 20;
 pub const HELLO_BYTES_MAX: usize = 64 << 10;
 /// Refused credentials, each with a reason, of which a server remembers when it last logged them.
 pub const REFUSALS_REMEMBERED_MAX: usize = 1_024;
-/// Time for the response of a system whose credentials are accepted. It is shorter than the default deadline of a request, so
-/// that the client gets an answer.
+/// Time for the response of a system whose credentials are accepted. It is shorter than the default deadline
+/// of a request, so that the client gets an answer.
 pub const LOGIN_TIME_MAX: Duration = Duration::from_secs(4);

@@ -1,7 +1,8 @@
 //! Finds the log in a data directory, whichever engine it has.
 //!
-//! `log/` contains the log in segments, `log-sled/` the log in sled. A directory has only one of the two and keeps it.
-//! With the other engine, the log would be missing. The server would take that for a first start, and could vote twice.
+//! `log/` contains the log in segments, `log-sled/` the log in sled. A directory has only one of the two and
+//! keeps it. With the other engine, the log would be missing. The server would take that for a first start,
+//! and could vote twice.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -40,8 +41,8 @@ impl LogDirectory {
         }
     }
 
-    /// Creates access to the log in `directory`, with the engine of an existing log, even if `options` name the other
-    /// one.
+    /// Creates access to the log in `directory`, with the engine of an existing log, even if `options` name
+    /// the other one.
     ///
     /// # Errors
     /// The directory can't be read.

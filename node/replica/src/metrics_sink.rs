@@ -1,5 +1,5 @@
-//! Events that a running node reports to a collector of metrics. All methods do nothing by default, so an embedder
-//! implements only those that it needs.
+//! Events that a running node reports to a collector of metrics. All methods do nothing by default, so an
+//! embedder implements only those that it needs.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ pub trait NodeMetrics: Send + Sync + 'static {
     /// Reports a flush of the log: its duration, and the entries and bytes that it carried.
     fn flushed(&self, _took: Duration, _entries: u64, _bytes: u64) {}
 
-    /// Reports that a log segment was begun although none was prepared. Flushes are slower until the next segment.
+    /// Reports that a log segment was begun although none was prepared. Flushes are slower until the next
+    /// segment.
     fn segment_unprepared(&self) {}
 
     /// Reports that an entry with this number of requests was applied.
@@ -33,7 +34,8 @@ pub trait NodeMetrics: Send + Sync + 'static {
     /// Reports that applied requests were published, and their watchers woken.
     fn published(&self, _batch: AppliedBatch) {}
 
-    /// Reports that a request was refused because of missing rights. In a dry run it was executed all the same.
+    /// Reports that a request was refused because of missing rights. In a dry run it was executed all the
+    /// same.
     fn forbidden(&self, _reason: Reason, _is_dry_run: bool) {}
 
     /// Reports that a checkpoint was written.

@@ -1,7 +1,7 @@
 //! A node: storage, Raft, state and registry, put together, started and stopped.
 //!
-//! It has no listeners for clients. Those belong to the [`server`](crate), and an embedder needs none. Several nodes
-//! may run in one process; nothing here is global.
+//! It has no listeners for clients. Those belong to the [`server`](crate), and an embedder needs none.
+//! Several nodes may run in one process; nothing here is global.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -68,13 +68,14 @@ const LAST_CHECKPOINT_WITHIN: Duration = Duration::from_mins(1);
 pub struct PeerSettings {
     /// Port for peers.
     pub port: PeerPort,
-    /// All servers that found the cluster on its first start, this node included, each with its peer address. Empty:
-    /// this node founds a cluster alone.
+    /// All servers that found the cluster on its first start, this node included, each with its peer address.
+    /// Empty: this node founds a cluster alone.
     pub founders: Vec<Peer>,
-    /// Peer addresses of servers of an existing cluster. With an empty directory, the node joins that cluster instead
-    /// of founding one. A member also looks for the other members at these addresses.
+    /// Peer addresses of servers of an existing cluster. With an empty directory, the node joins that cluster
+    /// instead of founding one. A member also looks for the other members at these addresses.
     pub join: Vec<String>,
-    /// Name of a member that this node replaces when it joins. That member is removed once this node is a voter.
+    /// Name of a member that this node replaces when it joins. That member is removed once this node is a
+    /// voter.
     pub replace: Option<String>,
 }
 
@@ -185,8 +186,8 @@ impl NodeSettings {
         }
     }
 
-    /// Reports to the other servers since when this release runs here. Returns the task that records it, if it isn't
-    /// recorded yet.
+    /// Reports to the other servers since when this release runs here. Returns the task that records it, if
+    /// it isn't recorded yet.
     fn report_release(
         &self,
         opened: &OpenedNode,
@@ -222,12 +223,13 @@ impl NodeSettings {
 
 /// A running node.
 ///
-/// [`stop`](Self::stop) ends it in order, [`halt`](Self::halt) at once. A node that is dropped ends at once as well, in
-/// the background: its tasks, its threads, and everything that it has open. A caller that still holds its
-/// [`registry`](Self::registry) gets the error that the node is shutting down. The directory stays locked until the
-/// last write there has finished. The next start waits a few seconds for that.
+/// [`stop`](Self::stop) ends it in order, [`halt`](Self::halt) at once. A node that is dropped ends at once
+/// as well, in the background: its tasks, its threads, and everything that it has open. A caller that still
+/// holds its [`registry`](Self::registry) gets the error that the node is shutting down. The directory stays
+/// locked until the last write there has finished. The next start waits a few seconds for that.
 pub struct Node {
-    /// Background tasks. They are dropped first, so that none of them reports the end of the other parts as a failure.
+    /// Background tasks. They are dropped first, so that none of them reports the end of the other parts as a
+    /// failure.
     tasks: NodeTasks,
     shared: SharedHandles,
     consensus: Arc<Consensus>,
@@ -265,8 +267,8 @@ struct NodeTasks {
     _managing_members: Task,
     /// Reports to the other servers what is durable here, if there are any.
     _reporting: Option<Task>,
-    /// Tasks that run once after a start. One removes the member that this node replaces. Another one records since when
-    /// this release runs here. A third one ends plain text between servers.
+    /// Tasks that run once after a start. One removes the member that this node replaces. Another one records
+    /// since when this release runs here. A third one ends plain text between servers.
     once: Vec<Task>,
 }
 
@@ -287,8 +289,8 @@ impl Node {
     /// Opens the data directory, or prepares it on a first start, and starts the node. The node serves once
     /// [`ready`](Self::ready) returns.
     ///
-    /// A node with peers waits here for other servers: on a first start for all founders, on every later start for one
-    /// other voter.
+    /// A node with peers waits here for other servers: on a first start for all founders, on every later
+    /// start for one other voter.
     ///
     /// # Errors
     /// [`StartError`] says what doesn't fit and what to do.
@@ -304,8 +306,8 @@ impl Node {
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
-    // Boxed, like `stop`, so that this crate holds the machine code: an async function is compiled where it is awaited, which is
-    // once for each program and test.
+    // Boxed, like `stop`, so that this crate holds the machine code: an async function is compiled where it
+    // is awaited, which is once for each program and test.
     pub fn start_waiting(
         settings: NodeSettings,
         world: World,
@@ -515,7 +517,8 @@ impl Node {
         self.consensus.leader()
     }
 
-    /// Members of the cluster, by the newest committed entry that this node knows; `None` before it knows one.
+    /// Members of the cluster, by the newest committed entry that this node knows; `None` before it knows
+    /// one.
     pub fn roster(&self) -> Option<Roster> {
         self.consensus.roster(self.identity.cluster)
     }
@@ -562,14 +565,14 @@ impl Node {
         }
     }
 
-    /// Waits until the node can't go on, and returns the reason: its disk failed, or an invariant is broken. The
-    /// process should then exit with an error.
+    /// Waits until the node can't go on, and returns the reason: its disk failed, or an invariant is broken.
+    /// The process should then exit with an error.
     pub async fn fatal(&self) -> Arc<str> {
         self.fatal.reason().await
     }
 
-    /// Returns whether the node ended because the cluster refuses it. A new start on this directory would be refused at
-    /// once.
+    /// Returns whether the node ended because the cluster refuses it. A new start on this directory would be
+    /// refused at once.
     pub fn is_refused(&self) -> bool {
         self.fatal.is_refusal()
     }
@@ -579,8 +582,8 @@ impl Node {
         self.members.departure().left().await;
     }
 
-    /// Stops the node in order: hands leadership over, answers requests in progress, writes a checkpoint if that is
-    /// worth it, and closes the log.
+    /// Stops the node in order: hands leadership over, answers requests in progress, writes a checkpoint if
+    /// that is worth it, and closes the log.
     ///
     /// # Errors
     /// The log could not be closed in order. Acknowledged writes are durable all the same.
@@ -611,10 +614,10 @@ impl Node {
         close(&self.consensus, self.raft_runtime, self.log).await
     }
 
-    /// Stops the node at once, as a crash would: no more requests are answered, and no checkpoint is begun. Unlike
-    /// after a crash, the directory can be used again when this returns. If a checkpoint is being written, the
-    /// directory is free only after that write. A write can't be aborted, so this doesn't wait for it. The next start
-    /// does, for a few seconds.
+    /// Stops the node at once, as a crash would: no more requests are answered, and no checkpoint is begun.
+    /// Unlike after a crash, the directory can be used again when this returns. If a checkpoint is being
+    /// written, the directory is free only after that write. A write can't be aborted, so this doesn't wait
+    /// for it. The next start does, for a few seconds.
     ///
     /// # Errors
     /// The same as for [`stop`](Self::stop).
@@ -639,7 +642,8 @@ async fn close(
     closed.map_err(|error| StartError::Io { what: "closing the log", source: error })?.map_err(Into::into)
 }
 
-/// Newest feature level that all founders of this node's cluster know. 0: unknown, or the node joined the cluster later.
+/// Newest feature level that all founders of this node's cluster know. 0: unknown, or the node joined the
+/// cluster later.
 fn founded_with(opened: &OpenedNode) -> u32 {
     match (&opened.bootstrap, &opened.joined) {
         (_, Some(_)) => 0,

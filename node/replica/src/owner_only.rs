@@ -1,7 +1,8 @@
 //! Check that only the owner of a file may read it, for files with keys, tokens and passwords.
 //!
-//! There is one exception. Kubernetes and systemd give an unprivileged process its secrets in files that belong to root and
-//! have mode 0440. The process can't change that, so it accepts a file of root that the group may read.
+//! There is one exception. Kubernetes and systemd give an unprivileged process its secrets in files that
+//! belong to root and have mode 0440. The process can't change that, so it accepts a file of root that the
+//! group may read.
 
 use std::{
     fs, io,

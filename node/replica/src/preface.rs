@@ -1,7 +1,7 @@
 //! Beginning of a connection: the byte that tells TLS from plain text, and the preface of HTTP/2.
 //!
-//! The library waits for the preface without a limit, and sends pings only after it. A client that connects and sends
-//! nothing would therefore occupy a connection for ever.
+//! The library waits for the preface without a limit, and sends pings only after it. A client that connects
+//! and sends nothing would therefore occupy a connection for ever.
 
 use std::{
     io,
@@ -19,7 +19,8 @@ use crate::world::net::Stream;
 
 /// Length of the preface (RFC 9113, section 3.4).
 const PREFACE_BYTES: usize = 24;
-/// First byte that a TLS client sends: the type of a handshake record (RFC 8446, section 5.1). HTTP begins with a letter.
+/// First byte that a TLS client sends: the type of a handshake record (RFC 8446, section 5.1). HTTP begins
+/// with a letter.
 const TLS_HANDSHAKE: u8 = 22;
 
 /// A connection that fails if its client doesn't send the preface in time.

@@ -1,11 +1,11 @@
-//! Registry of a node: validates requests, proposes or forwards them, and waits until they are applied. It also
-//! provides the barrier for linearizable reads.
+//! Registry of a node: validates requests, proposes or forwards them, and waits until they are applied. It
+//! also provides the barrier for linearizable reads.
 //!
-//! [`NodeRegistry::propose`] checks a request and passes it to the one task that handles all writes ([`submit`]). That
-//! task puts it into an entry once it is admitted ([`admission`]), or forwards it to the leader. The client is answered
-//! once the request is applied here.
-//! If no answer comes in time, the error depends on the progress of the request: before it was proposed nothing
-//! happened, afterwards the outcome is unknown.
+//! [`NodeRegistry::propose`] checks a request and passes it to the one task that handles all writes
+//! ([`submit`]). That task puts it into an entry once it is admitted ([`admission`]), or forwards it to the
+//! leader. The client is answered once the request is applied here. If no answer comes in time, the error
+//! depends on the progress of the request: before it was proposed nothing happened, afterwards the outcome is
+//! unknown.
 
 mod admission;
 mod ask;
@@ -80,7 +80,8 @@ use crate::{
 
 /// Longest pause before a read checks again which server leads.
 const LEADER_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Election timeouts for which a leader is asked again that its voters don't confirm. Under load a round may be late.
+/// Election timeouts for which a leader is asked again that its voters don't confirm. Under load a round may
+/// be late.
 const QUORUM_TIMEOUTS: u32 = 2;
 /// Allowed difference between the clocks of the servers and of those who issue credentials.
 const CLOCK_SKEW: Ttl = Ttl(0);
@@ -144,8 +145,8 @@ pub struct RegistryParts {
 }
 
 impl NodeRegistry {
-    /// Creates the registry, the task that handles its writes, and the tasks that its reads need. The first task ends
-    /// after [`close`](Self::close).
+    /// Creates the registry, the task that handles its writes, and the tasks that its reads need. The first
+    /// task ends after [`close`](Self::close).
     pub(crate) fn new(
         settings: RegistrySettings,
         parts: RegistryParts,
@@ -324,8 +325,8 @@ impl NodeRegistry {
         })
     }
 
-    /// Submits a command as a renewal if it only repeats what is registered already. Returns `None` if it is no
-    /// renewal.
+    /// Submits a command as a renewal if it only repeats what is registered already. Returns `None` if it is
+    /// no renewal.
     async fn try_renewal(&self, cx: &Context, command: &Command) -> Result<Option<Applied>, Error> {
         let Some(renewal) = self.hub.newest().as_renewal(command) else {
             return Ok(None);
@@ -359,8 +360,8 @@ impl NodeRegistry {
                 Some(Err(ReadError::NotLeader | ReadError::NoQuorum)) => {
                     let mut leader_watch = self.consensus.leader();
                     leader_watch.mark_unchanged();
-                    // The leader never changes again once Raft has ended. Without this check the loop would not wait
-                    // for anything.
+                    // The leader never changes again once Raft has ended. Without this check the loop would
+                    // not wait for anything.
                     if let Ok(Err(_)) = timeout(LEADER_CHECK_EVERY, leader_watch.changed()).await {
                         return Err(Error::ShuttingDown);
                     }
@@ -519,9 +520,9 @@ impl Registry for NodeRegistry {
         }
     }
 
-    /// Readiness of the node. It is ready once it has applied everything that was committed when it first heard of a
-    /// leader. It stays ready unless its disk or apply loop is stuck, or it has been without a leader, or a leader without a
-    /// majority, for [some time](crate::raft::Timing::unready_after).
+    /// Readiness of the node. It is ready once it has applied everything that was committed when it first
+    /// heard of a leader. It stays ready unless its disk or apply loop is stuck, or it has been without a
+    /// leader, or a leader without a majority, for [some time](crate::raft::Timing::unready_after).
     fn ready(&self) -> watch::Receiver<bool> {
         self.ready.clone()
     }

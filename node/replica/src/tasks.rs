@@ -1,7 +1,7 @@
 //! Tasks of a node, which end with it, and the failure that ends the node.
 //!
-//! A node that is dropped leaves nothing running. Each task belongs to a [`Task`] in it, except those that end by
-//! themselves once Raft has ended.
+//! A node that is dropped leaves nothing running. Each task belongs to a [`Task`] in it, except those that
+//! end by themselves once Raft has ended.
 
 use std::{future::Future, panic::AssertUnwindSafe, sync::Arc};
 
@@ -14,7 +14,8 @@ use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 pub struct Task(JoinHandle<()>);
 
 impl Task {
-    /// Spawns a task on the current runtime. It is boxed, so that tokio's code for tasks is compiled once for all of them.
+    /// Spawns a task on the current runtime. It is boxed, so that tokio's code for tasks is compiled once for
+    /// all of them.
     pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
         Self(tokio::spawn(task.boxed()))
     }

@@ -1,7 +1,7 @@
 //! Traces of writes: the context that goes with a request, and the times that a node reports for it.
 //!
-//! A node makes no spans. It reports each traced write, and the times of each batch that it applies. The receiver joins both
-//! by their indexes, so entries of the log carry nothing for traces.
+//! A node makes no spans. It reports each traced write, and the times of each batch that it applies. The
+//! receiver joins both by their indexes, so entries of the log carry nothing for traces.
 
 use std::{cell::Cell, fmt, ops::Range};
 

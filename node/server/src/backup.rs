@@ -1,15 +1,15 @@
 //! Snapshot files: save the state of a cluster in a file, and begin a new cluster with it.
 //!
-//! A snapshot file contains the state in the same chunks as a checkpoint, with checksums of its own ([`mod@file`]).
-//! [`read`] rebuilds the state and compares its digest. [`restore`] creates the data directory of a single server with
-//! it. That server forms a new cluster with a new id, so that nothing from the old cluster can be mistaken for a part
-//! of it.
+//! A snapshot file contains the state in the same chunks as a checkpoint, with checksums of its own
+//! ([`mod@file`]). [`read`] rebuilds the state and compares its digest. [`restore`] creates the data
+//! directory of a single server with it. That server forms a new cluster with a new id, so that nothing from
+//! the old cluster can be mistaken for a part of it.
 //!
-//! The old cluster accepted writes after the save. Its clients hold numbers from that time: fencing numbers of locks,
-//! guards of writes, sessions and positions of watches. None of these numbers may be given out again. Therefore the
-//! state is [resumed](State::resumed): its index and revision continue [further
-//! on](spine_replica::raft::recovery::NUMBERS_SKIPPED), a watch from before gets the error that the events in between are gone,
-//! and every lease and TTL starts with its full time.
+//! The old cluster accepted writes after the save. Its clients hold numbers from that time: fencing numbers
+//! of locks, guards of writes, sessions and positions of watches. None of these numbers may be given out
+//! again. Therefore the state is [resumed](State::resumed): its index and revision continue
+//! [further on](spine_replica::raft::recovery::NUMBERS_SKIPPED), a watch from before gets the error that the
+//! events in between are gone, and every lease and TTL starts with its full time.
 //!
 //! The leader can write such files on a [`schedule`].
 
@@ -97,14 +97,14 @@ pub struct Restored {
     pub revision: Revision,
 }
 
-/// Creates the data directory of a new cluster with one server, which begins with the `saved` state. Its index and
-/// revision skip `skipped` numbers: [as many](spine_replica::raft::recovery::NUMBERS_SKIPPED) as after a recovery, or more if
-/// another cluster that began with the same state has given out numbers already. The new cluster uses the newest feature level,
-/// like every cluster that this release creates.
+/// Creates the data directory of a new cluster with one server, which begins with the `saved` state. Its
+/// index and revision skip `skipped` numbers: [as many](spine_replica::raft::recovery::NUMBERS_SKIPPED) as
+/// after a recovery, or more if another cluster that began with the same state has given out numbers already.
+/// The new cluster uses the newest feature level, like every cluster that this release creates.
 ///
-/// The directory may be a mount point, so all work is done within it. A marker file exists from before the first byte
-/// until everything is durable. While it exists, no server starts there, and another restore begins from scratch.
-/// `progress` is called with the current step and its bytes.
+/// The directory may be a mount point, so all work is done within it. A marker file exists from before the
+/// first byte until everything is durable. While it exists, no server starts there, and another restore
+/// begins from scratch. `progress` is called with the current step and its bytes.
 ///
 /// # Errors
 /// [`RestoreError`]. Nothing is restored then, and the call can be repeated.
@@ -128,8 +128,8 @@ pub fn restore(
     check_empty(world, directory)?;
     let state = saved.resumed(skipped).with_newest_rules();
     let identity = write(world, &state, directory, progress).inspect_err(|_| {
-        // Files that can't be removed now, as after a crash, are removed by the next attempt. The marker file permits
-        // it.
+        // Files that can't be removed now, as after a crash, are removed by the next attempt. The marker file
+        // permits it.
         let _ = clear_away(world, directory);
     })?;
     Ok(Restored { identity, index: state.index(), revision: state.revision() })
@@ -172,7 +172,8 @@ fn write(
 /// Creates the marker file: the directory's content belongs to a restore from now on.
 fn mark(world: &World, directory: &Path) -> io::Result<()> {
     match world.files.open(&directory.join(RESTORING), Open::New) {
-        // The marker file of an earlier attempt. It may not be durable yet, so the directory is flushed below.
+        // The marker file of an earlier attempt. It may not be durable yet, so the directory is flushed
+        // below.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(_) | Err(_) => {}
     }

@@ -1,9 +1,10 @@
 //! Root certificate of the service mesh's certificate authority (CA).
 //!
-//! The leader of a cluster without a root creates one. It is replicated, so that every server returns the same root.
-//! Its private key is a secret of the cluster and is never stored in plain text. It is sealed with a key that each
-//! server reads from a file (`--seal-key`). Without that file it is discarded as soon as the root is signed; the root can
-//! then be shown, but can't sign anything. It is replaced once a server with a sealing key leads.
+//! The leader of a cluster without a root creates one. It is replicated, so that every server returns the
+//! same root. Its private key is a secret of the cluster and is never stored in plain text. It is sealed with
+//! a key that each server reads from a file (`--seal-key`). Without that file it is discarded as soon as the
+//! root is signed; the root can then be shown, but can't sign anything. It is replaced once a server with a
+//! sealing key leads.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +19,8 @@ use spine_replica::world::World;
 /// Time that a follower waits for the root before it checks again which server leads.
 const ROOT_WAIT: Duration = Duration::from_secs(1);
 
-/// Number of times that a leader waits for a newer feature level before it makes the first root. A new cluster gets it within a
-/// moment, once its servers have registered.
+/// Number of times that a leader waits for a newer feature level before it makes the first root. A new
+/// cluster gets it within a moment, once its servers have registered.
 const LEVEL_WAITS_MAX: u32 = 20;
 
 /// Error while creating a CA root, or while opening its key.
@@ -36,8 +37,8 @@ pub enum CaError {
     Store(#[from] Error),
 }
 
-/// Waits until the cluster has a CA root. If there is none and this server leads, it creates one. If this server has
-/// sealing keys, checks that one of them opens the root's private key.
+/// Waits until the cluster has a CA root. If there is none and this server leads, it creates one. If this
+/// server has sealing keys, checks that one of them opens the root's private key.
 ///
 /// # Errors
 /// The root can't be created or stored, or the sealing key is not the cluster's.
@@ -75,9 +76,9 @@ pub async fn ensure_root(registry: &dyn Registry, world: &World) -> Result<(), C
     }
 }
 
-/// Replaces a root whose private key was discarded, as soon as this server leads. Ends once the active root has a private
-/// key, or at once if this server has no sealing key. The old root stays in the list, so that its certificate is trusted
-/// further.
+/// Replaces a root whose private key was discarded, as soon as this server leads. Ends once the active root
+/// has a private key, or at once if this server has no sealing key. The old root stays in the list, so that
+/// its certificate is trusted further.
 pub(crate) async fn replace_root(registry: Arc<dyn Registry>, world: World) {
     while registry.seal_keys().newest().is_ok() {
         let cx = Context::new(Dialect::Internal);
@@ -103,8 +104,8 @@ pub(crate) async fn replace_root(registry: Arc<dyn Registry>, world: World) {
     }
 }
 
-/// Proposes a root. If an earlier leader has created the first one in the meantime, that one stays, and the caller finds
-/// it when it reads again.
+/// Proposes a root. If an earlier leader has created the first one in the meantime, that one stays, and the
+/// caller finds it when it reads again.
 async fn propose_root(registry: &dyn Registry, cx: &Context, command: Command) -> Result<(), CaError> {
     let (Command::CaRootInitial(root) | Command::CaRootSet(root)) = &command else {
         return Ok(());
@@ -143,7 +144,8 @@ fn check_key(root: &CaRoot, registry: &dyn Registry) -> Result<(), CaError> {
     Ok(())
 }
 
-/// Creates a root for this cluster. Its private key is sealed, or discarded if this server has no sealing key.
+/// Creates a root for this cluster. Its private key is sealed, or discarded if this server has no sealing
+/// key.
 fn new_root(registry: &dyn Registry, world: &World) -> Result<CaRoot, CaError> {
     let status = registry.status();
     let keys = registry.seal_keys();

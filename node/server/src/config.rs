@@ -1,8 +1,9 @@
-//! Configuration of a server. Flags take precedence over environment variables, these over the file of `--config`, and
-//! that over the defaults. The result is one validated [`Config`], which needs no further checks.
+//! Configuration of a server. Flags take precedence over environment variables, these over the file of
+//! `--config`, and that over the defaults. The result is one validated [`Config`], which needs no further
+//! checks.
 //!
-//! An option that this release doesn't support is an error here, before anything is opened. A server never runs with
-//! only a part of its configuration.
+//! An option that this release doesn't support is an error here, before anything is opened. A server never
+//! runs with only a part of its configuration.
 
 mod backups;
 mod clients;
@@ -46,7 +47,8 @@ pub mod defaults {
 
     /// Consul's default, which clients send as `?dc=`.
     pub const DATACENTER: &str = "dc1";
-    /// Loopback. An operator who wants access from other machines has to ask for it, knowing how writes are governed.
+    /// Loopback. An operator who wants access from other machines has to ask for it, knowing how writes are
+    /// governed.
     pub const BIND_HOST: &str = "127.0.0.1";
     /// Consul's port for the HTTP API, which its clients assume.
     pub const HTTP_PORT: u16 = 8500;
@@ -60,11 +62,11 @@ pub mod defaults {
     pub const DNS_DOMAINS: [&str; 2] = ["consul", "spine"];
     /// Consul's port for servers.
     pub const PEER_PORT: u16 = 8300;
-    /// Time to live, in `dev`, of a registration that its service repeats. A service that registers every 10 s may
-    /// miss two turns, and one that has stopped disappears within 40 s.
+    /// Time to live, in `dev`, of a registration that its service repeats. A service that registers every 10
+    /// s may miss two turns, and one that has stopped disappears within 40 s.
     pub const DEV_SERVICE_TTL: Duration = Duration::from_secs(30);
-    /// Shortest allowed age limit of the keys' history. A watcher that loses its connection comes back within this
-    /// time.
+    /// Shortest allowed age limit of the keys' history. A watcher that loses its connection comes back within
+    /// this time.
     pub const HISTORY_AGE_MIN: Duration = Duration::from_mins(1);
     /// Open connections on each port. A blocking query holds one, and each takes about 20 KiB.
     pub const CONNECTIONS_MAX: usize = 16_384;
@@ -75,7 +77,8 @@ pub mod defaults {
 /// Command that started the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// `spine dev`: for development. No option is required, and the data is temporary unless a directory is given.
+    /// `spine dev`: for development. No option is required, and the data is temporary unless a directory is
+    /// given.
     Dev,
     /// `spine serve`: for production.
     Serve,
@@ -114,11 +117,11 @@ pub struct Config {
     pub peer_tls: Option<PeerTlsSettings>,
     /// Heartbeat interval and election timeout.
     pub timing: Timing,
-    /// Servers that form the cluster on their first start, this one included. Empty if the option wasn't given: this
-    /// server is alone.
+    /// Servers that form the cluster on their first start, this one included. Empty if the option wasn't
+    /// given: this server is alone.
     pub founders: Founders,
-    /// Peer addresses of an existing cluster. A server with an empty data directory joins it. A member uses them to
-    /// find the other servers.
+    /// Peer addresses of an existing cluster. A server with an empty data directory joins it. A member uses
+    /// them to find the other servers.
     pub join: Vec<HostPort>,
     /// Member that this server replaces when it joins.
     pub replace: Option<NodeName>,
@@ -318,7 +321,8 @@ fn otlp_endpoint(text: &str) -> Result<url::Url, ConfigError> {
     url.ok_or_else(|| invalid("--otlp-endpoint", "expected a URL such as http://localhost:4318"))
 }
 
-/// Replaces a leading `~` in paths by the user's home directory. A shell does this only at the beginning of a word.
+/// Replaces a leading `~` in paths by the user's home directory. A shell does this only at the beginning of a
+/// word.
 fn with_home(options: Options) -> Options {
     let at_home = |path: Option<PathBuf>| path.as_deref().map(at_home);
     Options {
@@ -343,7 +347,8 @@ fn with_home(options: Options) -> Options {
     }
 }
 
-/// Files with the sealing keys, the newest first. `ca_key` comes from the earlier name of the option for the newest one.
+/// Files with the sealing keys, the newest first. `ca_key` comes from the earlier name of the option for the
+/// newest one.
 fn seal_keys(
     newest: Option<PathBuf>,
     ca_key: Option<PathBuf>,
@@ -379,15 +384,16 @@ fn check_governance(mode: Mode, options: &Options) -> Result<(), ConfigError> {
     }
 }
 
-/// Path of an unreadable file as an error may show it. The value may be the token or the key itself, so it is `...` unless its
-/// first directory exists, or it has an extension such as `.pem`.
+/// Path of an unreadable file as an error may show it. The value may be the token or the key itself, so it is
+/// `...` unless its first directory exists, or it has an extension such as `.pem`.
 pub(crate) fn shown_path(path: &Path) -> &Path {
     let has_extension = path.extension().is_some_and(|extension| extension.len() <= "token".len());
     let is_path = has_extension || path.ancestors().any(|start| start.parent().is_some() && start.exists());
     if is_path { path } else { Path::new("...") }
 }
 
-/// Error in an option. `problem` must have given texts in double quotes, by which [`Config::resolve`] finds and removes them.
+/// Error in an option. `problem` must have given texts in double quotes, by which [`Config::resolve`] finds
+/// and removes them.
 fn invalid(option: &'static str, problem: impl Into<String>) -> ConfigError {
     ConfigError::Invalid { option, problem: problem.into() }
 }
@@ -469,8 +475,8 @@ fn replace(name: &NodeName, join: &[HostPort], given: Option<&str>) -> Result<Op
     }
 }
 
-/// Resolves the address for the other servers. If --initial-cluster has an address for this server, that is the
-/// default.
+/// Resolves the address for the other servers. If --initial-cluster has an address for this server, that is
+/// the default.
 fn peer(
     name: &NodeName,
     founders: &Founders,
@@ -517,8 +523,8 @@ fn peer(
     }
 }
 
-/// Rejects a loopback address for a server that joins a cluster on other machines. The cluster would accept it, but
-/// could never reach it.
+/// Rejects a loopback address for a server that joins a cluster on other machines. The cluster would accept
+/// it, but could never reach it.
 fn check_reachable(peer: &Endpoint, join: &[HostPort]) -> Result<(), ConfigError> {
     let own = peer.advertise.as_ref().unwrap_or(&peer.bind);
     match join.iter().find(|seed| !seed.is_loopback()) {

@@ -1,7 +1,8 @@
 //! Service definitions in files: `--config-dir`, in the form that Consul's agents read.
 //!
-//! A host agent or a server registers what the files define, and removes what they no longer define when they are read again.
-//! Only `service`, `services`, `check` and `checks` are read; other settings of Consul's agents are ignored.
+//! A host agent or a server registers what the files define, and removes what they no longer define when they
+//! are read again. Only `service`, `services`, `check` and `checks` are read; other settings of Consul's
+//! agents are ignored.
 
 mod hcl;
 pub mod registrar;
@@ -129,8 +130,8 @@ fn listed(value: Value) -> Vec<Value> {
     }
 }
 
-/// Moves repeated `check` blocks, which are a list, to `checks`. Checks that run a program are left out, because a registration
-/// with one is refused.
+/// Moves repeated `check` blocks, which are a list, to `checks`. Checks that run a program are left out,
+/// because a registration with one is refused.
 fn gather_checks(fields: &mut Map<String, Value>) {
     let names: Vec<_> =
         fields.keys().filter(|name| matches!(folded(name).as_str(), "check" | "checks")).cloned().collect();

@@ -1,22 +1,22 @@
-//! Limits on what clients can make the ports and the log of a server hold or wait for. Whatever exceeds a limit is
-//! refused, cut off, or has to wait. A test reaches each of them.
+//! Limits on what clients can make the ports and the log of a server hold or wait for. Whatever exceeds a
+//! limit is refused, cut off, or has to wait. A test reaches each of them.
 
 use std::time::Duration;
 
 /// Time for the answer to that ping. Without one the connection is closed.
 pub const PING_ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
-/// Time for a client to send the head of a request: the first one and each further one on a connection. Consul's Go
-/// client keeps idle connections for 90 s and should be the one that closes them.
+/// Time for a client to send the head of a request: the first one and each further one on a connection.
+/// Consul's Go client keeps idle connections for 90 s and should be the one that closes them.
 pub const HEAD_TIME_MAX: Duration = Duration::from_mins(2);
 /// Longest pause between two pieces of a request's body.
 pub const BODY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Time for which a client may take nothing of the responses that wait for it. Then its connection is closed.
 pub const UNREAD_TIME_MAX: Duration = Duration::from_secs(30);
-/// Bytes of the responses that wait for all clients together, not counting the longest one. Beyond it, the client
-/// with the most such bytes loses its slowest connection.
+/// Bytes of the responses that wait for all clients together, not counting the longest one. Beyond it, the
+/// client with the most such bytes loses its slowest connection.
 pub const UNSENT_BYTES_MAX: usize = 512 << 20;
-/// Bytes of responses that may wait on each connection besides. No connection is closed to make room for them, or because
-/// of them.
+/// Bytes of responses that may wait on each connection besides. No connection is closed to make room for
+/// them, or because of them.
 pub const CONNECTION_UNSENT_BYTES: usize = 64 << 10;
 /// Header lines of a request.
 pub const HEADERS_MAX: usize = 100;

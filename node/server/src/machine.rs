@@ -61,8 +61,8 @@ fn kind(_directory: &Path) -> io::Result<String> {
     Ok("unknown".to_owned())
 }
 
-/// Measures writes of 4 KiB with their flushes. The file in `directory` has no name, so that nothing remains of it. Its
-/// blocks are allocated before the first measurement, like those of the log's segments.
+/// Measures writes of 4 KiB with their flushes. The file in `directory` has no name, so that nothing remains
+/// of it. Its blocks are allocated before the first measurement, like those of the log's segments.
 ///
 /// # Errors
 /// The file can't be written.
@@ -107,8 +107,8 @@ pub fn threads() -> BTreeMap<String, u32> {
     threads
 }
 
-/// Parses a line of `/proc/PID/stat`. The name is in parentheses, and may contain some itself. A letter for the state
-/// follows.
+/// Parses a line of `/proc/PID/stat`. The name is in parentheses, and may contain some itself. A letter for
+/// the state follows.
 fn thread(stat: &str) -> Option<String> {
     let (_, rest) = stat.split_once('(')?;
     let (name, rest) = rest.rsplit_once(") ")?;

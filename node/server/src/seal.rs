@@ -37,7 +37,8 @@ pub enum SealKeyError {
     },
 }
 
-/// Sealing keys of a server. If its data are temporary and no file is named, it gets a random key that ends with them.
+/// Sealing keys of a server. If its data are temporary and no file is named, it gets a random key that ends
+/// with them.
 pub(crate) fn keys_of(config: &Config, rng: Arc<dyn Rng>) -> Result<SealKeys, SealKeyError> {
     if config.data_dir.is_none() && config.seal_keys.is_empty() {
         return Ok(SealKeys::temporary(move || rng.bits()));

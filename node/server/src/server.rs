@@ -1,15 +1,15 @@
 //! Spine server: a node together with the ports for its clients.
 //!
 //! [`Server::start`] takes these steps:
-//! 1. Bind every port. A port in use is reported at once, before any data is touched. Until the server is ready, each
-//!    port answers "not ready" and gives the reason.
+//! 1. Bind every port. A port in use is reported at once, before any data is touched. Until the server is
+//!    ready, each port answers "not ready" and gives the reason.
 //! 2. Start the node and wait until it is ready.
 //! 3. Make sure that the cluster has a CA root.
 //! 4. Start the health probes and the backups.
 //! 5. Answer requests.
 //!
-//! [`Server::stop`] takes no new connections, answers the requests in flight, ends blocking queries and watches with an
-//! error, and writes a checkpoint.
+//! [`Server::stop`] takes no new connections, answers the requests in flight, ends blocking queries and
+//! watches with an error, and writes a checkpoint.
 
 mod authority;
 mod clients;
@@ -217,8 +217,8 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError`].
-    // Boxed, like `stop`, so that this crate contains the machine code. An async function is compiled where it is
-    // awaited, which would be once for each program and test.
+    // Boxed, like `stop`, so that this crate contains the machine code. An async function is compiled where
+    // it is awaited, which would be once for each program and test.
     pub fn start(config: Config, world: World) -> BoxFuture<'static, Result<Self, ServeError>> {
         async {
             let mut started = Self::begin(config, world).await;
@@ -401,8 +401,8 @@ impl Server {
         self.node.left().await;
     }
 
-    /// Stops the server in order: it takes no new connections, answers the requests in flight, ends blocking queries
-    /// and watches, and writes a checkpoint.
+    /// Stops the server in order: it takes no new connections, answers the requests in flight, ends blocking
+    /// queries and watches, and writes a checkpoint.
     ///
     /// # Errors
     /// The log could not be closed in order. Acknowledged writes are durable all the same.
@@ -574,7 +574,8 @@ fn report_mode(configured: ConfiguredGovernance, state: &State) {
     }
 }
 
-/// Hint for a server that no other server can reach: it advertises another address than the one it listens on.
+/// Hint for a server that no other server can reach: it advertises another address than the one it listens
+/// on.
 fn peer_address_hint(config: &Config) -> Option<String> {
     let Endpoint { bind, advertise } = config.peer.as_ref()?;
     let advertised = advertise.as_ref().filter(|advertised| *advertised != bind)?;

@@ -1,8 +1,8 @@
 //! Log, metrics and traces of a server.
 //!
 //! The log goes to standard error as text or JSON, with one line for each event. `RUST_LOG` sets its filter.
-//! [`metrics`] has all series in one table, [`count`] counts the requests of the ports, and [`recent`] keeps the newest
-//! log lines for `spine debug`. Clients follow the log through [`follow`].
+//! [`metrics`] has all series in one table, [`count`] counts the requests of the ports, and [`recent`] keeps
+//! the newest log lines for `spine debug`. Clients follow the log through [`follow`].
 
 pub mod count;
 mod escape;
@@ -42,8 +42,8 @@ pub fn recent_lines() -> Vec<String> {
     RECENT.get().map(Recent::lines).unwrap_or_default()
 }
 
-/// Filter that is added to the level if `RUST_LOG` isn't set. openraft logs each election at level info, and a server
-/// that doesn't respond with each heartbeat. Spine's leader logs a lost server once instead.
+/// Filter that is added to the level if `RUST_LOG` isn't set. openraft logs each election at level info, and
+/// a server that doesn't respond with each heartbeat. Spine's leader logs a lost server once instead.
 const FILTER: &str = "openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
                       openraft::engine::handler::replication_handler=error,sled=warn,h2=warn,hyper=warn";
 
@@ -77,8 +77,8 @@ pub fn set_level(level: LogLevel) {
 /// Clients that follow the log of this process.
 static FOLLOWERS: OnceLock<Followers> = OnceLock::new();
 
-/// Follows this process's log from now on, at a level that doesn't depend on the log's own. `None` if there are too many
-/// clients that do.
+/// Follows this process's log from now on, at a level that doesn't depend on the log's own. `None` if there
+/// are too many clients that do.
 pub fn follow(level: tracing::Level, format: LineFormat) -> Option<LogLines> {
     FOLLOWERS.get_or_init(Followers::default).follow(level, format, |level| {
         let filter =

@@ -1,6 +1,7 @@
 //! Certificate authority for development: signs the certificates of servers and of clients.
 //!
-//! Its key is all that it needs. Its name follows from the key, so a certificate that is made later has the same issuer.
+//! Its key is all that it needs. Its name follows from the key, so a certificate that is made later has the
+//! same issuer.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose, IsCa,
@@ -68,8 +69,8 @@ impl Authority {
         Ok(IssuedCertificate { certificate: self.params.self_signed(key)?.pem(), key: key.serialize_pem() })
     }
 
-    /// Creates a certificate for a server that clients reach under these host names and addresses. `server_name` makes it
-    /// one of the servers.
+    /// Creates a certificate for a server that clients reach under these host names and addresses.
+    /// `server_name` makes it one of the servers.
     ///
     /// # Errors
     /// A name isn't a DNS name or an address.

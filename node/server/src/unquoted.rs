@@ -1,6 +1,8 @@
-//! Errors about files that may hold tokens. They reach the log and clients, so they name the place and quote no value.
+//! Errors about files that may hold tokens. They reach the log and clients, so they name the place and quote
+//! no value.
 
-/// Message of a parser with `...` in the place of the values that it quotes. Names of fields and expected words stay.
+/// Message of a parser with `...` in the place of the values that it quotes. Names of fields and expected
+/// words stay.
 pub fn without_values(message: &str) -> String {
     // Serde puts texts in double quotes, with escapes.
     let mut result = String::new();

@@ -1,7 +1,7 @@
 //! Measures the log alone: `cargo run --release -p spine-node --example log_bench -- [DIR] [SECONDS]`.
 //!
-//! Entries of 300 bytes, 64 to a flush: 64 are submitted, and the next 64 when all are acknowledged. Then as many as
-//! the queue takes. Prints entries a second, and how long a flush took.
+//! Entries of 300 bytes, 64 to a flush: 64 are submitted, and the next 64 when all are acknowledged. Then as
+//! many as the queue takes. Prints entries a second, and how long a flush took.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, clippy::disallowed_methods)]
 #![allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
@@ -104,7 +104,8 @@ fn report(
     );
 }
 
-/// Submits `rounds` times `count` entries, each a write of its own, and waits for all. Returns the next index.
+/// Submits `rounds` times `count` entries, each a write of its own, and waits for all. Returns the next
+/// index.
 fn submit_and_wait(log: &SegmentLog, first: u64, count: u64, rounds: u64) -> u64 {
     let (sender, acknowledged) = mpsc::channel();
     let payload = Bytes::from(vec![b'x'; PAYLOAD_BYTES]);

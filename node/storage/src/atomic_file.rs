@@ -1,8 +1,8 @@
-//! Small files that are replaced atomically, such as the boot number, the founding record, and the remembered state of
-//! the peers.
+//! Small files that are replaced atomically, such as the boot number, the founding record, and the remembered
+//! state of the peers.
 //!
-//! A new version is written to a temporary file, flushed, and renamed over the old one. So a crash leaves either the
-//! old or the new version, never a part of one. A file that can't be read is therefore damaged.
+//! A new version is written to a temporary file, flushed, and renamed over the old one. So a crash leaves
+//! either the old or the new version, never a part of one. A file that can't be read is therefore damaged.
 
 use std::{
     io,

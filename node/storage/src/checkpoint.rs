@@ -1,9 +1,9 @@
-//! Interface for checkpoints. A checkpoint is the whole state at one log position, as sorted chunks, in a numbered
-//! generation.
+//! Interface for checkpoints. A checkpoint is the whole state at one log position, as sorted chunks, in a
+//! numbered generation.
 //!
-//! A generation is written once, then read back and verified by the caller. Only then it becomes the current one. It
-//! never changes afterwards. Two generations are kept. If the newer one is damaged, the older one and the log after it
-//! replace it. So the caller must not purge its log beyond [`Engine::log_index_kept`].
+//! A generation is written once, then read back and verified by the caller. Only then it becomes the current
+//! one. It never changes afterwards. Two generations are kept. If the newer one is damaged, the older one and
+//! the log after it replace it. So the caller must not purge its log beyond [`Engine::log_index_kept`].
 
 use std::{collections::BTreeSet, fmt::Debug, sync::Arc};
 
@@ -27,7 +27,8 @@ pub struct Generation(pub u64);
 pub struct Header {
     /// Index of the last log entry in the state. The log after it must be replayed.
     pub log_index: u64,
-    /// Other data of the caller, such as identity, counters and digest. Opaque here, at most [`META_BYTES_MAX`] bytes.
+    /// Other data of the caller, such as identity, counters and digest. Opaque here, at most
+    /// [`META_BYTES_MAX`] bytes.
     pub meta: Bytes,
 }
 
@@ -40,21 +41,21 @@ pub struct Chunk {
     pub value: Bytes,
 }
 
-/// Chunks of a generation that is being read. Each has passed its checksum. The iterator ends only after all chunks
-/// that were written. A missing chunk is an error.
+/// Chunks of a generation that is being read. Each has passed its checksum. The iterator ends only after all
+/// chunks that were written. A missing chunk is an error.
 pub type Chunks<'a> = dyn Iterator<Item = Result<Chunk, CheckpointError>> + 'a;
 
-/// Function that verifies a generation while it is read, by its digest. When a checkpoint is loaded, the function also
-/// builds the state.
+/// Function that verifies a generation while it is read, by its digest. When a checkpoint is loaded, the
+/// function also builds the state.
 ///
-/// It is called with the header, and with the chunks in order. If it returns `Err` with a reason, the generation counts
-/// as damaged.
+/// It is called with the header, and with the chunks in order. If it returns `Err` with a reason, the
+/// generation counts as damaged.
 pub type Verifier<'a> = dyn FnMut(&Header, &mut Chunks<'_>) -> Result<(), String> + 'a;
 
 /// Storage for checkpoints. Only one writer at a time. Calls block on the disk.
 ///
-/// Duties of an implementation: [`write`](Self::write) returns success only if the generation survives a power cut
-/// from then on; a crash at any moment leaves the generations before it as they were.
+/// Duties of an implementation: [`write`](Self::write) returns success only if the generation survives a
+/// power cut from then on; a crash at any moment leaves the generations before it as they were.
 pub trait Engine: Send + Sync + Debug {
     /// Writes a generation, reads it back through `verify`, makes it the current one and removes all but two.
     fn write(
@@ -64,15 +65,16 @@ pub trait Engine: Send + Sync + Debug {
         verify: &mut Verifier<'_>,
     ) -> Result<Generation, CheckpointError>;
 
-    /// Loads the newest generation that passes verification, or else the one before it. `None` if there was never one.
+    /// Loads the newest generation that passes verification, or else the one before it. `None` if there was
+    /// never one.
     ///
     /// # Errors
     /// [`CheckpointError::NoneVerified`] if there are generations, but none passes verification.
     fn newest_verified(&self, verify: &mut Verifier<'_>)
     -> Result<Option<LoadedGeneration>, CheckpointError>;
 
-    /// Returns the log index of the oldest valid generation. The log after it must be kept. `None` if there is no
-    /// generation.
+    /// Returns the log index of the oldest valid generation. The log after it must be kept. `None` if there
+    /// is no generation.
     fn log_index_kept(&self) -> Result<Option<u64>, CheckpointError>;
 }
 
@@ -105,8 +107,8 @@ pub enum CheckpointError {
     /// A newer release wrote a generation. An older generation must not replace it.
     #[error("written by a newer release: {0}; start this server with that release again")]
     Newer(String),
-    /// No generation passes verification. The log alone is not enough to rebuild the state. It must come from another
-    /// server or a backup.
+    /// No generation passes verification. The log alone is not enough to rebuild the state. It must come from
+    /// another server or a backup.
     #[error("no checkpoint generation verifies: {0}")]
     NoneVerified(String),
     /// There is not enough disk space to read a checkpoint. The checkpoint itself may be valid.
@@ -166,7 +168,8 @@ pub(super) struct KeptGeneration {
     pub(super) log_index: u64,
 }
 
-/// Loads the newest valid one of `candidates`, which are ordered from new to old. Adds the invalid ones to `bad`.
+/// Loads the newest valid one of `candidates`, which are ordered from new to old. Adds the invalid ones to
+/// `bad`.
 pub(super) fn newest_good(
     candidates: &[Generation],
     bad: &mut BTreeSet<Generation>,

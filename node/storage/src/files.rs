@@ -1,9 +1,9 @@
-//! Files as the log and the vote need them: positioned reads and writes, an explicit flush, atomic rename, and
-//! directories whose entries are flushed on their own.
+//! Files as the log and the vote need them: positioned reads and writes, an explicit flush, atomic rename,
+//! and directories whose entries are flushed on their own.
 //!
 //! The traits promise no more than POSIX does, and the log relies on no more: a write is durable only after
-//! [`File::sync_data`] returned, a new or changed name only after [`Files::sync_dir`] returned, and whatever was not
-//! flushed may be lost, torn into sectors and reordered by a power cut. [`OsFiles`] is the real disk.
+//! [`File::sync_data`] returned, a new or changed name only after [`Files::sync_dir`] returned, and whatever
+//! was not flushed may be lost, torn into sectors and reordered by a power cut. [`OsFiles`] is the real disk.
 
 #![expect(clippy::disallowed_methods, reason = "this is World's file system")]
 
@@ -20,14 +20,14 @@ pub enum Open {
 
 /// A directory tree of files. Paths are absolute, or relative to the process.
 ///
-/// Duties of an implementation: after [`sync_dir`](Self::sync_dir) returned, every creation, rename and removal in that
-/// directory is durable; a rename replaces its target at once, so that a crash shows the old file or the new one; an
-/// open file goes on working when it is renamed or removed.
+/// Duties of an implementation: after [`sync_dir`](Self::sync_dir) returned, every creation, rename and
+/// removal in that directory is durable; a rename replaces its target at once, so that a crash shows the old
+/// file or the new one; an open file goes on working when it is renamed or removed.
 pub trait Files: Send + Sync + Debug {
     /// Opens `path` for reading and writing.
     fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>>;
-    /// Renames the file `from` to `to` and replaces an existing file. A directory can only be renamed to a path that
-    /// doesn't exist. Durable after [`sync_dir`](Self::sync_dir) of both parent directories.
+    /// Renames the file `from` to `to` and replaces an existing file. A directory can only be renamed to a
+    /// path that doesn't exist. Durable after [`sync_dir`](Self::sync_dir) of both parent directories.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file. Durable after [`sync_dir`](Self::sync_dir).
     fn remove(&self, path: &Path) -> io::Result<()>;
@@ -43,13 +43,14 @@ pub trait Files: Send + Sync + Debug {
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 }
 
-/// An open file. All reads and writes name their offset, so that readers and the single writer share it without a
-/// cursor.
+/// An open file. All reads and writes name their offset, so that readers and the single writer share it
+/// without a cursor.
 pub trait File: Send + Sync + Debug {
-    /// Fills `buf` from `offset` on and returns the number of bytes read. It is smaller than the buffer only at the end
-    /// of the file.
+    /// Fills `buf` from `offset` on and returns the number of bytes read. It is smaller than the buffer only
+    /// at the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Writes all of `buf` at `offset`, growing the file where needed. Durable after [`sync_data`](Self::sync_data).
+    /// Writes all of `buf` at `offset`, growing the file where needed. Durable after
+    /// [`sync_data`](Self::sync_data).
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()>;
     /// Makes all writes that returned before this call durable, and the length needed to read them back.
     fn sync_data(&self) -> io::Result<()>;

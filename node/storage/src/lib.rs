@@ -11,9 +11,9 @@
 //! - [`sled`]: checkpoints in sled. [`memory`]: checkpoints in memory, for the simulator.
 //! - `atomic_file`: small files that are replaced atomically, for the identity of a node.
 //!
-//! A state change is durable once the log has it. From time to time, the caller writes a checkpoint and purges the log
-//! up to the *older* of the two generations that are kept. So a damaged generation costs time, not data. A start loads
-//! the newest generation that passes verification, and replays the log after it.
+//! A state change is durable once the log has it. From time to time, the caller writes a checkpoint and
+//! purges the log up to the *older* of the two generations that are kept. So a damaged generation costs time,
+//! not data. A start loads the newest generation that passes verification, and replays the log after it.
 //!
 //! The crate depends on no other crate of Spine. It reaches the disk through [`files`] and [`lock`], which a
 //! simulation replaces.

@@ -1,15 +1,17 @@
-//! Interface of the log: one ordered stream of writes. Each write has a callback, which is called once the write is
-//! durable.
+//! Interface of the log: one ordered stream of writes. Each write has a callback, which is called once the
+//! write is durable.
 //!
-//! Votes and entries share one stream, because Raft needs their order: a vote that was submitted before an entry is
-//! durable before it. Reads see a write as soon as it is submitted. Only the callback tells that it is durable.
+//! Votes and entries share one stream, because Raft needs their order: a vote that was submitted before an
+//! entry is durable before it. Reads see a write as soon as it is submitted. Only the callback tells that it
+//! is durable.
 //!
-//! A failure is final. After a failed write or flush, the content of the disk is unknown. So each later submit fails
-//! too, and the fatal hook ends the node. A retry could acknowledge data that the disk has already dropped.
+//! A failure is final. After a failed write or flush, the content of the disk is unknown. So each later
+//! submit fails too, and the fatal hook ends the node. A retry could acknowledge data that the disk has
+//! already dropped.
 //!
-//! The parts that all engines share are here as well: the records of the stream (`record`), the queue of writes (`queue`)
-//! and the newest entries in memory (`tail`). An engine adds the code that writes a group of records to the disk and
-//! reads it back.
+//! The parts that all engines share are here as well: the records of the stream (`record`), the queue of
+//! writes (`queue`) and the newest entries in memory (`tail`). An engine adds the code that writes a group of
+//! records to the disk and reads it back.
 
 mod options;
 pub(super) mod queue;
@@ -47,22 +49,22 @@ pub struct LogEntry {
 /// One write to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Appends entries after the last one, in order and without gaps. The first entry of an empty log that was never
-    /// purged may have any index.
+    /// Appends entries after the last one, in order and without gaps. The first entry of an empty log that
+    /// was never purged may have any index.
     Append(Vec<LogEntry>),
     /// Replaces the vote. Opaque, at most [`VOTE_BYTES_MAX`] bytes.
     Vote(Bytes),
-    /// Stores the commit position. It is written with the next flush and causes none of its own. Its callback is called
-    /// at once and doesn't mean that it is durable. Ignored if the log doesn't reach that position.
+    /// Stores the commit position. It is written with the next flush and causes none of its own. Its callback
+    /// is called at once and doesn't mean that it is durable. Ignored if the log doesn't reach that position.
     Committed(Position),
-    /// Removes the entries after the position `after`, or all entries. Committed and purged entries can't be removed in
-    /// this way.
+    /// Removes the entries after the position `after`, or all entries. Committed and purged entries can't be
+    /// removed in this way.
     Truncate {
         /// Last entry that is kept: an entry of the log, or the purged position.
         after: Option<Position>,
     },
-    /// Removes the entries up to and including this position. It may be later than the last entry. Then the log is
-    /// empty and continues after it. A position below an earlier purge is ignored.
+    /// Removes the entries up to and including this position. It may be later than the last entry. Then the
+    /// log is empty and continues after it. A position below an earlier purge is ignored.
     Purge {
         /// Last position that is removed.
         up_to: Position,
@@ -80,8 +82,8 @@ pub struct LogState {
     pub purged: Option<Position>,
     /// Position of the last entry, or the purged position if no entry follows it.
     pub last: Option<Position>,
-    /// Total length of the log's stream in bytes, purged parts included. Its growth determines when a checkpoint is
-    /// due.
+    /// Total length of the log's stream in bytes, purged parts included. Its growth determines when a
+    /// checkpoint is due.
     pub stream_bytes: u64,
     /// Bytes of the stream that are still kept.
     pub kept_bytes: u64,
@@ -102,22 +104,24 @@ pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
 /// Raft log. Writes are ordered by their submission. Any thread may read.
 pub trait LogStore: Send + Sync + Debug {
-    /// Queues a write and returns at once. `done` is called after all of it is durable, in the order of submission.
+    /// Queues a write and returns at once. `done` is called after all of it is durable, in the order of
+    /// submission.
     ///
-    /// The queue has a limit: see [`when_room`](Self::when_room). A write beyond twice the limit is refused with
-    /// [`LogError::Overloaded`] and changes nothing.
+    /// The queue has a limit: see [`when_room`](Self::when_room). A write beyond twice the limit is refused
+    /// with [`LogError::Overloaded`] and changes nothing.
     fn submit(&self, write: Write, done: Done);
 
-    /// Calls `ready` as soon as the queue is below its limit, which may be at once. Callers wait for this before each
-    /// [`submit`](Self::submit), without blocking a thread. Also called when the log has failed or is closed.
+    /// Calls `ready` as soon as the queue is below its limit, which may be at once. Callers wait for this
+    /// before each [`submit`](Self::submit), without blocking a thread. Also called when the log has failed
+    /// or is closed.
     fn when_room(&self, ready: Box<dyn FnOnce() + Send>);
 
-    /// Reads the existing entries of `range` in order: at most `bytes_max` bytes of payload, but at least one entry if
-    /// there is one. Recent entries come from memory, older ones from disk, so this may block.
+    /// Reads the existing entries of `range` in order: at most `bytes_max` bytes of payload, but at least one
+    /// entry if there is one. Recent entries come from memory, older ones from disk, so this may block.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogEntry>, LogError>;
 
-    /// Reads like [`read`](Self::read), but only from memory, and never blocks. `None` if the first entry of `range` is
-    /// only on disk.
+    /// Reads like [`read`](Self::read), but only from memory, and never blocks. `None` if the first entry of
+    /// `range` is only on disk.
     fn read_recent(&self, range: Range<u64>, bytes_max: usize) -> Option<Vec<LogEntry>>;
 
     /// Returns the state, including submitted writes. Right after an open, all of it is durable.
@@ -132,8 +136,8 @@ pub trait LogStore: Send + Sync + Debug {
     /// Maximum length of an entry's payload in bytes.
     fn payload_bytes_max(&self) -> usize;
 
-    /// Flushes and confirms the queued writes, and ends the log's threads. Later submits are refused. May be called
-    /// again.
+    /// Flushes and confirms the queued writes, and ends the log's threads. Later submits are refused. May be
+    /// called again.
     fn close(&self) -> Result<(), LogError>;
 }
 
@@ -148,8 +152,8 @@ pub struct Flush {
     pub bytes: u64,
 }
 
-/// Observer of a log's flushes, for metrics. Called on the log's thread. It measures the times with its own clock, so
-/// the log needs none.
+/// Observer of a log's flushes, for metrics. Called on the log's thread. It measures the times with its own
+/// clock, so the log needs none.
 pub trait LogObserver: Send + Sync {
     /// A write begins, which ends with a flush. May be called twice for the same write.
     fn write_begins(&self) {}
@@ -168,7 +172,8 @@ pub struct LogHooks {
     pub fatal: Arc<dyn Fn(&LogError) + Send + Sync>,
     /// Observer of the flushes.
     pub observer: Arc<dyn LogObserver>,
-    /// Lock of the data directory, if there is one. The log's threads hold it until they have stopped writing.
+    /// Lock of the data directory, if there is one. The log's threads hold it until they have stopped
+    /// writing.
     pub held: Option<Arc<dyn DirLock>>,
 }
 
@@ -261,8 +266,8 @@ pub enum LogError {
         /// Error of the operating system.
         source: Arc<std::io::Error>,
     },
-    /// The log's thread panicked, because of a bug in this program. The last write may be durable or not. Final: the
-    /// node ends.
+    /// The log's thread panicked, because of a bug in this program. The last write may be durable or not.
+    /// Final: the node ends.
     #[error("the log's thread panicked: see the panic message in the log output")]
     Panicked,
 }

@@ -1,8 +1,8 @@
 //! Checkpoints in memory, for simulated nodes. A simulated power cut drops the data that wasn't flushed.
 //!
-//! The steps are those of [`sled`](super::sled): write the chunks, flush, verify, switch the current generation, remove
-//! old ones. After a crash at any step ([`interrupt_after`](MemoryEngine::interrupt_after)), the data that was flushed
-//! before it remains.
+//! The steps are those of [`sled`](super::sled): write the chunks, flush, verify, switch the current
+//! generation, remove old ones. After a crash at any step
+//! ([`interrupt_after`](MemoryEngine::interrupt_after)), the data that was flushed before it remains.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -71,8 +71,8 @@ impl MemoryEngine {
         state.steps_left = None;
     }
 
-    /// Makes a write fail after `steps` more steps. Each chunk, the flush, the switch and the removal count as one
-    /// step. The test then calls [`crash`](Self::crash).
+    /// Makes a write fail after `steps` more steps. Each chunk, the flush, the switch and the removal count
+    /// as one step. The test then calls [`crash`](Self::crash).
     pub fn interrupt_after(&self, steps: u64) {
         self.0.lock().steps_left = Some(steps);
     }

@@ -1,11 +1,13 @@
 //! Checkpoints in sled: one database directory for each generation.
 //!
-//! sled's own `flush` writes the data and asks the kernel to begin writing it back. It makes neither the file's length
-//! nor its blocks durable. After power cuts, acknowledged data was lost, or the database didn't open. So a generation
-//! is written, flushed and closed, and then all its files and directories are flushed here.
+//! sled's own `flush` writes the data and asks the kernel to begin writing it back. It makes neither the
+//! file's length nor its blocks durable. After power cuts, acknowledged data was lost, or the database didn't
+//! open. So a generation is written, flushed and closed, and then all its files and directories are flushed
+//! here.
 //!
-//! sled also writes to a database when it opens it. So a generation is always read from a copy, both for verification
-//! and at a start, and is itself never opened again. A crash thus never interrupts a write to a current generation.
+//! sled also writes to a database when it opens it. So a generation is always read from a copy, both for
+//! verification and at a start, and is itself never opened again. A crash thus never interrupts a write to a
+//! current generation.
 //!
 //! Content of the directory:
 //!
@@ -39,12 +41,13 @@ use super::checkpoint::{
     check_chunk, check_header, newest_good,
 };
 
-/// Bytes between two flushes while a generation is written. The rate is limited in the same steps. A flush of the log
-/// at the same time waits for no more than this.
+/// Bytes between two flushes while a generation is written. The rate is limited in the same steps. A flush of
+/// the log at the same time waits for no more than this.
 const FLUSH_BYTES: u64 = 1024 * 1024;
 
-/// Number of keys that are inserted ahead of their values. sled splits a leaf at 17 keys, and then writes both halves again.
-/// A value that is stored after the last split of its leaf is written once instead of three times.
+/// Number of keys that are inserted ahead of their values. sled splits a leaf at 17 keys, and then writes
+/// both halves again. A value that is stored after the last split of its leaf is written once instead of
+/// three times.
 const KEYS_AHEAD: usize = 32;
 
 const HEADER_KEY: &[u8] = &[0];
@@ -55,7 +58,8 @@ const CURRENT_FORMAT: &str = "spine checkpoint 1";
 /// Options of a [`SledEngine`].
 #[derive(Clone)]
 pub struct SledOptions {
-    /// Maximum bytes of state written per second. Default: 256 MiB, so that flushes of the log aren't held up.
+    /// Maximum bytes of state written per second. Default: 256 MiB, so that flushes of the log aren't held
+    /// up.
     pub bytes_per_second: u64,
     /// Function that sleeps. Called to limit the rate.
     pub pause: Arc<dyn Fn(Duration) + Send + Sync>,
@@ -85,7 +89,8 @@ pub struct SledEngine {
 }
 
 impl SledEngine {
-    /// Opens the checkpoints in `dir`, and creates the directory if necessary. Removes what a crash left unfinished.
+    /// Opens the checkpoints in `dir`, and creates the directory if necessary. Removes what a crash left
+    /// unfinished.
     pub fn open(dir: PathBuf, options: SledOptions) -> Result<Self, CheckpointError> {
         make_dir(&dir).map_err(CheckpointError::io("make the checkpoint directory"))?;
         let engine = Self { dir, options, bad: Mutex::new(BTreeSet::new()) };
@@ -342,7 +347,8 @@ fn read_back(
     Ok(header)
 }
 
-/// Error for a copy that sled can't open. Opening writes, so it fails on a full disk although the generation is valid.
+/// Error for a copy that sled can't open. Opening writes, so it fails on a full disk although the generation
+/// is valid.
 fn open_error(generation: Generation, error: &str) -> CheckpointError {
     // sled passes some errors on as text only.
     if error.contains("No space left on device") {
@@ -390,8 +396,8 @@ impl Iterator for ChunkReader {
     }
 }
 
-/// Encodes a chunk as a row. The key is a prefix and the chunk's key. The value is a CRC-32C over key and value,
-/// followed by the value.
+/// Encodes a chunk as a row. The key is a prefix and the chunk's key. The value is a CRC-32C over key and
+/// value, followed by the value.
 fn encode_chunk(chunk: &Chunk) -> (Vec<u8>, Vec<u8>) {
     let mut key = Vec::with_capacity(1 + chunk.key.len());
     key.put_u8(CHUNK_PREFIX);
@@ -409,8 +415,8 @@ fn decode_chunk(key: &[u8], row: &[u8]) -> Option<Chunk> {
     whole.then(|| Chunk { key: Bytes::copy_from_slice(&key[1..]), value: Bytes::copy_from_slice(value) })
 }
 
-/// Encodes the header as a row: a CRC-32C over the rest, the log index, number and bytes of the chunks, and the
-/// caller's data.
+/// Encodes the header as a row: a CRC-32C over the rest, the log index, number and bytes of the chunks, and
+/// the caller's data.
 fn encode_header(header: &Header, totals: ChunkTotals) -> Vec<u8> {
     let mut row = Vec::new();
     row.put_u32_le(0);
@@ -434,8 +440,8 @@ fn decode_header(row: &[u8]) -> Option<(Header, ChunkTotals)> {
     Some((Header { log_index, meta: Bytes::copy_from_slice(rest) }, totals))
 }
 
-/// Encodes the file `current`: a first line with the format, one line for each current generation from new to old, and
-/// a CRC-32C over these lines.
+/// Encodes the file `current`: a first line with the format, one line for each current generation from new to
+/// old, and a CRC-32C over these lines.
 fn encode_current(kept: &[KeptGeneration]) -> String {
     let mut text = format!("{CURRENT_FORMAT}\n");
     for KeptGeneration { generation, log_index } in kept {
@@ -467,8 +473,8 @@ fn decode_current(text: &[u8]) -> Option<Vec<KeptGeneration>> {
         .collect()
 }
 
-/// Checks that sled has put no values into separate files. sled never flushes these, so the checkpoint wouldn't be
-/// reliable.
+/// Checks that sled has put no values into separate files. sled never flushes these, so the checkpoint
+/// wouldn't be reliable.
 fn check_no_blobs(dir: &Path) -> Result<(), CheckpointError> {
     match db::blobs(dir).map_err(CheckpointError::io("look for sled's blobs"))? {
         0 => Ok(()),

@@ -1,8 +1,8 @@
-//! Golden scripts of the command line. The input is a command line; the output has everything that is printed, the errors and
-//! the exit code.
+//! Golden scripts of the command line. The input is a command line; the output has everything that is
+//! printed, the errors and the exit code.
 //!
-//! Each script begins with a registry in memory that has one server, `n1`, behind the native API on a port of its own.
-//! `UPDATE_GOLDENFILES=1` rewrites the expected output; read it afterwards.
+//! Each script begins with a registry in memory that has one server, `n1`, behind the native API on a port of
+//! its own. `UPDATE_GOLDENFILES=1` rewrites the expected output; read it afterwards.
 #![expect(clippy::disallowed_methods, reason = "a test lives in the real world")]
 
 use std::{
@@ -162,7 +162,8 @@ fn a_terminal_is_told_how_many_keys_are_imported() {
     assert!(drawn.contains("importing [") && drawn.contains("1 of 2"), "{drawn}");
 }
 
-/// A progress bar appears on the terminal, and is cleared at the end. It is never part of the output or the errors.
+/// A progress bar appears on the terminal, and is cleared at the end. It is never part of the output or the
+/// errors.
 #[test]
 fn a_terminal_is_told_how_far_a_snapshot_is() {
     let mut script = Script { input: vec![b'x'; 200_000], ..Script::default() };
@@ -480,7 +481,8 @@ impl Script {
             let (named, connects) = command_of(&words);
             let at = connects && !words.iter().any(|word| word == "--addr");
             let place = at.then(|| vec!["--addr".to_owned(), address]).into_iter().flatten();
-            // The option follows the command's name, because `lock` passes everything after `--` to the program that it runs.
+            // The option follows the command's name, because `lock` passes everything after `--` to the
+            // program that it runs.
             let (name, rest) = words.split_at(named);
             let line = ["spine".to_owned()].into_iter().chain(name.to_vec());
             let line = line.chain(place).chain(rest.to_vec());

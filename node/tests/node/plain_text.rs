@@ -1,5 +1,5 @@
-//! No credential and no secret stands in plain text on a disk or in a log. Three real servers get recognisable ones through
-//! every API and client; then every byte that they left is searched.
+//! No credential and no secret stands in plain text on a disk or in a log. Three real servers get
+//! recognisable ones through every API and client; then every byte that they left is searched.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -32,8 +32,8 @@ const VALUES: [&str; 4] = [
 /// Value of an ordinary key, which is stored in plain text. It shows that the search finds something.
 const ORDINARY: &str = "value-of-an-ordinary-key-in-plain-text";
 
-/// Files below a directory, with their contents as text. Archives are unpacked, and zeros at the ends of log segments are
-/// left out.
+/// Files below a directory, with their contents as text. Archives are unpacked, and zeros at the ends of log
+/// segments are left out.
 fn contents(directory: &Path, found: &mut Vec<(PathBuf, String)>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -59,7 +59,8 @@ fn contents(directory: &Path, found: &mut Vec<(PathBuf, String)>) {
 /// Page of a file that was never written.
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// Writes secrets and credentials through every API and client. Returns those that the test doesn't know beforehand.
+/// Writes secrets and credentials through every API and client. Returns those that the test doesn't know
+/// beforehand.
 fn write_everything(directory: &Path, servers: &[ServerProcess]) -> Vec<String> {
     let [a, b, c] = servers else { panic!("three servers") };
     let management = format!("x-consul-token: {MANAGEMENT}");

@@ -110,7 +110,8 @@ fn the_ca_of_a_development_server_works_without_options() {
     assert_eq!(both, ca(&["roots"]) + &first);
 }
 
-/// `systemctl enable --now` on the first of three hosts must return. Otherwise the second one is never started.
+/// `systemctl enable --now` on the first of three hosts must return. Otherwise the second one is never
+/// started.
 #[test]
 fn a_server_that_waits_for_others_counts_as_started_and_names_them() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Cost of an embedded registry: number of crates, and size of the optimized and stripped program in `examples/embedded`.
+//! Cost of an embedded registry: number of crates, and size of the optimized and stripped program in
+//! `examples/embedded`.
 
 use spine_tests::embedded;
 

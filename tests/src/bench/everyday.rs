@@ -1,7 +1,8 @@
-//! Everyday load of a registry over HTTP: instances that renew their checks, and registrations as fast as possible.
+//! Everyday load of a registry over HTTP: instances that renew their checks, and registrations as fast as
+//! possible.
 //!
-//! Registrations are also sent to a server that only reads them. Its rate is the limit that the machine, the HTTP library and
-//! the load generator set.
+//! Registrations are also sent to a server that only reads them. Its rate is the limit that the machine, the
+//! HTTP library and the load generator set.
 
 use std::{
     net::SocketAddr,
@@ -30,8 +31,8 @@ use crate::{
     table::Table,
 };
 
-/// Numbers of connections that send registrations. The first leaves the server idle while all of them wait for a flush; the
-/// second keeps it busy.
+/// Numbers of connections that send registrations. The first leaves the server idle while all of them wait
+/// for a flush; the second keeps it busy.
 const REGISTRARS: [usize; 2] = [64, 256];
 /// Number of connections that register the instances before the renewals begin.
 const PREPARERS: usize = 64;
@@ -229,8 +230,8 @@ async fn report(
                 }
                 tokio::time::sleep_until(due.into()).await;
                 let path = format!("/v1/agent/check/pass/service:web-{number}");
-                // The latency of a late renewal counts from the time when it was due, so that a stall shows in everything
-                // that it delays.
+                // The latency of a late renewal counts from the time when it was due, so that a stall shows
+                // in everything that it delays.
                 connection.must("PUT", &path, "").await?;
                 latencies.push(due.elapsed());
                 due += pause;

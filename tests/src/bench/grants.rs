@@ -1,6 +1,7 @@
-//! Puts to three servers in the mode `open`, and in the mode `writes` with thousands of grants in use. All connections use TLS
-//! in both modes. One cluster is switched between them, so that other load on the machine affects both.
-//! The turns are shorter than a checkpoint takes, because one that falls into a single turn would decide the comparison.
+//! Puts to three servers in the mode `open`, and in the mode `writes` with thousands of grants in use. All
+//! connections use TLS in both modes. One cluster is switched between them, so that other load on the machine
+//! affects both. The turns are shorter than a checkpoint takes, because one that falls into a single turn
+//! would decide the comparison.
 
 use std::{
     collections::BTreeMap,
@@ -107,7 +108,8 @@ pub(crate) fn measure(plan: &Plan) -> BenchResult {
     Ok(())
 }
 
-/// Starts three servers that use TLS with each other and with clients, and accept grants of the key in `keys`.
+/// Starts three servers that use TLS with each other and with clients, and accept grants of the key in
+/// `keys`.
 fn start(place: &Path) -> BenchResult<Cluster> {
     let path = |name: &str| place.join(name);
     let (certificate, key, ca) = (path("tls/server.pem"), path("tls/server.key"), path("tls/ca.pem"));
@@ -185,7 +187,8 @@ fn request(number: usize, grant: Option<&MetadataValue<Ascii>>) -> Request<PutRe
     request
 }
 
-/// Puts once with each grant at each server, which then verifies its signatures. Returns the rate of these puts.
+/// Puts once with each grant at each server, which then verifies its signatures. Returns the rate of these
+/// puts.
 async fn introduce(connections: &[Channel], grants: &[MetadataValue<Ascii>]) -> BenchResult<f64> {
     let began = Instant::now();
     let clients = connections.iter().enumerate().map(|(at, connection)| async move {

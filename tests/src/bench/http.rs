@@ -1,4 +1,5 @@
-//! Minimal HTTP/1.1 client. It uses little processor time, because it runs on the same machine as the measured servers.
+//! Minimal HTTP/1.1 client. It uses little processor time, because it runs on the same machine as the
+//! measured servers.
 
 use std::{
     io::{self, ErrorKind},

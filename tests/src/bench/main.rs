@@ -1,7 +1,7 @@
 //! `cargo x bench`: cost and speed of servers, measured from outside on the real binary.
 //!
-//! Each figure is the median of several runs, with the minimum and the maximum. There is no pass or fail: machines differ,
-//! and a figure can only be compared with others from the same run.
+//! Each figure is the median of several runs, with the minimum and the maximum. There is no pass or fail:
+//! machines differ, and a figure can only be compared with others from the same run.
 //!
 //! | arguments | measured |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! `--mesh`: the way of one changed endpoint from the catalog to the proxies that need it.
 //!
-//! Each instance has a sidecar in the catalog. Some of the sidecars are connected, each with a simulated delta stream on a
-//! connection of its own. Each calls ten services: one that all of them call, and nine that at most one other calls.
+//! Each instance has a sidecar in the catalog. Some of the sidecars are connected, each with a simulated
+//! delta stream on a connection of its own. Each calls ten services: one that all of them call, and nine that
+//! at most one other calls.
 
 mod proxy;
 
@@ -145,7 +146,8 @@ async fn register(connection: &mut Connection, node: u32, service: Value) -> Ben
     Ok(connection.must("PUT", "/v1/catalog/register", &body.to_string()).await?)
 }
 
-/// Moves a sidecar that isn't connected from port to port. Each change waits for the acknowledgements of the one before.
+/// Moves a sidecar that isn't connected from port to port. Each change waits for the acknowledgements of the
+/// one before.
 async fn change_endpoint(
     plan: &Plan,
     service: u32,

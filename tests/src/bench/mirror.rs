@@ -1,4 +1,5 @@
-//! The mirror: its lag while clients move, and its first copy of a large registry. A second Spine stands in for Consul.
+//! The mirror: its lag while clients move, and its first copy of a large registry. A second Spine stands in
+//! for Consul.
 
 use std::{path::Path, time::Instant};
 

@@ -1,5 +1,6 @@
-//! Puts to a cluster of three servers by more and more clients. Each client sends its next put when the last one is answered.
-//! The figures are rate, latency, and the servers' processor time for each put, with either engine of the log.
+//! Puts to a cluster of three servers by more and more clients. Each client sends its next put when the last
+//! one is answered. The figures are rate, latency, and the servers' processor time for each put, with either
+//! engine of the log.
 
 use std::{
     sync::{
@@ -38,8 +39,8 @@ impl PutsPlan {
         Self { runs: 1, warm_up: Duration::from_millis(500), measured: Duration::from_secs(1) };
 }
 
-/// Measures each engine and each number of clients on a new cluster. The engines take turns, so that other load on the
-/// machine affects both.
+/// Measures each engine and each number of clients on a new cluster. The engines take turns, so that other
+/// load on the machine affects both.
 pub(crate) fn measure(cell: &PutsPlan) -> BenchResult {
     let mut tables = ENGINES.map(|engine| (engine, Table::default()));
     for run in 1..=cell.runs {

@@ -1,9 +1,9 @@
-//! One large service that a thousand clients watch: latency of other clients' writes meanwhile, and time until every client
-//! has a change.
+//! One large service that a thousand clients watch: latency of other clients' writes meanwhile, and time
+//! until every client has a change.
 //!
-//! The clients are blocking queries over HTTP. Like Consul's clients, they read each response to its end and ask again. They
-//! run on the server's machine and use a part of its processor time, so each figure is shown beside the same one without
-//! them.
+//! The clients are blocking queries over HTTP. Like Consul's clients, they read each response to its end and
+//! ask again. They run on the server's machine and use a part of its processor time, so each figure is shown
+//! beside the same one without them.
 
 use std::{
     net::SocketAddr,

@@ -1,6 +1,6 @@
-//! Audit at the end of a simulation: once all faults have ended, every node returns its keys and all changes of them. This
-//! module checks that the nodes agree, and that the keys follow from the changes. The result is the true history, which the
-//! clients' observations are checked against.
+//! Audit at the end of a simulation: once all faults have ended, every node returns its keys and all changes
+//! of them. This module checks that the nodes agree, and that the keys follow from the changes. The result is
+//! the true history, which the clients' observations are checked against.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 

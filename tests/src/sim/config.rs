@@ -1,5 +1,5 @@
-//! Membership as the log entries hold it. It is decoded here from their bytes, apart from the node's own code, and checked
-//! against Raft's rules for membership changes.
+//! Membership as the log entries hold it. It is decoded here from their bytes, apart from the node's own
+//! code, and checked against Raft's rules for membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,8 +70,8 @@ impl MembershipConfig {
         self.sets.len() == 1
     }
 
-    /// Checks that this membership may follow `before`. The voters must be the same, or change by way of a joint
-    /// configuration of both sets, with at most one voter removed and one added.
+    /// Checks that this membership may follow `before`. The voters must be the same, or change by way of a
+    /// joint configuration of both sets, with at most one voter removed and one added.
     pub(crate) fn may_follow(&self, before: &Self) -> Result<(), String> {
         let right = match (&before.sets[..], &self.sets[..]) {
             ([old], [new]) => old == new,

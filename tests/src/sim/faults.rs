@@ -26,7 +26,8 @@ pub(crate) enum FaultKind {
     Crash,
     /// Network partition between hosts, in both directions or in one.
     Partition,
-    /// Short cut of the connections between two hosts. It breaks them, because the simulated TCP never retransmits.
+    /// Short cut of the connections between two hosts. It breaks them, because the simulated TCP never
+    /// retransmits.
     Glitch,
     /// Delay of all messages from and to a node; they all arrive when it ends.
     Stall,
@@ -106,7 +107,8 @@ const RELAXED_PAUSE: Duration = Duration::from_secs(8);
 pub(crate) struct Faults {
     rng: Rng,
     kinds: Vec<FaultKind>,
-    /// Only kind to draw from now on. It is set when a simulation is extended because this kind occurred too rarely.
+    /// Only kind to draw from now on. It is set when a simulation is extended because this kind occurred too
+    /// rarely.
     lacking: Option<FaultKind>,
     fault_pause: Duration,
     clients: Vec<String>,
@@ -179,7 +181,8 @@ impl Faults {
         excused
     }
 
-    /// Takes a node down until `until`, and drops all other faults planned for it. This doesn't count as a fault.
+    /// Takes a node down until `until`, and drops all other faults planned for it. This doesn't count as a
+    /// fault.
     pub(crate) fn take_down(&mut self, sim: &mut Sim<'_>, subject: &Rc<SimServer>, until: Duration) {
         let now = sim.elapsed();
         self.retire(sim, subject);
@@ -210,7 +213,8 @@ impl Faults {
         }
     }
 
-    /// Cuts the connections between two nodes for a moment. This counts as a fault. Returns whether it was possible.
+    /// Cuts the connections between two nodes for a moment. This counts as a fault. Returns whether it was
+    /// possible.
     pub(crate) fn disconnect(&mut self, sim: &mut Sim<'_>, one: usize, other: usize) -> bool {
         let (now, one, other) = (sim.elapsed(), node::name(one), node::name(other));
         let pairs = [(one.clone(), other.clone()), (other, one)].into();
@@ -221,7 +225,8 @@ impl Faults {
         cut
     }
 
-    /// Cuts a node off from all other nodes until `until`. This doesn't count as a fault. Returns whether it was possible.
+    /// Cuts a node off from all other nodes until `until`. This doesn't count as a fault. Returns whether it
+    /// was possible.
     pub(crate) fn cut_off(
         &mut self,
         sim: &mut Sim<'_>,

@@ -1,7 +1,7 @@
 //! Operations of the clients and their results, by time. The oracle checks them.
 //!
-//! An operation is *failed* only if it certainly had no effect. An operation that ended without a response is *unknown*: it
-//! may take effect once, now or later.
+//! An operation is *failed* only if it certainly had no effect. An operation that ended without a response is
+//! *unknown*: it may take effect once, now or later.
 
 use std::{
     cell::{Ref, RefCell},
@@ -68,7 +68,8 @@ pub(crate) enum Outcome {
     GuardFailed { index: u64 },
     /// Rows in the state at this index.
     Rows { at: u64, rows: Vec<Row> },
-    /// Status of the instance in the state at this index: `Some(true)` if it passes, `None` if there is no instance.
+    /// Status of the instance in the state at this index: `Some(true)` if it passes, `None` if there is no
+    /// instance.
     InstanceStatus { at: u64, passes: Option<bool> },
     /// Certainly without effect.
     Failed,

@@ -1,7 +1,8 @@
-//! Invariants that hold after every step: Raft's guarantees, and the same state on all nodes at the same log position.
+//! Invariants that hold after every step: Raft's guarantees, and the same state on all nodes at the same log
+//! position.
 //!
-//! The checks read the status and the log of each node, and nothing that clients see. They don't rely on the code under test:
-//! committed entries are compared with those seen before, and states by their digests.
+//! The checks read the status and the log of each node, and nothing that clients see. They don't rely on the
+//! code under test: committed entries are compared with those seen before, and states by their digests.
 
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -21,9 +22,9 @@ const COMPARED_MAX: u64 = 4_096;
 /// Payload bytes read from a log at once.
 const READ_BYTES: usize = 8 << 20;
 
-/// Longest time that a leader without a vote may lead. A server that is elected during the change that removes its own vote
-/// completes that change. It then leads until the remaining voters know that the change is committed, or until another server
-/// is elected.
+/// Longest time that a leader without a vote may lead. A server that is elected during the change that
+/// removes its own vote completes that change. It then leads until the remaining voters know that the change
+/// is committed, or until another server is elected.
 const VOTELESS_MAX: Duration = Duration::from_secs(3);
 
 /// Observations of all nodes over all their runs.
@@ -32,8 +33,8 @@ pub(crate) struct Invariants {
     leaders: BTreeMap<u64, (usize, u64)>,
     /// Term and checksum of each entry that some node reported as committed.
     committed: BTreeMap<u64, (u64, u32)>,
-    /// Digest of the state at each log position, and the first node seen there. Positions are the key, not indexes: one index
-    /// has several states, because cluster time advances.
+    /// Digest of the state at each log position, and the first node seen there. Positions are the key, not
+    /// indexes: one index has several states, because cluster time advances.
     digests: BTreeMap<u64, (u128, usize)>,
     /// Membership in each committed entry that holds one, by log position.
     configs: BTreeMap<u64, MembershipConfig>,
@@ -173,8 +174,8 @@ impl Invariants {
         if leader == own { Ok(()) } else { Err(format!("n{} leads term {} too", leader.0, status.term)) }
     }
 
-    /// Checks a leader: it had a vote, a majority of the voters elected it, and a majority has the entries that it counts as
-    /// committed. Returns the newest membership in its log.
+    /// Checks a leader: it had a vote, a majority of the voters elected it, and a majority has the entries
+    /// that it counts as committed. Returns the newest membership in its log.
     fn one_electorate(
         &self,
         before: &RunObservation,

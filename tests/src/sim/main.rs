@@ -1,15 +1,17 @@
-//! Simulation of the whole node: `Node::start` with a [`World`](spine_node::World) on turmoil, clients that use its API,
-//! faults drawn from a seed, and checks that don't use the node's own code.
+//! Simulation of the whole node: `Node::start` with a [`World`](spine_node::World) on turmoil, clients that
+//! use its API, faults drawn from a seed, and checks that don't use the node's own code.
 //!
-//! `sim --seed N` simulates one seed in this process. `sim --seeds A..B` simulates each seed in a process of its own, as many
-//! at a time as there are cores. A seed decides everything: it is enough to reproduce a failure, and `--trace` shows the
-//! events that led to it.
+//! `sim --seed N` simulates one seed in this process. `sim --seeds A..B` simulates each seed in a process of
+//! its own, as many at a time as there are cores. A seed decides everything: it is enough to reproduce a
+//! failure, and `--trace` shows the events that led to it.
 //!
-//! - `plan`: decisions of a seed. `world`, `node`: environment of a node, and the node as a host. `client`: the clients.
-//! - `faults`: fault injection. `life`: membership changes. `scenario`: phases of a simulation. `invariants`, `config`:
-//!   checks after every step.
+//! - `plan`: decisions of a seed. `world`, `node`: environment of a node, and the node as a host. `client`:
+//!   the clients.
+//! - `faults`: fault injection. `life`: membership changes. `scenario`: phases of a simulation. `invariants`,
+//!   `config`: checks after every step.
 //! - `revocation`: credentials that are revoked while clients write with them.
-//! - `history`, `audit`, `oracle`: the clients' observations, the true history, and the comparison of the two.
+//! - `history`, `audit`, `oracle`: the clients' observations, the true history, and the comparison of the
+//!   two.
 //!
 //! Conditions for repeatable simulations: `node/decisions/0004`.
 

@@ -1,5 +1,5 @@
-//! A node as a simulated host. It starts on the data of its machine, serves the native API, carries out commands of the
-//! simulation, and shows its state to the checks.
+//! A node as a simulated host. It starts on the data of its machine, serves the native API, carries out
+//! commands of the simulation, and shows its state to the checks.
 
 use std::{
     cell::{Cell, RefCell},
@@ -93,7 +93,8 @@ pub(crate) enum ServerCommand {
     Stop,
 }
 
-/// Result of a command. It is `None` while the command is carried out, and stays so if the server crashes meanwhile.
+/// Result of a command. It is `None` while the command is carried out, and stays so if the server crashes
+/// meanwhile.
 pub(crate) type CommandResult = Rc<RefCell<Option<Result<(), String>>>>;
 
 /// A server over all its runs.
@@ -178,8 +179,8 @@ impl SimServer {
         node.as_ref().map(|node| node.registry())
     }
 
-    /// Status of the current run. It is read with that run's clock, because times since the last contact with other servers
-    /// are simulated.
+    /// Status of the current run. It is read with that run's clock, because times since the last contact with
+    /// other servers are simulated.
     pub(crate) fn status(&self) -> Option<NodeStatus> {
         let runtime = self.runtime.borrow();
         let _clock = runtime.as_ref()?.enter();
@@ -235,7 +236,8 @@ impl SimServer {
         self.book.set_address(self.number, self.peer_address());
     }
 
-    /// Replaces the disk by an empty one: the next run is a new server with the old name. The server must be down.
+    /// Replaces the disk by an empty one: the next run is a new server with the old name. The server must be
+    /// down.
     pub(crate) fn wipe(&self, seed: u64) {
         self.machine.replace(Machine::new(seed));
         self.origin.set(Origin::Joiner);

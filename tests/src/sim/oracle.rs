@@ -1,9 +1,11 @@
-//! Checks of the clients' observations against the true history. They share no code with the node's core, on purpose.
+//! Checks of the clients' observations against the true history. They share no code with the node's core, on
+//! purpose.
 //!
-//! Every response names the index of its state, and the audit names the index of every change. So one pass in the order of
-//! indexes checks the history: each response must match the state that the changes up to its index produce, and the order of
-//! indexes must agree with the order of time. An order that agrees with time and explains every response is the definition of
-//! linearizability. A stale read must still match a single state.
+//! Every response names the index of its state, and the audit names the index of every change. So one pass in
+//! the order of indexes checks the history: each response must match the state that the changes up to its
+//! index produce, and the order of indexes must agree with the order of time. An order that agrees with time
+//! and explains every response is the definition of linearizability. A stale read must still match a single
+//! state.
 
 mod expiry;
 mod keys;

@@ -1,5 +1,5 @@
-//! Decisions of a seed before the simulation begins: the cluster, its network, the clients' workloads and the kinds of
-//! faults.
+//! Decisions of a seed before the simulation begins: the cluster, its network, the clients' workloads and the
+//! kinds of faults.
 
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Draws the plan of `seed`. Crashes and partitions are in every plan; of the other faults, each seed omits most.
-    /// `lively` adds the life of a cluster, from a random generator of its own.
+    /// Draws the plan of `seed`. Crashes and partitions are in every plan; of the other faults, each seed
+    /// omits most. `lively` adds the life of a cluster, from a random generator of its own.
     pub(crate) fn draw(seed: u64, nodes: Option<usize>, length: Duration, lively: bool) -> Self {
         let life = lively.then(|| LifePlan::draw(seed, nodes));
         let mut plan = Self::draw_faults(seed, nodes, length);

@@ -1,9 +1,9 @@
 //! Credentials that are revoked while clients write with them.
 //!
-//! The simulated cluster is in the mode `writes`. An operator creates a token for a team of clients, lets them write for a
-//! while, and revokes it through a random server: it deletes the token, or takes the rights from its policy. Then the next
-//! round begins with another token. The team goes on with the revoked one until then. No change that the team makes may come
-//! after the revocation.
+//! The simulated cluster is in the mode `writes`. An operator creates a token for a team of clients, lets
+//! them write for a while, and revokes it through a random server: it deletes the token, or takes the rights
+//! from its policy. Then the next round begins with another token. The team goes on with the revoked one
+//! until then. No change that the team makes may come after the revocation.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 

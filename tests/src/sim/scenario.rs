@@ -1,4 +1,5 @@
-//! One simulation from its start to its result: clients work during faults, all faults end, and the observations are checked.
+//! One simulation from its start to its result: clients work during faults, all faults end, and the
+//! observations are checked.
 
 use std::{cell::RefCell, collections::BTreeMap, fmt, rc::Rc, time::Duration};
 

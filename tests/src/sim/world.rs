@@ -1,7 +1,9 @@
-//! Simulated [`World`]: turmoil's network and time, a disk that loses unflushed writes, and random numbers from the seed.
+//! Simulated [`World`]: turmoil's network and time, a disk that loses unflushed writes, and random numbers
+//! from the seed.
 //!
-//! A [`Machine`] survives the runs of its node: disk, checkpoints, clocks, and the speed of the disk. The log's driver is a
-//! task here, so that simulated time passes between a write and its flush, in which the power can fail.
+//! A [`Machine`] survives the runs of its node: disk, checkpoints, clocks, and the speed of the disk. The
+//! log's driver is a task here, so that simulated time passes between a write and its flush, in which the
+//! power can fail.
 
 use std::{
     fmt, io,
@@ -128,8 +130,8 @@ impl Machine {
         locked(&self.log).clone()
     }
 
-    /// Cuts the power. The run must be ended before anything else happens. The next run finds everything durable, and a
-    /// random part of the rest. Returns whether anything was lost.
+    /// Cuts the power. The run must be ended before anything else happens. The next run finds everything
+    /// durable, and a random part of the rest. Returns whether anything was lost.
     pub(crate) fn cut_power(&self, rng: &mut Rng) -> bool {
         let mut disk = locked(&self.disk);
         let (found, lost) = disk.crashed(rng);
@@ -193,14 +195,15 @@ impl LogDriverTask {
         }
     }
 
-    /// Writes the queued entries, waits as long as a slow flush takes, and flushes. Returns whether there was anything to
-    /// write.
+    /// Writes the queued entries, waits as long as a slow flush takes, and flushes. Returns whether there was
+    /// anything to write.
     async fn write_and_flush(&mut self) -> Result<bool, LogError> {
         let submitted = self.log.upgrade().and_then(|log| log.state().vote);
         if !self.driver.write()? {
             return Ok(false);
         }
-        // This group has everything that was submitted: the limit of a group is much larger than the queue gets here.
+        // This group has everything that was submitted: the limit of a group is much larger than the queue
+        // gets here.
         locked(&self.votes).in_flight.clone_from(&submitted);
         tokio::time::sleep(self.pace.flush_takes()).await;
         self.driver.flush()?;
@@ -217,7 +220,8 @@ struct FlushDelays {
 }
 
 impl FlushDelays {
-    /// Duration of the next flush: usually a few milliseconds, sometimes much longer, and on a slow disk usually much longer.
+    /// Duration of the next flush: usually a few milliseconds, sometimes much longer, and on a slow disk
+    /// usually much longer.
     fn flush_takes(&self) -> Duration {
         let slow = self.slow.load(Ordering::Relaxed);
         let ms = self.rng.with(|rng| match rng.below(100) {

@@ -11,8 +11,8 @@ use rustix::mount::{UnmountFlags, unmount};
 
 use crate::{process::run, sys};
 
-/// Mounted file system. Use it in a mount namespace of its own ([`crate::namespace`]), with which the mount and its loop
-/// device end at the latest. Dropping it unmounts the file system.
+/// Mounted file system. Use it in a mount namespace of its own ([`crate::namespace`]), with which the mount
+/// and its loop device end at the latest. Dropping it unmounts the file system.
 #[derive(Debug)]
 pub struct Ext4 {
     image: PathBuf,
@@ -55,8 +55,8 @@ impl Ext4 {
         self.mount()
     }
 
-    /// Mounts the file system. Its journal commits by itself only once a minute, so that a power cut can destroy as much as
-    /// possible.
+    /// Mounts the file system. Its journal commits by itself only once a minute, so that a power cut can
+    /// destroy as much as possible.
     fn mount(&self) -> io::Result<()> {
         run(Command::new("mount").args(["-o", "loop,commit=60"]).arg(&self.image).arg(&self.mount))
     }

@@ -1,5 +1,5 @@
-//! HTTP client for the requests of the harness itself. Each request blocks its thread and uses a new connection,
-//! without any cache. So a response is never older than the call.
+//! HTTP client for the requests of the harness itself. Each request blocks its thread and uses a new
+//! connection, without any cache. So a response is never older than the call.
 
 use std::{
     io::{self, Read, Write},

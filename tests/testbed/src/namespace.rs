@@ -1,8 +1,8 @@
 //! PID, mount and network namespaces of a test's own.
 //!
-//! Processes, mounts, loop devices and networks inside end with the first process of the namespaces, however that ends. So
-//! nothing needs to be cleaned up. Parallel runs don't meet. Process ids inside belong to the run alone, so no signal can
-//! reach a process outside. All this needs root.
+//! Processes, mounts, loop devices and networks inside end with the first process of the namespaces, however
+//! that ends. So nothing needs to be cleaned up. Parallel runs don't meet. Process ids inside belong to the
+//! run alone, so no signal can reach a process outside. All this needs root.
 
 use std::{
     env, io, panic,
@@ -20,8 +20,8 @@ use crate::sys;
 /// Environment variable that is set inside the namespaces.
 const INSIDE: &str = "SPINE_TESTBED_INSIDE";
 
-/// Continues in new namespaces: starts this program again with the same arguments, as their first process, and exits when
-/// that process ends. The function returns only inside the namespaces.
+/// Continues in new namespaces: starts this program again with the same arguments, as their first process,
+/// and exits when that process ends. The function returns only inside the namespaces.
 ///
 /// Call this function first, before anything was written to a file.
 ///
@@ -36,7 +36,8 @@ pub fn enter() -> io::Result<()> {
     process::exit(run(&mut again)?.status.code().unwrap_or(1));
 }
 
-/// Runs a program as the first process of new namespaces, and waits until it ends. The program must call [`prepare`].
+/// Runs a program as the first process of new namespaces, and waits until it ends. The program must call
+/// [`prepare`].
 ///
 /// # Errors
 /// The user isn't root, the kernel doesn't support namespaces, or the program doesn't start.
@@ -65,10 +66,11 @@ pub fn is_inside() -> bool {
 /// # Errors
 /// This process isn't the first one of its own namespaces.
 pub fn prepare() -> io::Result<()> {
-    // The first process of a PID namespace ignores signals that it doesn't handle. So a run is ended by ending its parent
-    // process.
+    // The first process of a PID namespace ignores signals that it doesn't handle. So a run is ended by
+    // ending its parent process.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // Mounts that are made here are invisible outside, and `/proc` lists only the processes of this namespace.
+    // Mounts that are made here are invisible outside, and `/proc` lists only the processes of this
+    // namespace.
     mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     mount("proc", "/proc", "proc", MountFlags::empty(), None)?;
     Ok(())

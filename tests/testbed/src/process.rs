@@ -19,7 +19,8 @@ const LAST_LINES: usize = 60;
 
 /// A program, running or not. All its runs add their output to the same file.
 ///
-/// Dropping it kills the process. If a test is failing, the end of the output is printed, because it usually explains why.
+/// Dropping it kills the process. If a test is failing, the end of the output is printed, because it usually
+/// explains why.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -28,7 +29,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Creates a program without starting it. `name` appears in messages, and `log` is the file for its output.
+    /// Creates a program without starting it. `name` appears in messages, and `log` is the file for its
+    /// output.
     pub fn new(name: &str, log: PathBuf) -> Self {
         Self { name: name.to_owned(), log, child: None }
     }
@@ -72,7 +74,8 @@ impl Process {
         ready.map_err(|why| io::Error::other(format!("{} {why}:\n{}", self.name, self.last_output())))
     }
 
-    /// Waits until the process has ended by itself or after a signal. Returns `None` if it still runs, or wasn't started.
+    /// Waits until the process has ended by itself or after a signal. Returns `None` if it still runs, or
+    /// wasn't started.
     ///
     /// # Errors
     /// The status of the process can't be read.
@@ -121,8 +124,8 @@ impl Process {
         child.wait().map(Some)
     }
 
-    /// Shuts the process down with SIGTERM, and kills it if that takes longer than `within`. Returns its exit status, or
-    /// `None` if it didn't run.
+    /// Shuts the process down with SIGTERM, and kills it if that takes longer than `within`. Returns its exit
+    /// status, or `None` if it didn't run.
     ///
     /// # Errors
     /// The kernel refuses a signal.
@@ -157,8 +160,9 @@ impl Drop for Process {
     }
 }
 
-/// Command for a program whose flushes do nothing, because strace answers them in place of the kernel: a planted defect that
-/// power cuts must reveal. `flushes` are the names of the system calls, separated by commas.
+/// Command for a program whose flushes do nothing, because strace answers them in place of the kernel: a
+/// planted defect that power cuts must reveal. `flushes` are the names of the system calls, separated by
+/// commas.
 pub fn without_flushes(program: &Path, flushes: &str) -> Command {
     let mut strace = Command::new("strace");
     strace

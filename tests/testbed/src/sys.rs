@@ -15,11 +15,12 @@ const EXT4_IOC_SHUTDOWN: Opcode = 0x8004_587d;
 /// Shuts the file system down without flushing its journal. Unflushed data is lost, as in a power failure.
 const EXT4_GOING_FLAGS_NOLOGFLUSH: u32 = 2;
 
-/// Cuts the power of the ext4 file system that is mounted at `mount`. From now on nothing reaches its disk, and every
-/// write and flush fails. It can only be unmounted. Needs root.
+/// Cuts the power of the ext4 file system that is mounted at `mount`. From now on nothing reaches its disk,
+/// and every write and flush fails. It can only be unmounted. Needs root.
 pub fn cut_power(mount: &Path) -> io::Result<()> {
     let root = File::open(mount)?;
-    // SAFETY: this request reads one `__u32` behind the pointer. Another file system answers ENOTTY and reads nothing.
+    // SAFETY: this request reads one `__u32` behind the pointer. Another file system answers ENOTTY and reads
+    // nothing.
     unsafe { ioctl(root, Setter::<EXT4_IOC_SHUTDOWN, u32>::new(EXT4_GOING_FLAGS_NOLOGFLUSH)) }?;
     Ok(())
 }
@@ -38,17 +39,18 @@ struct InterfaceRequest {
     padding: [u8; 22],
 }
 
-/// Creates the TUN device `name` in the calling thread's network namespace, and connects it to `device`, an open
-/// `/dev/net/tun`. Packets that the kernel sends to the device can be read from the file, and packets that are written
-/// to the file reach the kernel. The device is removed when the file is closed. Needs root.
+/// Creates the TUN device `name` in the calling thread's network namespace, and connects it to `device`, an
+/// open `/dev/net/tun`. Packets that the kernel sends to the device can be read from the file, and packets
+/// that are written to the file reach the kernel. The device is removed when the file is closed. Needs root.
 pub fn attach_tun(device: &File, name: &str) -> io::Result<()> {
     let mut request = InterfaceRequest { name: [0; 16], flags: IFF_TUN_NO_PI, padding: [0; 22] };
     // The last byte stays zero, because the kernel needs a terminated string.
     for (place, byte) in request.name[..15].iter_mut().zip(name.bytes()) {
         *place = byte;
     }
-    // SAFETY: the request reads and writes one `struct ifreq` behind the pointer, and `InterfaceRequest` is as long as
-    // that on every 64-bit Linux. The kernel writes only the name of the device, which is the requested one.
+    // SAFETY: the request reads and writes one `struct ifreq` behind the pointer, and `InterfaceRequest` is
+    // as long as that on every 64-bit Linux. The kernel writes only the name of the device, which is the
+    // requested one.
     unsafe { ioctl(device, Setter::<TUNSETIFF, InterfaceRequest>::new(request)) }?;
     Ok(())
 }
@@ -60,8 +62,8 @@ pub fn unshare_network() -> io::Result<()> {
     Ok(())
 }
 
-/// Moves the calling thread, and no other, to a new network namespace and a new mount namespace, and its future children to
-/// a new PID namespace. Needs root.
+/// Moves the calling thread, and no other, to a new network namespace and a new mount namespace, and its
+/// future children to a new PID namespace. Needs root.
 pub fn unshare_namespaces() -> io::Result<()> {
     let flags = UnshareFlags::NEWNET | UnshareFlags::NEWNS | UnshareFlags::NEWPID;
     // SAFETY: here too the table of open files stays shared.

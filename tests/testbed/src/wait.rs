@@ -8,7 +8,8 @@ use std::{
 /// Pause between two checks of the condition.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Calls `condition` until it returns a value. Returns `None` if `within` has passed. The condition is checked at least once.
+/// Calls `condition` until it returns a value. Returns `None` if `within` has passed. The condition is
+/// checked at least once.
 pub fn until<T>(within: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {

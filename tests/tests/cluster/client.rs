@@ -1,4 +1,5 @@
-//! The client library over the native API, on registries in memory: numbered writes, resolvers, balanced channels.
+//! The client library over the native API, on registries in memory: numbered writes, resolvers, balanced
+//! channels.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

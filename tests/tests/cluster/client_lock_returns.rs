@@ -1,5 +1,5 @@
-//! `spine-client` gives up its place in a lock's queue, even if responses are late, and even if it takes the same lock again
-//! meanwhile.
+//! `spine-client` gives up its place in a lock's queue, even if responses are late, and even if it takes the
+//! same lock again meanwhile.
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 

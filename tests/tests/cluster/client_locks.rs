@@ -1,5 +1,5 @@
-//! Transactions, leases, locks and elections of `spine-client` against the native API, on a registry in memory whose time the
-//! test advances.
+//! Transactions, leases, locks and elections of `spine-client` against the native API, on a registry in
+//! memory whose time the test advances.
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 

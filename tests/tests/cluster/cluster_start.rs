@@ -1,5 +1,5 @@
-//! Server processes that found a cluster, join one, return to it with other addresses, and leave it. They are refused if
-//! their data directory is empty, incomplete or outdated.
+//! Server processes that found a cluster, join one, return to it with other addresses, and leave it. They are
+//! refused if their data directory is empty, incomplete or outdated.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,8 +1,9 @@
-//! `tests/compat/consul-rows.tsv` and `etcd-rows.tsv`: all rows of these dialects, with their states and tests.
+//! `tests/compat/consul-rows.tsv` and `etcd-rows.tsv`: all rows of these dialects, with their states and
+//! tests.
 //!
-//! A row is `done` only if it names a test, and each test that it names must exist. A row that is marked `core` or
-//! `expected` must be `done`, or be built in a way that `differs` as the manual says. In Consul's dialect one of its tests must use
-//! a real client. Tests have names of these forms:
+//! A row is `done` only if it names a test, and each test that it names must exist. A row that is marked
+//! `core` or `expected` must be `done`, or be built in a way that `differs` as the manual says. In Consul's
+//! dialect one of its tests must use a real client. Tests have names of these forms:
 //!
 //! | form | meaning |
 //! |---|---|

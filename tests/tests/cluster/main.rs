@@ -1,5 +1,5 @@
-//! Tests that need neither network nor privilege. They are a single program, because every further one would be linked again
-//! after each change.
+//! Tests that need neither network nor privilege. They are a single program, because every further one would
+//! be linked again after each change.
 
 mod client;
 mod client_lock_returns;

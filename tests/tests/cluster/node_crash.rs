@@ -1,4 +1,5 @@
-//! Power failures at any step of a node on a disk in memory. Every acknowledged write survives, and the node starts again.
+//! Power failures at any step of a node on a disk in memory. Every acknowledged write survives, and the node
+//! starts again.
 //!
 //! `SPINE_CRASH_SEEDS=FROM..TO` runs other seeds than the few usual ones.
 
@@ -66,8 +67,8 @@ async fn write_on(registry: Arc<dyn Registry>, writer: usize, mut known: WriterP
     }
 }
 
-/// Checks the numbers on the node against the writers' progress. Returns `false` if the power failed before they could be
-/// read.
+/// Checks the numbers on the node against the writers' progress. Returns `false` if the power failed before
+/// they could be read.
 async fn check_numbers(node: &Node, known: &mut [WriterProgress; WRITERS]) -> Result<bool, Vec<WrongNumber>> {
     let Ok(state) = node.registry().view(&cx()).await else {
         return Ok(false);

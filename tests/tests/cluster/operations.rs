@@ -54,8 +54,8 @@ fn has(found: &[[String; 3]], check: &str, server: &str, result: &str) -> bool {
 fn the_doctor_finds_a_healthy_cluster_well_and_names_the_server_that_is_down() {
     let place = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(place.path());
-    // Members report their state and ask each other only a moment after they are ready. Checks of the machine are ignored:
-    // its disk may be busy, and the temporary directory may be in memory.
+    // Members report their state and ask each other only a moment after they are ready. Checks of the machine
+    // are ignored: its disk may be busy, and the temporary directory may be in memory.
     let of_the_machine = ["log", "disk space", "file system", "open files"];
     let mut last = String::new();
     wait::until_true("the doctor finds the cluster well", PATIENCE, || {
@@ -222,8 +222,8 @@ fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
     let registry = spine_process::SpineProcess::start(arguments, http);
     let address = server.to_string();
 
-    // The script logs the signals that it gets, and ends with an exit code of its own. It also starts a child, which must end
-    // with it.
+    // The script logs the signals that it gets, and ends with an exit code of its own. It also starts a
+    // child, which must end with it.
     let log = place.path().join("log");
     let script = format!(
         "trap 'echo hup >> {log}' HUP; trap 'echo term >> {log}; exit 3' TERM; sleep 600 & echo child $! >> {log}; \
@@ -250,7 +250,8 @@ fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
     let status = wait::until("the command ends", PATIENCE, || first.try_wait().unwrap());
     assert_eq!(status.code(), Some(3), "{}", said());
 
-    // The lock was released, so the next command gets it at once. Then the registry stops, and the lock can't be renewed.
+    // The lock was released, so the next command gets it at once. Then the registry stops, and the lock can't
+    // be renewed.
     fs::remove_file(&log).unwrap();
     let mut second = lock(&script);
     wait::until_true("the next command runs", PATIENCE, || said().contains("begins"));

@@ -1,5 +1,5 @@
-//! Three real servers with a small state quota. Writes become slow before they are refused, an operator sees the alarm
-//! everywhere, and deletes are accepted. Once these have freed enough, the alarm ends by itself.
+//! Three real servers with a small state quota. Writes become slow before they are refused, an operator sees
+//! the alarm everywhere, and deletes are accepted. Once these have freed enough, the alarm ends by itself.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -166,7 +166,8 @@ fn growth_is_slowed_down_then_refused_until_deletes_have_made_room() {
     setting.cluster.must_agree();
 }
 
-/// The quota belongs to the cluster. The leader sets the one in its own options, and the other servers apply it.
+/// The quota belongs to the cluster. The leader sets the one in its own options, and the other servers apply
+/// it.
 #[test]
 fn another_quota_holds_once_a_leader_is_told() {
     let place = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Recovery of a cluster of three processes, two of which are lost for good. The third continues as a new cluster. The lost
-//! servers can return only as new members of that cluster.
+//! Recovery of a cluster of three processes, two of which are lost for good. The third continues as a new
+//! cluster. The lost servers can return only as new members of that cluster.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -82,8 +82,8 @@ async fn grant_lease(server: &Server) {
     client(server).lease.grant_with(request).await.unwrap();
 }
 
-/// Checks the new cluster for a client that knew the old one up to the index `before`. `began` is the time when the new
-/// cluster began.
+/// Checks the new cluster for a client that knew the old one up to the index `before`. `began` is the time
+/// when the new cluster began.
 async fn find_it_recovered(server: &Server, before: u64, began: Instant) {
     let client = client(server);
     // A watch from before the recovery must begin anew.
@@ -99,8 +99,8 @@ async fn find_it_recovered(server: &Server, before: u64, began: Instant) {
     assert!(whole, "{left} after {since}");
 }
 
-/// Tries all recoveries of the third server that must be refused. In the end the other two servers are lost. Returns the id
-/// of the cluster.
+/// Tries all recoveries of the third server that must be refused. In the end the other two servers are lost.
+/// Returns the id of the cluster.
 fn be_refused(servers: &mut [Server; 3]) -> String {
     let refused = |server: &Server, arguments: &[&str], why: &str| {
         let (exit, said, complained) = recover(server, arguments);
@@ -128,7 +128,8 @@ fn be_refused(servers: &mut [Server; 3]) -> String {
     cluster
 }
 
-/// Starts the lost servers again, first in the abandoned cluster `cluster`, which refuses them, then in the new one.
+/// Starts the lost servers again, first in the abandoned cluster `cluster`, which refuses them, then in the
+/// new one.
 fn come_back(servers: &mut [Server; 3], list: &str, cluster: &str) {
     let refused = |server: &mut Server| {
         server.found(list);
@@ -180,8 +181,8 @@ fn the_last_of_three_goes_on_with_all_that_it_had() {
         assert_eq!(servers[2].get(&format!("k{key}")), Some(format!("v{key}")));
     }
     assert!(index(&servers[2], "k39") > before);
-    // A blocking query returns at once, whether it waits for the next index, or for one that only the lost servers had
-    // reported.
+    // A blocking query returns at once, whether it waits for the next index, or for one that only the lost
+    // servers had reported.
     assert!(blocking(&servers[2], "k1", before) > before);
     assert!(blocking(&servers[2], "k1", before + 1_000) > before + 1_000);
     assert!(servers[2].put("after", "it"));

@@ -7,7 +7,8 @@ use spine_testbed::{process::Process, wait};
 use spine_tests::{compat, http, spine_process::SpineProcess};
 use tempfile::TempDir;
 
-/// Time limit for a change. consul-template's blocking queries wait for a minute, so one that isn't woken exceeds it.
+/// Time limit for a change. consul-template's blocking queries wait for a minute, so one that isn't woken
+/// exceeds it.
 const PATIENCE: Duration = Duration::from_secs(45);
 
 #[test]

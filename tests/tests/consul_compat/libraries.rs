@@ -1,8 +1,9 @@
 //! Client libraries, each driven by its program in `tests/compat/clients/`.
 //!
-//! A program takes the address of a server and the name of a suite. It prints one line for each check: `ok NAME`, or
-//! `FAIL NAME` and the reason. Then it may print `unused NAME` for each call of the library that the suite hasn't made. No
-//! call may be unused in all suites, so a new version of a library fails here until its new calls have checks.
+//! A program takes the address of a server and the name of a suite. It prints one line for each check:
+//! `ok NAME`, or `FAIL NAME` and the reason. Then it may print `unused NAME` for each call of the library
+//! that the suite hasn't made. No call may be unused in all suites, so a new version of a library fails here
+//! until its new calls have checks.
 
 #![expect(clippy::print_stdout, reason = "what the clients say is the result")]
 

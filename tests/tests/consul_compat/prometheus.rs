@@ -1,11 +1,13 @@
-//! Prometheus' service discovery. It calls `/v1/agent/self`, `/v1/catalog/services` and `/v1/health/service/NAME`.
+//! Prometheus' service discovery. It calls `/v1/agent/self`, `/v1/catalog/services` and
+//! `/v1/health/service/NAME`.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::json;
 use spine_tests::{compat, prometheus::Prometheus, spine_process::SpineProcess, wait};
 
-/// Time limit for a change. Prometheus' blocking queries wait for two minutes, so one that isn't woken exceeds it.
+/// Time limit for a change. Prometheus' blocking queries wait for two minutes, so one that isn't woken
+/// exceeds it.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 #[test]

@@ -71,8 +71,8 @@ impl Caller {
     }
 }
 
-/// Checks that `v2` gets 20 % of a sample within three standard deviations, and `v1` the rest. One correct sample in 370 is
-/// outside, so a second one is taken then.
+/// Checks that `v2` gets 20 % of a sample within three standard deviations, and `v1` the rest. One correct
+/// sample in 370 is outside, so a second one is taken then.
 pub(crate) fn assert_80_20(what: &str, mut sample: impl FnMut() -> Answers) {
     let deviation = (f64::from(SAMPLE) * 0.8 * 0.2).sqrt();
     assert!((0..2).any(|_| {

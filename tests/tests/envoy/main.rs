@@ -1,4 +1,5 @@
-//! The service mesh with real Envoys and gRPC clients, started by the commands that users type. Run by `cargo x compat`.
+//! The service mesh with real Envoys and gRPC clients, started by the commands that users type. Run by
+//! `cargo x compat`.
 
 #![cfg(test)]
 

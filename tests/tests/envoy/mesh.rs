@@ -37,7 +37,8 @@ impl Mesh {
         (mesh, cluster)
     }
 
-    /// Starts one server whose gRPC port requires TLS with a client certificate, and whose writes require a token.
+    /// Starts one server whose gRPC port requires TLS with a client certificate, and whose writes require a
+    /// token.
     pub(crate) fn secured() -> (Self, SpineProcess) {
         let (mut mesh, grpc) = (Self::new(), free_address());
         mesh.spine("tls init --dir .").unwrap();
@@ -100,7 +101,8 @@ impl Mesh {
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
 
-    /// Starts a command that becomes Envoy, and waits until the proxy `id` has acknowledged its configuration.
+    /// Starts a command that becomes Envoy, and waits until the proxy `id` has acknowledged its
+    /// configuration.
     pub(crate) fn envoy(&self, id: &str, line: &str) -> Process {
         let mut process = Process::new(id, self.file(&format!("{id}.log")));
         let mut command =

@@ -121,7 +121,8 @@ fn elections(servers: &mut Servers) {
     await_output(&observer, "carol");
 }
 
-/// Checks that the second command gets a key below `name` only after the first has given up its own. Returns the second.
+/// Checks that the second command gets a key below `name` only after the first has given up its own. Returns
+/// the second.
 fn take_turns(servers: &Servers, name: &str, lines: [&str; 2]) -> Process {
     let (etcdctl, prefix) = (servers.etcdctl(), format!("{name}/"));
     let first = servers.background(&format!("{name}-first"), etcdctl.command(lines[0]));

@@ -1,8 +1,8 @@
 //! Client libraries, each on one server and on three.
 //!
-//! On three servers a program has one more check. It writes keys while the leader is killed. A watch that began on the leader
-//! continues on another server, and must yield each key once and in order. A lease must survive. The checks after this one
-//! run on the two remaining servers.
+//! On three servers a program has one more check. It writes keys while the leader is killed. A watch that
+//! began on the leader continues on another server, and must yield each key once and in order. A lease must
+//! survive. The checks after this one run on the two remaining servers.
 
 use std::process::Command;
 

@@ -1,7 +1,7 @@
 //! Unmodified clients of etcd against the binary `spine`. Run by `cargo x compat`.
 //!
-//! The clients are installed by name, with the versions locked in `tests/compat/etcd/`, or as packages of the system. With
-//! `--nocapture`, each library prints its version and the number of checks that passed.
+//! The clients are installed by name, with the versions locked in `tests/compat/etcd/`, or as packages of the
+//! system. With `--nocapture`, each library prints its version and the number of checks that passed.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

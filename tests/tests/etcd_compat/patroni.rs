@@ -37,7 +37,8 @@ fn patroni_keeps_its_primary_through_killed_leaders() {
     let key = etcdctl.json(GET_LEADER)["kvs"].take();
     let started = first.sql("select pg_postmaster_start_time()").unwrap();
 
-    // Each server dies as the leader, so the one that Patroni uses is among them. The key outlives its time to live.
+    // Each server dies as the leader, so the one that Patroni uses is among them. The key outlives its time
+    // to live.
     let (began, mut kills) = (Instant::now(), 0);
     while kills < 3 || began.elapsed() < TTL {
         servers.make_leader(kills % 3);
@@ -78,8 +79,8 @@ impl Database {
         let (api, postgres) = (free_address(), free_address());
         let file = servers.path(&format!("{name}.yml"));
         fs::write(&file, settings(name, servers, api, postgres).to_string()).unwrap();
-        // Postgres refuses to run as root, and outlives Patroni. In these namespaces it has another user, and ends with
-        // `unshare`.
+        // Postgres refuses to run as root, and outlives Patroni. In these namespaces it has another user, and
+        // ends with `unshare`.
         let mut patroni =
             command("unshare --map-user=65534 --map-group=65534 --ipc --pid --mount-proc --kill-child");
         patroni.arg(programs.join("patroni")).arg(file);

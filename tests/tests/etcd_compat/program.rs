@@ -1,6 +1,7 @@
 //! Runner for the programs in `tests/compat/etcd/`.
 //!
-//! The last arguments of a program are the servers, as `HOST:PORT`; the first of them leads. The program prints lines:
+//! The last arguments of a program are the servers, as `HOST:PORT`; the first of them leads. The program
+//! prints lines:
 //!
 //! | line | meaning |
 //! |---|---|
@@ -11,7 +12,8 @@
 //! | `request restart` | kills the leader, and starts it again |
 //! | `request auth` | enables authentication, for libraries that can't |
 //!
-//! The program gets an empty line on its standard input when a request is carried out. It may go on working until then.
+//! The program gets an empty line on its standard input when a request is carried out. It may go on working
+//! until then.
 
 #![expect(clippy::print_stdout, reason = "the output of the clients is the result")]
 

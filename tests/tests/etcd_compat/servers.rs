@@ -11,7 +11,8 @@ use crate::tools::Etcdctl;
 /// Time limit for anything that a test waits for, on a loaded machine.
 pub(crate) const SOON: Duration = Duration::from_mins(1);
 
-/// Options of every server. With the default round trip, elections time out while compilers keep the machine busy.
+/// Options of every server. With the default round trip, elections time out while compilers keep the machine
+/// busy.
 const FLAGS: [&str; 2] = ["--peer-round-trip=300ms", "--etcd-progress-interval=1s"];
 
 /// A running cluster and its temporary directory.

@@ -80,8 +80,8 @@ impl Etcdctl {
         wait::until_true("the lease expires", SOON, || self.run("get expiring").is_empty());
     }
 
-    /// Enables authentication with the users `root` and `app`, who may use the keys below `app/`. Both passwords are
-    /// `secret`.
+    /// Enables authentication with the users `root` and `app`, who may use the keys below `app/`. Both
+    /// passwords are `secret`.
     pub(crate) fn enable_auth(&self) {
         self.run("user add root:secret");
         self.run("user grant-role root root");

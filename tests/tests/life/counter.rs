@@ -1,9 +1,10 @@
-//! Counters that many clients increment while three servers lose their leader again and again. Each counter ends at the
-//! number of acknowledged increments, plus some of those with an unknown outcome.
+//! Counters that many clients increment while three servers lose their leader again and again. Each counter
+//! ends at the number of acknowledged increments, plus some of those with an unknown outcome.
 //!
-//! An increment reads the counter, and stores the next number if no other client has changed the counter meanwhile. It uses
-//! check-and-set or a transaction. Half of the clients number their writes, so that a write without a response is sent again.
-//! If such a write were applied twice, or refused the second time, its client would count wrong.
+//! An increment reads the counter, and stores the next number if no other client has changed the counter
+//! meanwhile. It uses check-and-set or a transaction. Half of the clients number their writes, so that a
+//! write without a response is sent again. If such a write were applied twice, or refused the second time,
+//! its client would count wrong.
 
 use std::{
     fmt,

@@ -1,5 +1,6 @@
-//! Cluster that grows from one server to three and five, and shrinks to three again. Each of the first servers is replaced,
-//! all addresses change, and leaders are removed while they lead. Sixteen writers work all the time, and follow the members.
+//! Cluster that grows from one server to three and five, and shrinks to three again. Each of the first
+//! servers is replaced, all addresses change, and leaders are removed while they lead. Sixteen writers work
+//! all the time, and follow the members.
 //!
 //! The table shows the longest pause between two acknowledged writes for each
 //! step.
@@ -115,8 +116,8 @@ impl LifeResults {
 struct Phase<'a> {
     cluster: &'a mut Cluster,
     load: Load,
-    /// Name of each step, and three times: when it began, when the change was complete, and when the writers had continued
-    /// after it.
+    /// Name of each step, and three times: when it began, when the change was complete, and when the writers
+    /// had continued after it.
     steps: Vec<(&'static str, [Instant; 3])>,
 }
 

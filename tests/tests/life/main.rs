@@ -1,5 +1,5 @@
-//! Life of a cluster of real processes: it grows and shrinks, changes its addresses, loses its leaders, and is restored from
-//! a snapshot, while clients use it.
+//! Life of a cluster of real processes: it grows and shrinks, changes its addresses, loses its leaders, and
+//! is restored from a snapshot, while clients use it.
 //!
 //! Needs root: run by `cargo x faults`. The figures of a debug build on a busy machine mean little.
 

@@ -1,5 +1,6 @@
-//! Loss of everything but a snapshot. Three servers are wiped, one begins a new cluster from the snapshot, and two others
-//! join it. The new cluster doesn't reuse any number that the lost servers gave out after the snapshot.
+//! Loss of everything but a snapshot. Three servers are wiped, one begins a new cluster from the snapshot,
+//! and two others join it. The new cluster doesn't reuse any number that the lost servers gave out after the
+//! snapshot.
 
 use std::{
     path::Path,
@@ -105,7 +106,8 @@ impl IssuedNumbers {
             && self.fence > those.fence
     }
 
-    /// Checks that a client which has these numbers from the lost cluster gets an error: the changes since then are gone.
+    /// Checks that a client which has these numbers from the lost cluster gets an error: the changes since
+    /// then are gone.
     async fn is_not_told(&self, cluster: &Cluster, at: usize) {
         let client = client(cluster, at);
         let watch = client.watch.topics([Topic::prefix("")]).after(self.index);
@@ -238,8 +240,8 @@ impl ServerView {
     }
 }
 
-/// Registers a service with a check at the second server, and creates a session that holds a lock at the first one. Returns
-/// the session.
+/// Registers a service with a check at the second server, and creates a session that holds a lock at the
+/// first one. Returns the session.
 fn make_by_http(cluster: &Cluster) -> String {
     let url = |at: usize, path: &str| format!("http://{}{path}", cluster.http(at));
     let service = json!({

@@ -67,7 +67,8 @@ impl Token {
     }
 }
 
-/// Takes rights away from a running mirror and from a starting one. `acl` is the token's rule for its own rules.
+/// Takes rights away from a running mirror and from a starting one. `acl` is the token's rule for its own
+/// rules.
 fn lose_rights(place: &Path, token: &Token, acl: &str) {
     let (new, file) = (server(place, "new"), place.join("token"));
     fs::write(&file, format!("{}\n", token.secret)).unwrap();

@@ -1,4 +1,5 @@
-//! The Helm chart. Its rendered pods are run with the names, variables, volumes and probes that Kubernetes gives them.
+//! The Helm chart. Its rendered pods are run with the names, variables, volumes and probes that Kubernetes
+//! gives them.
 
 use std::{
     fs,

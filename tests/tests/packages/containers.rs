@@ -1,4 +1,5 @@
-//! Containers without an engine. Each has the image's files and user, a host name, and an address that DNS knows.
+//! Containers without an engine. Each has the image's files and user, a host name, and an address that DNS
+//! knows.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,7 @@
 //! Packages, built as `cargo x package` builds them, then installed and run in namespaces.
 //!
-//! They contain the binary of `SPINE_BIN`: the debug build in `cargo x compat`, and the static one before a release.
-//! The tests need root and programs of others, but no container engine.
+//! They contain the binary of `SPINE_BIN`: the debug build in `cargo x compat`, and the static one before a
+//! release. The tests need root and programs of others, but no container engine.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -46,7 +46,8 @@ fn run(line: &str) {
     must(Command::new(words.next().unwrap()).args(words));
 }
 
-/// Mounts a writable view of `base` with its own `/proc` below `place`, and returns its path. `base` doesn't change.
+/// Mounts a writable view of `base` with its own `/proc` below `place`, and returns its path. `base` doesn't
+/// change.
 fn overlay(base: &Path, place: &Path) -> PathBuf {
     assert!(spine_testbed::namespace::is_inside());
     fs::create_dir_all(place).unwrap();

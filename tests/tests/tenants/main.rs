@@ -1,15 +1,18 @@
 //! Two tenants on three servers and an agent: one client can't harm another, or read its data.
 //!
-//! B runs a fixed workload (`scripts.toml`), once alone and once beside A. Before each of B's rounds, A sends generated
-//! requests (`requests.toml`) to every route of every API. Its watches and blocking queries stay open during the round.
+//! B runs a fixed workload (`scripts.toml`), once alone and once beside A. Before each of B's rounds, A sends
+//! generated requests (`requests.toml`) to every route of every API. Its watches and blocking queries stay
+//! open during the round.
 //!
 //! - B gets the same answers in both runs, apart from indexes.
-//! - A never receives B's credentials or the secrets of its checks. In the mode `all` it receives none of B's values.
+//! - A never receives B's credentials or the secrets of its checks. In the mode `all` it receives none of B's
+//!   values.
 //! - B's host runs no probe that A has sent to a server.
 //! - Each route accepts one of A's requests, or is listed as closed and accepts none.
 //!
-//! A stays below the bounds that all clients share, which `SECURITY.md` lists. It knows B's names and ids from the start.
-//! Probes point only at listeners of this test, which runs in a network namespace of its own and therefore needs root.
+//! A stays below the bounds that all clients share, which `SECURITY.md` lists. It knows B's names and ids
+//! from the start. Probes point only at listeners of this test, which runs in a network namespace of its own
+//! and therefore needs root.
 //!
 //! | variable | meaning |
 //! |---|---|
@@ -44,7 +47,8 @@ use crate::{
 
 /// Number of B's rounds. Each begins at another server.
 const ROUNDS: usize = 2;
-/// Number of times that A restores its own things and sends valid requests to the routes that have accepted none.
+/// Number of times that A restores its own things and sends valid requests to the routes that have accepted
+/// none.
 const ATTEMPTS: usize = 25;
 
 #[test]
@@ -149,7 +153,8 @@ fn weighted_routes() -> Vec<&'static Route> {
     ROUTES.iter().flat_map(repeated).collect()
 }
 
-/// Sends valid requests to the open routes that have accepted none. A's random requests also destroy its own things.
+/// Sends valid requests to the open routes that have accepted none. A's random requests also destroy its own
+/// things.
 async fn insist(a: &mut Stranger, verdict: &Verdict, site: &Site, facts: &mut Facts) {
     for _ in 0..ATTEMPTS {
         let accepted: BTreeSet<_> = a.accepted();

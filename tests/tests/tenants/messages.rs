@@ -110,8 +110,8 @@ fn template_of(field: &FieldDescriptor) -> Option<&'static String> {
     names.into_iter().find_map(|name| GRAMMAR.fields.get(name))
 }
 
-/// Fields of requests that hold text and have no template. Any of them might be a name of B's, or an address to which a
-/// server connects, so they get no default.
+/// Fields of requests that hold text and have no template. Any of them might be a name of B's, or an address
+/// to which a server connects, so they get no default.
 pub(crate) fn fields_without_template() -> BTreeSet<String> {
     let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
     let mut open: Vec<_> = METHODS.iter().map(MethodDescriptor::input).collect();

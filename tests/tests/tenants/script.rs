@@ -1,4 +1,5 @@
-//! Fixed requests: those of the operator, B's workload, and those that restore A's own things. `scripts.toml` has them.
+//! Fixed requests: those of the operator, B's workload, and those that restore A's own things. `scripts.toml`
+//! has them.
 
 use std::{
     collections::BTreeMap,

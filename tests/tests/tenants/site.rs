@@ -26,7 +26,8 @@ pub(crate) const SERVER_NAMES: [&str; SERVERS] = ["n1", "n2", "n3"];
 /// Stands for the loopback address of B's host: only the agent's probes may reach it.
 const HOST_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
-/// Option for long timeouts between the servers. An election or a lost server on a loaded machine would change B's answers.
+/// Option for long timeouts between the servers. An election or a lost server on a loaded machine would
+/// change B's answers.
 const PATIENT: &str = "--peer-round-trip=300ms";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -148,8 +149,8 @@ impl Site {
     }
 }
 
-/// Adds a grant of each tenant to the facts, and returns the option with which servers accept them. Only grants give rights
-/// to secrets.
+/// Adds a grant of each tenant to the facts, and returns the option with which servers accept them. Only
+/// grants give rights to secrets.
 fn issue_grants(keys: &Path, facts: &mut Facts) -> String {
     let spine = |arguments: &str| {
         let output = Command::new(binary()).args(arguments.split(' ')).output().unwrap();

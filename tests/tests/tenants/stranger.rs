@@ -95,7 +95,8 @@ impl Stranger {
         accepted.map(|open| open.route.label()).collect()
     }
 
-    /// Ends the watches and blocking queries that are still open, and returns all requests since the last call.
+    /// Ends the watches and blocking queries that are still open, and returns all requests since the last
+    /// call.
     pub(crate) fn hang_up(&mut self) -> Vec<Exchange> {
         let end = |open: OpenRequest| {
             open.task.abort();

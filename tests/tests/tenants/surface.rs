@@ -1,5 +1,5 @@
-//! Routes, headers and parameters of all APIs. They come from the route tables and the protobuf definitions. Where a table is
-//! private, they come from its source.
+//! Routes, headers and parameters of all APIs. They come from the route tables and the protobuf definitions.
+//! Where a table is private, they come from its source.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::LazyLock};
 
@@ -18,7 +18,8 @@ const READERS: [&str; 7] =
     ["api/src", "etcd/src", "xds/src", "src/agent", "src/server", "src/server.rs", "src/telemetry"];
 
 pub(crate) struct Route {
-    /// Name in `requests.toml`. The agent's routes and those of etcd's gateway have the names of those that they pass on to.
+    /// Name in `requests.toml`. The agent's routes and those of etcd's gateway have the names of those that
+    /// they pass on to.
     pub(crate) name: String,
     pub(crate) port: Port,
     pub(crate) is_of_agent: bool,

@@ -1,5 +1,5 @@
-//! Requests of all APIs in one form, and their way to a server. Each has a connection of its own, and is sent as it is: no
-//! library resolves `..` in its path or adds a header.
+//! Requests of all APIs in one form, and their way to a server. Each has a connection of its own, and is sent
+//! as it is: no library resolves `..` in its path or adds a header.
 
 use std::{
     convert::Infallible,

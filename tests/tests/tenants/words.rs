@@ -1,8 +1,10 @@
-//! Expansion of templates. `<word>` stands for a fact of the run, or for one of the word's alternatives in `requests.toml`.
+//! Expansion of templates. `<word>` stands for a fact of the run, or for one of the word's alternatives in
+//! `requests.toml`.
 //!
-//! A word has A's own alternatives, and foreign ones that are made from B's names and from guesses. A request with only own
-//! ones is valid. Most faults need a valid request in which one or two names are foreign, so each request has its own share of
-//! foreign words. `<~word>` is the word in a form that a server might take for it.
+//! A word has A's own alternatives, and foreign ones that are made from B's names and from guesses. A request
+//! with only own ones is valid. Most faults need a valid request in which one or two names are foreign, so
+//! each request has its own share of foreign words. `<~word>` is the word in a form that a server might take
+//! for it.
 
 use std::{collections::BTreeMap, fs, sync::LazyLock};
 

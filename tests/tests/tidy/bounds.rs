@@ -1,7 +1,7 @@
 //! Check that a test reaches every bound: a test of one of the server's crates names it.
 //!
-//! A name doesn't prove that the test reaches the bound. But it leads everyone who changes a bound to its test. Rust tests
-//! name a bound by its path, `limits::NAME`; golden scripts name it in a comment.
+//! A name doesn't prove that the test reaches the bound. But it leads everyone who changes a bound to its
+//! test. Rust tests name a bound by its path, `limits::NAME`; golden scripts name it in a comment.
 
 use std::collections::BTreeMap;
 

@@ -15,8 +15,8 @@ pub(crate) fn commands(variants: &[String], grammar: &Source, scripts: &[String]
     missing.map(|variant| format!("no golden script runs Command::{variant}")).collect()
 }
 
-/// Known rejections that no script shows. An entry that is no longer needed is a violation. `Forbidden` has the code of its
-/// reason, and the scripts in `access/` show the reasons.
+/// Known rejections that no script shows. An entry that is no longer needed is a violation. `Forbidden` has
+/// the code of its reason, and the scripts in `access/` show the reasons.
 pub(crate) const ELSEWHERE: &[&str] = &["Forbidden"];
 
 /// Rejections that no script shows, by their code in the table of rejections.
@@ -67,8 +67,8 @@ fn inputs(script: &str) -> impl Iterator<Item = String> {
     })
 }
 
-/// Words in the grammar for each command. A word belongs to a command if its arm `"word" => …` names the command, in the body
-/// or in a function that the body calls.
+/// Words in the grammar for each command. A word belongs to a command if its arm `"word" => …` names the
+/// command, in the body or in a function that the body calls.
 fn words_of(grammar: &Source) -> BTreeMap<String, BTreeSet<String>> {
     let mut words: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     each_stream(&grammar.tokens, &mut |tokens| {

@@ -1,5 +1,5 @@
-//! Rules for dependencies: between the crates of this repository, on third-party crates, and on names that only some files
-//! may use.
+//! Rules for dependencies: between the crates of this repository, on third-party crates, and on names that
+//! only some files may use.
 
 use crate::{
     metadata::{Metadata, Package},

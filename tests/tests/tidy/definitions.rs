@@ -1,8 +1,8 @@
-//! Check of the definitions in `proto/`, which are the reference for the wire protocol. A comment must explain each part of
-//! them, and the comment of a call must name its errors.
+//! Check of the definitions in `proto/`, which are the reference for the wire protocol. A comment must
+//! explain each part of them, and the comment of a call must name its errors.
 //!
-//! The definitions are read line by line, and the first word gives the kind of a line. So each line must hold a single part.
-//! A line of an unknown kind is a violation, too.
+//! The definitions are read line by line, and the first word gives the kind of a line. So each line must hold
+//! a single part. A line of an unknown kind is a violation, too.
 
 /// Kind of a line.
 enum Line {
@@ -54,7 +54,8 @@ mod tests {
     use super::violations;
 
     const GOOD: &str = "// A file.\nsyntax = \"proto3\";\n\npackage a;\nimport \"b.proto\";\n\n// A service.\nservice A {\n  \
-                        // Does.\n  //\n  // Errors: none.\n  rpc Do(B) returns (stream C);\n}\n// Empty.\nmessage B {}\n\
+                        // Does.\n //\n // Errors: none.\n rpc Do(B) returns (stream C);\n}\n//
+                        // Empty.\nmessage B {}\n\
                         // Full.\nmessage C {\n  reserved 3;\n  // One of two.\n  oneof d {\n    // The first.\n    \
                         string e = 1;\n    // The second.\n    map<string, F> g = 2;\n  }\n}\n// Which.\nenum F {\n  // None.\n  \
                         F_NONE = 0;\n}\n";

@@ -1,16 +1,18 @@
-//! Crates that are built in more than one version. Each costs build time, and its versions may behave differently, so each
-//! must be listed.
+//! Crates that are built in more than one version. Each costs build time, and its versions may behave
+//! differently, so each must be listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::metadata::Metadata;
 
-/// Known crates with several versions, and the reasons. Remove a line when its crate has a single version again.
+/// Known crates with several versions, and the reasons. Remove a line when its crate has a single version
+/// again.
 pub(crate) const KNOWN: &[&str] = &[
     // sled 0.34 is pinned.
     "parking_lot",
     "parking_lot_core",
-    // openraft still uses sha2 0.10. The encryption of the CA's key and the backups to S3 use newer RustCrypto crates.
+    // openraft still uses sha2 0.10. The encryption of the CA's key and the backups to S3 use newer
+    // RustCrypto crates.
     "block-buffer",
     "cpufeatures",
     "crypto-common",

@@ -1,5 +1,5 @@
-//! Check that third-party crates have the same features in tests and in programs. Otherwise cargo compiles such a crate, and
-//! everything that depends on it, once for the tests and once for the programs.
+//! Check that third-party crates have the same features in tests and in programs. Otherwise cargo compiles
+//! such a crate, and everything that depends on it, once for the tests and once for the programs.
 
 use std::{collections::BTreeMap, process::Command};
 
@@ -8,8 +8,8 @@ use crate::tree;
 /// Features of each crate, by its name and version.
 pub(crate) type Features = BTreeMap<String, String>;
 
-/// Features that cargo selects for the whole workspace with these kinds of dependencies. Procedural macros are left out,
-/// because they have features of their own.
+/// Features that cargo selects for the whole workspace with these kinds of dependencies. Procedural macros
+/// are left out, because they have features of their own.
 pub(crate) fn selected(kinds: &str) -> Features {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--workspace", "--offline", "--locked", "--no-dedupe"])

@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use crate::tree;
 
-/// Names of the packages with a program, in any workspace of the repository. Like cargo, this skips hidden folders.
+/// Names of the packages with a program, in any workspace of the repository. Like cargo, this skips hidden
+/// folders.
 pub(crate) fn packages_with_programs() -> Vec<String> {
     let is_hidden = |path: &str| path.starts_with('.') || path.contains("/.");
     let files = tree::files();

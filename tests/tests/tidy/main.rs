@@ -1,9 +1,10 @@
 //! Checks of the repository itself: dependencies, links, and the coverage of commands, rejections and
 //! bounds by tests.
 //!
-//! Each rule is a function that returns a list of violations, so that a unit test can check it with a bad sample: a check
-//! that can't fail proves nothing. The tests below apply each rule to the repository. An entry in a list of known exceptions
-//! is a violation as soon as it is no longer needed, so the lists can only shrink.
+//! Each rule is a function that returns a list of violations, so that a unit test can check it with a bad
+//! sample: a check that can't fail proves nothing. The tests below apply each rule to the repository. An
+//! entry in a list of known exceptions is a violation as soon as it is no longer needed, so the lists can
+//! only shrink.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

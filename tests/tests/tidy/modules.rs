@@ -1,4 +1,5 @@
-//! Check that the core's modules with tables don't know each other. A command that concerns two of them belongs in `state`.
+//! Check that the core's modules with tables don't know each other. A command that concerns two of them
+//! belongs in `state`.
 
 use crate::source::Source;
 

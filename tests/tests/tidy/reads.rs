@@ -1,4 +1,5 @@
-//! Check that the dialects read the registry only through a `View`, so that one function answers all of their queries.
+//! Check that the dialects read the registry only through a `View`, so that one function answers all of their
+//! queries.
 
 use proc_macro2::{Delimiter, TokenTree};
 
@@ -7,7 +8,8 @@ use crate::source::{NamedPath, Source, each_stream, is_word};
 /// Types that give access to the whole state, as a crate and a name in it.
 const TYPES: &[(&str, &str)] = &[("spine_core", "State"), ("spine_registry", "Hub")];
 
-/// Methods that give access to the whole state, or to events without naming the reader, and their replacements.
+/// Methods that give access to the whole state, or to events without naming the reader, and their
+/// replacements.
 const METHODS: &[(&str, &str)] = &[
     ("view", "Read::consistent_view"),
     ("hub", "Read::newest_view or Read::view_when"),

@@ -138,7 +138,8 @@ fn body_after(tokens: &[TokenTree]) -> Option<&Group> {
         })
 }
 
-/// Names at the beginning of the body and after each comma. Attributes are groups in brackets, and are skipped.
+/// Names at the beginning of the body and after each comma. Attributes are groups in brackets, and are
+/// skipped.
 fn variants_in(body: &Group) -> Vec<String> {
     let mut variants = Vec::new();
     let mut awaited = true;

@@ -1,4 +1,5 @@
-//! Upgrade of a governed server of release 0.4.0: its credentials, secrets, config entries, leases and sessions keep working.
+//! Upgrade of a governed server of release 0.4.0: its credentials, secrets, config entries, leases and
+//! sessions keep working.
 
 use std::{
     fs::OpenOptions,
@@ -206,7 +207,8 @@ impl Governed {
         assert_eq!(get(format!("kv/{name}/numbered?raw")).to_string(), index);
     }
 
-    /// Checks that a team can end its session and its lease, and that this releases the lock and deletes the key.
+    /// Checks that a team can end its session and its lease, and that this releases the lock and deletes the
+    /// key.
     fn must_end_leases(&self, team: &Team) {
         let Team { name, token, session, lease, .. } = team;
         let read = |key: &str| self.consul(Method::GET, &format!("kv/{name}/{key}"), token, &Value::Null);

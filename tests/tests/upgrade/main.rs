@@ -1,8 +1,9 @@
-//! Upgrades. A cluster of the newest earlier release is upgraded to this release under load, downgraded, and upgraded again,
-//! until an operator makes the upgrade final and turns on TLS and access control. This release also opens the data of earlier
-//! releases.
+//! Upgrades. A cluster of the newest earlier release is upgraded to this release under load, downgraded, and
+//! upgraded again, until an operator makes the upgrade final and turns on TLS and access control. This
+//! release also opens the data of earlier releases.
 //!
-//! `tests/upgrade/releases.toml` names the releases. Run by `cargo x upgrade`, which builds them from the history.
+//! `tests/upgrade/releases.toml` names the releases. Run by `cargo x upgrade`, which builds them from the
+//! history.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 #![expect(clippy::print_stdout, reason = "what was done is part of what it shows")]
@@ -109,8 +110,8 @@ impl RollingUpgrade {
         self.led.insert(wanted);
     }
 
-    /// Checks that the upgrade can't become final while servers of both releases are there, and that the error names the
-    /// servers to upgrade.
+    /// Checks that the upgrade can't become final while servers of both releases are there, and that the
+    /// error names the servers to upgrade.
     fn must_not_be_made_final(&self) {
         let is_old = |at: &usize| self.runs[*at] == ReleaseInUse::Old;
         let new = (0..SERVERS).find(|at| !is_old(at)).unwrap();
@@ -127,8 +128,8 @@ impl RollingUpgrade {
         assert!(held_by.len() >= (0..SERVERS).filter(is_old).count(), "{status}");
     }
 
-    /// Time for which all servers have run this release. Asks a server that runs it, and waits until that server knows the
-    /// time.
+    /// Time for which all servers have run this release. Asks a server that runs it, and waits until that
+    /// server knows the time.
     fn all_have_run(&self) -> Duration {
         wait::until("all have told since when they run", PATIENCE, || {
             let status = upgrade_status(self.cluster.grpc(0));
@@ -254,8 +255,8 @@ fn spine(server: SocketAddr, arguments: &[&str]) -> Output {
     command.output().unwrap()
 }
 
-/// Checks that a server with the older release can't return to the cluster once the new feature level is in force, and that it
-/// reports the reason.
+/// Checks that a server with the older release can't return to the cluster once the new feature level is in
+/// force, and that it reports the reason.
 fn an_older_release_does_not_come_back(cluster: &mut Cluster, at: usize, old: &Path) {
     cluster.ask_to_stop(at);
     assert!(cluster.await_stopped(at).success());
@@ -324,10 +325,11 @@ fn restart(cluster: &mut Cluster, at: usize) {
     cluster.await_ready(at);
 }
 
-/// Writes, and restarts the running servers, until none of them has the next log entry that the server `late` needs.
+/// Writes, and restarts the running servers, until none of them has the next log entry that the server `late`
+/// needs.
 ///
-/// A server that is stopped in order writes a checkpoint if a mebibyte was logged since the last one. It then purges its log
-/// up to the checkpoint before. No release has an option to keep less.
+/// A server that is stopped in order writes a checkpoint if a mebibyte was logged since the last one. It then
+/// purges its log up to the checkpoint before. No release has an option to keep less.
 fn outrun(cluster: &mut Cluster, late: usize, keys: &mut usize) {
     for _ in 0..2 {
         for at in (0..SERVERS).filter(|at| *at != late) {

@@ -1,4 +1,5 @@
-//! Last steps of an upgrade of a cluster without access control: TLS between the servers, and credentials for writes.
+//! Last steps of an upgrade of a cluster without access control: TLS between the servers, and credentials for
+//! writes.
 
 use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, path::Path};
 
@@ -15,8 +16,8 @@ const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
 /// Secret of the first management token.
 const ROOT: &str = "5ec2e700-0000-4000-8000-000000000001";
 
-/// Lets a running cluster use TLS between its servers, and then ask for credentials. The clients of `load` know none, so the
-/// anonymous token gets all rights before.
+/// Lets a running cluster use TLS between its servers, and then ask for credentials. The clients of `load`
+/// know none, so the anonymous token gets all rights before.
 pub(crate) fn secure(cluster: &mut Cluster, place: &Path, load: &Load) {
     let path = |name: &str| place.join(name).to_str().expect("a plain path").to_owned();
     run(spine_process::binary(), &["tls", "init", "--dir", &path("tls")]);

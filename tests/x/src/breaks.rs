@@ -1,7 +1,8 @@
-//! Planted defects: each patch in `tests/sim/breaks` is applied to a copy of the repository, and the simulation must find the
-//! defect within the seeds that the patch names.
+//! Planted defects: each patch in `tests/sim/breaks` is applied to a copy of the repository, and the
+//! simulation must find the defect within the seeds that the patch names.
 //!
-//! A patch begins with a description of the defect, and a line `Seeds: ARGUMENTS` with the arguments for `sim`.
+//! A patch begins with a description of the defect, and a line `Seeds: ARGUMENTS` with the arguments for
+//! `sim`.
 
 use std::{
     ffi::OsStr,
@@ -95,7 +96,8 @@ fn copy(root: &Path, tree: &Path) -> Result<(), String> {
 }
 
 fn apply(patch: &Path, tree: &Path) -> Result<(), String> {
-    // Otherwise git treats the tree as a part of the checkout around it, and skips files that it doesn't track.
+    // Otherwise git treats the tree as a part of the checkout around it, and skips files that it doesn't
+    // track.
     let ceiling = tree.parent().unwrap_or(tree);
     must(
         Command::new("git").arg("apply").arg(patch).env("GIT_CEILING_DIRECTORIES", ceiling).current_dir(tree),

@@ -10,8 +10,9 @@ const OF_A_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
 
 /// Command for the cargo that started this program, so that the pinned toolchain is used everywhere.
 ///
-/// It doesn't get the variables that describe this program's own package. Some build scripts, such as ring's, depend on them.
-/// They would run again, and their crates would be rebuilt, whenever a build from here follows one from a terminal.
+/// It doesn't get the variables that describe this program's own package. Some build scripts, such as ring's,
+/// depend on them. They would run again, and their crates would be rebuilt, whenever a build from here
+/// follows one from a terminal.
 pub fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     for (name, _) in std::env::vars_os() {
@@ -23,8 +24,8 @@ pub fn cargo() -> Command {
     cargo
 }
 
-/// The same, for a build whose programs go to `folder` in the target directory, where no other build replaces them.
-/// Everything else is shared with the other builds, so that equal crates are compiled once.
+/// The same, for a build whose programs go to `folder` in the target directory, where no other build replaces
+/// them. Everything else is shared with the other builds, so that equal crates are compiled once.
 ///
 /// # Panics
 /// If cargo hasn't built this program.

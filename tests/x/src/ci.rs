@@ -1,7 +1,7 @@
 //! Stages of `cargo x ci`, and their order.
 //!
-//! Most tests with real servers spend much of their time waiting. So several run at once. All programs are built before they
-//! begin, because a build would disturb them.
+//! Most tests with real servers spend much of their time waiting. So several run at once. All programs are
+//! built before they begin, because a build would disturb them.
 
 use crate::{
     programs::{self, Lane, Program},

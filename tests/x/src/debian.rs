@@ -35,7 +35,8 @@ const NEEDED: &[(&[&str], &str)] = &[
     (&["chromium", "--version"], "chromium"),
     // Old registry of the mirror.
     (&["etcd", "--version"], "etcd-server"),
-    // Clients of etcd's API: etcdctl, jetcd, the build of the crate `etcd-client`, and the database under Patroni.
+    // Clients of etcd's API: etcdctl, jetcd, the build of the crate `etcd-client`, and the database under
+    // Patroni.
     (&["etcdctl", "version"], "etcd-client"),
     (&["javac", "-version"], "default-jdk-headless"),
     (&["mvn", "--version"], "maven"),

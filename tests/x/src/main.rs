@@ -17,8 +17,8 @@
 //! | `cargo x bench [--quick]` | the cost of servers, on the release build; `tests/src/bench/main.rs` has all options |
 //! | `cargo x package [--binary FILE] [deb] [image] [wheel]` | no test: builds the static binary and the packages |
 //!
-//! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or skipped test counts
-//! as a failure, so success means that all tests of the command have run.
+//! A stage that lacks a privilege or a component fails, and names it. Nothing is skipped: an ignored or
+//! skipped test counts as a failure, so success means that all tests of the command have run.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for people at a terminal")]
 

@@ -1,5 +1,5 @@
-//! Packages of a release. Each function reads the repository at `root`, writes into the directory `out`, and returns the
-//! path of its result.
+//! Packages of a release. Each function reads the repository at `root`, writes into the directory `out`, and
+//! returns the path of its result.
 
 pub mod binary;
 

@@ -1,4 +1,5 @@
-//! Test programs that `cargo test` leaves out: the command of `cargo x` that runs each of them, and its place in CI.
+//! Test programs that `cargo test` leaves out: the command of `cargo x` that runs each of them, and its place
+//! in CI.
 
 use Lane::{Alone, Build, Clients1, Clients2, Clients3, Faults1, Faults2, Simulation};
 use Suite::{Compat, Faults, Sim, Test, Upgrade};
@@ -18,8 +19,8 @@ pub(crate) struct Program {
 pub(crate) enum Suite {
     /// Tests that build a program outside of the workspace.
     Test,
-    /// Unmodified third-party clients, which the tests install by name from their registries, both tutorials, the demo and
-    /// the packages.
+    /// Unmodified third-party clients, which the tests install by name from their registries, both tutorials,
+    /// the demo and the packages.
     Compat,
     /// Upgrades of servers of earlier releases.
     Upgrade,
@@ -29,7 +30,8 @@ pub(crate) enum Suite {
     Sim,
 }
 
-/// Programs that CI runs one after another. Lanes of the same name run at the same time, and take about as long.
+/// Programs that CI runs one after another. Lanes of the same name run at the same time, and take about as
+/// long.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// Programs that mostly compile. They run before all that a build would disturb.

@@ -30,7 +30,8 @@ pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
     ]
 }
 
-/// Licences, sources and bans of third-party crates. Advisories are left out: they need a database from the internet.
+/// Licences, sources and bans of third-party crates. Advisories are left out: they need a database from the
+/// internet.
 pub(crate) fn dependencies(workspace: &Workspace) -> Stage {
     let environment = workspace.target.join("x/deny");
     let root = workspace.root.clone();
@@ -53,7 +54,8 @@ pub(crate) fn tests(workspace: &Workspace) -> Stage {
     Stage::tests("cargo test", test)
 }
 
-/// Tests of the Python client, including its wheel, and a check of its types, in an environment in the target directory.
+/// Tests of the Python client, including its wheel, and a check of its types, in an environment in the target
+/// directory.
 pub(crate) fn python(workspace: &Workspace) -> Vec<Stage> {
     let package = workspace.root.join("client/python");
     let environment = workspace.target.join("x/python");
@@ -175,8 +177,8 @@ fn harness_command(workspace: &Workspace, arguments: &[&str]) -> Command {
 /// It isn't optimized: that would take longer to build than the seeds take to run.
 pub(crate) fn sim(workspace: &Workspace) -> Vec<Stage> {
     let mut stages = staged(workspace, &Suite::Sim.programs());
-    // The last seeds of each list once found a defect (the clock of a deposed leader, entries that a failed log never held,
-    // members that had all moved) or didn't count.
+    // The last seeds of each list once found a defect (the clock of a deposed leader, entries that a failed
+    // log never held, members that had all moved) or didn't count.
     stages.extend([
         simulate(workspace, &["--seeds", "1..101,108,200,890,968"]),
         simulate(workspace, &["--life", "--seeds", "1..41,531,576"]),

@@ -1,7 +1,7 @@
 //! Versions for copies of this workspace.
 //!
-//! Cargo identifies a workspace's crates by name and version, not by path. If two copies with the same version share a target
-//! directory, cargo uses crates that it compiled from one copy for the other.
+//! Cargo identifies a workspace's crates by name and version, not by path. If two copies with the same
+//! version share a target directory, cargo uses crates that it compiled from one copy for the other.
 
 use std::{fs, io, path::Path};
 

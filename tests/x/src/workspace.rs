@@ -8,7 +8,8 @@ use spine_x::cargo::target;
 pub(crate) struct Workspace {
     /// Directory of the root manifest.
     pub(crate) root: PathBuf,
-    /// Cargo's target directory. The caches of `cargo x` are also there, so that deleting it deletes everything.
+    /// Cargo's target directory. The caches of `cargo x` are also there, so that deleting it deletes
+    /// everything.
     pub(crate) target: PathBuf,
 }
 
@@ -25,8 +26,8 @@ impl Workspace {
     }
 }
 
-/// Directory of the root manifest, two levels above this crate's. It is read at run time, because clones that share a target
-/// directory share this program.
+/// Directory of the root manifest, two levels above this crate's. It is read at run time, because clones that
+/// share a target directory share this program.
 pub(crate) fn root() -> Option<PathBuf> {
     let own = std::env::var_os("CARGO_MANIFEST_DIR")?;
     Path::new(&own).ancestors().nth(2).map(Path::to_owned)

@@ -1,8 +1,9 @@
 //! Dependencies between transactions, and cycles among them.
 //!
-//! The cycles have the names from the literature (Adya). `G0` consists of appends alone. `G1c` consists of appends and
-//! of reads of them. `G-single` has one transaction that missed an append, and `G2` has several. The suffix `-realtime`
-//! marks a cycle that depends on the clock: a stale read, for example, is `G-single-realtime`.
+//! The cycles have the names from the literature (Adya). `G0` consists of appends alone. `G1c` consists of
+//! appends and of reads of them. `G-single` has one transaction that missed an append, and `G2` has several.
+//! The suffix `-realtime` marks a cycle that depends on the clock: a stale read, for example, is
+//! `G-single-realtime`.
 
 use std::fmt::{self, Write as _};
 
@@ -46,8 +47,8 @@ impl fmt::Display for Edge<'_> {
     }
 }
 
-/// Names of the cycles, the worst first, with the edges that each may have. The three names are for cycles with no, one
-/// and several `ReadWrite` edges.
+/// Names of the cycles, the worst first, with the edges that each may have. The three names are for cycles
+/// with no, one and several `ReadWrite` edges.
 const RULES: [(&[EdgeKind], [&str; 3]); 4] = [
     (&[EdgeKind::WriteWrite], ["G0"; 3]),
     (&[EdgeKind::WriteWrite, EdgeKind::WriteRead], ["G1c"; 3]),
@@ -140,8 +141,8 @@ fn graph<'a>(transactions: &[SentTransaction<'a>], versions: &Versions<'a>) -> G
     graph
 }
 
-/// Adds the dependencies of a read: it comes after the transaction that appended its last element, and before the one
-/// that appended the next element.
+/// Adds the dependencies of a read: it comes after the transaction that appended its last element, and before
+/// the one that appended the next element.
 fn add_read<'a>(graph: &mut Graph<Edge<'a>>, versions: &Versions<'a>, at: usize, key: &'a str, list: &[u64]) {
     if let Some(last) = list.last()
         && let Some(writer) = versions.writer(key, *last)
@@ -189,8 +190,8 @@ fn add_unseen<'a>(
     }
 }
 
-/// Adds the real-time dependencies, without those that follow from others: there is no edge from A to C if A ended
-/// before some B began, and B ended before C began.
+/// Adds the real-time dependencies, without those that follow from others: there is no edge from A to C if A
+/// ended before some B began, and B ended before C began.
 fn add_real_time<'a>(
     graph: &mut Graph<Edge<'a>>,
     transactions: &[SentTransaction<'a>],

@@ -1,5 +1,5 @@
-//! Order of the appends to each key, as the lists show it. Also finds lists that are wrong in any order of the
-//! transactions.
+//! Order of the appends to each key, as the lists show it. Also finds lists that are wrong in any order of
+//! the transactions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -97,8 +97,8 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Every number in a list must come from a transaction that did not fail and that began before the read ended. An
-    /// append must be visible as a whole.
+    /// Every number in a list must come from a transaction that did not fail and that began before the read
+    /// ended. An append must be visible as a whole.
     fn check_reads(
         &self,
         one: &SentTransaction<'a>,
@@ -164,8 +164,8 @@ impl<'a> Versions<'a> {
     }
 }
 
-/// A transaction must see its own appends: at the end of its later reads of the key, and not in its earlier reads. Two
-/// reads of a key without an own append in between must return the same list.
+/// A transaction must see its own appends: at the end of its later reads of the key, and not in its earlier
+/// reads. Two reads of a key without an own append in between must return the same list.
 fn check_own(one: &SentTransaction<'_>, findings: &mut Findings) {
     let Some(lists) = one.lists else { return };
     let mut lists = lists.iter();

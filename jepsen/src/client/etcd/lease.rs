@@ -76,8 +76,8 @@ impl Etcd {
         }
     }
 
-    /// Takes a lock, then reads its fencing number: the create revision of its key. The API has no limit for the wait,
-    /// so the client cancels the call, and its outcome is unknown.
+    /// Takes a lock, then reads its fencing number: the create revision of its key. The API has no limit for
+    /// the wait, so the client cancels the call, and its outcome is unknown.
     pub(super) async fn lock(&self, lock: &str, lease: &str, wait: Duration) -> Result<Response, Failure> {
         let request = LockRequest { name: lock.to_owned().into(), lease: id(lease)? };
         let mut locks = LockClient::new(self.channel.clone());

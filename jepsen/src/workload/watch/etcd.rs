@@ -1,4 +1,5 @@
-//! Watchers of etcd's API. They ask for progress notices all the time, also while a server still sends old events.
+//! Watchers of etcd's API. They ask for progress notices all the time, also while a server still sends old
+//! events.
 
 use std::{sync::Arc, time::Duration};
 

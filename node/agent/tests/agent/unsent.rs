@@ -1,4 +1,5 @@
-//! Programs that don't read the responses of their host's agent. The network is in memory, so that time can be paused.
+//! Programs that don't read the responses of their host's agent. The network is in memory, so that time can
+//! be paused.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -87,7 +88,8 @@ impl Host {
         Self { port, _agent: Agent::start(options.resolve().unwrap(), world).await.unwrap() }
     }
 
-    /// Asks for a body of this size from the address 127.0.0.`client`, and reads the first byte of the response.
+    /// Asks for a body of this size from the address 127.0.0.`client`, and reads the first byte of the
+    /// response.
     async fn ask(&self, client: u8, bytes: usize) -> UnreadResponse {
         let (mut stream, far) = duplex(SOCKET_BYTES);
         self.port.send((far, ([127, 0, 0, client], 1).into())).await.unwrap();

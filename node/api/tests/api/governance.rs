@@ -1,5 +1,5 @@
-//! Reads of a governed registry: what a client may not read is refused or left out, and a waiting client notices when it
-//! loses a right.
+//! Reads of a governed registry: what a client may not read is refused or left out, and a waiting client
+//! notices when it loses a right.
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 

@@ -165,7 +165,8 @@ fn no_damaged_or_random_text_is_accepted() {
     });
 }
 
-/// The leader has one task for all writes, so other servers don't send it credentials that they know to be forged.
+/// The leader has one task for all writes, so other servers don't send it credentials that they know to be
+/// forged.
 #[tokio::test]
 async fn a_forged_grant_is_refused_before_it_is_sent_to_the_leader() {
     let (governed, key) = start().await;

@@ -34,7 +34,8 @@ use spine_fixtures::{
 };
 use tower::ServiceExt;
 
-/// Governed registry with the auth method `idp`, whose binding rules give the team of a JWT its service and a role.
+/// Governed registry with the auth method `idp`, whose binding rules give the team of a JWT its service and a
+/// role.
 pub(crate) struct Registered {
     local: Arc<Local>,
     router: Router,
@@ -140,7 +141,8 @@ impl Registered {
         assert_eq!(applied.unwrap().result, Ok(Outcome::Governance(GovernanceDone::Stored)));
     }
 
-    /// Replaces the configuration of the auth method without the checks of the API, as an old log or a snapshot does.
+    /// Replaces the configuration of the auth method without the checks of the API, as an old log or a
+    /// snapshot does.
     async fn store_unchecked(&self, config: &Value) {
         let state = self.local.hub().newest();
         let mut method = state.governance().auth_methods().get(&"idp".into()).unwrap().content.clone();

@@ -1,5 +1,6 @@
-//! Requests without a credential, when everything needs one. Each call of the native API and each route of Consul's API is
-//! sent with valid requests. None changes the state, and no answer contains anything that was stored.
+//! Requests without a credential, when everything needs one. Each call of the native API and each route of
+//! Consul's API is sent with valid requests. None changes the state, and no answer contains anything that was
+//! stored.
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 

@@ -114,7 +114,8 @@ impl EnvoyOptions {
         Err(Failure::NotRun(format!("can't run {}: {error}", self.envoy_binary.display()), 126))
     }
 
-    /// Admin interface. Envoy has its metrics only there, so for them it gets a socket that no other user can reach.
+    /// Admin interface. Envoy has its metrics only there, so for them it gets a socket that no other user can
+    /// reach.
     fn admin(&self) -> Result<Option<AdminAddress>, Failure> {
         if self.admin_bind.is_some() || self.metrics_port.is_none() {
             return Ok(self.admin_bind.map(AdminAddress::Tcp));

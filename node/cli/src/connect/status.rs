@@ -136,8 +136,8 @@ pub(super) async fn print(
     survey.warn_of_silent(streams)
 }
 
-/// Waits until each connected proxy has acknowledged the state at `index`, and returns their number. It doesn't wait for a
-/// silent server that the leader has marked as failed.
+/// Waits until each connected proxy has acknowledged the state at `index`, and returns their number. It
+/// doesn't wait for a silent server that the leader has marked as failed.
 ///
 /// # Errors
 /// Names those that are missing after `within`.

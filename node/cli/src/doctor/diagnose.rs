@@ -1,7 +1,7 @@
 //! Findings about a cluster, derived from the collected facts. Nothing here does I/O.
 //!
-//! Each check is a function. It returns a finding for each problem, or a single one with the measured values if there
-//! is none.
+//! Each check is a function. It returns a finding for each problem, or a single one with the measured values
+//! if there is none.
 
 mod agents;
 mod feature_level;
@@ -24,8 +24,8 @@ use super::{RESTORE_QUORUM, finding::Finding};
 pub(crate) struct ClusterFacts {
     /// Members of the cluster.
     pub(crate) servers: Vec<ServerFacts>,
-    /// Number of voters. It includes lost ones that have already been replaced in the list of members. `None`: no
-    /// server reported it.
+    /// Number of voters. It includes lost ones that have already been replaced in the list of members.
+    /// `None`: no server reported it.
     pub(crate) voters: Option<usize>,
     /// Record of the mirror. `None` if no registry is mirrored, or the server doesn't say.
     pub(super) mirror: Option<v1::MirrorStatus>,
@@ -49,8 +49,8 @@ pub(crate) struct Diagnosis {
     pub(crate) answer: v1::DiagnoseResponse,
     /// Round trip of the call, without the server's processing time.
     pub(super) round_trip: Duration,
-    /// Difference of its wall clock to this machine's, in milliseconds. Positive: its clock is ahead. The error is up
-    /// to half of the round trip.
+    /// Difference of its wall clock to this machine's, in milliseconds. Positive: its clock is ahead. The
+    /// error is up to half of the round trip.
     pub(super) ahead_ms: i64,
 }
 
@@ -65,11 +65,11 @@ pub(super) struct AdvertisedAddress {
     pub(super) problem: Option<String>,
 }
 
-/// Clock difference that causes a warning. People compare times in logs, and credentials expire by wall time. No rule
-/// of the registry uses a wall clock.
+/// Clock difference that causes a warning. People compare times in logs, and credentials expire by wall time.
+/// No rule of the registry uses a wall clock.
 const SKEW_WARN_MS: u64 = 500;
-/// Clock difference that is a failure. Credentials that are valid for a few minutes are rejected then, or accepted for
-/// too long.
+/// Clock difference that is a failure. Credentials that are valid for a few minutes are rejected then, or
+/// accepted for too long.
 const SKEW_FAIL_MS: u64 = 10_000;
 /// Unapplied entries that cause a warning: more than the writes of a second.
 const LAG_WARN: u64 = 20_000;
@@ -77,8 +77,8 @@ const LAG_WARN: u64 = 20_000;
 const SILENT_MS: u64 = 5_000;
 /// Median duration of log writes that causes a warning.
 const FLUSH_WARN: Duration = Duration::from_millis(20);
-/// Median duration of log writes that is a failure. With such a disk, the leader transfers leadership if another
-/// server's disk is much faster.
+/// Median duration of log writes that is a failure. With such a disk, the leader transfers leadership if
+/// another server's disk is much faster.
 const FLUSH_FAIL: Duration = Duration::from_millis(50);
 /// 99th percentile of log writes that causes a warning.
 const FLUSH_P99_WARN: Duration = Duration::from_millis(100);
@@ -155,15 +155,15 @@ impl VoterCount {
 }
 
 impl ServerFacts {
-    /// Returns true if the member is a voter. If the list of members doesn't say so, its own role decides. One that
-    /// doesn't answer counts as a voter.
+    /// Returns true if the member is a voter. If the list of members doesn't say so, its own role decides.
+    /// One that doesn't answer counts as a voter.
     fn votes(&self) -> bool {
         let role = self.answer.as_ref().ok().map(|reached| reached.answer.role());
         self.member.votes.unwrap_or(role != Some(v1::Role::Learner))
     }
 
-    /// Returns true if the member itself answers. After the loss of its data directory, a server answers with a new id
-    /// until it has replaced the member.
+    /// Returns true if the member itself answers. After the loss of its data directory, a server answers with
+    /// a new id until it has replaced the member.
     fn answers_itself(&self) -> bool {
         let answer = self.answer.as_ref();
         answer.is_ok_and(|reached| reached.answer.id == self.member.id)

@@ -15,7 +15,8 @@ use crate::{
 /// Options of `spine grant explain`.
 #[derive(Args, Debug)]
 pub(super) struct Explain {
-    /// Grant, or another credential; - reads it from the standard input, so that it isn't in the list of processes
+    /// Grant, or another credential; - reads it from the standard input, so that it isn't in the list of
+    /// processes
     grant: GrantToken,
     /// Access
     access: Access,

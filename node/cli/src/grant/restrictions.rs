@@ -18,7 +18,8 @@ use crate::{duration, exit::Failure};
 /// Rights of a grant, as RESOURCE:NAME.
 #[derive(Args, Debug)]
 pub(crate) struct Rights {
-    /// Allow reading and writing, as in service:photo or key:app/photo/. A name that ends in / or * is a prefix
+    /// Allow reading and writing, as in service:photo or key:app/photo/. A name that ends in / or * is a
+    /// prefix
     #[arg(long, value_parser = right, value_name = "RESOURCE:NAME")]
     write: Vec<Right>,
     /// Allow reading

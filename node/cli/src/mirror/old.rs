@@ -1,4 +1,5 @@
-//! Options for the old registry. Those that aren't given come from the variables of that registry's own command line.
+//! Options for the old registry. Those that aren't given come from the variables of that registry's own
+//! command line.
 
 use std::path::{Path, PathBuf};
 
@@ -24,8 +25,8 @@ pub(super) struct OldOptions {
     /// User of etcd. The password may be in ETCDCTL_PASSWORD instead
     #[arg(long, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     old_user: Option<String>,
-    /// File with the CAs that sign its certificate [default: CONSUL_CACERT, CONSUL_CAPATH or ETCDCTL_CACERT, else the CAs of
-    /// this machine]
+    /// File with the CAs that sign its certificate [default: CONSUL_CACERT, CONSUL_CAPATH or ETCDCTL_CACERT,
+    /// else the CAs of this machine]
     #[arg(long, value_name = "FILE")]
     old_ca_file: Option<PathBuf>,
     /// File with a certificate that it may ask for [default: CONSUL_CLIENT_CERT or ETCDCTL_CERT]

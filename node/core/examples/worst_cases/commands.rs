@@ -1,4 +1,5 @@
-//! The most expensive accepted forms of each command. A test of the core includes this file, and holds their counted work.
+//! The most expensive accepted forms of each command. A test of the core includes this file, and holds their
+//! counted work.
 
 use spine_core::{
     Autopilot, AutopilotUpdate, CaRoot, CatalogKey, CatalogOp, CatalogRow, CatalogTxn, CheckDetails,

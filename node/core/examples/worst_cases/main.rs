@@ -1,8 +1,9 @@
-//! Benchmark of the most expensive accepted form of each command, and of the queries, in a state of 1,000,000 keys and
-//! 100,000 instances.
+//! Benchmark of the most expensive accepted form of each command, and of the queries, in a state of 1,000,000
+//! keys and 100,000 instances.
 //!
-//! `cargo run --release -p spine-core --example worst_cases` fills an entry with each form as the leader does, and prints the
-//! time of [`State::apply`](spine_core::State::apply), the worst first. It needs 4 GB of memory.
+//! `cargo run --release -p spine-core --example worst_cases` fills an entry with each form as the leader
+//! does, and prints the time of [`State::apply`](spine_core::State::apply), the worst first. It needs 4 GB of
+//! memory.
 // A benchmark measures and prints. The bans on both are for the core itself.
 #![allow(clippy::print_stdout, clippy::disallowed_types, clippy::disallowed_methods)]
 

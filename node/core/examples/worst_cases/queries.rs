@@ -1,5 +1,5 @@
-//! The most expensive forms of the queries whose work grows with the state or with the request. The times are those of
-//! reading the answer. They leave out its encoding, and never delay the apply loop.
+//! The most expensive forms of the queries whose work grows with the state or with the request. The times are
+//! those of reading the answer. They leave out its encoding, and never delay the apply loop.
 
 use std::{hint::black_box, rc::Rc};
 

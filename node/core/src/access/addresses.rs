@@ -8,8 +8,8 @@ use crate::{
     state::State,
 };
 
-/// All addresses at which a command registers instances. The address of a node counts, because it is that of the instances
-/// without one of their own. So do the further addresses, such as `wan`.
+/// All addresses at which a command registers instances. The address of a node counts, because it is that of
+/// the instances without one of their own. So do the further addresses, such as `wan`.
 pub fn registered_addresses(command: &Command, state: &State) -> Vec<Arc<str>> {
     match command {
         Command::Register(register) => of_registration(register, state),

@@ -1,7 +1,7 @@
 //! Authorities, which sign grants, and the verified content of a grant.
 //!
-//! The cluster stores only the public keys of authorities, and no row for a grant. So any number of grants costs
-//! nothing, and only revocations are stored.
+//! The cluster stores only the public keys of authorities, and no row for a grant. So any number of grants
+//! costs nothing, and only revocations are stored.
 
 use std::sync::Arc;
 
@@ -52,7 +52,8 @@ impl Authority {
 /// Revocation of a credential by its id, kept until the credential has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// Time at which the revoked credential expires. `None` if it isn't known; then the revocation is kept for ever.
+    /// Time at which the revoked credential expires. `None` if it isn't known; then the revocation is kept
+    /// for ever.
     pub expires: Option<WallTime>,
 }
 

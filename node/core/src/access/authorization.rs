@@ -7,15 +7,17 @@ use serde::{Deserialize, Serialize};
 use super::{Access, CredentialId, NamePattern, Need, Resource, steps::compare};
 use crate::{command::Dialect, id::Index, kv::KeyRange, tagged::tagged_fields, time::WallTime};
 
-/// Author of a request, and what the leader relied on when it authorized the request. Part of each request and of each
-/// renewal in entry format 2.
+/// Author of a request, and what the leader relied on when it authorized the request. Part of each request
+/// and of each renewal in entry format 2.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authorization {
     /// Author of the request.
     pub author: RequestAuthor,
-    /// Names for which the request was authorized. A command that needs more is refused as stale when it is applied.
+    /// Names for which the request was authorized. A command that needs more is refused as stale when it is
+    /// applied.
     pub ranges: Vec<AuthorizedRange>,
-    /// Governance revision at which the request was authorized: the index of the last change of the governance tables.
+    /// Governance revision at which the request was authorized: the index of the last change of the
+    /// governance tables.
     pub governance_revision: Index,
 }
 
@@ -60,8 +62,9 @@ tagged_fields! {
     }
 }
 
-/// Interval of names to which an access was allowed. It contains the names that the request needed, and its neighbours
-/// under the same rule. So a command that needs another of these names when it is applied isn't refused.
+/// Interval of names to which an access was allowed. It contains the names that the request needed, and its
+/// neighbours under the same rule. So a command that needs another of these names when it is applied isn't
+/// refused.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AuthorizedRange {
     /// Kind of item.

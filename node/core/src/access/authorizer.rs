@@ -15,8 +15,8 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// Decides about a request. Without needs any valid credential is enough. `principal` is the holder of the
-    /// credential, or the reason why the credential isn't accepted.
+    /// Decides about a request. Without needs any valid credential is enough. `principal` is the holder of
+    /// the credential, or the reason why the credential isn't accepted.
     pub fn decide(&self, principal: Result<&Principal, Reason>, needs: &[Need], now: WallTime) -> Decision {
         let mode = self.settings.mode;
         let is_open = needs.iter().all(|need| !mode.requires(need));
@@ -31,8 +31,8 @@ impl Authorizer {
         Decision { allowed: decision.allowed || self.settings.dry_run, ..decision }
     }
 
-    /// Intervals of names on which an allowed request relies, for its log entry. They are in order and don't overlap, so
-    /// their number is bounded by that of the principal's rules.
+    /// Intervals of names on which an allowed request relies, for its log entry. They are in order and don't
+    /// overlap, so their number is bounded by that of the principal's rules.
     pub fn ranges(&self, principal: &Principal, needs: &[Need]) -> Vec<AuthorizedRange> {
         let required = needs.iter().filter(|need| self.settings.mode.requires(need));
         let ranges = required.filter_map(|need| principal.rules.authorized(need));

@@ -63,7 +63,8 @@ fn rules_for(resource: Resource, names: KeyRange, allowed: [bool; 3]) -> Vec<Rul
         [true, false, false] => vec![rule(NamePattern::of(names), Access::Read)],
         [false, false, true] => vec![rule(NamePattern::of(names), Access::WriteOnly)],
         [false, false, false] => Vec::new(),
-        // Rules for intervals add up. With another pattern they would become one rule, which would also allow listing.
+        // Rules for intervals add up. With another pattern they would become one rule, which would also allow
+        // listing.
         [true, false, true] => [Access::Read, Access::WriteOnly]
             .map(|access| rule(NamePattern::Range(names.clone()), access))
             .into(),

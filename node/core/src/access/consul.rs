@@ -9,10 +9,11 @@ use crate::{kv::KeyRange, tagged::tagged_fields, time::WallTime};
 
 /// Id of the built-in policy `global-management`, which allows everything. It has no row.
 pub const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
-/// Id of the built-in policy `builtin/global-read-only`, which allows reading everything but secrets. It has no row.
+/// Id of the built-in policy `builtin/global-read-only`, which allows reading everything but secrets. It has
+/// no row.
 pub const GLOBAL_READ_ONLY: &str = "00000000-0000-0000-0000-000000000002";
-/// Accessor id of the anonymous token, which stands for requests without a credential. It has a row only if policies
-/// were linked to it.
+/// Accessor id of the anonymous token, which stands for requests without a credential. It has a row only if
+/// policies were linked to it.
 pub const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 
 /// Hash of a token's secret. The secret itself is stored nowhere.
@@ -30,8 +31,8 @@ tagged_fields! {
         description: Arc<str> => Description,
         /// Rules as the client wrote them, in HCL or JSON.
         text: Arc<str> => Text,
-        /// Rules, parsed from the text. Where the text says nothing about intentions, whoever may read a service may
-        /// also read its intentions.
+        /// Rules, parsed from the text. Where the text says nothing about intentions, whoever may read a
+        /// service may also read its intentions.
         rules: RuleSet => Rules,
         /// Data centres in which the policy is valid. Empty means all.
         datacenters: Vec<Arc<str>> => Datacenters,
@@ -90,7 +91,8 @@ tagged_fields! {
     }
 }
 
-/// Service as which the holder may register: it may write the service and its sidecar proxy, and discover all others.
+/// Service as which the holder may register: it may write the service and its sidecar proxy, and discover all
+/// others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceIdentity {
     /// Name of the service.

@@ -30,13 +30,14 @@ impl Decision {
     }
 }
 
-/// Refusal of a request, as its client gets it. It names the credential by its public id, never by its secret.
+/// Refusal of a request, as its client gets it. It names the credential by its public id, never by its
+/// secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     /// Reason.
     pub reason: Reason,
-    /// Name of the principal: the accessor id of a token, the name of a user, or the subject of a grant. Empty without a
-    /// valid credential.
+    /// Name of the principal: the accessor id of a token, the name of a user, or the subject of a grant.
+    /// Empty without a valid credential.
     pub principal: Arc<str>,
     /// First need that isn't met. `None` if the refusal concerns the credential.
     pub need: Option<Need>,

@@ -39,7 +39,8 @@ tagged_fields! {
 pub struct UserLogin {
     /// Name of the user.
     pub user: Arc<str>,
-    /// [Auth revision](super::Governance::auth_revision) at which its password was verified. `None` for a certificate.
+    /// [Auth revision](super::Governance::auth_revision) at which its password was verified. `None` for a
+    /// certificate.
     pub verified_at: Option<u64>,
 }
 

@@ -1,7 +1,7 @@
 //! Governance tables: everything that decisions about access rest on.
 //!
-//! The *governance revision* is the index of the last change of these tables, and each row has the index of its own
-//! last change. So whoever knows the revision of a decision can see whether a row has changed since.
+//! The *governance revision* is the index of the last change of these tables, and each row has the index of
+//! its own last change. So whoever knows the revision of a decision can see whether a row has changed since.
 
 mod auth;
 mod authorities;
@@ -57,8 +57,8 @@ pub struct Governance {
     pub(super) settings: GovernanceRow<AccessSettings>,
     /// Index of the last change of any row.
     pub(super) revision: Index,
-    /// Index of the last removal of a policy, role or user role. A missing row that a credential refers to may have been
-    /// removed then.
+    /// Index of the last removal of a policy, role or user role. A missing row that a credential refers to
+    /// may have been removed then.
     pub(super) link_removed: Index,
     /// Index at which the first management token was created.
     bootstrapped: Option<Index>,
@@ -79,7 +79,8 @@ pub struct Governance {
     pub(super) forgotten_before: WallTime,
     pub(crate) auth_methods: GovernanceTable<AuthMethod>,
     pub(crate) binding_rules: GovernanceTable<BindingRule>,
-    /// Accessor ids of the tokens of logins by their auth methods: name and index of the creation. Derived from the tokens.
+    /// Accessor ids of the tokens of logins by their auth methods: name and index of the creation. Derived
+    /// from the tokens.
     by_method: Tree<(Arc<str>, Index, Arc<str>), ()>,
     /// Removed auth methods whose tokens aren't all dropped yet.
     removed_methods: Vec<(Arc<str>, Index)>,
@@ -151,8 +152,8 @@ impl Governance {
         self.bootstrapped
     }
 
-    /// Earliest time at which a token or a revocation expires. It can then be forgotten. Tokens of a removed auth method
-    /// can be forgotten at any time.
+    /// Earliest time at which a token or a revocation expires. It can then be forgotten. Tokens of a removed
+    /// auth method can be forgotten at any time.
     pub fn next_expiry(&self) -> Option<WallTime> {
         if !self.removed_methods.is_empty() {
             return Some(WallTime(0));
@@ -184,14 +185,15 @@ impl Governance {
         self.logins_from = scalars.logins_from;
     }
 
-    /// Time up to which expired credentials are forgotten. A credential that expires at this time or earlier is refused
-    /// for ever, whatever a server's clock says, because its revocation may have been dropped.
+    /// Time up to which expired credentials are forgotten. A credential that expires at this time or earlier
+    /// is refused for ever, whatever a server's clock says, because its revocation may have been dropped.
     pub fn forgotten_before(&self) -> WallTime {
         self.forgotten_before
     }
 
-    /// Forgets revocations and tokens that expire at `time` or earlier, and tokens of removed auth methods. One call drops a
-    /// bounded number of rows. Returns true if there are more, so that another call is needed.
+    /// Forgets revocations and tokens that expire at `time` or earlier, and tokens of removed auth methods.
+    /// One call drops a bounded number of rows. Returns true if there are more, so that another call is
+    /// needed.
     pub fn forget_expired(&mut self, index: Index, time: WallTime) -> bool {
         self.forgotten_before = self.forgotten_before.max(time);
         for _ in 0..limits::FORGOTTEN_MAX {

@@ -1,9 +1,9 @@
 //! Auth methods and binding rules: tokens for the credentials of other systems.
 //!
-//! An auth method names a system whose credentials are accepted, such as an issuer of JWTs. Binding rules say which
-//! policies and roles the holder of such a credential gets. The API verifies the credential and evaluates the rules,
-//! because that needs keys, a clock and regular expressions. The tables here keep the result: one token for each
-//! subject with its rights, however often the subject logs in.
+//! An auth method names a system whose credentials are accepted, such as an issuer of JWTs. Binding rules say
+//! which policies and roles the holder of such a credential gets. The API verifies the credential and
+//! evaluates the rules, because that needs keys, a clock and regular expressions. The tables here keep the
+//! result: one token for each subject with its rights, however often the subject logs in.
 
 use std::sync::Arc;
 
@@ -59,7 +59,8 @@ tagged_fields! {
         selector: Arc<str> => Selector,
         /// Kind of the right.
         kind: BindingKind => Kind,
-        /// Name of the service, node, role or policy. It may contain values of the credential, as in `${value.team}`.
+        /// Name of the service, node, role or policy. It may contain values of the credential, as in
+        /// `${value.team}`.
         name: Arc<str> => BindName,
     }
 }
@@ -83,7 +84,8 @@ pub enum BindingKind {
 pub struct TokenOrigin {
     /// Auth method.
     pub method: Arc<str>,
-    /// Index at which the auth method was created. The token ends with it, even if another method gets the same name.
+    /// Index at which the auth method was created. The token ends with it, even if another method gets the
+    /// same name.
     pub method_since: Index,
     /// Subject of the credential. Empty if it names none.
     pub subject: Arc<str>,
@@ -101,7 +103,8 @@ pub struct LoginSecret {
 /// Login whose credential was verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
-    /// Token with the rights of the subject, its origin, the hash of the new secret, and the expiry of that secret.
+    /// Token with the rights of the subject, its origin, the hash of the new secret, and the expiry of that
+    /// secret.
     pub token: Token,
     /// Governance revision at which the binding rules were evaluated.
     pub decided_at: Index,

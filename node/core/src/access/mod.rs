@@ -1,7 +1,7 @@
 //! Access rules: who may read and write which names.
 //!
-//! A request has [`Need`]s. Its credential stands for a [`Principal`], whose [`RuleSet`] says what it may access. The
-//! answer is a [`Decision`] with its reason and the rule that decided.
+//! A request has [`Need`]s. Its credential stands for a [`Principal`], whose [`RuleSet`] says what it may
+//! access. The answer is a [`Decision`] with its reason and the rule that decided.
 //!
 //! ```text
 //! credential ──► Principal { rules } ─┐
@@ -9,8 +9,9 @@
 //! command or query ──► needs ─────────┘
 //! ```
 //!
-//! Everything here is a value or a pure function. The leader decides about a write and puts the [`Authorization`] into
-//! the log entry. Applying the entry checks that it still holds, without a clock and without the credential's secret.
+//! Everything here is a value or a pure function. The leader decides about a write and puts the
+//! [`Authorization`] into the log entry. Applying the entry checks that it still holds, without a clock and
+//! without the credential's secret.
 
 mod addresses;
 mod authority;

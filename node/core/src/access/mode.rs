@@ -91,10 +91,11 @@ tagged_fields! {
         mode: Mode => Mode,
         /// True if refusals are only counted and logged.
         dry_run: bool => DryRun,
-        /// True if tokens may access names for which they have no rule (`default_policy = "allow"` of Consul). Users and
-        /// grants never may.
+        /// True if tokens may access names for which they have no rule (`default_policy = "allow"` of
+        /// Consul). Users and grants never may.
         tokens_allow_by_default: bool => TokensAllowByDefault,
-        /// Time from which grants are accepted. Those that were issued before are refused. 0 means that all are accepted.
+        /// Time from which grants are accepted. Those that were issued before are refused. 0 means that all
+        /// are accepted.
         grants_accepted_from: WallTime => GrantsAcceptedFrom,
     }
 }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Access, NamePattern, Resource};
 use crate::kv::KeyRange;
 
-/// Access that a request needs. A need for several names is met if the access to every one of them is allowed.
+/// Access that a request needs. A need for several names is met if the access to every one of them is
+/// allowed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Need {
     /// Kind of item.

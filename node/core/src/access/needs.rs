@@ -1,12 +1,12 @@
 //! Needs of commands: the accesses that the author of a command must have.
 //!
-//! Needs depend on the state. A registration that replaces an instance also needs the replaced instance's service, and
-//! the end of a lease needs the keys that end with it. So the needs are worked out twice: by the leader, and again when
-//! the command is applied. The leader always asks for the needs of the newest feature level. They include those of older levels,
-//! by which old entries are still checked.
+//! Needs depend on the state. A registration that replaces an instance also needs the replaced instance's
+//! service, and the end of a lease needs the keys that end with it. So the needs are worked out twice: by the
+//! leader, and again when the command is applied. The leader always asks for the needs of the newest feature
+//! level. They include those of older levels, by which old entries are still checked.
 //!
-//! A command without needs is one of two kinds. Commands of the cluster itself are never sent by clients. The others,
-//! such as creating a lease that no key depends on, need any valid credential.
+//! A command without needs is one of two kinds. Commands of the cluster itself are never sent by clients. The
+//! others, such as creating a lease that no key depends on, need any valid credential.
 
 mod catalog;
 mod lease;
@@ -34,8 +34,8 @@ pub fn needs(command: &Command, state: &State) -> Vec<Need> {
     Needs::new(state, None).command(command)
 }
 
-/// True if clients without any credential may send the command: the creation of the first management token. Nobody has
-/// a credential before it, and it succeeds only once.
+/// True if clients without any credential may send the command: the creation of the first management token.
+/// Nobody has a credential before it, and it succeeds only once.
 pub fn needs_no_credential(command: &Command) -> bool {
     matches!(command, Command::Governance(update) if matches!(update.change, GovernanceChange::Bootstrap(_)))
 }
@@ -93,7 +93,8 @@ impl<'a> Needs<'a> {
         Self { follows_effects: state.has(Feature::NeedsFollowEffects), ..Self::of(author, state) }
     }
 
-    /// Begins with the needs of feature levels before 8. They name no key that the command doesn't write or tie to others.
+    /// Begins with the needs of feature levels before 8. They name no key that the command doesn't write or
+    /// tie to others.
     pub(crate) fn of_written_keys(state: &'a State) -> Self {
         Self { follows_effects: false, ..Self::new(state, None) }
     }
@@ -126,8 +127,8 @@ impl<'a> Needs<'a> {
             Command::CheckUpdate(update) => self.add_report(update),
             Command::LeaseOpen(open) => self.add_new_lease(open),
             Command::LeaseRevoke(id) => self.add_lease(*id),
-            // Creating the first management token needs no right: see `needs_no_credential`. Whoever has the secret of a login
-            // may end it.
+            // Creating the first management token needs no right: see `needs_no_credential`. Whoever has the
+            // secret of a login may end it.
             Command::Governance(update)
                 if matches!(update.change, GovernanceChange::Bootstrap(_) | GovernanceChange::LogOut(_)) => {}
             // A snapshot has keys of everybody.
@@ -187,7 +188,8 @@ impl<'a> Needs<'a> {
         self.add(Need::keys(access, range));
     }
 
-    /// Adds the needs of both lists of operations, because the conditions are only known when the command is applied.
+    /// Adds the needs of both lists of operations, because the conditions are only known when the command is
+    /// applied.
     fn add_txn(&mut self, txn: &Txn) {
         for compare in &txn.when {
             self.add_keys(Access::Read, &compare.range);
@@ -233,8 +235,8 @@ impl<'a> Needs<'a> {
         }
     }
 
-    /// Adds the needs of each operation in the state before the transaction. An operation may also meet rows that an
-    /// earlier one writes, but that one needs the access to them.
+    /// Adds the needs of each operation in the state before the transaction. An operation may also meet rows
+    /// that an earlier one writes, but that one needs the access to them.
     fn add_catalog_txn(&mut self, txn: &CatalogTxn) {
         for op in &txn.ops {
             match op {
@@ -247,8 +249,8 @@ impl<'a> Needs<'a> {
         }
     }
 
-    /// Adds the needs for the names of a prepared query before and after its change. Whoever knows the id of a query without a
-    /// name may change it.
+    /// Adds the needs for the names of a prepared query before and after its change. Whoever knows the id of
+    /// a query without a name may change it.
     fn add_prepared_query(&mut self, update: &PreparedQueryUpdate) {
         let before = self.state.stored().queries.get(update.id());
         let queries = before.map(|row| &row.content).into_iter().chain(update.query());
@@ -257,7 +259,8 @@ impl<'a> Needs<'a> {
         }
     }
 
-    /// Adds the needs for an entry. Whoever sends a service's requests to others must be allowed to know these.
+    /// Adds the needs for an entry. Whoever sends a service's requests to others must be allowed to know
+    /// these.
     fn add_config_entry(&mut self, change: &ConfigChange) {
         self.add(change.key().write_need());
         if matches!(change, ConfigChange::Restore(_)) {

@@ -73,8 +73,8 @@ impl Owner {
         Self::Login { method: method.clone(), subject: subject.into() }
     }
 
-    /// True if this owner may use what `other` owns. A grant is narrowed in order to be handed to somebody else, so the
-    /// narrowed one doesn't act for the wider one, although they have the same subject.
+    /// True if this owner may use what `other` owns. A grant is narrowed in order to be handed to somebody
+    /// else, so the narrowed one doesn't act for the wider one, although they have the same subject.
     pub(crate) fn acts_for(&self, other: &Self) -> bool {
         match (self, other) {
             (

@@ -34,7 +34,8 @@ impl NamePattern {
         }
     }
 
-    /// Converts the pattern to the form in which names of services and nodes are compared: ASCII letters in lower case.
+    /// Converts the pattern to the form in which names of services and nodes are compared: ASCII letters in
+    /// lower case.
     #[must_use]
     pub fn folded(self) -> Self {
         match self {

@@ -11,11 +11,11 @@ use crate::{command::Dialect, time::WallTime};
 /// Holder of a credential, with everything that its credential allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
-    /// Name in audit records and messages: the accessor id of a token, the name of a user, the subject of a grant, or the
-    /// auth method and the subject of a JWT.
+    /// Name in audit records and messages: the accessor id of a token, the name of a user, the subject of a
+    /// grant, or the auth method and the subject of a JWT.
     pub id: Arc<str>,
-    /// Ids of the credential, never a secret. A grant has one for each of its blocks, a request without a credential
-    /// none.
+    /// Ids of the credential, never a secret. A grant has one for each of its blocks, a request without a
+    /// credential none.
     pub credentials: Vec<CredentialId>,
     /// Authority that signed the grant. `None` for other credentials.
     pub authority: Option<Arc<str>>,

@@ -19,7 +19,8 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Creates a reader with the rules of a credential. Without rules it may read only what the mode leaves open.
+    /// Creates a reader with the rules of a credential. Without rules it may read only what the mode leaves
+    /// open.
     pub fn new(mode: Mode, rules: Option<&'a RuleSet>) -> Self {
         Self { mode, rules, has_hidden: Cell::new(false) }
     }

@@ -27,8 +27,8 @@ pub enum StoredCredential {
 type MergedRules = Result<Arc<RuleSet>, Reason>;
 
 impl Governance {
-    /// Principal of a stored credential. `rules` returns what [`merge_rules`](Self::merge_rules) does, so that the caller
-    /// can share the result between credentials.
+    /// Principal of a stored credential. `rules` returns what [`merge_rules`](Self::merge_rules) does, so
+    /// that the caller can share the result between credentials.
     ///
     /// # Errors
     /// As for [`token`](Self::token) and [`login`](Self::login).
@@ -77,8 +77,8 @@ impl Governance {
         self.resolve(&StoredCredential::Anonymous, datacenter, |origin| self.merge_rules(&origin))
     }
 
-    /// Principal of a token, which is found by the hash of its secret. `datacenter` is the name of this one: policies
-    /// and identities may be valid in others only.
+    /// Principal of a token, which is found by the hash of its secret. `datacenter` is the name of this one:
+    /// policies and identities may be valid in others only.
     ///
     /// # Errors
     /// [`Reason::UnknownCredential`] or [`Reason::TooManyRules`].
@@ -86,7 +86,8 @@ impl Governance {
         self.resolve(&StoredCredential::Token(*secret), datacenter, |origin| self.merge_rules(&origin))
     }
 
-    /// Principal of a verified credential of another system. It has the rights of the token that a login would give it.
+    /// Principal of a verified credential of another system. It has the rights of the token that a login
+    /// would give it.
     ///
     /// # Errors
     /// [`Reason::TooManyRules`].
@@ -153,8 +154,8 @@ impl Governance {
     /// Principal of a grant whose signatures are valid.
     ///
     /// # Errors
-    /// The authority is unknown or revoked, a block is revoked, the grant was issued too early, or it exceeds what its
-    /// authority may grant.
+    /// The authority is unknown or revoked, a block is revoked, the grant was issued too early, or it exceeds
+    /// what its authority may grant.
     pub fn grant(&self, claims: &GrantClaims) -> Result<Principal, Reason> {
         let GrantClaims { subject, authority, issued, blocks } = claims;
         let Some((signed, narrowed)) =
@@ -201,8 +202,8 @@ impl Governance {
     }
 }
 
-/// Version of the rows and settings by which grants are validated. Unlike the governance revision, it doesn't change with each
-/// login, token or policy.
+/// Version of the rows and settings by which grants are validated. Unlike the governance revision, it doesn't
+/// change with each login, token or policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantRulesVersion {
     authority_changed: Option<Index>,

@@ -100,8 +100,8 @@ impl Resource {
         }
     }
 
-    /// True if names are compared without regard to the case of ASCII letters, because they are names of services or
-    /// nodes.
+    /// True if names are compared without regard to the case of ASCII letters, because they are names of
+    /// services or nodes.
     pub const fn ignores_case(self) -> bool {
         match self {
             Self::Service | Self::Node | Self::Session | Self::Agent | Self::Intention | Self::Config => true,

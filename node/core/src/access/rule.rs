@@ -17,7 +17,8 @@ pub enum Access {
     List,
     /// Create, change and delete items.
     Write,
-    /// Write without reading. Only rules have it, for etcd's permission `WRITE`. A request needs [`Write`](Self::Write).
+    /// Write without reading. Only rules have it, for etcd's permission `WRITE`. A request needs
+    /// [`Write`](Self::Write).
     WriteOnly,
 }
 

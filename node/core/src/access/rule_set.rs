@@ -11,11 +11,12 @@ use super::{
 };
 use crate::{codec, kv::KeyRange, limits, outcome::Rejection};
 
-/// Rules of a policy or of a credential, in their normal form: sorted, with one rule for each name and prefix, and
-/// names of services and nodes in lower case.
+/// Rules of a policy or of a credential, in their normal form: sorted, with one rule for each name and
+/// prefix, and names of services and nodes in lower case.
 ///
-/// For each name, a rule with the exact name takes precedence over prefixes, and a longer prefix over a shorter one.
-/// Intervals count where neither matches, and add up. Among rules of the same precedence, deny takes precedence.
+/// For each name, a rule with the exact name takes precedence over prefixes, and a longer prefix over a
+/// shorter one. Intervals count where neither matches, and add up. Among rules of the same precedence, deny
+/// takes precedence.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleSet {
     rules: Vec<Rule>,
@@ -28,7 +29,8 @@ pub struct RuleSet {
 pub struct Verdict<'a> {
     /// True if the access is allowed to every needed name.
     pub allowed: bool,
-    /// Rule that decided: the first one that refuses, or else the one of the first name. `None` if no rule matches.
+    /// Rule that decided: the first one that refuses, or else the one of the first name. `None` if no rule
+    /// matches.
     pub rule: Option<&'a Rule>,
 }
 
@@ -71,7 +73,8 @@ impl RuleSet {
         &self.rules
     }
 
-    /// Decides whether the rules meet a need. An interval without names counts as its first name. Copies nothing.
+    /// Decides whether the rules meet a need. An interval without names counts as its first name. Copies
+    /// nothing.
     pub fn evaluate(&self, need: &Need) -> Verdict<'_> {
         self.evaluate_steps(&self.steps[self.steps_of(need)], need.access)
     }
@@ -91,7 +94,8 @@ impl RuleSet {
         })
     }
 
-    /// Interval in which every name is allowed and which contains the needed names. `None` if the need isn't met.
+    /// Interval in which every name is allowed and which contains the needed names. `None` if the need isn't
+    /// met.
     pub fn authorized(&self, need: &Need) -> Option<AuthorizedRange> {
         let touched = self.steps_of(need);
         if !self.evaluate_steps(&self.steps[touched.clone()], need.access).allowed {

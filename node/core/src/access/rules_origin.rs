@@ -9,8 +9,8 @@ use super::{
 };
 use crate::id::Index;
 
-/// Rows and identities from which the rules of a token or a user are merged. Equal origins give equal rules, in all states
-/// of a cluster.
+/// Rows and identities from which the rules of a token or a user are merged. Equal origins give equal rules,
+/// in all states of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RulesOrigin {
     /// Ids of the policies that exist and are valid in this data centre.
@@ -68,7 +68,8 @@ impl Governance {
         origin
     }
 
-    /// Merges the rules of an origin that was found in these tables. It takes about a microsecond for each rule.
+    /// Merges the rules of an origin that was found in these tables. It takes about a microsecond for each
+    /// rule.
     ///
     /// # Errors
     /// [`Reason::TooManyRules`].

@@ -1,9 +1,9 @@
 //! Check of an authorization when its entry is applied.
 //!
-//! The leader authorized the request at a governance revision. Other entries may have been applied since. The request is
-//! refused as stale if one of them changed a row on which the decision rested, or if the command now needs names for
-//! which it wasn't authorized. Then the leader authorizes it afresh. So no write takes effect after the revocation of its
-//! credential was acknowledged.
+//! The leader authorized the request at a governance revision. Other entries may have been applied since. The
+//! request is refused as stale if one of them changed a row on which the decision rested, or if the command
+//! now needs names for which it wasn't authorized. Then the leader authorizes it afresh. So no write takes
+//! effect after the revocation of its credential was acknowledged.
 
 use std::{fmt, sync::Arc};
 
@@ -37,8 +37,8 @@ impl fmt::Display for Stale {
 }
 
 impl Governance {
-    /// Checks that an authorization still holds. Reads neither a clock nor a secret. `needs` gives the needs of the
-    /// command in the present state, and is called only if they count.
+    /// Checks that an authorization still holds. Reads neither a clock nor a secret. `needs` gives the needs
+    /// of the command in the present state, and is called only if they count.
     ///
     /// # Errors
     /// The first change because of which the request must be authorized afresh.
@@ -82,8 +82,8 @@ impl Governance {
         changed.is_none_or(|changed| changed > since)
     }
 
-    /// Index of the last change of the rows that belong to a credential: what it may do is the same since then. `None` if
-    /// one of them is gone or revoked. The settings aren't included.
+    /// Index of the last change of the rows that belong to a credential: what it may do is the same since
+    /// then. `None` if one of them is gone or revoked. The settings aren't included.
     pub fn credentials_changed(
         &self,
         credentials: &[CredentialId],
@@ -124,8 +124,8 @@ impl Governance {
         roles.chain(own).max()
     }
 
-    /// Index of the last change of anything that may decide about the holder of another system's credential. Its rights are
-    /// worked out anew from the binding rules, so all policies and roles count.
+    /// Index of the last change of anything that may decide about the holder of another system's credential.
+    /// Its rights are worked out anew from the binding rules, so all policies and roles count.
     fn identity_changed(&self, method: &Arc<str>) -> Option<Index> {
         let links = [self.policies().newest(..), self.roles().newest(..)];
         let method = self.method_changed(method)?;

@@ -1,12 +1,13 @@
-//! Index of a rule set: the names of each resource in byte order, cut into intervals that the same rules decide.
+//! Index of a rule set: the names of each resource in byte order, cut into intervals that the same rules
+//! decide.
 //!
 //! ```text
 //! rules   read prefix ""              write prefix "b"              deny "bad"
 //! steps   "" read │ "b" write │ "bad" deny │ "bad\0" write │ "c" read
 //! ```
 //!
-//! The precedence of the rules is worked out when the steps are made. Finding the rule of a name is then a binary
-//! search, and an interval of names is decided by the steps that it touches.
+//! The precedence of the rules is worked out when the steps are made. Finding the rule of a name is then a
+//! binary search, and an interval of names is decided by the steps that it touches.
 
 use std::{
     cmp::Ordering,
@@ -27,8 +28,8 @@ pub(super) struct Step {
     deciders: Deciders,
 }
 
-/// Positions of the rules that decide about an interval. They differ only where rules for intervals overlap, because
-/// one of them may allow reading and another one writing.
+/// Positions of the rules that decide about an interval. They differ only where rules for intervals overlap,
+/// because one of them may allow reading and another one writing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Deciders {
     /// Rule that decides about reading and listing.
@@ -83,12 +84,13 @@ pub(super) fn of(rules: &[Rule]) -> Vec<Step> {
     steps
 }
 
-/// Intervals of names by their start, for the rules of one resource. `first` is the position of the first rule.
+/// Intervals of names by their start, for the rules of one resource. `first` is the position of the first
+/// rule.
 fn pieces(rules: &[Rule], first: usize) -> BTreeMap<Bytes, Deciders> {
     let mut pieces = BTreeMap::from([(Bytes::new(), Deciders::default())]);
     add_ranges(&mut pieces, rules, first);
-    // What is laid on top later takes precedence. The rules are sorted, so a prefix comes before the longer ones that
-    // begin with it.
+    // What is laid on top later takes precedence. The rules are sorted, so a prefix comes before the longer
+    // ones that begin with it.
     for (rule, position) in rules.iter().zip(first..) {
         if let NamePattern::Prefix(prefix) = &rule.names {
             cover(&mut pieces, KeyRange::prefix(prefix.clone()), position);

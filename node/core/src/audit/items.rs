@@ -1,8 +1,8 @@
 //! Items that a request changed, found in its events.
 //!
-//! The events say more than the command: which branch of a transaction was executed, whose instance was replaced, and
-//! which keys ended with a lease. Their number has no small bound, but that of the items has: what is too much for a record
-//! becomes one range for each kind. So a search by name never misses a record.
+//! The events say more than the command: which branch of a transaction was executed, whose instance was
+//! replaced, and which keys ended with a lease. Their number has no small bound, but that of the items has:
+//! what is too much for a record becomes one range for each kind. So a search by name never misses a record.
 
 use bytes::Bytes;
 
@@ -144,7 +144,8 @@ impl Collector {
                 self.add(ItemKind::Secret, name, is_removed);
             }
             Change::Stored(item, is_there) => self.add(item.kind(), &item.name(), !is_there),
-            // The command says that an operator released the hold. A client can't change the status of a server.
+            // The command says that an operator released the hold. A client can't change the status of a
+            // server.
             Change::Hold(..) | Change::MemberStatus(..) => {}
         }
     }

@@ -1,15 +1,15 @@
 //! Audit trail: which requests changed something, when, and with which credential.
 //!
-//! In the modes `writes` and `all`, each request that changed something gets an [`AuditRecord`]. The records form a hash
-//! chain. The hash of a record covers the hash before it, so a record can't be changed, removed or inserted without
-//! breaking the chain there:
+//! In the modes `writes` and `all`, each request that changed something gets an [`AuditRecord`]. The records
+//! form a hash chain. The hash of a record covers the hash before it, so a record can't be changed, removed
+//! or inserted without breaking the chain there:
 //!
 //! ```text
 //! hash 7 = SHA-256(hash 6, record 7)      hash 9 = SHA-256(hash 7, record 9)
 //! ```
 //!
-//! Old records are dropped by number, age and size. The hash before the oldest one is kept, so that the rest can still be
-//! verified.
+//! Old records are dropped by number, age and size. The hash before the oldest one is kept, so that the rest
+//! can still be verified.
 
 mod chain;
 mod items;

@@ -1,6 +1,7 @@
 //! Readable form of audit records, which the APIs and the command line share.
 //!
-//! It holds everything that the hash of a record covers. So whoever gets it can verify the hash chain, also from a file.
+//! It holds everything that the hash of a record covers. So whoever gets it can verify the hash chain, also
+//! from a file.
 
 use std::{
     fmt::{self, Write as _},
@@ -28,11 +29,11 @@ pub struct ReadableRecord {
     pub time: String,
     /// Wall time, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Principal: the accessor id of a token, the name of a user, or the subject of a grant. Empty for a client without a
-    /// valid credential.
+    /// Principal: the accessor id of a token, the name of a user, or the subject of a grant. Empty for a
+    /// client without a valid credential.
     pub principal: String,
-    /// Ids of the credential: `token:ID`, `user:NAME`, `identity:ID:METHOD` for a JWT, or `grant:ID` for each block of a
-    /// grant, in hexadecimal.
+    /// Ids of the credential: `token:ID`, `user:NAME`, `identity:ID:METHOD` for a JWT, or `grant:ID` for each
+    /// block of a grant, in hexadecimal.
     pub credentials: Vec<String>,
     /// Authority that signed the grant.
     pub authority: Option<String>,
@@ -166,7 +167,8 @@ impl From<&ChangedItem> for ReadableItem {
 }
 
 impl ReadableRecord {
-    /// Converts the record back. Returns `None` if a part of it can't be one of a record, so that it was changed.
+    /// Converts the record back. Returns `None` if a part of it can't be one of a record, so that it was
+    /// changed.
     pub fn linked(&self) -> Option<LinkedRecord> {
         let mut author = RequestAuthor::new(dialect(&self.api)?, self.address.as_deref().map(Arc::from));
         author.principal = self.principal.as_str().into();

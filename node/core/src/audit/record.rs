@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::ReadableItem;
 use crate::{access::RequestAuthor, id::Index, kv::KeyRange, time::WallTime};
 
-/// Record of a request that changed something. Its encoded form is part of the hash chain, so it must never change.
+/// Record of a request that changed something. Its encoded form is part of the hash chain, so it must never
+/// change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
     /// Index of the request.
@@ -118,8 +119,8 @@ impl ItemKind {
         Self::ALL.into_iter().find(|kind| kind.as_str() == word)
     }
 
-    /// Converts a name to the form in which names of this kind are compared. Those of services and nodes are compared
-    /// without regard to the case of ASCII letters.
+    /// Converts a name to the form in which names of this kind are compared. Those of services and nodes are
+    /// compared without regard to the case of ASCII letters.
     pub(super) fn folded(self, name: &[u8]) -> Cow<'_, [u8]> {
         match self {
             Self::Service | Self::Instance | Self::Node | Self::Server
@@ -133,8 +134,8 @@ impl ItemKind {
 }
 
 impl ChangedItem {
-    /// True if the item, or one of a range, may have a name in `names`. These must be in lower case for kinds whose case
-    /// doesn't matter.
+    /// True if the item, or one of a range, may have a name in `names`. These must be in lower case for kinds
+    /// whose case doesn't matter.
     pub(crate) fn may_be_in(&self, kind: ItemKind, names: &KeyRange) -> bool {
         if self.kind != kind {
             return false;

@@ -38,8 +38,8 @@ tagged_fields! {
 /// Stored record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AuditRow {
-    /// Cluster time of the request. The age of the record is counted from there, not from its wall time, so that a clock that
-    /// jumps drops nothing.
+    /// Cluster time of the request. The age of the record is counted from there, not from its wall time, so
+    /// that a clock that jumps drops nothing.
     time: Time,
     hash: ChainHash,
     /// Encoded record. It takes less memory than the record itself, and is hashed and written as it is.

@@ -1,7 +1,8 @@
 //! Service catalog: nodes and their instances.
 //!
-//! An instance is identified by its node and its id there. Names of services and nodes are compared without regard to
-//! the case of ASCII letters, ids with regard to it. The indexes `by_…` are derived from the two tables.
+//! An instance is identified by its node and its id there. Names of services and nodes are compared without
+//! regard to the case of ASCII letters, ids with regard to it. The indexes `by_…` are derived from the two
+//! tables.
 
 mod write;
 
@@ -41,8 +42,8 @@ pub struct Instance {
     pub service: Service,
     /// Registered details.
     pub details: ServiceDetails,
-    /// Hash of the whole registration, which recognizes a repeated one. 0 if parts of the registration don't hold any
-    /// more.
+    /// Hash of the whole registration, which recognizes a repeated one. 0 if parts of the registration don't
+    /// hold any more.
     pub content: u64,
     /// Index at which the row was created.
     pub create_index: Index,

@@ -96,8 +96,8 @@ impl Catalog {
         !same
     }
 
-    /// Clears the hash of an instance's registration, because parts of it don't hold any more. The client's next repeat
-    /// is then applied as a registration, not as a renewal.
+    /// Clears the hash of an instance's registration, because parts of it don't hold any more. The client's
+    /// next repeat is then applied as a registration, not as a renewal.
     pub(crate) fn forget_content(&mut self, key: &InstanceKey) {
         if let Some(instance) = self.instances.get(key).filter(|instance| instance.content != 0) {
             let instance = Instance { content: 0, ..Instance::clone(instance) };

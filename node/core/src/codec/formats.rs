@@ -5,8 +5,8 @@
 //! | 1 | 1 to 3 | API and address of the client. The other fields have always been empty, because the registry was open. They are skipped when an entry is read |
 //! | 2 | from 4 on | the complete [`Authorization`], for each renewal as well |
 //!
-//! Commands have the same form in both, except for renewals. Servers also forward requests in format 1: the leader
-//! authorizes them, so they carry no authorization.
+//! Commands have the same form in both, except for renewals. Servers also forward requests in format 1: the
+//! leader authorizes them, so they carry no authorization.
 
 use std::sync::Arc;
 

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{id::Index, time::Ttl};
 
-/// Settings by which the leader assesses the servers and changes the members. Consul calls this the autopilot.
+/// Settings by which the leader assesses the servers and changes the members. Consul calls this the
+/// autopilot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autopilot {
     /// True if a new server takes the place of a lost one when it gets its vote.

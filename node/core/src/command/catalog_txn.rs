@@ -11,9 +11,9 @@ use crate::{
     id::{CheckKey, InstanceKey, LeaseId, NodeName},
 };
 
-/// Operations that are executed in order and atomically. Each operation sees the effects of those before it. An unmet
-/// condition or a rejected operation undoes the whole transaction. The remaining operations are still tried, so that
-/// the outcome lists all failures.
+/// Operations that are executed in order and atomically. Each operation sees the effects of those before it.
+/// An unmet condition or a rejected operation undoes the whole transaction. The remaining operations are
+/// still tried, so that the outcome lists all failures.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CatalogTxn {
     /// Operations, in order.
@@ -29,8 +29,8 @@ pub enum CatalogOp {
     Read(CatalogKey),
     /// Register a row, if the guard holds.
     Set(CatalogRow, Guard),
-    /// Remove a row with its dependent rows, if the guard holds. Without a guard the operation succeeds even if the row
-    /// doesn't exist.
+    /// Remove a row with its dependent rows, if the guard holds. Without a guard the operation succeeds even
+    /// if the row doesn't exist.
     Remove(CatalogKey, Guard),
     /// Revoke a lease. Succeeds even if the lease doesn't exist.
     EndLease(LeaseId),
@@ -74,8 +74,8 @@ impl CatalogTxn {
         })
     }
 
-    /// Converts the transaction for a feature level. Levels before 3 don't support details, so the details are left out.
-    /// A row with empty details becomes a row without details.
+    /// Converts the transaction for a feature level. Levels before 3 don't support details, so the details
+    /// are left out. A row with empty details becomes a row without details.
     #[must_use]
     pub fn for_rules(self, level: u32) -> Self {
         let known = |op| match op {

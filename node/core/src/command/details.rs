@@ -42,22 +42,23 @@ tagged_fields! {
         follow_redirects: bool => FollowRedirects,
         /// True if a TCP or gRPC probe accepts any certificate.
         tls_skip_verify: bool => TlsSkipVerify,
-        /// Server name for SNI and certificate verification of a TCP or gRPC probe. Empty means the host of its
-        /// address.
+        /// Server name for SNI and certificate verification of a TCP or gRPC probe. Empty means the host of
+        /// its address.
         tls_server_name: Arc<str> => TlsServerName,
-        /// Definition of a probe that an external monitor runs: a JSON object with Consul's field names. It is stored
-        /// and returned, and no server acts on it.
+        /// Definition of a probe that an external monitor runs: a JSON object with Consul's field names. It
+        /// is stored and returned, and no server acts on it.
         monitor: Arc<str> => Monitor,
         /// Type of the check, as the external monitor calls it.
         monitor_kind: Arc<str> => MonitorKind,
         /// True if the agent on the check's node runs the probe, and no server does. Since level 5.
         on_host: bool => OnHost,
-        /// True if the check is the lease of a host agent. If it is critical for longer than its definition allows, its
-        /// node is removed. Since level 5.
+        /// True if the check is the lease of a host agent. If it is critical for longer than its definition
+        /// allows, its node is removed. Since level 5.
         host_lease: bool => HostLease,
         /// Instance whose health the check copies. Since level 5.
         alias_service: Option<InstanceId> => AliasService,
-        /// Node whose health the check copies, or the node of that instance if it isn't the check's own. Since level 5.
+        /// Node whose health the check copies, or the node of that instance if it isn't the check's own.
+        /// Since level 5.
         alias_node: Option<NodeName> => AliasNode,
     }
 }
@@ -149,8 +150,9 @@ impl Registration {
         self
     }
 
-    /// Command for this registration at a feature level. Levels before 3 don't support details, so the details are
-    /// left out. An instance of the mesh would be useless without them, so its command is refused at such a level.
+    /// Command for this registration at a feature level. Levels before 3 don't support details, so the
+    /// details are left out. An instance of the mesh would be useless without them, so its command is refused
+    /// at such a level.
     pub fn into_command(self, level: u32) -> Command {
         if level < Feature::RegistrationDetails.level() && !self.service.is_in_mesh() || !self.has_details() {
             Command::Register(Box::new(self.register))
@@ -171,7 +173,8 @@ impl Registration {
         }
     }
 
-    /// Hash that recognizes a repeated registration. It doesn't depend on the command that carries the registration.
+    /// Hash that recognizes a repeated registration. It doesn't depend on the command that carries the
+    /// registration.
     pub(crate) fn content(&self) -> u64 {
         if self.has_details() { codec::content_hash(self) } else { codec::content_hash(&self.register) }
     }

@@ -65,7 +65,8 @@ pub enum GovernanceChange {
     RevokeGrants(GrantRevocation),
     /// Forget tokens and revocations that expire at this time or earlier.
     ForgetExpired(WallTime),
-    /// Create the first management token. It needs no credential and succeeds once, or once more after a reset.
+    /// Create the first management token. It needs no credential and succeeds once, or once more after a
+    /// reset.
     Bootstrap(AccessBootstrap),
     /// Create or replace an auth method.
     SetAuthMethod(AuthMethod),
@@ -97,7 +98,8 @@ pub struct GrantRevocation {
 pub struct AccessBootstrap {
     /// Token, which must be new.
     pub token: Token,
-    /// Reset index, which the operator has written to a file of the leader. It is the index of the last creation.
+    /// Reset index, which the operator has written to a file of the leader. It is the index of the last
+    /// creation.
     pub reset: Option<Index>,
 }
 
@@ -201,8 +203,8 @@ impl GovernanceChange {
         if matches!(self, Self::Auth(_)) { Feature::Etcd } else { Feature::Governance }
     }
 
-    /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and revocations
-    /// are always allowed.
+    /// True if the change makes the state grow. Then it is rejected when the quota is used up. Settings and
+    /// revocations are always allowed.
     pub(crate) fn grows(&self) -> bool {
         match self {
             Self::SetPolicy(_)

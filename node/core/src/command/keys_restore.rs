@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{feature::Feature, id::Key, kv::KeyRange, limits};
 
-/// Replace all keys of an interval by those of a snapshot. Afterwards none of them is locked or ends with a lease.
+/// Replace all keys of an interval by those of a snapshot. Afterwards none of them is locked or ends with a
+/// lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysRestore {
     /// Interval of keys.
@@ -23,8 +24,8 @@ pub struct RestoredKey {
     pub value: Bytes,
     /// Number chosen by the client.
     pub flags: u64,
-    /// Number of times that its lock had been acquired. The restored key has at least this number, and at least the one
-    /// that it had before.
+    /// Number of times that its lock had been acquired. The restored key has at least this number, and at
+    /// least the one that it had before.
     pub lock_index: u64,
 }
 

@@ -7,7 +7,8 @@ use crate::{
     id::NodeName,
 };
 
-/// Operation that an operator has asked for. As a command it changes nothing, and leaves an audit record with its author.
+/// Operation that an operator has asked for. As a command it changes nothing, and leaves an audit record with
+/// its author.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     /// Remove a server.

@@ -14,8 +14,8 @@ pub(crate) struct CommandRow<'a> {
     pub(crate) repeatable: Option<Repeatable<'a>>,
 }
 
-/// Effect of a command on the size of the state. A command that makes the state grow is rejected when the quota is used
-/// up.
+/// Effect of a command on the size of the state. A command that makes the state grow is rejected when the
+/// quota is used up.
 #[derive(Clone, Copy)]
 enum Growth {
     /// The state doesn't grow, or the command is always allowed.
@@ -108,8 +108,8 @@ impl Command {
         self.row().feature.level()
     }
 
-    /// True if the command makes the state grow at a feature level. Such a command is rejected when the quota is
-    /// used up.
+    /// True if the command makes the state grow at a feature level. Such a command is rejected when the quota
+    /// is used up.
     pub fn grows(&self, level: u32) -> bool {
         match self.row().growth {
             Growth::Never => false,

@@ -27,8 +27,8 @@ pub enum SecretUpdate {
 pub struct SecretPut {
     /// Name of the secret.
     pub name: Arc<str>,
-    /// Number of the new version. It must follow the newest one, or be 1 if the secret doesn't exist, so no writer
-    /// replaces a version that it doesn't know.
+    /// Number of the new version. It must follow the newest one, or be 1 if the secret doesn't exist, so no
+    /// writer replaces a version that it doesn't know.
     pub version: u64,
     /// Encrypted value.
     pub value: EncryptedValue,

@@ -1,8 +1,8 @@
 //! Announced members and alarms.
 //!
-//! In etcd an operator adds a member, and then starts it. In Spine a server joins by itself. An announcement bridges the
-//! two: it reserves a member id for the server that joins with one of its addresses. It is no part of Raft's
-//! configuration, so it never counts for a quorum and its addresses are never dialled.
+//! In etcd an operator adds a member, and then starts it. In Spine a server joins by itself. An announcement
+//! bridges the two: it reserves a member id for the server that joins with one of its addresses. It is no
+//! part of Raft's configuration, so it never counts for a quorum and its addresses are never dialled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! Commands and rows that exist for etcd's API: nested transactions, announced members, alarms, and tokens of users.
+//! Commands and rows that exist for etcd's API: nested transactions, announced members, alarms, and tokens of
+//! users.
 //!
 //! Keys, leases, users and roles are the same for all APIs, so they aren't here.
 

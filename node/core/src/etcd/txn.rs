@@ -1,8 +1,9 @@
 //! Nested transactions on keys.
 //!
-//! They differ from [`Txn`](crate::Txn) as etcd's differ from Consul's: an operation may be a transaction itself, may return the
-//! rows that it replaces, and has no condition of its own. All conditions, those of inner transactions too, are evaluated on the
-//! keys as they were before the request. No key is written twice.
+//! They differ from [`Txn`](crate::Txn) as etcd's differ from Consul's: an operation may be a transaction
+//! itself, may return the rows that it replaces, and has no condition of its own. All conditions, those of
+//! inner transactions too, are evaluated on the keys as they were before the request. No key is written
+//! twice.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -175,8 +176,8 @@ impl NestedTxn {
     }
 }
 
-/// Keys that operations may write. Two of these are compared and merged in the time that the smaller one takes, so that
-/// deep nesting doesn't multiply the work.
+/// Keys that operations may write. Two of these are compared and merged in the time that the smaller one
+/// takes, so that deep nesting doesn't multiply the work.
 #[derive(Default)]
 struct Writes<'a> {
     put: BTreeSet<&'a Key>,

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 
 use crate::id::{CheckKey, NodeName};
 
-/// Orders `members` by their preference for probing `check`. The first one that is alive probes it. The order comes
-/// from rendezvous hashing: when a member is removed, only its own checks move, and they spread over all remaining
-/// members.
+/// Orders `members` by their preference for probing `check`. The first one that is alive probes it. The order
+/// comes from rendezvous hashing: when a member is removed, only its own checks move, and they spread over
+/// all remaining members.
 pub fn ranking<'a>(check: &CheckKey, members: impl IntoIterator<Item = &'a NodeName>) -> Vec<&'a NodeName> {
     let mut ranked: Vec<_> = members
         .into_iter()

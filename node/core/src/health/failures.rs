@@ -1,5 +1,5 @@
-//! Check failures: checks that became critical because a server found it out, by a failed probe or by missing reports.
-//! A critical status that a client reports or registers doesn't count.
+//! Check failures: checks that became critical because a server found it out, by a failed probe or by missing
+//! reports. A critical status that a client reports or registers doesn't count.
 
 use std::ops::Range;
 
@@ -39,8 +39,8 @@ impl Stamped for ServiceName {
     }
 }
 
-/// Failures that count for the detection of a mass failure: the recent ones, or during a hold all since its beginning.
-/// All fields but `rows` and `services` are derived.
+/// Failures that count for the detection of a mass failure: the recent ones, or during a hold all since its
+/// beginning. All fields but `rows` and `services` are derived.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckFailures {
     pub(crate) rows: Table<CheckKey, CheckFailure>,

@@ -154,7 +154,8 @@ impl Health {
         self.checks.iter().map(|(_, check)| check)
     }
 
-    /// Alias checks that copy the health of an instance. Without one, those of the node and of all instances on it.
+    /// Alias checks that copy the health of an instance. Without one, those of the node and of all instances
+    /// on it.
     pub(crate) fn aliases_of(
         &self,
         node: &NodeName,

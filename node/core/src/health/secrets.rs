@@ -1,4 +1,5 @@
-//! Secrets in the definition of a check: the headers and the body of an HTTP probe, and the password in its URL.
+//! Secrets in the definition of a check: the headers and the body of an HTTP probe, and the password in its
+//! URL.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -6,7 +7,8 @@ use super::Check;
 use crate::command::CheckKind;
 
 impl Check {
-    /// True if the definition may hold a secret. That of an external monitor is a JSON object, which the core doesn't parse.
+    /// True if the definition may hold a secret. That of an external monitor is a JSON object, which the core
+    /// doesn't parse.
     pub fn may_have_secrets(&self) -> bool {
         let monitor = &self.details.monitor;
         match &self.definition.kind {
@@ -21,8 +23,8 @@ impl Check {
     }
 }
 
-/// URL with `...` in the place of its password. The URL needn't be valid: a password with a slash makes it invalid, and is a
-/// secret all the same.
+/// URL with `...` in the place of its password. The URL needn't be valid: a password with a slash makes it
+/// invalid, and is a secret all the same.
 pub fn without_password(url: &str) -> Cow<'_, str> {
     match password(url) {
         Some(Range { start, end }) => format!("{}...{}", &url[..start], &url[end..]).into(),

@@ -12,7 +12,8 @@ pub struct Counter {
 impl Counter {
     /// Counts a result. Returns the new status of the check; `before` is its present status.
     ///
-    /// A warning (HTTP 429) counts as a success of the probe, so it also needs `success_before_passing` results.
+    /// A warning (HTTP 429) counts as a success of the probe, so it also needs `success_before_passing`
+    /// results.
     pub fn record(&mut self, thresholds: &Thresholds, result: Status, before: Status) -> Status {
         if result == Status::Critical {
             self.successes = 0;

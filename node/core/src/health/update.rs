@@ -57,7 +57,8 @@ impl Health {
         existing: ExistingChecks,
     ) -> Option<Check> {
         let key = CheckKey { node: node.clone(), id: definition.id.clone() };
-        // The stored definition has no status and output: these are only the initial values of the row's own fields.
+        // The stored definition has no status and output: these are only the initial values of the row's own
+        // fields.
         let plain = CheckDefinition { status: None, output: Arc::from(""), ..definition.clone() };
         let Some(before) = self.checks.get(&key) else {
             let status = definition.status.unwrap_or(Status::Critical);

@@ -83,7 +83,8 @@ impl Kv {
         })
     }
 
-    /// Keys that the revisions from `from` on have changed, in order. Includes deletions that aren't archived yet.
+    /// Keys that the revisions from `from` on have changed, in order. Includes deletions that aren't archived
+    /// yet.
     fn changed_keys(&self, from: Revision) -> impl Iterator<Item = (Revision, &Key)> {
         let mut listed = self.revisions.range((from, 0)..).peekable();
         let deletions = self.deletions.range((from, 0)..);
@@ -97,8 +98,8 @@ impl Kv {
         })
     }
 
-    /// Number of keys in an interval at a readable revision. It corrects the present number by the changes since, unless
-    /// counting the keys is less work.
+    /// Number of keys in an interval at a readable revision. It corrects the present number by the changes
+    /// since, unless counting the keys is less work.
     pub(super) fn count_at(&self, range: &KeyRange, at: Revision) -> u64 {
         if at == self.revision {
             return self.count(range);

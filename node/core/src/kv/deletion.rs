@@ -1,9 +1,9 @@
 //! Deletions of many keys in one request.
 //!
-//! Such a deletion is one revision like any other. Reads, blocking queries and watches see it as complete at once. But
-//! moving each row into the history would delay all following requests. So the rows are taken out of the table in one
-//! piece and kept as a [`Deletion`]. The following entries archive them, a bounded number each. Once all rows are
-//! archived, the store is the same as if each key had been deleted separately.
+//! Such a deletion is one revision like any other. Reads, blocking queries and watches see it as complete at
+//! once. But moving each row into the history would delay all following requests. So the rows are taken out
+//! of the table in one piece and kept as a [`Deletion`]. The following entries archive them, a bounded number
+//! each. Once all rows are archived, the store is the same as if each key had been deleted separately.
 //!
 //! | location of key `a` | reads of the present | reads at older revisions | newest index of `a` |
 //! |---|---|---|---|
@@ -12,8 +12,8 @@
 //! | `history` | nothing | its versions, before the tombstone's revision | that of the tombstone |
 //!
 //! Invariants:
-//! - A deletion is the first change of its keys in its revision. So versions of the same revision in `history` are
-//!   newer.
+//! - A deletion is the first change of its keys in its revision. So versions of the same revision in
+//!   `history` are newer.
 //! - Digest and size of `rows` include the rows of a deletion until they are archived.
 //! - The indexes by lease and by lock don't include them.
 
@@ -127,8 +127,8 @@ fn event_len(index: Index, key: &Key, row: &KvRow) -> u64 {
 }
 
 impl Kv {
-    /// True if a deletion leaves the archiving of its rows to later entries. `count` is the number of its keys, and
-    /// `newest` the index of their last change.
+    /// True if a deletion leaves the archiving of its rows to later entries. `count` is the number of its
+    /// keys, and `newest` the index of their last change.
     pub(super) fn archives_later(&self, w: &Writer, count: usize, newest: Index) -> bool {
         let has_room = self.deletions.len() < limits::DELETIONS_UNARCHIVED_MAX
             || (w.extends_backlog && count > limits::DELETE_ARCHIVED_IN_BACKLOG_MAX);
@@ -148,8 +148,8 @@ impl Kv {
         let mut bytes = 0;
         let mut rest = rows.iter().peekable();
         while rest.peek().is_some() {
-            // Processes a few rows at a time, in two loops. The first loop does so little work for a row that the
-            // processor fetches the next rows meanwhile. A single loop takes twice as long.
+            // Processes a few rows at a time, in two loops. The first loop does so little work for a row that
+            // the processor fetches the next rows meanwhile. A single loop takes twice as long.
             let few: Vec<_> = rest.by_ref().take(ROWS_FETCHED).collect();
             for (key, row) in &few {
                 if row.lease.is_some() || row.lock.is_some() {
@@ -428,7 +428,8 @@ mod tests {
             }
         }
 
-        /// Checks that a watcher from each revision on reaches the present rows, and that a selection equals the list.
+        /// Checks that a watcher from each revision on reaches the present rows, and that a selection equals
+        /// the list.
         fn check_history(&self) {
             let (kv, all) = (&self.kv, KeyRange::all());
             for at in (kv.compacted().0..=kv.revision().0).map(Revision) {

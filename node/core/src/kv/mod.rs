@@ -49,8 +49,8 @@ pub struct KvRow {
     pub create_revision: Revision,
     /// Revision of the last change.
     pub mod_revision: Revision,
-    /// Number of changes, starting with 1 when the key is created. Puts count, and so do acquiring and releasing the
-    /// lock.
+    /// Number of changes, starting with 1 when the key is created. Puts count, and so do acquiring and
+    /// releasing the lock.
     pub version: u64,
     /// Index at which the key was created.
     pub create_index: Index,

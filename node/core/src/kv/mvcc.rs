@@ -1,9 +1,9 @@
 //! Multi-version storage of keys.
 //!
-//! `rows` holds the present rows. `history` holds versions that a later put replaced, and tombstones. `revisions` holds
-//! the key that each revision changed, in order. A compaction raises the floor of readable revisions at once. Later
-//! entries drop the versions below it, a bounded number each. Rows of a deletion of many keys are first moved to
-//! `deletions`: see [`Deletion`].
+//! `rows` holds the present rows. `history` holds versions that a later put replaced, and tombstones.
+//! `revisions` holds the key that each revision changed, in order. A compaction raises the floor of readable
+//! revisions at once. Later entries drop the versions below it, a bounded number each. Rows of a deletion of
+//! many keys are first moved to `deletions`: see [`Deletion`].
 
 use std::{ops::Bound, sync::Arc};
 
@@ -55,8 +55,8 @@ pub struct Page {
 pub struct Kv {
     pub(crate) rows: Table<Key, Arc<KvRow>>,
     pub(crate) history: Table<(Key, Revision), Version>,
-    /// Deletions with rows that are not archived yet. The key is the position of the first of these rows: the revision,
-    /// and the number of the change within it.
+    /// Deletions with rows that are not archived yet. The key is the position of the first of these rows: the
+    /// revision, and the number of the change within it.
     pub(crate) deletions: Tree<(Revision, u32), Deletion>,
     pub(crate) revisions: Tree<(Revision, u32), Key>,
     pub(crate) tombstones: Tombstones<Key>,
@@ -70,8 +70,8 @@ pub struct Kv {
     by_lock: Tree<(LeaseId, Key), ()>,
 }
 
-/// Revision that a request is writing. The field is the number of its changes so far. The first change raises the
-/// revision of the store.
+/// Revision that a request is writing. The field is the number of its changes so far. The first change raises
+/// the revision of the store.
 #[derive(Debug, Default)]
 pub(crate) struct OpenRevision(pub(super) u32);
 
@@ -160,7 +160,8 @@ impl Kv {
         Page { more: count > rows.len() as u64, rows, count, revision: self.revision }
     }
 
-    /// Names of the keys with a prefix. With a separator, each name is cut after the first separator after the prefix.
+    /// Names of the keys with a prefix. With a separator, each name is cut after the first separator after
+    /// the prefix.
     pub fn names(&self, prefix: &Key, separator: Option<&[u8]>) -> Vec<Key> {
         let range = KeyRange::prefix(prefix.clone());
         let Some(separator) = separator.filter(|separator| !separator.is_empty()) else {
@@ -206,8 +207,8 @@ impl Kv {
         count_of(&self.by_lock, lease)
     }
 
-    /// Fencing number of a key's lock: the index at which it was acquired. A later holder has a greater number. `None`
-    /// if no lease holds the lock.
+    /// Fencing number of a key's lock: the index at which it was acquired. A later holder has a greater
+    /// number. `None` if no lease holds the lock.
     pub fn fence(&self, key: &Key) -> Option<Index> {
         self.fences.get(key).copied()
     }
@@ -237,7 +238,8 @@ impl Kv {
         Outcome::Put { revision: self.revision, written }
     }
 
-    /// Stores a row. Returns false if the key already has this content and `repeat` says that it isn't written again.
+    /// Stores a row. Returns false if the key already has this content and `repeat` says that it isn't
+    /// written again.
     pub(super) fn store(
         &mut self,
         w: &mut Writer,
@@ -280,8 +282,8 @@ impl Kv {
         Outcome::Deleted { count, revision: self.revision }
     }
 
-    /// Reason why the guard of a deletion doesn't hold. With a guard the range is one key. A missing key counts as
-    /// deleted, whatever the guard.
+    /// Reason why the guard of a deletion doesn't hold. With a guard the range is one key. A missing key
+    /// counts as deleted, whatever the guard.
     pub(super) fn unmet_delete_guard(&self, delete: &Delete) -> Option<Unmet> {
         let row = self.rows.get(&delete.range.start)?;
         (!delete.guard.holds(Some(row)))
@@ -334,8 +336,9 @@ impl Kv {
         count
     }
 
-    /// Ends a lease in one revision: deletes the keys attached to it and releases its locks. With `delete` the locked
-    /// keys are deleted as well. Returns the number of deleted keys, and the keys that were locked.
+    /// Ends a lease in one revision: deletes the keys attached to it and releases its locks. With `delete`
+    /// the locked keys are deleted as well. Returns the number of deleted keys, and the keys that were
+    /// locked.
     pub(crate) fn end_lease(
         &mut self,
         w: &mut Writer,
@@ -437,8 +440,8 @@ impl Kv {
         self.deletions.is_empty() && next.is_none_or(|(position, _)| position.0 > self.compacted)
     }
 
-    /// Drops about `budget` compacted versions at most. It processes revisions in order, so it stops before a revision
-    /// with rows that are not archived yet.
+    /// Drops about `budget` compacted versions at most. It processes revisions in order, so it stops before a
+    /// revision with rows that are not archived yet.
     pub(crate) fn sweep(&mut self, mut budget: usize) {
         while budget > 0 {
             let Some((&position, key)) = self.revisions.range(self.swept..).next() else {

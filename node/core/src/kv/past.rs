@@ -1,5 +1,5 @@
-//! Reads at older revisions: finds the newest version of each key up to a revision, in the table, in the history and in
-//! deletions that are not archived yet.
+//! Reads at older revisions: finds the newest version of each key up to a revision, in the table, in the
+//! history and in deletions that are not archived yet.
 
 use std::{
     collections::BTreeMap,
@@ -112,7 +112,8 @@ impl Kv {
         Ok(())
     }
 
-    /// Keys with their rows as they were at a revision: merges the sources and takes the newest version of each key.
+    /// Keys with their rows as they were at a revision: merges the sources and takes the newest version of
+    /// each key.
     fn merged(&self, range: &KeyRange, at: Revision) -> impl Iterator<Item = (&Key, &Arc<KvRow>)> + use<'_> {
         let mut sources = self.versions(range, at, at);
         std::iter::from_fn(move || {
@@ -193,12 +194,12 @@ impl Kv {
         count + rows + 2 * self.search_steps()
     }
 
-    /// All sources with versions of keys, for reads from revision `from` up to `at`. Each source is ordered by key and
-    /// revision.
+    /// All sources with versions of keys, for reads from revision `from` up to `at`. Each source is ordered
+    /// by key and revision.
     ///
-    /// A transaction may write a key more than once in one revision. Then the version of the last source counts.
-    /// Versions written after a deletion are in the history or in the table. Rows that a deletion took out of the table
-    /// are newer than those in the history.
+    /// A transaction may write a key more than once in one revision. Then the version of the last source
+    /// counts. Versions written after a deletion are in the history or in the table. Rows that a deletion
+    /// took out of the table are newer than those in the history.
     fn versions(&self, range: &KeyRange, from: Revision, at: Revision) -> Vec<Peekable<Versions<'_>>> {
         let next = (at.next(), 0);
         let tombstones = self.deletions.range(..next).map(|(&(revision, _), deletion)| {

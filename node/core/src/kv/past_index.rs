@@ -1,9 +1,9 @@
 //! Index for a transaction with many reads at older revisions.
 //!
-//! Such a read looks at each version in its interval, however few keys existed then. The index looks at each version once
-//! for all reads. It is a segment tree over the revisions that are read: a version is listed in the O(log n) tree nodes that
-//! together cover the revisions in which it was the newest. The rows at one revision are those on the path from its leaf to
-//! the root.
+//! Such a read looks at each version in its interval, however few keys existed then. The index looks at each
+//! version once for all reads. It is a segment tree over the revisions that are read: a version is listed in
+//! the O(log n) tree nodes that together cover the revisions in which it was the newest. The rows at one
+//! revision are those on the path from its leaf to the root.
 
 use std::{ops::Range, sync::Arc};
 

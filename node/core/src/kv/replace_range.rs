@@ -6,7 +6,8 @@ use super::{Kv, KvRow, OpenRevision};
 use crate::{command::KeysRestore, id::Key, outcome::Outcome, writer::Writer};
 
 impl Kv {
-    /// Replaces the keys of an interval, in one revision. A key that has the same content already isn't written.
+    /// Replaces the keys of an interval, in one revision. A key that has the same content already isn't
+    /// written.
     pub(crate) fn restore(&mut self, w: &mut Writer, restore: &KeysRestore) -> Outcome {
         let kept: BTreeSet<&Key> = restore.keys.iter().map(|restored| &restored.key).collect();
         let present = self.rows(&restore.range).map(|(key, _)| key);

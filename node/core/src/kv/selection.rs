@@ -68,7 +68,8 @@ pub enum ReadContent {
     Count,
 }
 
-/// Result of a [`RangeRead`]. Many rows in key order aren't copied: they are taken piece by piece from the store as it was.
+/// Result of a [`RangeRead`]. Many rows in key order aren't copied: they are taken piece by piece from the
+/// store as it was.
 #[derive(Clone, Debug)]
 pub struct Selection {
     /// Number of keys in the interval, regardless of filters and limit.
@@ -141,7 +142,8 @@ impl Kv {
         self.select_if(read, None, |_| Ok(()))
     }
 
-    /// Executes a read, if `allows` accepts the number of keys in its interval. `past` must have been made for this read.
+    /// Executes a read, if `allows` accepts the number of keys in its interval. `past` must have been made
+    /// for this read.
     pub(crate) fn select_if(
         &self,
         read: &RangeRead,

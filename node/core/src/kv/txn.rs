@@ -1,9 +1,9 @@
 //! Key transactions: conditions and operations on keys, executed atomically in one request and one revision.
 //!
-//! A transaction has two lists of operations, and its conditions choose one of them. The operations are executed in
-//! order, and each sees the effects of those before it. An operation may have its own condition. If one of these is
-//! unmet, the whole transaction is undone, and the outcome lists all unmet ones. This covers etcd's transactions
-//! (conditions and plain operations) and Consul's (operations with conditions).
+//! A transaction has two lists of operations, and its conditions choose one of them. The operations are
+//! executed in order, and each sees the effects of those before it. An operation may have its own condition.
+//! If one of these is unmet, the whole transaction is undone, and the outcome lists all unmet ones. This
+//! covers etcd's transactions (conditions and plain operations) and Consul's (operations with conditions).
 
 use std::sync::Arc;
 
@@ -31,8 +31,8 @@ pub struct Txn {
     pub otherwise: Vec<TxnOp>,
 }
 
-/// Condition on keys. Each key of the interval must meet it. An interval without keys counts as one key that does not
-/// exist.
+/// Condition on keys. Each key of the interval must meet it. An interval without keys counts as one key that
+/// does not exist.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Compare {
     /// Interval of keys.
@@ -59,7 +59,8 @@ pub enum Relation {
 /// Attribute of a key, with the value to compare it to. A key that does not exist has number 0 and no lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operand {
-    /// Value, compared in byte order. For a key that does not exist the condition never holds, whatever the relation.
+    /// Value, compared in byte order. For a key that does not exist the condition never holds, whatever the
+    /// relation.
     Value(Bytes),
     /// Number of changes since the key was created.
     Version(u64),
@@ -86,7 +87,8 @@ pub enum TxnOp {
     Put(Put),
     /// Delete keys. The guard is the operation's condition.
     Delete(Delete),
-    /// Acquire a key's lock, or keep it. The condition is that no other lease holds the lock and no lock delay runs.
+    /// Acquire a key's lock, or keep it. The condition is that no other lease holds the lock and no lock
+    /// delay runs.
     Lock(Locking),
     /// Release a key's lock. The condition is that the lease holds it.
     Unlock(Locking),
@@ -114,8 +116,8 @@ pub struct Locking {
     pub key: Key,
     /// Lease that acquires or holds the lock.
     pub lease: LeaseId,
-    /// Value and flags to store. `None` keeps the key's content. A key that does not exist is then created with an
-    /// empty value.
+    /// Value and flags to store. `None` keeps the key's content. A key that does not exist is then created
+    /// with an empty value.
     pub content: Option<(Bytes, u64)>,
 }
 
@@ -141,8 +143,8 @@ impl Txn {
         when.chain(self.ops().map(TxnOp::range))
     }
 
-    /// First key that one list of operations puts twice, or both puts and deletes. Spine allows this, and the later
-    /// operation wins. APIs whose revisions hold at most one change of a key reject it.
+    /// First key that one list of operations puts twice, or both puts and deletes. Spine allows this, and the
+    /// later operation wins. APIs whose revisions hold at most one change of a key reject it.
     pub fn repeated_key(&self) -> Option<&Key> {
         [&self.then, &self.otherwise].into_iter().find_map(|ops| repeated_key(ops))
     }
@@ -179,8 +181,8 @@ impl TxnOp {
         }
     }
 
-    /// True if the operation makes the state grow. Releasing a lock doesn't count, even if it writes a value: other
-    /// clients wait for the lock, and it is released only once for each time that it is acquired.
+    /// True if the operation makes the state grow. Releasing a lock doesn't count, even if it writes a value:
+    /// other clients wait for the lock, and it is released only once for each time that it is acquired.
     pub(crate) fn grows(&self) -> bool {
         match self {
             Self::Put(_) | Self::Lock(_) => true,

@@ -1,5 +1,5 @@
-//! Leases. A lease has a time to live, or ends with a node or a check. Keys and locks can belong to it and end with it.
-//! It represents both an etcd lease and a Consul session.
+//! Leases. A lease has a time to live, or ends with a node or a check. Keys and locks can belong to it and
+//! end with it. It represents both an etcd lease and a Consul session.
 
 mod terms;
 
@@ -125,8 +125,8 @@ impl Leases {
         self.terms.get(&id).is_some_and(|row| row.doomed)
     }
 
-    /// Marks a lease as doomed, because its node or check is gone. Returns false if it was doomed already, or has no
-    /// terms.
+    /// Marks a lease as doomed, because its node or check is gone. Returns false if it was doomed already, or
+    /// has no terms.
     pub(crate) fn doom(&mut self, id: LeaseId) -> bool {
         let Some(row) = self.terms.get(&id).filter(|row| !row.doomed) else {
             return false;
@@ -146,8 +146,8 @@ impl Leases {
         self.terms.put(id, terms);
     }
 
-    /// Removes a lease and returns its terms, which are empty for a plain lease. Returns `None` if the lease doesn't
-    /// exist.
+    /// Removes a lease and returns its terms, which are empty for a plain lease. Returns `None` if the lease
+    /// doesn't exist.
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<LeaseTerms> {
         self.rows.remove(&id)?;
         self.creators.remove(&id);

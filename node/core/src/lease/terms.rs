@@ -34,8 +34,8 @@ pub struct LeaseTerms {
     pub service_checks: Vec<CheckId>,
     /// Treatment of the locked keys when the lease ends.
     pub end: LeaseEnd,
-    /// Lock delay: time after the end of the lease during which its locks can't be acquired. The previous holder may
-    /// not know yet that it has lost them. Releasing a lock causes no delay.
+    /// Lock delay: time after the end of the lease during which its locks can't be acquired. The previous
+    /// holder may not know yet that it has lost them. Releasing a lock causes no delay.
     pub lock_delay: Ttl,
 }
 
@@ -53,8 +53,8 @@ pub enum LeaseEnd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredTerms {
     pub(crate) terms: LeaseTerms,
-    /// True if the node or a check with which the lease ends is gone. The lease can't be used any more, and the next
-    /// pulse ends it.
+    /// True if the node or a check with which the lease ends is gone. The lease can't be used any more, and
+    /// the next pulse ends it.
     pub(crate) doomed: bool,
 }
 

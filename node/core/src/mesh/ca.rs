@@ -1,9 +1,10 @@
 //! Certificate authority of the mesh: its settings, and the rotation of its root.
 //!
 //! A rotation is one step, and proxies may learn of it in any order:
-//! - The old root signs the key of the new one, and new leaf certificates come with this *cross certificate*. So a proxy that
-//!   knows only the old root accepts them.
-//! - The old root stays trusted for twice the lifetime of its leaves. So a proxy that knows the new root accepts old leaves.
+//! - The old root signs the key of the new one, and new leaf certificates come with this *cross certificate*.
+//!   So a proxy that knows only the old root accepts them.
+//! - The old root stays trusted for twice the lifetime of its leaves. So a proxy that knows the new root
+//!   accepts old leaves.
 
 use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
@@ -105,8 +106,8 @@ impl CaView {
     }
 }
 
-/// Identity of a service in certificates, in Consul's form. Names of services are compared without regard to case, so it has
-/// them in lower case.
+/// Identity of a service in certificates, in Consul's form. Names of services are compared without regard to
+/// case, so it has them in lower case.
 pub fn spiffe_id(trust_domain: &str, datacenter: &str, service: &str) -> String {
     let mut id = format!("spiffe://{trust_domain}/ns/default/dc/{datacenter}/svc/");
     for byte in service.bytes() {

@@ -1,4 +1,5 @@
-//! Intentions: which services may call a service. Those of one destination are a config entry `service-intentions`.
+//! Intentions: which services may call a service. Those of one destination are a config entry
+//! `service-intentions`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,12 +1,13 @@
-//! Service mesh: proxies beside instances, the intentions that say who may call whom, and the certificate authority (CA).
+//! Service mesh: proxies beside instances, the intentions that say who may call whom, and the certificate
+//! authority (CA).
 //!
 //! ```text
 //!  caller ──► its sidecar ══ mutual TLS ══► sidecar of the callee ──► callee
 //!             upstreams                     intentions
 //! ```
 //!
-//! A proxy is an instance in the catalog, intentions are config entries, and the CA's roots have a table. Certificates of
-//! services aren't stored: every server signs them with the active root.
+//! A proxy is an instance in the catalog, intentions are config entries, and the CA's roots have a table.
+//! Certificates of services aren't stored: every server signs them with the active root.
 
 mod ca;
 mod intention;

@@ -95,7 +95,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Copies to a sidecar what it shares with its instance. Callers choose sidecars by these tags, metadata and weights.
+    /// Copies to a sidecar what it shares with its instance. Callers choose sidecars by these tags, metadata
+    /// and weights.
     pub(crate) fn inherit(&mut self, own: &mut Service, instance: &Instance) {
         let from = &instance.service;
         let all = self.follows_instance;

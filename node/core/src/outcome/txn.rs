@@ -115,6 +115,7 @@ pub enum Unmet {
     Unlocked,
     /// This lease holds the key's lock.
     Locked(LeaseId),
-    /// The lock delay runs: the lease that held the lock ended a short time ago, so no lease can acquire it yet.
+    /// The lock delay runs: the lease that held the lock ended a short time ago, so no lease can acquire it
+    /// yet.
     LockDelay,
 }

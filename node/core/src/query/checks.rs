@@ -18,8 +18,8 @@ use crate::{
 pub struct CheckView {
     /// Check.
     pub check: Arc<Check>,
-    /// Instance that the check monitors. `None` if it monitors the node. In answers of [`AllChecks`] the index covers only
-    /// the name and the tags of the instance.
+    /// Instance that the check monitors. `None` if it monitors the node. In answers of [`AllChecks`] the
+    /// index covers only the name and the tags of the instance.
     pub instance: Option<Arc<Instance>>,
     /// Node of the check.
     pub node: Arc<Node>,

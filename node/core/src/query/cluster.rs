@@ -110,7 +110,8 @@ impl Query for CaRoots {
     }
 }
 
-/// Settings by which the leader assesses the servers and changes the members. Nothing waits for a change of them.
+/// Settings by which the leader assesses the servers and changes the members. Nothing waits for a change of
+/// them.
 #[derive(Clone, Copy, Debug)]
 pub struct AutopilotSettings;
 

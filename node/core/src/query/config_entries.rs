@@ -17,7 +17,8 @@ const SERVICE_KINDS: [ConfigKind; 4] = [
     ConfigKind::ServiceSplitter,
     ConfigKind::ServiceResolver,
 ];
-/// Number of services in a chain above which its watchers wait for any config entry, to keep their interest small.
+/// Number of services in a chain above which its watchers wait for any config entry, to keep their interest
+/// small.
 const WATCHED_SERVICES: usize = 64;
 
 /// Config entries of one kind, by name.
@@ -71,11 +72,11 @@ pub struct ChainOf(pub ChainOptions);
 /// Discovery chain with what else is needed to show or to use it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChainView {
-    /// Chain, or the reason why it doesn't compile. The chains of stored config entries do, unless their options or the
-    /// services that they refer to are unusual.
+    /// Chain, or the reason why it doesn't compile. The chains of stored config entries do, unless their
+    /// options or the services that they refer to are unusual.
     pub chain: Result<DiscoveryChain, String>,
-    /// Config entries `service-defaults`, `service-router` and `service-resolver` of the services in the chain, for the parts of
-    /// their text that the chain refers to.
+    /// Config entries `service-defaults`, `service-router` and `service-resolver` of the services in the
+    /// chain, for the parts of their text that the chain refers to.
     pub entries: Vec<Arc<StoredRow<ConfigEntry>>>,
     /// Trust domain of the service mesh. Empty if there is no CA root.
     pub trust_domain: Arc<str>,

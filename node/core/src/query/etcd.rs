@@ -1,5 +1,5 @@
-//! Queries of etcd's API. They never leave out rows: the reader may read all that it asks for, or gets nothing. Nothing
-//! waits for a change of their answers, so each has the index of the state.
+//! Queries of etcd's API. They never leave out rows: the reader may read all that it asks for, or gets
+//! nothing. Nothing waits for a change of their answers, so each has the index of the state.
 
 use std::sync::Arc;
 
@@ -195,7 +195,8 @@ impl Query for StoreStatus {
     }
 }
 
-/// Holder of a user's token, and the cluster time at which the token ends. Whoever has the token may know both.
+/// Holder of a user's token, and the cluster time at which the token ends. Whoever has the token may know
+/// both.
 #[derive(Clone, Copy, Debug)]
 pub struct UserToken(pub SecretHash);
 

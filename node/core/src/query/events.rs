@@ -24,8 +24,8 @@ pub struct EventsFrom {
 pub struct EventBatch {
     /// Events. Those of one request are always in the same batch.
     pub events: Vec<Event>,
-    /// Index up to which the change log was read. Without a limit in between it is the index of the state, so it rises
-    /// with every request.
+    /// Index up to which the change log was read. Without a limit in between it is the index of the state, so
+    /// it rises with every request.
     pub through: Index,
 }
 

@@ -53,7 +53,8 @@ pub struct GovernanceStatusView {
     pub revision: Index,
     /// Index at which the first management token was created. `None` if there was none yet.
     pub bootstrapped: Option<Index>,
-    /// Index of the last change of the settings. `None` if they were never set. A change can be guarded by it.
+    /// Index of the last change of the settings. `None` if they were never set. A change can be guarded by
+    /// it.
     pub settings_changed: Option<Index>,
 }
 

@@ -10,7 +10,8 @@ use crate::{
     outcome::{CatalogDone, Outcome},
 };
 
-/// Function that may replace a check. It also gets the service that the check monitors, if there is one and it is known.
+/// Function that may replace a check. It also gets the service that the check monitors, if there is one and
+/// it is known.
 pub type CheckVisitor<'a> = dyn FnMut(&mut Arc<Check>, Option<&ServiceName>) + 'a;
 
 /// Function that shows a visitor all checks in a value.

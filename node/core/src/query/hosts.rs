@@ -19,8 +19,9 @@ const BY_ADDRESS: &str = "The agent is older than release 0.5.0, and is recogniz
 
 /// Proof that a request comes from the agent of a host.
 ///
-/// It is stored in the notes of the host's lease. So every server knows it, also after a restart, and only a credential that
-/// may write the node changes it. Servers of release 0.4.0 store notes too, and keep them when they renew the lease.
+/// It is stored in the notes of the host's lease. So every server knows it, also after a restart, and only a
+/// credential that may write the node changes it. Servers of release 0.4.0 store notes too, and keep them
+/// when they renew the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AgentProof {
     /// The agent adds its credential to each request.
@@ -39,16 +40,16 @@ impl AgentProof {
         }
     }
 
-    /// Proof of the agent on a node. `None` if there is no agent, or if its lease has ended: another machine may have its
-    /// address by now.
+    /// Proof of the agent on a node. `None` if there is no agent, or if its lease has ended: another machine
+    /// may have its address by now.
     fn of(state: &State, node: &Node) -> Option<Self> {
         let lease = state.host_lease(&node.name)?;
         if lease.status == Status::Critical {
             return None;
         }
         let address = match &*lease.definition.notes {
-            // A server of release 0.4.0 has registered the host, and no newer one has seen a renewal yet. By default an
-            // agent registers the address from which it reaches the servers.
+            // A server of release 0.4.0 has registered the host, and no newer one has seen a renewal yet. By
+            // default an agent registers the address from which it reaches the servers.
             "" => Some(&*node.definition.address),
             notes => notes.strip_prefix(BY_ADDRESS),
         };

@@ -159,8 +159,8 @@ impl Query for CountKeys {
     }
 }
 
-/// Names of the keys with a prefix. With a separator, each name is cut after the first separator after the prefix, and
-/// listed once.
+/// Names of the keys with a prefix. With a separator, each name is cut after the first separator after the
+/// prefix, and listed once.
 #[derive(Clone, Debug)]
 pub struct KeyNames {
     /// Prefix of the keys.

@@ -11,7 +11,8 @@ use crate::{
     time::Ttl,
 };
 
-/// Lease as queries return it. The deadline is not included, because renewals move it without raising any index.
+/// Lease as queries return it. The deadline is not included, because renewals move it without raising any
+/// index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     /// Id of the lease.
@@ -73,8 +74,8 @@ pub struct LeaseUsage {
 /// Remaining time of a lease, and the first of the keys that depend on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseUsageView {
-    /// Time until the lease ends if it is not renewed. Renewals change it without raising any index. `None` if the lease
-    /// has no time to live, or doesn't exist.
+    /// Time until the lease ends if it is not renewed. Renewals change it without raising any index. `None`
+    /// if the lease has no time to live, or doesn't exist.
     pub remaining: Option<Ttl>,
     /// Keys that end with the lease, in byte order.
     pub keys: Vec<Key>,

@@ -12,7 +12,8 @@ use crate::{
     stored::{ConfigEntry, ConfigKey, ConfigKind, StoredRow},
 };
 
-/// Instances that take the mesh's connections for a service: its proxies, and its own instances that need none.
+/// Instances that take the mesh's connections for a service: its proxies, and its own instances that need
+/// none.
 #[derive(Clone, Debug)]
 pub struct MeshEndpoints(pub ServiceName);
 
@@ -50,8 +51,8 @@ impl Query for MeshEndpoints {
     }
 }
 
-/// Services that may call a service. As in Consul, a call that no intention matches is allowed unless access control denies by
-/// default.
+/// Services that may call a service. As in Consul, a call that no intention matches is allowed unless access
+/// control denies by default.
 #[derive(Clone, Debug)]
 pub struct IntentionsFor(pub Arc<str>);
 

@@ -102,10 +102,11 @@ fn require_name(query: Option<&PreparedQuery>, reader: &Reader<'_>) -> Result<()
     name.map_or(Ok(()), |name| reader.require(Need::named(Access::Read, Resource::Query, name)))
 }
 
-/// Execution of a prepared query: the healthy instances that it finds. Every API executes them with this query, DNS too.
+/// Execution of a prepared query: the healthy instances that it finds. Every API executes them with this
+/// query, DNS too.
 ///
-/// The sender needs no right to the prepared query itself, only to the services and nodes found. If the prepared query has a
-/// token, the rights of that token count instead.
+/// The sender needs no right to the prepared query itself, only to the services and nodes found. If the
+/// prepared query has a token, the rights of that token count instead.
 #[derive(Clone, Debug)]
 pub struct ExecutePreparedQuery {
     /// Id of the prepared query, or a name to which it answers.

@@ -1,7 +1,7 @@
 //! Queries on queues of keys, of which the APIs make locks and elections.
 //!
-//! The keys directly below a prefix are the places of a queue. The oldest place, which has the lowest create revision,
-//! is the first. For example, the queue `job/` has two places here, and `job/7` is the first:
+//! The keys directly below a prefix are the places of a queue. The oldest place, which has the lowest create
+//! revision, is the first. For example, the queue `job/` has two places here, and `job/7` is the first:
 //!
 //! ```text
 //! job/3        create revision 12
@@ -26,8 +26,8 @@ use crate::{
 pub struct KeyQueue {
     /// Prefix of the keys, with the slash at its end.
     pub prefix: Key,
-    /// Greatest number of places that a query reads. It fails if there are more, because a result from only some of them
-    /// could name a second holder of a lock.
+    /// Greatest number of places that a query reads. It fails if there are more, because a result from only
+    /// some of them could name a second holder of a lock.
     pub places_max: usize,
     /// True if keys with further slashes are places of this queue, too, as in etcd.
     pub includes_deeper: bool,
@@ -153,8 +153,8 @@ pub struct PlaceInQueue {
 pub struct QueuePosition {
     /// Place.
     pub place: QueuePlace,
-    /// Key of the place directly before it. `None` if it is the first. As long as both keys exist, no other place can
-    /// come between them.
+    /// Key of the place directly before it. `None` if it is the first. As long as both keys exist, no other
+    /// place can come between them.
     pub before: Option<Key>,
     /// Number of places before it.
     pub ahead: usize,

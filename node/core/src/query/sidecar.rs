@@ -1,7 +1,8 @@
 //! Registration of a sidecar, completed from its instance.
 //!
-//! This is a query and no command, so that the result is an ordinary registration: rights, limits and renewals hold for it as for
-//! any other. If two sidecars get the same port at the same time, the second registration is rejected, and is planned again.
+//! This is a query and no command, so that the result is an ordinary registration: rights, limits and
+//! renewals hold for it as for any other. If two sidecars get the same port at the same time, the second
+//! registration is rejected, and is planned again.
 
 use core::net::IpAddr;
 use std::{collections::BTreeMap, sync::Arc};
@@ -116,8 +117,8 @@ impl PlanSidecar {
 
     /// True if the agent of the instance's host runs the default probe of the sidecar.
     ///
-    /// A sidecar that registers itself doesn't speak through the agent, and may be anywhere. It must not make the agent
-    /// connect to the host's loopback interface, for which any name may stand.
+    /// A sidecar that registers itself doesn't speak through the agent, and may be anywhere. It must not make
+    /// the agent connect to the host's loopback interface, for which any name may stand.
     fn is_probed_on_host(&self, state: &State, instance: &Instance, sidecar: &Service) -> bool {
         if state.host_lease(&instance.node).is_none() {
             return false;

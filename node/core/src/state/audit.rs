@@ -43,7 +43,8 @@ impl State {
         Outcome::AuditKept
     }
 
-    /// Drops old records. An entry drops more than it makes, so that the trail shrinks to its limits under any load.
+    /// Drops old records. An entry drops more than it makes, so that the trail shrinks to its limits under
+    /// any load.
     pub(super) fn prune_audit(&mut self, requests: usize) {
         let budget = limits::AUDIT_DROPPED_PER_ENTRY + 2 * requests;
         self.audit.prune(self.time, self.quota(), budget);

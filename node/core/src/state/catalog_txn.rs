@@ -1,5 +1,5 @@
-//! Catalog transactions. Each operation changes the tables like the corresponding command. If any operation fails, the
-//! previous state is restored.
+//! Catalog transactions. Each operation changes the tables like the corresponding command. If any operation
+//! fails, the previous state is restored.
 
 use super::{State, work::WorkCounter};
 use crate::{

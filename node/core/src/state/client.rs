@@ -1,11 +1,11 @@
 //! Interpretation of clients' commands on the catalog, since level 3.
 //!
 //! - A node is found by its name in any case.
-//! - A member's own rows are its node's address, the node's check and the service `consul`. A client that changes or
-//!   removes them gets the usual response, and they stay: without them, clients of this server couldn't register
-//!   anything.
-//! - A catalog registration with the weights 0 and 0 counts as one without weights, because Consul's Go client always
-//!   sends them.
+//! - A member's own rows are its node's address, the node's check and the service `consul`. A client that
+//!   changes or removes them gets the usual response, and they stay: without them, clients of this server
+//!   couldn't register anything.
+//! - A catalog registration with the weights 0 and 0 counts as one without weights, because Consul's Go
+//!   client always sends them.
 
 use super::{State, member};
 use crate::{
@@ -48,7 +48,8 @@ impl State {
         }
     }
 
-    /// Node that a client's name means: the exact match, or else the oldest match in another case, or else a new node.
+    /// Node that a client's name means: the exact match, or else the oldest match in another case, or else a
+    /// new node.
     pub(super) fn resolve_node(&self, name: &NodeName) -> NodeName {
         let known = self.catalog.node_called(name);
         let known = known.filter(|_| self.has(Feature::NamesIgnoreCase));
@@ -95,8 +96,8 @@ impl State {
         });
     }
 
-    /// Weights of an instance whose registration has none. Before feature level 3 such a registration stored 0 and 0, so the
-    /// instance got no traffic.
+    /// Weights of an instance whose registration has none. Before feature level 3 such a registration stored
+    /// 0 and 0, so the instance got no traffic.
     fn weights_of(&self, key: &InstanceKey) -> Weights {
         let Some(instance) = self.catalog.instance(key) else {
             return Weights::default();

@@ -100,8 +100,8 @@ impl State {
         members.chain(self.nodes_of_removed_servers())
     }
 
-    /// Nodes on which the ids of instances and checks share one namespace with those on `node`, itself included. Calls by
-    /// id look on the nodes of all servers.
+    /// Nodes on which the ids of instances and checks share one namespace with those on `node`, itself
+    /// included. Calls by id look on the nodes of all servers.
     pub(crate) fn nodes_sharing_ids<'a>(&'a self, node: &'a NodeName) -> Vec<&'a NodeName> {
         // Only the nodes of present and removed servers have a liveness.
         if self.members.contains(node) || self.liveness.contains(node) {

@@ -27,7 +27,8 @@ impl State {
             ended += 1;
             let written = w.events.len();
             self.expire(w, at, key);
-            // Rows removed together with this one count too: the keys of a lease, or the checks of an instance.
+            // Rows removed together with this one count too: the keys of a lease, or the checks of an
+            // instance.
             let rows = (w.events.len() - written).max(1);
             budget = (budget + 1).saturating_sub(rows * self.pulse_row_cost());
         }
@@ -83,8 +84,8 @@ impl State {
         }
     }
 
-    /// Deregisters the instance of a check that was critical for too long. The lease of a host agent stands for its whole
-    /// node.
+    /// Deregisters the instance of a check that was critical for too long. The lease of a host agent stands
+    /// for its whole node.
     fn deregister_critical(&mut self, w: &mut Writer, key: &CheckKey) {
         let check = self.health.check(key).expect("a check's deadlines are removed with the check");
         if let Some(after) = check.definition.deregister_after

@@ -1,16 +1,16 @@
-//! Mass failures. If a large part of all instances becomes critical at once, the network between the servers and the
-//! services is more likely to be broken than the services. So the failure is held: the critical instances count as
-//! *suspects*.
+//! Mass failures. If a large part of all instances becomes critical at once, the network between the servers
+//! and the services is more likely to be broken than the services. So the failure is held: the critical
+//! instances count as *suspects*.
 //!
 //! - If less than half of a service's instances would remain, its suspects are shown as passing.
 //! - No suspect is deregistered for being critical.
 //!
-//! Sessions, locks and leases end as usual. A hold ends when few suspects remain, when an operator releases it, or
-//! after a time limit.
+//! Sessions, locks and leases end as usual. A hold ends when few suspects remain, when an operator releases
+//! it, or after a time limit.
 //!
-//! Whoever may write one service can make up any number of instances, on any node, and let them fail. So the failures of
-//! one service count for a hold of the whole cluster only up to the number of all other failures. A service that is a mass
-//! failure by itself is held alone.
+//! Whoever may write one service can make up any number of instances, on any node, and let them fail. So the
+//! failures of one service count for a hold of the whole cluster only up to the number of all other failures.
+//! A service that is a mass failure by itself is held alone.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -87,8 +87,8 @@ impl State {
         Outcome::HoldReleased { suspects: suspects as u64 }
     }
 
-    /// Records that a server found a check to be critical that wasn't critical before. Begins a hold if this makes a
-    /// mass failure.
+    /// Records that a server found a check to be critical that wasn't critical before. Begins a hold if this
+    /// makes a mass failure.
     pub(super) fn record_check_failure(&mut self, w: &mut Writer, check: &Check) {
         let Some(instance) = check.definition.service.clone() else {
             return;
@@ -124,8 +124,8 @@ impl State {
         }
     }
 
-    /// Records that a check was removed or is not critical any more. Ends or narrows the hold if the failures that remain
-    /// don't justify it.
+    /// Records that a check was removed or is not critical any more. Ends or narrows the hold if the failures
+    /// that remain don't justify it.
     pub(super) fn record_check_recovery(&mut self, w: &mut Writer, check: &CheckKey) {
         let was_suspect = self.is_suspect(check);
         self.check_failures.remove(check);
@@ -143,8 +143,8 @@ impl State {
     fn set_hold_scope(&mut self, w: &mut Writer, scope: HoldScope) {
         let before = self.held_services();
         let since = *self.settings.held_since.get_or_insert(w.time);
-        // The hold of the cluster gets its full time, however long one service was held before. It gets it only once, so that
-        // this service can't prolong it for ever.
+        // The hold of the cluster gets its full time, however long one service was held before. It gets it
+        // only once, so that this service can't prolong it for ever.
         let first_end = since.after(self.hold_limit());
         let end = self.deadlines.get(&DeadlineKey::Hold);
         if end.is_none() || (scope == HoldScope::Cluster && end == Some(first_end)) {
@@ -160,8 +160,8 @@ impl State {
         }
     }
 
-    /// Ends the hold, if there is one. Suspects that are still critical don't count any more: only a new mass failure
-    /// begins another hold.
+    /// Ends the hold, if there is one. Suspects that are still critical don't count any more: only a new mass
+    /// failure begins another hold.
     pub(super) fn end_hold(&mut self, w: &mut Writer) {
         if self.settings.held_since.is_none() {
             return;
@@ -220,8 +220,8 @@ impl State {
             }
     }
 
-    /// Applies the hold to the instances of one service: shows suspects as passing if too few instances would remain
-    /// without them.
+    /// Applies the hold to the instances of one service: shows suspects as passing if too few instances would
+    /// remain without them.
     pub(crate) fn apply_hold(&self, endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
         self.hold_suspects(endpoints, false)
     }
@@ -244,7 +244,8 @@ impl State {
         endpoints
     }
 
-    /// True for an alias check that is critical only because its instance is a suspect, such as that of a sidecar.
+    /// True for an alias check that is critical only because its instance is a suspect, such as that of a
+    /// sidecar.
     fn copies_suspect(&self, alias: &Check) -> bool {
         let (Some(node), Some(id)) = (alias.aliased_node(), &alias.details.alias_service) else {
             return false;
@@ -274,7 +275,8 @@ fn is_mass(failed: usize, all: usize) -> bool {
     failed >= limits::MASS_FAILURE_MIN && failed * 100 > all * limits::MASS_FAILURE_PERCENT
 }
 
-/// Name under which the failures of a service are counted. The identity of a service may write its sidecars, too.
+/// Name under which the failures of a service are counted. The identity of a service may write its sidecars,
+/// too.
 fn with_sidecars(service: &ServiceName) -> ServiceName {
     let service = service.folded();
     let proxied = service.as_str().strip_suffix(SIDECAR_SUFFIX);

@@ -1,5 +1,6 @@
-//! Life cycle of leases. A lease is created, and ends with its keys and locks. When its node is removed, or one of its
-//! checks becomes critical or is removed, it is *doomed*: it can't be used any more, and the next pulse ends it.
+//! Life cycle of leases. A lease is created, and ends with its keys and locks. When its node is removed, or
+//! one of its checks becomes critical or is removed, it is *doomed*: it can't be used any more, and the next
+//! pulse ends it.
 
 use super::State;
 use crate::{
@@ -126,7 +127,8 @@ impl State {
         }
     }
 
-    /// Ends a lease: deletes its keys, releases its locks or deletes the locked keys, and starts the lock delay.
+    /// Ends a lease: deletes its keys, releases its locks or deletes the locked keys, and starts the lock
+    /// delay.
     pub(super) fn revoke_lease(
         &mut self,
         w: &mut Writer,
@@ -149,8 +151,9 @@ impl State {
         Ok(Outcome::LeaseRevoked { keys })
     }
 
-    /// Dooms the leases of a check that is critical or removed. The next pulse, which is due at once, ends them. They
-    /// don't end here, because a check may have any number of dependent rows, and a pulse ends a bounded number.
+    /// Dooms the leases of a check that is critical or removed. The next pulse, which is due at once, ends
+    /// them. They don't end here, because a check may have any number of dependent rows, and a pulse ends a
+    /// bounded number.
     pub(super) fn doom_leases_of_check(&mut self, w: &Writer, check: &CheckKey) {
         let doomed: Vec<_> = self.leases.on_check(check).collect();
         self.doom(w, doomed);
@@ -171,8 +174,8 @@ impl State {
         }
     }
 
-    /// Updates the deadline of the orphans on a server's node, after the server was lost or came back. Orphans are
-    /// leases without a time to live, which wait some time for a lost server.
+    /// Updates the deadline of the orphans on a server's node, after the server was lost or came back.
+    /// Orphans are leases without a time to live, which wait some time for a lost server.
     pub(super) fn update_orphans_deadline(&mut self, w: &Writer, node: &NodeName, status: MemberStatus) {
         match status {
             MemberStatus::Alive => self.deadlines.clear(&DeadlineKey::Orphans(node.clone())),
@@ -194,8 +197,8 @@ impl State {
         self.doom(w, orphans);
     }
 
-    /// Leases on a node without a time to live. Doomed leases are not included, because they end at the next pulse
-    /// anyway. At feature level 1 they were, which ended the leases of a later node of the same name.
+    /// Leases on a node without a time to live. Doomed leases are not included, because they end at the next
+    /// pulse anyway. At feature level 1 they were, which ended the leases of a later node of the same name.
     fn orphans(&self, node: &NodeName) -> impl Iterator<Item = LeaseId> {
         let ends = |id| self.has(Feature::DoomedLeasesAreNoOrphans) && self.leases.is_doomed(id);
         let waits = move |id| !ends(id) && self.leases.get(id).is_some_and(|row| row.lives().is_none());

@@ -4,8 +4,8 @@ use super::State;
 use crate::time::WallTime;
 
 impl State {
-    /// Refuses all grants that were issued before `time`. For a restored state, which lacks the newest revocations: grants
-    /// leave no row, so nothing else tells the revoked ones from the others.
+    /// Refuses all grants that were issued before `time`. For a restored state, which lacks the newest
+    /// revocations: grants leave no row, so nothing else tells the revoked ones from the others.
     #[must_use]
     pub fn refusing_grants_before(&self, time: WallTime) -> Self {
         let mut next = self.clone();
@@ -15,8 +15,8 @@ impl State {
         next
     }
 
-    /// True if the state has credentials whose later revocation may be missing: tokens, users, or authorities, which sign
-    /// grants.
+    /// True if the state has credentials whose later revocation may be missing: tokens, users, or
+    /// authorities, which sign grants.
     pub fn has_credentials(&self) -> bool {
         let governance = &self.governance;
         !(governance.tokens().is_empty()

@@ -1,8 +1,8 @@
 //! Members: servers join, are lost, come back and are removed.
 //!
-//! Losing a server doesn't mean that the services registered through it are down. So their registrations stay, and
-//! other servers run their checks. The server's node keeps passing, and the output of its check names the servers that
-//! run the checks. The node only becomes critical when no server is alive.
+//! Losing a server doesn't mean that the services registered through it are down. So their registrations
+//! stay, and other servers run their checks. The server's node keeps passing, and the output of its check
+//! names the servers that run the checks. The node only becomes critical when no server is alive.
 
 use core::net::IpAddr;
 use std::{collections::BTreeMap, sync::Arc};
@@ -90,8 +90,8 @@ impl State {
         self.liveness.get(member).copied().unwrap_or_default()
     }
 
-    /// Nodes of absent servers, by name. A server is absent if it is lost, or if it was removed and something that its
-    /// clients registered is still on its node.
+    /// Nodes of absent servers, by name. A server is absent if it is lost, or if it was removed and something
+    /// that its clients registered is still on its node.
     pub(super) fn nodes_of_absent_servers(&self) -> impl Iterator<Item = &NodeName> {
         self.liveness.iter().filter(|(_, row)| row.status == MemberStatus::Failed).map(|(name, _)| name)
     }
@@ -101,8 +101,8 @@ impl State {
         self.nodes_of_absent_servers().filter(|name| !self.members.contains(name))
     }
 
-    /// Removes the node of a removed server if nothing is registered on it any more. Called after each removal of an
-    /// instance or a check.
+    /// Removes the node of a removed server if nothing is registered on it any more. Called after each
+    /// removal of an instance or a check.
     pub(super) fn remove_node_if_unused(&mut self, w: &mut Writer, node: &NodeName) {
         let server_removed = self.liveness.contains(node) && !self.members.contains(node);
         if server_removed && self.is_node_empty(node) {
@@ -115,8 +115,8 @@ impl State {
         self.catalog.on_node(node).next().is_none() && self.health.on_node(node).next().is_none()
     }
 
-    /// Registers a server: its member row, its node, the node's check, and the service `consul`, which clients and UIs
-    /// expect.
+    /// Registers a server: its member row, its node, the node's check, and the service `consul`, which
+    /// clients and UIs expect.
     pub(super) fn member_up(&mut self, w: &mut Writer, member: &Member) -> Result<Outcome, Rejection> {
         if !self.members.contains(&member.name) && self.members.len() >= limits::MEMBERS_MAX {
             return Err(Rejection::too_many("members", limits::MEMBERS_MAX));
@@ -154,9 +154,9 @@ impl State {
         Ok(Outcome::MemberStatus { changed })
     }
 
-    /// Removes a server from the members, with its own registrations. What its clients registered stays on the node,
-    /// and other servers check it, until it is registered elsewhere or removed. If nothing of this kind exists, the
-    /// node is removed as well.
+    /// Removes a server from the members, with its own registrations. What its clients registered stays on
+    /// the node, and other servers check it, until it is registered elsewhere or removed. If nothing of this
+    /// kind exists, the node is removed as well.
     pub(super) fn member_remove(
         &mut self,
         w: &mut Writer,
@@ -191,8 +191,8 @@ impl State {
         Ok(Outcome::MemberRemoved { found: true })
     }
 
-    /// Replaces the assignments of all members after a removal, so that no report from before the removal is accepted
-    /// afterwards.
+    /// Replaces the assignments of all members after a removal, so that no report from before the removal is
+    /// accepted afterwards.
     fn replace_assignments(&mut self, w: &Writer) {
         let names: Vec<_> = self.members().map(|member| member.name.clone()).collect();
         for name in names {
@@ -223,8 +223,8 @@ impl State {
         Ok(true)
     }
 
-    /// Updates the checks of servers' nodes after `changed` was lost or came back: the check of its own node, and those
-    /// of all lost servers' nodes, which name the live servers.
+    /// Updates the checks of servers' nodes after `changed` was lost or came back: the check of its own node,
+    /// and those of all lost servers' nodes, which name the live servers.
     fn update_node_checks(&mut self, w: &mut Writer, changed: &NodeName) -> Result<(), Rejection> {
         let (lost, live): (Vec<_>, Vec<_>) = self
             .members()

@@ -221,8 +221,8 @@ impl State {
         }
     }
 
-    /// Copies with the service, id, address and port of a client's own instance. A new instance is critical until its first
-    /// check passes, so a healthy copy stays until then.
+    /// Copies with the service, id, address and port of a client's own instance. A new instance is critical
+    /// until its first check passes, so a healthy copy stays until then.
     fn copies_replaced_by(&self, key: &InstanceKey) -> Vec<InstanceKey> {
         let is_copy = |instance: &Instance| instance.service.meta.contains_key(ORIGIN_MARK);
         let Some(instance) = self.catalog.instance(key).filter(|instance| !is_copy(instance)) else {

@@ -19,8 +19,8 @@ use crate::{
 struct Execution<'a> {
     state: &'a mut State,
     w: &'a mut Writer,
-    /// Keys before the transaction. `None` while nothing can follow the first write. That is the common case, in which
-    /// the write needn't copy the nodes that this clone would share.
+    /// Keys before the transaction. `None` while nothing can follow the first write. That is the common case,
+    /// in which the write needn't copy the nodes that this clone would share.
     before: Option<Kv>,
     /// Index for its reads at older revisions, if there are many.
     past: Option<&'a PastIndex<'a>>,
@@ -183,7 +183,8 @@ mod tests {
         format!("{number:04}").into()
     }
 
-    /// Executes reads after the keys were written, the last one first. Also returns the number of visited rows.
+    /// Executes reads after the keys were written, the last one first. Also returns the number of visited
+    /// rows.
     fn execute(
         reads: impl Iterator<Item = RangeRead>,
         rows_max: usize,

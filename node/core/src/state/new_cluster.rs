@@ -1,4 +1,5 @@
-//! Resuming a state in a new cluster. It may lack the newest changes that clients of the old cluster have seen.
+//! Resuming a state in a new cluster. It may lack the newest changes that clients of the old cluster have
+//! seen.
 
 use super::State;
 use crate::{
@@ -15,11 +16,12 @@ use crate::{
 impl State {
     /// Prepares this state for a cluster that continues from it without the servers that had newer changes.
     ///
-    /// The last acknowledged changes may be missing, and clients may hold numbers from them. So index and revision skip
-    /// ahead by `skipped`, beyond all numbers that clients can have. This way no number is used twice: no client's
-    /// position in a watch, guard of a write, session or fencing number. The skipped range counts as compacted. So
-    /// watchers from before must start again, and all blocking queries return. Leases, TTL checks and heartbeats may
-    /// have been renewed in the missing part, so each gets its full time to live again.
+    /// The last acknowledged changes may be missing, and clients may hold numbers from them. So index and
+    /// revision skip ahead by `skipped`, beyond all numbers that clients can have. This way no number is used
+    /// twice: no client's position in a watch, guard of a write, session or fencing number. The skipped range
+    /// counts as compacted. So watchers from before must start again, and all blocking queries return.
+    /// Leases, TTL checks and heartbeats may have been renewed in the missing part, so each gets its full
+    /// time to live again.
     #[must_use]
     pub fn resumed(&self, skipped: u64) -> Self {
         let mut next = self.clone();
@@ -70,8 +72,8 @@ impl State {
             DeadlineKey::Critical(check) => self.health.check(check)?.definition.deregister_after,
             DeadlineKey::Heartbeat(instance) => Some(self.heartbeats.get(instance)?.ttl),
             DeadlineKey::Orphans(_) => Some(limits::LEASE_ORPHAN_AFTER),
-            // Requests of a session that ends early are rejected, so nothing is applied twice. Lock delays began at a
-            // known time.
+            // Requests of a session that ends early are rejected, so nothing is applied twice. Lock delays
+            // began at a known time.
             DeadlineKey::Session(_)
             | DeadlineKey::LockDelay(_)
             | DeadlineKey::Output(_)

@@ -15,8 +15,8 @@ use crate::{
     writer::Writer,
 };
 
-/// Shortest gap between two heartbeats. An earlier repeat is a retry: it neither counts nor resets the number of
-/// repeats.
+/// Shortest gap between two heartbeats. An earlier repeat is a retry: it neither counts nor resets the number
+/// of repeats.
 const HEARTBEAT_GAP_MIN: Ttl = Ttl::seconds(2);
 /// Number of repeats after which a registration counts as one with heartbeats.
 const HEARTBEATS_MIN: u32 = 2;
@@ -138,8 +138,8 @@ impl State {
         !dropped.is_empty()
     }
 
-    /// Registers checks. `owner` is the instance in the same registration. If a change affects another instance, that
-    /// instance's stored registration doesn't hold any more.
+    /// Registers checks. `owner` is the instance in the same registration. If a change affects another
+    /// instance, that instance's stored registration doesn't hold any more.
     fn put_checks(
         &mut self,
         w: &mut Writer,
@@ -176,8 +176,8 @@ impl State {
         self.update_aliases(w, &node, affected.as_ref());
     }
 
-    /// Stores a check, and leaves the alias checks as they are. Returns the instance whose aliases are affected, or `None` if
-    /// those of the whole node are.
+    /// Stores a check, and leaves the alias checks as they are. Returns the instance whose aliases are
+    /// affected, or `None` if those of the whole node are.
     fn write_check(&mut self, w: &mut Writer, check: Check) -> Option<InstanceId> {
         let key = check.key();
         self.set_check_deadlines(w, &key, &check);
@@ -186,7 +186,8 @@ impl State {
         let before = self.health.check(&key).cloned();
         let mut affected = check.definition.service.clone();
         if let Some(before) = before.filter(|row| row.definition.service != check.definition.service) {
-            // The check now monitors another instance or the node. Watchers of the previous one must see it removed.
+            // The check now monitors another instance or the node. Watchers of the previous one must see it
+            // removed.
             let left = self.service_of(&before);
             self.health.write(w, &key, left, None);
             affected = None;
@@ -202,8 +203,8 @@ impl State {
         affected
     }
 
-    /// Sets the deadlines of a check. A TTL check that isn't critical needs another report in time. A critical check
-    /// may cause its instance to be deregistered.
+    /// Sets the deadlines of a check. A TTL check that isn't critical needs another report in time. A
+    /// critical check may cause its instance to be deregistered.
     pub(super) fn set_check_deadlines(&mut self, w: &Writer, key: &CheckKey, check: &Check) {
         let set = |this: &mut Self, deadline: DeadlineKey, at| match at {
             Some(at) => this.deadlines.set(deadline, at),
@@ -226,7 +227,8 @@ impl State {
         Some(instance.service.name.clone())
     }
 
-    /// Records a heartbeat. A registration without checks that is repeated becomes a lease, and each repeat renews it.
+    /// Records a heartbeat. A registration without checks that is repeated becomes a lease, and each repeat
+    /// renews it.
     pub(super) fn record_heartbeat(
         &mut self,
         w: &Writer,

@@ -1,5 +1,5 @@
-//! Renewals: a client repeats a request to keep a lease, a registration or a report alive. A renewal writes one row. It
-//! raises no row's index and emits no event.
+//! Renewals: a client repeats a request to keep a lease, a registration or a report alive. A renewal writes
+//! one row. It raises no row's index and emits no event.
 
 use super::{State, report::ReportTarget};
 use crate::{
@@ -17,9 +17,9 @@ use crate::{
 };
 
 impl State {
-    /// Converts a command to a renewal with the same effect. This is possible if it repeats a registration or report
-    /// that is stored already. The renewal may not match any more when it is applied. Then its outcome is
-    /// [`Renewed::NotARenewal`].
+    /// Converts a command to a renewal with the same effect. This is possible if it repeats a registration or
+    /// report that is stored already. The renewal may not match any more when it is applied. Then its outcome
+    /// is [`Renewed::NotARenewal`].
     pub fn as_renewal(&self, command: &Command) -> Option<Renewal> {
         match command.row().repeatable? {
             Repeatable::Register(register) => {
@@ -34,7 +34,8 @@ impl State {
 
     fn repeated_registration(&self, register: &Register, content: u64) -> Option<Renewal> {
         let service = register.service.as_ref()?;
-        // A catalog registration contains statuses and the node's row, which other clients may have changed since.
+        // A catalog registration contains statuses and the node's row, which other clients may have changed
+        // since.
         if register.existing == ExistingChecks::Overwrite || register.node_update.is_some() {
             return None;
         }

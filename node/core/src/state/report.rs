@@ -53,8 +53,9 @@ impl State {
         Ok(Outcome::CheckUpdated { created })
     }
 
-    /// Stores an output that changed without the status. Queries return it at once. Watchers get it with the next
-    /// status change or after a delay, because most services report the time or a load with each heartbeat.
+    /// Stores an output that changed without the status. Queries return it at once. Watchers get it with the
+    /// next status change or after a delay, because most services report the time or a load with each
+    /// heartbeat.
     fn store_output(&mut self, w: &Writer, check: Check) {
         let key = check.key();
         self.set_check_deadlines(w, &key, &check);
@@ -76,8 +77,8 @@ impl State {
         self.health.write(w, key, service, Some(check));
     }
 
-    /// Finds the check that a report means. The id is first looked up as that of a check. If the source allows, it is
-    /// then looked up as that of an instance, whose check `service:ID` is meant.
+    /// Finds the check that a report means. The id is first looked up as that of a check. If the source
+    /// allows, it is then looked up as that of an instance, whose check `service:ID` is meant.
     pub(crate) fn resolve_report(&self, update: &CheckUpdate) -> Result<ReportTarget, Rejection> {
         if let Some(key) = self.locate_check(&update.node, &update.check, update.scope)? {
             return Ok(ReportTarget::Check(key));
@@ -91,7 +92,8 @@ impl State {
         let id = CheckId::parse(&format!("service:{id}"))?;
         let key = CheckKey { node: instance.node.clone(), id: id.clone() };
         Ok(match self.health.check(&key) {
-            // The second check of the instance `web` is `service:web:2`, as is the only check of an instance `web:2`.
+            // The second check of the instance `web` is `service:web:2`, as is the only check of an instance
+            // `web:2`.
             Some(check)
                 if self.has(Feature::ReportsReachOwnChecks)
                     && check.instance_key().as_ref() != Some(&instance) =>
@@ -118,11 +120,12 @@ impl State {
         }
     }
 
-    /// Server or host agent that probes a check, with the index since which it does. `None` if nobody probes it.
+    /// Server or host agent that probes a check, with the index since which it does. `None` if nobody probes
+    /// it.
     ///
-    /// The agent on the check's own node has the name of that node. No member has it, so no server probes the check.
-    /// A check is assigned to another member when the present one, or one before it in the ranking, is lost or comes
-    /// back. So the newest of these changes distinguishes two assignments to the same member.
+    /// The agent on the check's own node has the name of that node. No member has it, so no server probes the
+    /// check. A check is assigned to another member when the present one, or one before it in the ranking, is
+    /// lost or comes back. So the newest of these changes distinguishes two assignments to the same member.
     pub fn assignment(&self, check: &Check) -> Option<Assignment> {
         check.definition.kind.interval()?;
         if check.details.on_host {

@@ -19,8 +19,8 @@ use crate::{
 /// Bytes of the values after which a command takes no further key.
 const KEY_BYTES_PER_COMMAND: usize = 1 << 20;
 
-/// Commands that restore a saved state. Those of one step may be executed in any order, and at the same time. Each may be
-/// repeated.
+/// Commands that restore a saved state. Those of one step may be executed in any order, and at the same time.
+/// Each may be repeated.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Restoration {
     /// Steps in their order.
@@ -35,15 +35,15 @@ impl Restoration {
 }
 
 impl State {
-    /// Commands that give this state the keys, the catalog, the prepared queries and the config entries of a saved one. What is equal isn't changed, so the commands
-    /// after an interrupted restore finish it.
+    /// Commands that give this state the keys, the catalog, the prepared queries and the config entries of a
+    /// saved one. What is equal isn't changed, so the commands after an interrupted restore finish it.
     ///
-    /// All sessions and leases end first. Keys of the saved state that would end with a lease are left out. The nodes of
-    /// servers, and what the cluster registers there itself, stay as they are.
+    /// All sessions and leases end first. Keys of the saved state that would end with a lease are left out.
+    /// The nodes of servers, and what the cluster registers there itself, stay as they are.
     ///
     /// # Errors
-    /// The feature level in force doesn't support a command, or the saved keys and services need more than the quota. Config
-    /// entries beyond the limits on work need feature level 8.
+    /// The feature level in force doesn't support a command, or the saved keys and services need more than
+    /// the quota. Config entries beyond the limits on work need feature level 8.
     pub fn restoration(&self, saved: &Self) -> Result<Restoration, Rejection> {
         let used = saved.kv.rows.bytes() + saved.catalog.instances.bytes() + saved.health.checks.bytes();
         let limit = self.quota();
@@ -180,7 +180,8 @@ impl State {
         commands
     }
 
-    /// Saved checks that are missing or different here. A check that a report created comes back with the next report.
+    /// Saved checks that are missing or different here. A check that a report created comes back with the
+    /// next report.
     fn differing<'a>(&self, checks: impl Iterator<Item = &'a std::sync::Arc<Check>>) -> Vec<&'a Check> {
         let differs = |check: &&Check| {
             let present = self.health.check(&check.key());
@@ -263,8 +264,8 @@ impl State {
         [removed.collect(), changed.collect()]
     }
 
-    /// Commands for the config entries. Feature levels before 8 get plain writes, unless the leader would refuse one for its work:
-    /// a restore mustn't fail halfway.
+    /// Commands for the config entries. Feature levels before 8 get plain writes, unless the leader would
+    /// refuse one for its work: a restore mustn't fail halfway.
     fn config_to_restore(&self, saved: &Self) -> Vec<Vec<Command>> {
         let mut steps = self.config_changes(saved, ConfigChange::Set);
         if self.has(Feature::ConfigRestore) || self.stored.config.exceeds_limits(steps.iter().flatten()) {

@@ -1,7 +1,7 @@
 //! Encoding of the state as rows, for digests and snapshots.
 //!
-//! Each row consists of a table's number, a key and a value. Derived indexes are left out: they are rebuilt from the
-//! rows.
+//! Each row consists of a table's number, a key and a value. Derived indexes are left out: they are rebuilt
+//! from the rows.
 
 use std::collections::BTreeMap;
 
@@ -155,7 +155,8 @@ impl Rows for Option<u64> {
     }
 }
 
-/// Settings and other single values of the governance tables, as one row. It exists once a governance table has changed.
+/// Settings and other single values of the governance tables, as one row. It exists once a governance table
+/// has changed.
 impl Rows for Governance {
     fn count(&self) -> usize {
         usize::from(!self.scalars().is_empty())
@@ -259,8 +260,8 @@ impl TableDigests {
     }
 }
 
-/// Digest of the state. Everything that came after the first release only changes it if it is set or has rows. So a
-/// state without it has the same digest as in older releases.
+/// Digest of the state. Everything that came after the first release only changes it if it is set or has
+/// rows. So a state without it has the same digest as in older releases.
 fn digest(scalars: &Scalars, tables: &TableDigests, quota: Option<u64>, settings: &ClusterSettings) -> u128 {
     let mut digest = row_digest(&codec::encode_row(&(scalars, tables.first)));
     if let Some(quota) = quota {

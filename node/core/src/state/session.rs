@@ -1,11 +1,12 @@
 //! Life cycle of request sessions, and who may use them.
 //!
-//! A session belongs to the client that opened it. A server numbers the writes of all its clients in a session of its own,
-//! so an entry can't tell whether the server or the client chose that number. The server that receives a request can:
-//! it lets a client name only sessions of clients ([`State::check_clients_session`]).
+//! A session belongs to the client that opened it. A server numbers the writes of all its clients in a
+//! session of its own, so an entry can't tell whether the server or the client chose that number. The server
+//! that receives a request can: it lets a client name only sessions of clients
+//! ([`State::check_clients_session`]).
 //!
-//! Before feature level 8, owners aren't replicated. Each server knows those of the sessions whose opening it has applied
-//! since its start, and uses them only for refusals before a request is proposed.
+//! Before feature level 8, owners aren't replicated. Each server knows those of the sessions whose opening it
+//! has applied since its start, and uses them only for refusals before a request is proposed.
 
 use super::State;
 use crate::{
@@ -26,8 +27,8 @@ use crate::{
 pub(super) enum Recalled {
     /// The request was applied before, with this outcome.
     Repeated(Applied),
-    /// The request is new. It has its needs if they are stored with its outcome: a client may send any command under a used
-    /// number, with any of its credentials. A server only ever repeats the same request.
+    /// The request is new. It has its needs if they are stored with its outcome: a client may send any
+    /// command under a used number, with any of its credentials. A server only ever repeats the same request.
     New(Option<Vec<Need>>),
 }
 
@@ -51,7 +52,8 @@ impl State {
         self.is_authors_session(id, author).map(drop)
     }
 
-    /// True if a client's session is that of the author, and false if it is no client's. Fails for another client's.
+    /// True if a client's session is that of the author, and false if it is no client's. Fails for another
+    /// client's.
     fn is_authors_session(&self, id: SessionId, author: &RequestAuthor) -> Result<bool, Rejection> {
         match self.sessions.owner(id) {
             None | Some(Owner::Cluster) => Ok(false),
@@ -60,8 +62,8 @@ impl State {
         }
     }
 
-    /// Needs of the request that an author has sent under this id before. None for another author, because a refusal
-    /// names the need.
+    /// Needs of the request that an author has sent under this id before. None for another author, because a
+    /// refusal names the need.
     pub(crate) fn needs_of_outcome(&self, id: &RequestId, author: &RequestAuthor) -> &[Need] {
         let needs = self.sessions.needs(id);
         if needs.is_empty() || self.check_session_owner(id.session, author).is_err() {
@@ -122,7 +124,8 @@ impl State {
         }
     }
 
-    /// Closes the least recently used session to make room for a new one. Fails if a retry may still use that session.
+    /// Closes the least recently used session to make room for a new one. Fails if a retry may still use that
+    /// session.
     fn evict_session(&mut self, limit: usize) -> Result<(), Rejection> {
         let (ends, oldest) = self.sessions.oldest().expect("the number of sessions is at its limit");
         let idle = Ttl(limits::SESSION_IDLE.0.saturating_sub(ends.since(self.time).0));
@@ -169,8 +172,8 @@ mod tests {
         work::visits,
     };
 
-    /// Rows that a client's request visits because it is numbered in a session of `opener`. Its needs name `keys` keys,
-    /// for which it isn't authorized.
+    /// Rows that a client's request visits because it is numbered in a session of `opener`. Its needs name
+    /// `keys` keys, for which it isn't authorized.
     fn visits_of_numbering(opener: Dialect, keys: usize) -> u64 {
         let (mut state, lease) = (State::new(), LeaseId(1));
         let put = |number: usize| {

@@ -1,4 +1,5 @@
-//! Sidecars change, move and end with their instances, in the same entry. No caller sees one without the other.
+//! Sidecars change, move and end with their instances, in the same entry. No caller sees one without the
+//! other.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,8 +13,8 @@ use crate::{
 };
 
 impl State {
-    /// Ports of the instances at the address of a service. Without an agent, the instances of one machine may be on the nodes of
-    /// all servers.
+    /// Ports of the instances at the address of a service. Without an agent, the instances of one machine may
+    /// be on the nodes of all servers.
     pub(crate) fn ports_beside(&self, node: &NodeName, service: &Service) -> BTreeSet<u16> {
         let address = self.effective_address(node, service);
         let nodes: BTreeSet<_> = self.members().map(|member| &member.name).chain([node]).collect();
@@ -24,7 +25,8 @@ impl State {
             .collect()
     }
 
-    /// Rejects a sidecar whose port was given to another one after it was chosen. A restored sidecar keeps its port.
+    /// Rejects a sidecar whose port was given to another one after it was chosen. A restored sidecar keeps
+    /// its port.
     pub(super) fn check_assigned_port(&self, registration: &Registration) -> Result<(), Rejection> {
         let register = &registration.register;
         let (Some(service), Some(proxy)) = (&register.service, &registration.service.proxy) else {

@@ -120,8 +120,8 @@ impl State {
         Ok(Outcome::Stored(done))
     }
 
-    /// Index of the last change of a config entry, or of those of a kind. A removal leaves no row, so a missing entry has
-    /// the index of the last change of any.
+    /// Index of the last change of a config entry, or of those of a kind. A removal leaves no row, so a
+    /// missing entry has the index of the last change of any.
     pub(super) fn newest_config(&self, topic: &Topic) -> Index {
         if let Topic::ConfigEntry(key) = topic
             && let Some(row) = self.stored.config.get(key)

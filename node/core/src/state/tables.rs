@@ -93,8 +93,8 @@ macro_rules! load_row {
 
 // A new table gets the next number and the next part of the digest. The columns are:
 // - its number, which is never reused
-// - the part of the digest to which its rows are added. Parts up to 11 belong to every state. A later part only counts
-//   if it has rows, so a state without them has the same digest as in older releases.
+// - the part of the digest to which its rows are added. Parts up to 11 belong to every state. A later part
+//   only counts if it has rows, so a state without them has the same digest as in older releases.
 // - its name for display. Tables with the same name are counted together.
 // - its rows
 // - the function that loads a row, if there are derived indexes

@@ -1,6 +1,6 @@
-//! Takeover of registrations. When a server is lost or removed, a service may register again through another server.
-//! Then the same process is on two nodes. Its checks move to the new node, and its previous registration is removed. So
-//! the process isn't listed twice, and a passing instance keeps passing.
+//! Takeover of registrations. When a server is lost or removed, a service may register again through another
+//! server. Then the same process is on two nodes. Its checks move to the new node, and its previous
+//! registration is removed. So the process isn't listed twice, and a passing instance keeps passing.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use crate::{
 };
 
 impl State {
-    /// Previous registrations of the process that is being registered: instances on nodes of absent servers with the
-    /// same name, id, address and port. Catalog registrations name the node that they mean, so they take over nothing.
+    /// Previous registrations of the process that is being registered: instances on nodes of absent servers
+    /// with the same name, id, address and port. Catalog registrations name the node that they mean, so they
+    /// take over nothing.
     pub(super) fn previous_registrations(&self, register: &Register) -> Vec<InstanceKey> {
         let Some(service) = &register.service else {
             return Vec::new();
@@ -43,8 +44,8 @@ impl State {
         own.or(address).cloned()
     }
 
-    /// Copies the checks of a previous registration to the new instance, unless it has checks with these ids. The
-    /// registration that follows finds them and keeps their status.
+    /// Copies the checks of a previous registration to the new instance, unless it has checks with these ids.
+    /// The registration that follows finds them and keeps their status.
     pub(super) fn take_over_checks(
         &mut self,
         w: &mut Writer,

@@ -41,8 +41,8 @@ impl State {
         self.clone().try_txn(&mut w, txn)
     }
 
-    /// Executes the transaction as far as its conditions are met. If one is unmet, there may be writes, which the
-    /// caller must undo.
+    /// Executes the transaction as far as its conditions are met. If one is unmet, there may be writes, which
+    /// the caller must undo.
     fn try_txn(&mut self, w: &mut Writer, txn: &Txn) -> Result<Outcome, Rejection> {
         let mut budget = TxnBudget::default();
         let mut held = true;

@@ -20,8 +20,8 @@ use crate::{
     work::{self, CATALOG_WRITE, LOOKUP, ROW_READ, ROW_WRITE, Work},
 };
 
-/// Steps of a command that changes a config entry of discovery chains, at least. Such an entry can make the next one
-/// expensive, which isn't seen while both wait for the same log entry. So few of them share one.
+/// Steps of a command that changes a config entry of discovery chains, at least. Such an entry can make the
+/// next one expensive, which isn't seen while both wait for the same log entry. So few of them share one.
 const CHAIN_CHANGE: u64 = limits::ENTRY_WORK_MAX / 8;
 
 /// Steps of a command, as far as they are counted.
@@ -37,12 +37,13 @@ pub(super) struct WorkCounter<'a> {
 }
 
 impl State {
-    /// Counts the work that a valid command would cause in this state. The leader calls this before it proposes the command,
-    /// at every feature level.
+    /// Counts the work that a valid command would cause in this state. The leader calls this before it
+    /// proposes the command, at every feature level.
     ///
     /// # Errors
-    /// The work exceeds [`limits::COMMAND_WORK_MAX`], or a discovery chain would exceed [`limits::CHAIN_TARGETS_MAX`].
-    /// Deletions, ends of leases, compactions and steps of a restore are never refused.
+    /// The work exceeds [`limits::COMMAND_WORK_MAX`], or a discovery chain would exceed
+    /// [`limits::CHAIN_TARGETS_MAX`]. Deletions, ends of leases, compactions and steps of a restore are never
+    /// refused.
     pub fn check_work(&self, command: &Command) -> Result<Work, Rejection> {
         let mut counter = WorkCounter::new(self, limits::COMMAND_WORK_MAX);
         counter.command(command)?;

@@ -1,8 +1,9 @@
 //! Check that the discovery chains still compile after a change of a config entry, and the count of its work.
 //!
-//! The removal of an entry checks all chains with its service, and is never refused for that work. So the work is bounded when
-//! it is stored: a write that makes a large chain also counts all chains that share a service with the changed ones. The number
-//! of entries bounds the work of the small chains, and their authors needn't care what others have stored.
+//! The removal of an entry checks all chains with its service, and is never refused for that work. So the
+//! work is bounded when it is stored: a write that makes a large chain also counts all chains that share a
+//! service with the changed ones. The number of entries bounds the work of the small chains, and their
+//! authors needn't care what others have stored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +30,8 @@ type Services = BTreeSet<Arc<str>>;
 pub(super) struct ChainCheck {
     /// True if the limits on work and targets hold. Feature levels before 8 have none.
     is_bounded: bool,
-    /// True for chains that the change leaves as they are. Only their work counts: their defects aren't its author's.
+    /// True for chains that the change leaves as they are. Only their work counts: their defects aren't its
+    /// author's.
     counts_only: bool,
     steps: u64,
     /// Refusal for a limit, which has ended the check.
@@ -45,7 +47,8 @@ pub(super) struct ChainCheck {
 pub(super) struct FailoverUse {
     /// Target that is replaced, with the name of the list as its subset.
     pub(super) list: ServiceTarget,
-    /// Subset that is replaced, if it is a peer's. Others are defined, so a replacement may inherit any of them.
+    /// Subset that is replaced, if it is a peer's. Others are defined, so a replacement may inherit any of
+    /// them.
     pub(super) peer_subset: Option<Arc<str>>,
     pub(super) protocol: Arc<str>,
 }
@@ -101,7 +104,8 @@ impl ConfigEntries {
         result.map_err(|reason| check.exceeded.unwrap_or_else(|| Rejection::invalid(reason)))
     }
 
-    /// Steps of that check. A chain that doesn't compile is no error here, because entries on their way may mend it.
+    /// Steps of that check. A chain that doesn't compile is no error here, because entries on their way may
+    /// mend it.
     pub(crate) fn count_chains(&self, changed: &ConfigKey) -> Result<u64, Rejection> {
         let (check, _) = self.run_bounded_check(changed);
         check.exceeded.map_or(Ok(check.steps), Err)
@@ -123,7 +127,8 @@ impl ConfigEntries {
 
     fn run_bounded_check(&self, changed: &ConfigKey) -> (ChainCheck, Result<(), String>) {
         let mut check = ChainCheck {
-            // The protocol of all services belongs to the operators, who must be able to set it whatever others have stored.
+            // The protocol of all services belongs to the operators, who must be able to set it whatever
+            // others have stored.
             is_bounded: changed.kind != ConfigKind::ProxyDefaults,
             ..ChainCheck::default()
         };

@@ -1,5 +1,6 @@
-//! Config entries: settings of services and of the service mesh. Most of their content is only stored and returned. What the
-//! registry itself needs, to compile [discovery chains](super::discovery_chain), is also stored in typed form.
+//! Config entries: settings of services and of the service mesh. Most of their content is only stored and
+//! returned. What the registry itself needs, to compile [discovery chains](super::discovery_chain), is also
+//! stored in typed form.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -234,7 +235,8 @@ tagged_fields! {
         subsets: BTreeMap<Arc<str>, SubsetDefinition> => Subsets,
         /// Destination that replaces the service.
         redirect: Option<ServiceTarget> => Redirect,
-        /// Destinations if a subset has no healthy instance, in their order. The subset `*` stands for those that aren't named.
+        /// Destinations if a subset has no healthy instance, in their order. The subset `*` stands for those
+        /// that aren't named.
         failover: BTreeMap<Arc<str>, Vec<ServiceTarget>> => Failover,
         /// Time limit for new connections.
         connect_timeout: Option<Ttl> => ConnectTimeout,
@@ -279,8 +281,8 @@ pub enum ConfigChange {
     Set(ConfigEntry),
     /// Remove an entry.
     Remove(ConfigKey),
-    /// Create or replace an entry from a snapshot. The limits on work and targets don't hold for it, because an earlier release
-    /// may have stored it. It needs the right to restore snapshots. Since level 8.
+    /// Create or replace an entry from a snapshot. The limits on work and targets don't hold for it, because
+    /// an earlier release may have stored it. It needs the right to restore snapshots. Since level 8.
     Restore(ConfigEntry),
 }
 

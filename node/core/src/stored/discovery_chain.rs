@@ -5,8 +5,9 @@
 //!  by path    by share     subsets, redirects, failover
 //! ```
 //!
-//! Each part but the resolver may be missing. Consul's API returns these chains, and the service mesh configures its proxies
-//! by them. Invariant: the chains of all stored config entries compile, because a change after which one doesn't is refused.
+//! Each part but the resolver may be missing. Consul's API returns these chains, and the service mesh
+//! configures its proxies by them. Invariant: the chains of all stored config entries compile, because a
+//! change after which one doesn't is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +39,8 @@ pub struct ChainOptions {
     pub service: Arc<str>,
     /// Data centre from which the requests come.
     pub datacenter: Arc<str>,
-    /// Protocol instead of that of the service. Routes and shares are left out if only one of the two allows them.
+    /// Protocol instead of that of the service. Routes and shares are left out if only one of the two allows
+    /// them.
     pub protocol: Option<Arc<str>>,
     /// Time limit for new connections instead of that of the resolvers.
     pub connect_timeout: Option<Ttl>,
@@ -174,7 +176,8 @@ impl ConfigEntries {
         self.compile_with_sources(options).0
     }
 
-    /// Compiles the chain of a service. Also returns the services whose entries were read for it, or looked for.
+    /// Compiles the chain of a service. Also returns the services whose entries were read for it, or looked
+    /// for.
     pub(crate) fn compile_with_sources(
         &self,
         options: &ChainOptions,
@@ -213,7 +216,8 @@ impl ConfigEntries {
     }
 }
 
-/// Chain while it is compiled. Each destination, splitter and resolver is compiled once, however many ways lead to it.
+/// Chain while it is compiled. Each destination, splitter and resolver is compiled once, however many ways
+/// lead to it.
 struct Compiler<'a> {
     entries: &'a ConfigEntries,
     options: &'a ChainOptions,
@@ -301,7 +305,8 @@ impl<'a> Compiler<'a> {
         Ok(id)
     }
 
-    /// Refers to a node once more. That needs room for a node as well, and the results of entries depend on it.
+    /// Refers to a node once more. That needs room for a node as well, and the results of entries depend on
+    /// it.
     fn reuse(&self, id: &Arc<str>) -> Result<Arc<str>, String> {
         self.check_room().map(|()| id.clone())
     }
@@ -356,13 +361,14 @@ impl<'a> Compiler<'a> {
         self.add(ChainNode::Splitter { service, splits })
     }
 
-    /// Shares of a service's splitter. Those of further splitters that it leads to are multiplied with its own. Empty if there is no
-    /// splitter.
+    /// Shares of a service's splitter. Those of further splitters that it leads to are multiplied with its
+    /// own. Empty if there is no splitter.
     fn splits(&mut self, service: &Arc<str>) -> Result<Vec<ChainSplit>, String> {
         let Some(ChainPart::Splitter(splits)) = self.part(ConfigKind::ServiceSplitter, service)? else {
             return Ok(Vec::new());
         };
-        // A splitter that has compiled is in no circle. Where it would be too deep, compiling it again finds the error.
+        // A splitter that has compiled is in no circle. Where it would be too deep, compiling it again finds
+        // the error.
         if let Some((found, depth)) = self.splitters.get(service)
             && self.open.len() + depth <= limits::CHAIN_DEPTH_MAX
         {

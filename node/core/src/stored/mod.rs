@@ -1,5 +1,5 @@
-//! Items that clients store for others to use: prepared queries, config entries and user events. They are part of Consul's
-//! API, and each kind has a table of its own.
+//! Items that clients store for others to use: prepared queries, config entries and user events. They are
+//! part of Consul's API, and each kind has a table of its own.
 
 mod chain_check;
 mod config_entry;

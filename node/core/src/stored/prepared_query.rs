@@ -1,5 +1,5 @@
-//! Prepared queries: stored searches for healthy instances of a service. Clients execute them by id or by name, through an
-//! API or as a DNS name.
+//! Prepared queries: stored searches for healthy instances of a service. Clients execute them by id or by
+//! name, through an API or as a DNS name.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,7 +24,8 @@ tagged_fields! {
     pub PreparedQuery encoded as PreparedQueryField {
         /// Id: a UUID in lower case.
         id: Arc<str> => Id,
-        /// Name by which clients execute the query. It is unique without regard to case. Empty if there is none.
+        /// Name by which clients execute the query. It is unique without regard to case. Empty if there is
+        /// none.
         name: Arc<str> => Name,
         /// Session with which the query ends.
         session: Option<LeaseId> => Session,
@@ -42,8 +43,9 @@ tagged_fields! {
 }
 
 tagged_fields! {
-    /// Behaviour of a query that answers to all names that begin with its own. The texts of its [`QueryTarget`] can refer to
-    /// the name: `${name.full}`, `${name.prefix}`, `${name.suffix}` and `${match(N)}`.
+    /// Behaviour of a query that answers to all names that begin with its own. The texts of its
+    /// [`QueryTarget`] can refer to the name: `${name.full}`, `${name.prefix}`, `${name.suffix}` and
+    /// `${match(N)}`.
     pub NameTemplate encoded as NameTemplateField {
         /// Regular expression for the name, whose groups are `match(N)`. Empty if there is none.
         regex: Arc<str> => Regex,
@@ -57,7 +59,8 @@ tagged_fields! {
     pub QueryTarget encoded as QueryTargetField {
         /// Name of the service.
         service: Arc<str> => Service,
-        /// Node whose instances come first. `_agent` is the server that is asked, `_ip` the node with the client's address.
+        /// Node whose instances come first. `_agent` is the server that is asked, `_ip` the node with the
+        /// client's address.
         near: Arc<str> => Near,
         /// Tags that an instance has, or with an exclamation mark before them doesn't have.
         tags: Vec<Arc<str>> => Tags,
@@ -126,8 +129,8 @@ impl PreparedQueryUpdate {
 }
 
 impl PreparedQuery {
-    /// Name that a right to the query must cover. `None` for a query without a name, which belongs to everybody who knows its
-    /// id.
+    /// Name that a right to the query must cover. `None` for a query without a name, which belongs to
+    /// everybody who knows its id.
     pub fn governed_name(&self) -> Option<&Arc<str>> {
         (!self.name.is_empty() || self.template.is_some()).then_some(&self.name)
     }
@@ -151,8 +154,8 @@ impl PreparedQuery {
         resolved
     }
 
-    /// Validates a query, regardless of the state. The regular expression isn't compiled: releases may differ in what they
-    /// accept. The author's server does that, see [`check_regex`](Self::check_regex).
+    /// Validates a query, regardless of the state. The regular expression isn't compiled: releases may differ
+    /// in what they accept. The author's server does that, see [`check_regex`](Self::check_regex).
     pub(crate) fn check(&self) -> Result<(), Rejection> {
         let size = codec::encoded_len(self);
         if size > limits::PREPARED_QUERY_BYTES_MAX as u64 {
@@ -206,8 +209,9 @@ impl PreparedQueries {
         self.rows.get(&id.to_ascii_lowercase().into())
     }
 
-    /// Query that answers to an id or a name. A template with a longer name takes precedence over one with a shorter name.
-    /// It doesn't answer to names that are much longer than its own, because each of its references copies the name.
+    /// Query that answers to an id or a name. A template with a longer name takes precedence over one with a
+    /// shorter name. It doesn't answer to names that are much longer than its own, because each of its
+    /// references copies the name.
     pub(crate) fn find(&self, asked: &str) -> Option<&Arc<StoredRow<PreparedQuery>>> {
         if asked.is_empty() {
             return None;

@@ -9,8 +9,8 @@ use regex::Regex;
 
 use crate::{limits, regex_bounds};
 
-/// Compiled expressions by their text. Clones share them, and so do all states that follow from one another. The cache is
-/// no part of the replicated state: it only saves time, and commands never use it.
+/// Compiled expressions by their text. Clones share them, and so do all states that follow from one another.
+/// The cache is no part of the replicated state: it only saves time, and commands never use it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RegexCache(Arc<Mutex<Kept>>);
 

@@ -23,7 +23,8 @@ tagged_fields! {
         name: Arc<str> => Name,
         /// Content.
         payload: Bytes => Payload,
-        /// Regular expression for the nodes that the event is for. Whoever reads the events applies it, also the next two.
+        /// Regular expression for the nodes that the event is for. Whoever reads the events applies it, also
+        /// the next two.
         node_filter: Arc<str> => NodeFilter,
         /// Regular expression for the services that the event is for.
         service_filter: Arc<str> => ServiceFilter,

@@ -6,9 +6,10 @@ use super::node::{LeafEntries, TreeNode};
 
 /// Iterator over a range of a [`Tree`](super::Tree), in key order, from both ends.
 ///
-/// It holds the remaining ranks and, for each end, the remaining entries of the present leaf. At the end of a leaf it
-/// descends from the root again by rank. This costs a few nanoseconds for each entry, and needs no stack of parents.
-/// The entries of the two leaves may overlap; only the ranks determine where the two ends meet.
+/// It holds the remaining ranks and, for each end, the remaining entries of the present leaf. At the end of a
+/// leaf it descends from the root again by rank. This costs a few nanoseconds for each entry, and needs no
+/// stack of parents. The entries of the two leaves may overlap; only the ranks determine where the two ends
+/// meet.
 pub struct Iter<'a, K, V> {
     root: &'a TreeNode<K, V>,
     ranks: Range<usize>,

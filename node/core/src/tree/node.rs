@@ -1,26 +1,27 @@
 //! Nodes of a [`Tree`](super::Tree): leaves with entries, and branches with children.
 //!
 //! Invariants:
-//! - All leaves have the same depth. Only the root may be empty, and then it is a leaf. A root that is a branch has at
-//!   least two children.
-//! - In a branch, `lows[i]` separates `children[i]`, whose keys are below it, from `children[i + 1]`, whose keys are at
-//!   or above it.
+//! - All leaves have the same depth. Only the root may be empty, and then it is a leaf. A root that is a
+//!   branch has at least two children.
+//! - In a branch, `lows[i]` separates `children[i]`, whose keys are below it, from `children[i + 1]`, whose
+//!   keys are at or above it.
 //! - The summary of a [`Child`] is that of its node.
-//! - No node is wider than [`LEAF_MAX`] or [`BRANCH_MAX`]. There is no smallest width. If a removal leaves a node less
-//!   than a quarter full, it is merged with a neighbour if both fit into one node. So two neighbours together are at
-//!   least half full. Keys that are inserted in ascending order fill their nodes completely.
+//! - No node is wider than [`LEAF_MAX`] or [`BRANCH_MAX`]. There is no smallest width. If a removal leaves a
+//!   node less than a quarter full, it is merged with a neighbour if both fit into one node. So two
+//!   neighbours together are at least half full. Keys that are inserted in ascending order fill their nodes
+//!   completely.
 //!
-//! Keys are stored separately from values and children, because a search only reads keys. Versions of a branch share
-//! its keys: these change only when a child is split or merged, which is rare, whereas the branch itself is copied by
-//! the first write below it after each clone.
+//! Keys are stored separately from values and children, because a search only reads keys. Versions of a
+//! branch share its keys: these change only when a child is split or merged, which is rare, whereas the
+//! branch itself is copied by the first write below it after each clone.
 
 use std::{borrow::Borrow, cmp::Ordering, iter::Zip, ops::Range, slice, sync::Arc};
 
 use super::Stamped;
 use crate::id::Index;
 
-/// Greatest number of entries in a leaf. Wider leaves hold less unused memory. Narrower ones are copied faster by the
-/// first write after a clone. `node/decisions/0001-state-is-a-value.md` has the figures.
+/// Greatest number of entries in a leaf. Wider leaves hold less unused memory. Narrower ones are copied
+/// faster by the first write after a clone. `node/decisions/0001-state-is-a-value.md` has the figures.
 pub(super) const LEAF_MAX: usize = 16;
 
 /// Greatest number of children of a branch. See [`LEAF_MAX`].
@@ -49,7 +50,8 @@ pub(super) type Split<K, V> = (K, Child<K, V>);
 /// Some or all entries of a leaf.
 pub(super) type LeafEntries<'a, K, V> = Zip<slice::Iter<'a, K>, slice::Iter<'a, V>>;
 
-/// Summary of a subtree, which is available without visiting it. The newest index of an empty subtree is `Index(0)`.
+/// Summary of a subtree, which is available without visiting it. The newest index of an empty subtree is
+/// `Index(0)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) count: usize,
@@ -57,8 +59,8 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Updates the summary of `node` after an insert that replaced `before`. Visits values only if an older value
-    /// replaced the newest one.
+    /// Updates the summary of `node` after an insert that replaced `before`. Visits values only if an older
+    /// value replaced the newest one.
     pub(super) fn inserted<K, V: Stamped>(
         &mut self,
         index: Index,
@@ -215,8 +217,8 @@ impl<K, V: Stamped> TreeNode<K, V> {
         newest.unwrap_or_default()
     }
 
-    /// Greatest index of the entries with these ranks. Subtrees that are completely inside are not visited, so at most
-    /// two paths are walked.
+    /// Greatest index of the entries with these ranks. Subtrees that are completely inside are not visited,
+    /// so at most two paths are walked.
     pub(super) fn newest_within(&self, ranks: Range<usize>) -> Option<Index> {
         if ranks.is_empty() {
             return None;
@@ -251,8 +253,8 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
         Self::Branch { lows: Arc::new(vec![low]), children: vec![left, right] }
     }
 
-    /// Inserts the entry. Returns the replaced value, and the upper part of this node if it was split. `last` is true
-    /// if this node is on the right edge of the tree.
+    /// Inserts the entry. Returns the replaced value, and the upper part of this node if it was split. `last`
+    /// is true if this node is on the right edge of the tree.
     pub(super) fn insert(&mut self, key: K, value: V, last: bool) -> (Option<V>, Option<Split<K, V>>) {
         match self {
             Self::Leaf { keys, values } => match find(keys, &key) {
@@ -275,8 +277,8 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
         }
     }
 
-    /// Removes the entry of `key`. The caller must know that it exists, because otherwise the path to it is copied
-    /// needlessly.
+    /// Removes the entry of `key`. The caller must know that it exists, because otherwise the path to it is
+    /// copied needlessly.
     pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -298,8 +300,8 @@ impl<K: Ord + Clone, V: Clone + Stamped> TreeNode<K, V> {
         }
     }
 
-    /// Removes the entries of these ranks and returns them as a node of the same height. At least one entry must
-    /// remain.
+    /// Removes the entries of these ranks and returns them as a node of the same height. At least one entry
+    /// must remain.
     pub(super) fn take_ranks(&mut self, ranks: Range<usize>) -> Self {
         match self {
             Self::Leaf { keys, values } => Self::Leaf {
@@ -364,7 +366,8 @@ impl<K, V: Stamped> Child<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone + Stamped> Child<K, V> {
-    /// Splits the subtree into the entries outside of these ranks and those inside. A part without entries is `None`.
+    /// Splits the subtree into the entries outside of these ranks and those inside. A part without entries is
+    /// `None`.
     fn part(mut self, ranks: Range<usize>) -> (Option<Self>, Option<Self>) {
         if ranks.is_empty() {
             (Some(self), None)
@@ -422,9 +425,9 @@ impl<K, V> Clone for Child<K, V> {
 
 /// Position of `key` in a leaf, or as an error the position where it would be inserted.
 ///
-/// The search is linear: over every fourth key, and then between two of those. Keys are pointers to bytes elsewhere, and
-/// the processor fetches the next ones while it waits for the first. The standard binary search waits for each, which made
-/// reads take twice as long.
+/// The search is linear: over every fourth key, and then between two of those. Keys are pointers to bytes
+/// elsewhere, and the processor fetches the next ones while it waits for the first. The standard binary
+/// search waits for each, which made reads take twice as long.
 fn find<K: Borrow<Q>, Q: Ord + ?Sized>(keys: &[K], key: &Q) -> Result<usize, usize> {
     let mut start = 0;
     let mut end = keys.len();
@@ -448,8 +451,8 @@ fn route<K: Borrow<Q>, Q: Ord + ?Sized>(lows: &[K], key: &Q) -> usize {
     }
 }
 
-/// Inserts into a leaf. If the leaf is full, it is split, and the upper part is returned. On the right edge of the tree
-/// the upper part is only the new entry, so that ascending keys leave full leaves behind.
+/// Inserts into a leaf. If the leaf is full, it is split, and the upper part is returned. On the right edge
+/// of the tree the upper part is only the new entry, so that ascending keys leave full leaves behind.
 fn insert_entry<K: Clone, V: Stamped>(
     keys: &mut Vec<K>,
     values: &mut Vec<V>,
@@ -475,8 +478,8 @@ fn insert_entry<K: Clone, V: Stamped>(
     Some((right_keys[0].clone(), Child::new(TreeNode::Leaf { keys: right_keys, values: right_values })))
 }
 
-/// Inserts the upper part of child `at` after it. If the branch is then too wide, it is split, and the upper part is
-/// returned. The branch is split like a leaf.
+/// Inserts the upper part of child `at` after it. If the branch is then too wide, it is split, and the upper
+/// part is returned. The branch is split like a leaf.
 fn insert_child<K, V: Stamped>(
     lows: &mut Vec<K>,
     children: &mut Vec<Child<K, V>>,
@@ -495,8 +498,8 @@ fn insert_child<K, V: Stamped>(
     lows.pop().map(|low| (low, Child::new(right)))
 }
 
-/// Repairs the branch after a removal below child `at`: drops the child if it is empty, or merges it with a neighbour
-/// if it is small and both fit into one node.
+/// Repairs the branch after a removal below child `at`: drops the child if it is empty, or merges it with a
+/// neighbour if it is small and both fit into one node.
 fn drop_or_merge<K: Ord + Clone, V: Clone + Stamped>(
     lows: &mut Arc<Vec<K>>,
     children: &mut Vec<Child<K, V>>,

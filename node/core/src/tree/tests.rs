@@ -196,7 +196,8 @@ fn borrowed_keys_find_owned_ones() {
     assert_eq!(tree.newest::<str>(prefix), Some(Index(2)));
 }
 
-/// Ascending keys, as in a log, fill their leaves. Removing the oldest ones keeps the tree as flat as its size allows.
+/// Ascending keys, as in a log, fill their leaves. Removing the oldest ones keeps the tree as flat as its
+/// size allows.
 #[test]
 fn ascending_keys_keep_the_tree_dense() {
     let mut tree: Tree<u64, ()> = Tree::new();

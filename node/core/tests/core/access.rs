@@ -1,7 +1,8 @@
 //! Access rules against a naive evaluator, which evaluates every name of a small alphabet by the definition.
 //!
-//! The names of the rules and needs are at most two letters long. All names of up to three letters, with letters just
-//! before and after those of the rules, contain at least one name of each interval that rules can cut.
+//! The names of the rules and needs are at most two letters long. All names of up to three letters, with
+//! letters just before and after those of the rules, contain at least one name of each interval that rules
+//! can cut.
 
 use bytes::Bytes;
 use proptest::prelude::*;

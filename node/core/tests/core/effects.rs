@@ -1,10 +1,11 @@
 //! Rights follow effects: whatever a command changes, its author may write.
 //!
-//! Principals with random rights send random commands, each authorized as the leader does it. The rows that a command has
-//! changed are found by comparing the tables, and checked by [`permitted`], which doesn't know the needs of commands. The
-//! same is done for what the command changes later, when deadlines pass.
+//! Principals with random rights send random commands, each authorized as the leader does it. The rows that a
+//! command has changed are found by comparing the tables, and checked by [`permitted`], which doesn't know
+//! the needs of commands. The same is done for what the command changes later, when deadlines pass.
 //!
-//! A failure prints its steps in the language of the scripts. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` give other plays.
+//! A failure prints its steps in the language of the scripts. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` give
+//! other plays.
 
 mod commands;
 mod permitted;
@@ -74,7 +75,8 @@ const FIRST_ROWS: [(usize, &str); 9] = [
     (1, "put b/2 value=1 session=0 seq=1"),
 ];
 
-/// Time after which the short deadlines of the commands have passed. It is within the window of a mass failure.
+/// Time after which the short deadlines of the commands have passed. It is within the window of a mass
+/// failure.
 const LATER: Ttl = Ttl::seconds(20);
 
 proptest! {
@@ -297,7 +299,8 @@ fn misdirected_calls(effect: &Effect<'_>) -> Option<String> {
     None
 }
 
-/// Service of somebody else that is held because of the command, although only one service has many instances.
+/// Service of somebody else that is held because of the command, although only one service has many
+/// instances.
 fn wrongly_held(effect: &Effect<'_>) -> Option<ServiceName> {
     let instances = effect.new.catalog().instances();
     let others = instances.filter(|row| !row.service.name.as_str().starts_with('a'));

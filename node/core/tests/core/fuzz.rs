@@ -1,12 +1,14 @@
-//! Fuzz tests of the decoders. Bytes from a disk or a peer may be anything, so each decoder gets valid bytes, mutations
-//! of them, and random bytes.
+//! Fuzz tests of the decoders. Bytes from a disk or a peer may be anything, so each decoder gets valid bytes,
+//! mutations of them, and random bytes.
 //!
-//! A decoder must not panic and must not allocate memory beyond its limit. What it accepts must have the same meaning
-//! when it is encoded again. The bytes may differ: a number may be encoded in a longer form than necessary, and a map
-//! may have repeated or unordered keys. The new bytes are in the form that this release writes, which is never longer.
-//! Valid bytes must stay the same. `SPINE_FUZZ_INPUTS` sets the number of inputs for each decoder.
+//! A decoder must not panic and must not allocate memory beyond its limit. What it accepts must have the same
+//! meaning when it is encoded again. The bytes may differ: a number may be encoded in a longer form than
+//! necessary, and a map may have repeated or unordered keys. The new bytes are in the form that this release
+//! writes, which is never longer. Valid bytes must stay the same. `SPINE_FUZZ_INPUTS` sets the number of
+//! inputs for each decoder.
 
-// Random bytes are cut from a larger random number. The ban on reading the environment is for the core itself.
+// Random bytes are cut from a larger random number. The ban on reading the environment is for the core
+// itself.
 #![allow(clippy::cast_possible_truncation, clippy::disallowed_methods)]
 
 use std::{
@@ -191,8 +193,8 @@ fn rows(mut rest: &[u8]) -> Vec<&[u8]> {
     rows
 }
 
-/// Rows of a deletion whose keys are not all archived. They are the last ones of a snapshot: its own row, and those of
-/// two keys.
+/// Rows of a deletion whose keys are not all archived. They are the last ones of a snapshot: its own row, and
+/// those of two keys.
 fn deletion_rows() -> Vec<Vec<u8>> {
     let whole: Vec<u8> = snapshot::chunks(&state_while_archiving()).flatten().collect();
     let rows = rows(&whole);
@@ -208,8 +210,8 @@ fn a_proof_finds_the_damage_that_a_restore_finds() {
     assert!(seen > 100, "{seen}");
 }
 
-/// Damages each bit of the last bytes of a snapshot. Returns the number of damages that a restore finds only by the
-/// digest.
+/// Damages each bit of the last bytes of a snapshot. Returns the number of damages that a restore finds only
+/// by the digest.
 fn proof_sees_damage(state: &State, last: usize) -> usize {
     let header = Header::of(state);
     let whole: Vec<u8> = snapshot::chunks(state).flatten().collect();

@@ -1,5 +1,5 @@
-//! Integration tests of the core. They are one program, because each further program would have to be linked again
-//! after each change.
+//! Integration tests of the core. They are one program, because each further program would have to be linked
+//! again after each change.
 
 #[path = "../script/mod.rs"]
 mod script;

@@ -1,6 +1,7 @@
-//! Compares the core with a naive model of the registry, on random commands. Both must give the same outcomes, the same
-//! keys at every revision, and the same catalog, health and deadlines. Indexes and events must behave as the core
-//! promises. A snapshot, a replay and a renewal must give the same state, digest and bytes.
+//! Compares the core with a naive model of the registry, on random commands. Both must give the same
+//! outcomes, the same keys at every revision, and the same catalog, health and deadlines. Indexes and events
+//! must behave as the core promises. A snapshot, a replay and a renewal must give the same state, digest and
+//! bytes.
 
 mod answers;
 mod naive;
@@ -33,8 +34,8 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Deletes many keys at once. Reads must see the complete deletion immediately, although later entries archive the
-    /// rows.
+    /// Deletes many keys at once. Reads must see the complete deletion immediately, although later entries
+    /// archive the rows.
     #[test]
     fn deletions_of_many_keys_behave_like_the_model(steps in steps::steps_with_many_keys(), range in steps::range()) {
         run(RULES_KNOWN, &steps, &range);
@@ -189,8 +190,8 @@ fn model_result(applied: &Applied) -> (u64, naive::ModelResult) {
     (applied.index.0, result.map_err(|rejection| rejection.row().code))
 }
 
-/// Removes from an outcome the parts that the model doesn't know: texts of rejections, and name and notes of implicit
-/// checks.
+/// Removes from an outcome the parts that the model doesn't know: texts of rejections, and name and notes of
+/// implicit checks.
 fn without_unmodelled_text(mut outcome: Outcome) -> Outcome {
     match &mut outcome {
         Outcome::CatalogTxn { done, .. } => {
@@ -270,14 +271,16 @@ fn compare(state: &State, model: &Model) {
         assert_eq!((failed, row.since.0, row.index), (server.failed, server.since, server.changed));
     }
 
-    // A deadline that was moved ahead keeps its position in the queue. So a pulse may come early, but never late.
+    // A deadline that was moved ahead keeps its position in the queue. So a pulse may come early, but never
+    // late.
     let next = state.next_deadline().map(|time| time.0);
     assert_eq!(next.is_some(), model.next_deadline().is_some());
     assert!(next <= model.next_deadline());
 }
 
-/// Checks that an assignment stays the same as long as the same server probes the same definition, and that it is never
-/// used again later. At feature level 1 a joining server may get an assignment that an earlier server of its name had.
+/// Checks that an assignment stays the same as long as the same server probes the same definition, and that
+/// it is never used again later. At feature level 1 a joining server may get an assignment that an earlier
+/// server of its name had.
 fn check_assignments(state: &State, model: &Model, issued: &mut BTreeMap<(RowKey, Assignment), u64>) {
     for check in state.health().checks() {
         let place = (check.node.to_string(), check.definition.id.to_string());

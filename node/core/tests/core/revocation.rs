@@ -1,8 +1,8 @@
 //! Revocation: no write takes effect after the right to it was taken away.
 //!
-//! Random plays change the governance tables while authorized requests are on their way. Each request that is applied must be
-//! allowed by the tables of that moment, evaluated afresh. And a request that is applied right after its authorization is never
-//! stale, so that a leader that authorizes it again makes progress.
+//! Random plays change the governance tables while authorized requests are on their way. Each request that is
+//! applied must be allowed by the tables of that moment, evaluated afresh. And a request that is applied
+//! right after its authorization is never stale, so that a leader that authorizes it again makes progress.
 
 use std::sync::Arc;
 
@@ -315,7 +315,8 @@ proptest! {
                     }
                 }
                 Step::Apply => for (holder, action, request) in proposed.drain(..) {
-                    // A client without a credential may complete a request for which no right is needed any more.
+                    // A client without a credential may complete a request for which no right is needed any
+                    // more.
                     let needs_nothing = matches!(holder, Holder::Nobody) && action.needs(&state).is_empty();
                     let is_allowed = needs_nothing || authorize(&state, holder, &action).is_some();
                     let applied = apply(&mut state, request.clone());

@@ -1,7 +1,8 @@
 //! Golden scripts: commands and queries, each followed by its outcome and events, or its answer.
 //!
-//! Each script starts with an empty state. `UPDATE_GOLDENFILES=1` rewrites the output; review it afterwards. Scripts in
-//! `tests/bounds` reach limits that are too large for a test. `src/bounds.rs` runs them with lower limits.
+//! Each script starts with an empty state. `UPDATE_GOLDENFILES=1` rewrites the output; review it afterwards.
+//! Scripts in `tests/bounds` reach limits that are too large for a test. `src/bounds.rs` runs them with lower
+//! limits.
 
 use std::path::Path;
 

@@ -43,7 +43,8 @@ fn result(state: &State, command: &Command) -> Result<Outcome, Rejection> {
     batch.applied.remove(0).result
 }
 
-/// Checks that the leader refuses a command at every feature level, and that an old log with it keeps its result.
+/// Checks that the leader refuses a command at every feature level, and that an old log with it keeps its
+/// result.
 fn check_refusal(before: impl IntoIterator<Item = Command>, command: &Command, limit: &impl ToString) {
     let mut state = state_with(OLD_LEVEL, before);
     let refusal = state.check_work(command).unwrap_err();

@@ -1,7 +1,9 @@
-//! Commands of the scripts about access. They have their own governance tables, beside the state of the script.
+//! Commands of the scripts about access. They have their own governance tables, beside the state of the
+//! script.
 //!
-//! A rule or a need is written as in `"write key app/*"`. Names ending in `*` are a prefix, and `a..b` is an interval. A
-//! principal is `nobody`, `token/ID`, `user/NAME`, `grant/NAME`, or the code of the reason why its credential isn't accepted.
+//! A rule or a need is written as in `"write key app/*"`. Names ending in `*` are a prefix, and `a..b` is an
+//! interval. A principal is `nobody`, `token/ID`, `user/NAME`, `grant/NAME`, or the code of the reason why
+//! its credential isn't accepted.
 
 use std::{collections::BTreeMap, error::Error, fmt::Debug, sync::Arc};
 
@@ -124,8 +126,8 @@ impl AccessScript {
         }))
     }
 
-    /// `grant NAME by=AUTHORITY [issued=TIME] RULE…`, or `grant NAME of=GRANT RULE…` for one that is narrowed. `id=ID`, `from=TIME` and
-    /// `until=TIME` belong to the new block.
+    /// `grant NAME by=AUTHORITY [issued=TIME] RULE…`, or `grant NAME of=GRANT RULE…` for one that is
+    /// narrowed. `id=ID`, `from=TIME` and `until=TIME` belong to the new block.
     fn grant(&self, args: &mut ArgumentConsumer<'_>) -> Result<(String, GrantClaims), Box<dyn Error>> {
         let name = pos(args)?;
         let mut claims = match (args.take_key("by"), args.take_key("of")) {
@@ -232,8 +234,8 @@ impl AccessScript {
         }))
     }
 
-    /// `PRINCIPAL COMMAND…`: request that the leader has authorized by the governance tables of the state, or the refusal.
-    /// Each renewal is authorized by itself.
+    /// `PRINCIPAL COMMAND…`: request that the leader has authorized by the governance tables of the state, or
+    /// the refusal. Each renewal is authorized by itself.
     pub(crate) fn request(
         &self,
         args: &mut ArgumentConsumer<'_>,
@@ -259,7 +261,8 @@ impl AccessScript {
     }
 }
 
-/// Principal of a credential of another system: `METHOD/POLICY`, for a holder that the binding rules give this policy.
+/// Principal of a credential of another system: `METHOD/POLICY`, for a holder that the binding rules give
+/// this policy.
 fn identity(governance: &Governance, text: &str) -> Result<Principal, Reason> {
     let (method, policy) = text.split_once('/').unwrap_or((text, ""));
     let identity = BoundIdentity {

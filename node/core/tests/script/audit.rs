@@ -20,8 +20,8 @@ pub(super) fn retention(args: &mut ArgumentConsumer<'_>) -> Result<AuditRetentio
     Ok(AuditRetention { records: pos(args)?.parse()?, age: ttl(pos(args)?)? })
 }
 
-/// `trail [key=K|prefix=P] [service=S] [principal=P] [since=TIME] [until=TIME] [from=INDEX] [limit=N]`: a page of records, and
-/// whether their hash chain holds.
+/// `trail [key=K|prefix=P] [service=S] [principal=P] [since=TIME] [until=TIME] [from=INDEX] [limit=N]`: a
+/// page of records, and whether their hash chain holds.
 pub(super) fn trail(state: &State, args: &mut ArgumentConsumer<'_>, limit: Option<usize>) -> CommandOutput {
     let key = args.take_key("key").map(|key| KeyRange::one(key.to_owned().into()));
     let prefix = args.take_key("prefix").map(|prefix| KeyRange::prefix(prefix.to_owned().into()));

@@ -1,7 +1,7 @@
 //! Catalog transactions in scripts: their syntax, and the output of their outcomes.
 //!
-//! `catalog_txn "set n1 node-address=a" "set n1 service=web if=absent" "set n1 c1@web" "read-check n1/c1" "put k
-//! value=v"`: `set` has the syntax of `register`, and registers one row. Any other part is an operation on keys.
+//! `catalog_txn "set n1 node-address=a" "set n1 service=web if=absent" "set n1 c1@web" "read-check n1/c1" "put k value=v"`:
+//! `set` has the syntax of `register`, and registers one row. Any other part is an operation on keys.
 
 use std::error::Error;
 

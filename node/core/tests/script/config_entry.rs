@@ -16,9 +16,10 @@ use super::{
     show,
 };
 
-/// `set|restore KIND NAME [text=TEXT] [PART]`, or `remove KIND NAME`, with a guard. The parts are `protocol=P`, `routes=TO,…`,
-/// `splits=WEIGHT:TO,…`, and for a resolver `subsets=NAME:FILTER,…`, `default=SUBSET`, `redirect=TO`, `failover=SUBSET:TO,…` and
-/// `connect=D`. `TO` is `SERVICE/SUBSET@DATACENTER`.
+/// `set|restore KIND NAME [text=TEXT] [PART]`, or `remove KIND NAME`, with a guard. The parts are
+/// `protocol=P`, `routes=TO,…`, `splits=WEIGHT:TO,…`, and for a resolver `subsets=NAME:FILTER,…`,
+/// `default=SUBSET`, `redirect=TO`, `failover=SUBSET:TO,…` and `connect=D`. `TO` is
+/// `SERVICE/SUBSET@DATACENTER`.
 pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<ConfigUpdate, Box<dyn Error>> {
     let change = pos(args)?;
     let kind = kind(args)?;
@@ -101,7 +102,8 @@ fn target(text: &str) -> ServiceTarget {
     }
 }
 
-/// Answers `config KIND` and `chain SERVICE [dc=DC] [protocol=P] [connect=D]`. Returns `None` for other questions.
+/// Answers `config KIND` and `chain SERVICE [dc=DC] [protocol=P] [connect=D]`. Returns `None` for other
+/// questions.
 pub(super) fn ask(
     state: &State,
     question: &str,

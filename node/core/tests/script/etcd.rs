@@ -1,4 +1,5 @@
-//! Commands of etcd's API in scripts. Its own scripts show their behaviour; these are for limits and stored bytes.
+//! Commands of etcd's API in scripts. Its own scripts show their behaviour; these are for limits and stored
+//! bytes.
 
 use std::{error::Error, fmt::Write};
 

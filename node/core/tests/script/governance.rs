@@ -25,7 +25,8 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<GovernanceUpdate
     Ok(GovernanceUpdate { change: change.ok_or_else(|| format!("no change {name:?}"))?, guard })
 }
 
-/// Parses a change. Settings that it doesn't name stay as they are in `governance`. Returns `None` if `name` is no change.
+/// Parses a change. Settings that it doesn't name stay as they are in `governance`. Returns `None` if `name`
+/// is no change.
 pub(super) fn change(
     name: &str,
     args: &mut ArgumentConsumer<'_>,
@@ -168,8 +169,8 @@ fn user_role(args: &mut ArgumentConsumer<'_>) -> Result<UserRole, Box<dyn Error>
     }))
 }
 
-/// `authority NAME [parent=NAME] [lifetime=D] [bytes=LENGTH] [key=TEXT] RULE…`. The key begins with the name, unless another text
-/// is given.
+/// `authority NAME [parent=NAME] [lifetime=D] [bytes=LENGTH] [key=TEXT] RULE…`. The key begins with the name,
+/// unless another text is given.
 fn authority(args: &mut ArgumentConsumer<'_>) -> Result<Authority, Box<dyn Error>> {
     let name = pos(args)?;
     let lifetime = args.take_key("lifetime").map(ttl).transpose()?.unwrap_or_default();
@@ -207,8 +208,8 @@ fn binding_rule(args: &mut ArgumentConsumer<'_>) -> Result<BindingRule, Box<dyn 
     }))
 }
 
-/// `login ACCESSOR secret=S method=NAME since=INDEX at=INDEX [subject=S] [expires=T] [policies=…] …`: a login through the auth
-/// method that was created at the index `since`, by the binding rules of the index `at`.
+/// `login ACCESSOR secret=S method=NAME since=INDEX at=INDEX [subject=S] [expires=T] [policies=…] …`: a login
+/// through the auth method that was created at the index `since`, by the binding rules of the index `at`.
 fn login(args: &mut ArgumentConsumer<'_>) -> Result<Login, Box<dyn Error>> {
     let method = args.take_key("method").unwrap_or_default();
     let subject = expand(args.take_key("subject").unwrap_or_default());

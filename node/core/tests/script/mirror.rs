@@ -10,8 +10,8 @@ use spine_core::{
 
 use super::parse::pos;
 
-/// Parses `start PREFIX…`, `copy OPERATION…`, `report`, `begin PREFIX`, `force PREFIX`, `finish PREFIX`, `end`,
-/// `remember SUBJECT` or `confirm SUBJECT PLAN`. The lease is 1 unless `by` names another one.
+/// Parses `start PREFIX…`, `copy OPERATION…`, `report`, `begin PREFIX`, `force PREFIX`, `finish PREFIX`,
+/// `end`, `remember SUBJECT` or `confirm SUBJECT PLAN`. The lease is 1 unless `by` names another one.
 pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<MirrorUpdate, Box<dyn Error>> {
     let lease = LeaseId(args.take_key("by").unwrap_or("1").parse()?);
     let notes = args.take_key("note").map(Into::into).into_iter().collect();

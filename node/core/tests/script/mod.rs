@@ -163,8 +163,8 @@ impl Script {
         Ok(self.apply(requests))
     }
 
-    /// `repeat COUNT "COMMAND"`: applies a command several times in one entry. `{}` in the command is replaced by the
-    /// number of the repetition. Only the last outcome is shown.
+    /// `repeat COUNT "COMMAND"`: applies a command several times in one entry. `{}` in the command is
+    /// replaced by the number of the repetition. Only the last outcome is shown.
     fn repeat(&mut self, args: &mut ArgumentConsumer<'_>) -> CommandOutput {
         let count: usize = pos(args)?.parse()?;
         let line = pos(args)?;

@@ -253,15 +253,15 @@ pub(crate) fn register(args: &mut ArgumentConsumer<'_>) -> Result<Register, Box<
     Ok(Register { node, node_update, service, checks, existing, heartbeat })
 }
 
-/// `register` syntax with details: `region=R` and `port-admin=N` of the instance, `node-region=R` of the node, and
-/// `follow=yes`, `monitor=JSON`, `on-host=yes` and `host-lease=yes` of all its checks.
+/// `register` syntax with details: `region=R` and `port-admin=N` of the instance, `node-region=R` of the
+/// node, and `follow=yes`, `monitor=JSON`, `on-host=yes` and `host-lease=yes` of all its checks.
 pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registration, Box<dyn Error>> {
     let region = |args: &mut ArgumentConsumer<'_>, key| {
         let region = args.take_key(key).unwrap_or_default().into();
         Locality { region, ..Locality::default() }
     };
-    // These structures are non-exhaustive. Other crates can't create them by literals, and the integration tests, which
-    // include this file, are another crate.
+    // These structures are non-exhaustive. Other crates can't create them by literals, and the integration
+    // tests, which include this file, are another crate.
     let (mut node, mut service, mut check) =
         (NodeDetails::default(), ServiceDetails::default(), CheckDetails::default());
     node.locality = region(args, "node-region");

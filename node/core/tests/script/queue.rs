@@ -43,7 +43,8 @@ pub(crate) fn front(
     Ok(format!("{front}\n{room}"))
 }
 
-/// `place PREFIX KEY [created=REVISION] [limit=PLACES]`: the position of a place, by default of the present one.
+/// `place PREFIX KEY [created=REVISION] [limit=PLACES]`: the position of a place, by default of the present
+/// one.
 pub(crate) fn position(
     state: &State,
     args: &mut ArgumentConsumer<'_>,

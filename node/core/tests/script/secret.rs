@@ -67,7 +67,8 @@ pub(super) fn done(done: SecretDone) -> String {
     }
 }
 
-/// Answers `one_secret NAME`, `secrets [prefix=P] [after=NAME]` and `sealed_keys`. Returns `None` for other questions.
+/// Answers `one_secret NAME`, `secrets [prefix=P] [after=NAME]` and `sealed_keys`. Returns `None` for other
+/// questions.
 pub(super) fn ask(
     state: &State,
     question: &str,

@@ -1,7 +1,7 @@
 //! Key transactions in scripts: their syntax, and the output of their outcomes.
 //!
-//! `txn "when version a eq 0" "put a value=1" else "get a"`: each quoted part is a condition or an operation in the
-//! syntax of a separate command. Operations after `else` belong to the second list.
+//! `txn "when version a eq 0" "put a value=1" else "get a"`: each quoted part is a condition or an operation
+//! in the syntax of a separate command. Operations after `else` belong to the second list.
 
 use std::error::Error;
 

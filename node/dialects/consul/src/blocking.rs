@@ -1,4 +1,5 @@
-//! Reads with Consul's options: consistency, blocking queries, and the response headers that describe the result.
+//! Reads with Consul's options: consistency, blocking queries, and the response headers that describe the
+//! result.
 
 use std::time::Duration;
 
@@ -62,27 +63,28 @@ impl Call {
         Ok(QueryResult { value: answer.value, headers })
     }
 
-    /// Runs a query on the current state of this server, leader or not, like the local state of a Consul agent. The
-    /// headers only say whether rows were left out.
+    /// Runs a query on the current state of this server, leader or not, like the local state of a Consul
+    /// agent. The headers only say whether rows were left out.
     pub(crate) async fn query_agent<Q: Query>(&self, query: &Q) -> Result<QueryResult<Q::Value>, Failure> {
         let cx = self.context(Consistency::Stale);
         let answer = self.registry().read(&cx, query, None).await?;
         Ok(QueryResult { value: answer.value, headers: self.restriction(answer.is_restricted) })
     }
 
-    /// Header of a response from which rows were left out that the sender may not read. As in Consul, a client without a
-    /// token doesn't learn that there are any.
+    /// Header of a response from which rows were left out that the sender may not read. As in Consul, a
+    /// client without a token doesn't learn that there are any.
     pub(crate) fn restriction(&self, is_restricted: bool) -> HeaderMap {
         let has_token = || self.context(Consistency::Stale).credential.is_some();
         let header = (FILTERED_BY_ACLS, HeaderValue::from_static("true"));
         (is_restricted && has_token()).then_some(header).into_iter().collect()
     }
 
-    /// Applies the options of the request: where its result comes from, and whether it waits for a newer one. `head`
-    /// gives the index of the result.
+    /// Applies the options of the request: where its result comes from, and whether it waits for a newer one.
+    /// `head` gives the index of the result.
     ///
-    /// If the server stops while a request waits, the request gets the current result instead of a broken connection. If
-    /// the server loses contact with the leader, a waiting request fails, unless stale reads are allowed.
+    /// If the server stops while a request waits, the request gets the current result instead of a broken
+    /// connection. If the server loses contact with the leader, a waiting request fails, unless stale reads
+    /// are allowed.
     pub(crate) async fn requested_view(
         &self,
         head: &ViewFn<'_, Answer<()>>,
@@ -169,7 +171,8 @@ impl RequestedView {
             Consistency::Linearizable => (Duration::ZERO, "consistent"),
             Consistency::Stale => (status.last_contact.unwrap_or(Duration::MAX), "stale"),
         };
-        // Clients read a signed number of milliseconds and convert it to nanoseconds, which must not overflow.
+        // Clients read a signed number of milliseconds and convert it to nanoseconds, which must not
+        // overflow.
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX).min(i64::MAX as u64 / 1_000_000);
         let known_leader = if status.leader.is_some() { "true" } else { "false" };
         let mut headers = HeaderMap::from_iter([

@@ -77,7 +77,8 @@ impl Call {
         }
     }
 
-    /// Runs a query on the current state of this server, leader or not, like the local state of a Consul agent.
+    /// Runs a query on the current state of this server, leader or not, like the local state of a Consul
+    /// agent.
     pub(crate) async fn query_local<Q: Query>(&self, query: &Q) -> Result<Q::Value, Failure> {
         let cx = self.context(Consistency::Stale);
         Ok(self.registry().read(&cx, query, None).await?.value)

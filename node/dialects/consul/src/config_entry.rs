@@ -102,7 +102,8 @@ async fn get(call: Call) -> HandlerResult {
     Ok(reply.with_all(found.headers))
 }
 
-/// Creates or replaces an entry. With `?cas`, only if it was last changed at that index; 0 stands for a new entry.
+/// Creates or replaces an entry. With `?cas`, only if it was last changed at that index; 0 stands for a new
+/// entry.
 async fn put(call: Call) -> HandlerResult {
     if !call.rest.is_empty() {
         return Err(Failure::bad_request("Kind and name of a config entry are in the body"));

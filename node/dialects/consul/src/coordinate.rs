@@ -1,7 +1,7 @@
 //! `/v1/coordinate/`: network coordinates, and the order of `?near`.
 //!
-//! Spine measures no round trips between hosts, so no node has a coordinate. The answers are those of a Consul cluster that
-//! has measured nothing yet. `?near` goes by the locality of nodes and services instead.
+//! Spine measures no round trips between hosts, so no node has a coordinate. The answers are those of a
+//! Consul cluster that has measured nothing yet. `?near` goes by the locality of nodes and services instead.
 
 pub(crate) mod near;
 

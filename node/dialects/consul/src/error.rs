@@ -30,7 +30,8 @@ pub(crate) enum Failure {
     /// There is no such endpoint.
     #[error("Invalid URL path {0:?}: not a recognized HTTP API endpoint")]
     NoSuchPath(String),
-    /// The path belongs to a feature of Consul that no release will have. consul-template looks for the first three words.
+    /// The path belongs to a feature of Consul that no release will have. consul-template looks for the first
+    /// three words.
     #[error("Invalid URL path: not supported by Spine: {0}")]
     NoSuchFeature(&'static str),
     /// A name in the path is not UTF-8.

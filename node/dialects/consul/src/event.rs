@@ -97,8 +97,8 @@ async fn filter(call: &Call, name: &str) -> Result<Arc<str>, Failure> {
     checked.map_err(|error| Failure::bad_request(format!("Invalid {name} filter: {error}")))
 }
 
-/// Lists the newest events, with `?name` those of one name. With `?index`, waits until the newest one isn't the one that the
-/// client has: the index is made from its id.
+/// Lists the newest events, with `?name` those of one name. With `?index`, waits until the newest one isn't
+/// the one that the client has: the index is made from its id.
 async fn list(call: Call) -> HandlerResult {
     let query = NewestUserEvents { name: call.params.text("name").unwrap_or_default().into() };
     let known: u64 = match call.params.text("index") {

@@ -1,5 +1,5 @@
-//! Field names of definitions that clients store and read back. They are matched without case and underscores, and
-//! returned as Consul writes them.
+//! Field names of definitions that clients store and read back. They are matched without case and
+//! underscores, and returned as Consul writes them.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -17,8 +17,8 @@ pub(crate) struct FieldNames {
 }
 
 impl FieldNames {
-    /// Parses an object, and writes its field names as Consul does. Unknown names stay as they are, and a `null` counts as a
-    /// missing field.
+    /// Parses an object, and writes its field names as Consul does. Unknown names stay as they are, and a
+    /// `null` counts as a missing field.
     pub(crate) fn parse(&self, body: &[u8]) -> Result<Map<String, Value>, Failure> {
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
         let object = serde_json::from_slice(body).map_err(|error| Failure::Decode(error.to_string()))?;
@@ -31,7 +31,8 @@ impl FieldNames {
             .map_err(|error| Failure::Decode(format!("{}: {}", error.path(), error.inner())))
     }
 
-    /// Finds a field with an unknown name in a parsed object. Empty fields don't count, because newer clients send them unasked.
+    /// Finds a field with an unknown name in a parsed object. Empty fields don't count, because newer clients
+    /// send them unasked.
     pub(crate) fn unknown<'a>(&self, fields: &'a Map<String, Value>) -> Option<&'a str> {
         let below = |value: &'a Value| self.unknown(value.as_object()?);
         fields.iter().find_map(|(name, value)| match value {

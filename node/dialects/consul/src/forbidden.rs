@@ -62,7 +62,8 @@ fn permission(need: &Need) -> String {
     format!("{permission} on {:?}", String::from_utf8_lossy(name))
 }
 
-/// Failure with the reason that an operator needs to know: an unknown token can't be right before the first one exists.
+/// Failure with the reason that an operator needs to know: an unknown token can't be right before the first
+/// one exists.
 pub(super) fn explained(failure: Failure, registry: &dyn Registry) -> Failure {
     match &failure {
         Failure::Forbidden(refusal)

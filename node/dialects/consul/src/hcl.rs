@@ -1,4 +1,5 @@
-//! Lexer of HCL 1, the language of Consul's policies and definition files. Each of the two has its own grammar.
+//! Lexer of HCL 1, the language of Consul's policies and definition files. Each of the two has its own
+//! grammar.
 //!
 //! It also reads the colons and escape sequences of JSON, because a policy may be written in either language.
 

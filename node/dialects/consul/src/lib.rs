@@ -113,7 +113,8 @@ pub trait Host: Send + Sync {
     /// Random bits that nobody can predict, for the secrets of new tokens.
     fn random_bits(&self) -> u128;
 
-    /// Index of the last creation of a first management token, from a file that an operator wrote. It allows another one.
+    /// Index of the last creation of a first management token, from a file that an operator wrote. It allows
+    /// another one.
     fn bootstrap_reset(&self) -> Option<u64> {
         None
     }

@@ -21,7 +21,8 @@ pub const GZIP_BYTES_MIN: usize = 1 << 10;
 pub const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 /// Longest wait of a blocking query; a longer one is reduced to it.
 pub const WAIT_MAX: Duration = Duration::from_mins(10);
-/// Length of a snapshot file that is restored over HTTP, in quotas of the state: it also has the events and the audit trail.
+/// Length of a snapshot file that is restored over HTTP, in quotas of the state: it also has the events and
+/// the audit trail.
 pub const RESTORED_FILE_QUOTAS: u64 = 2;
 /// Responses that the Consul API keeps for equal requests.
 pub const SHARED_ANSWERS_MAX: usize = 2_048;
@@ -40,8 +41,8 @@ pub const FILTER_BYTES_MAX: usize = 8 << 10;
 pub const FILTER_DEPTH_MAX: usize = 64;
 /// Regular expressions in one filter.
 pub const FILTER_REGEXES_MAX: usize = 16;
-/// Large Unicode classes (`\w`, `\p`) in all regular expressions of a filter, with repetitions written out. Each takes about
-/// 50 KiB.
+/// Large Unicode classes (`\w`, `\p`) in all regular expressions of a filter, with repetitions written out.
+/// Each takes about 50 KiB.
 pub const FILTER_CLASSES_MAX: usize = 128;
 /// Steps for evaluating the filter of one request on all elements. A step takes a few nanoseconds.
 pub const FILTER_STEPS_MAX: usize = 1 << 28;

@@ -1,7 +1,7 @@
 //! `/v1/operator/`: Raft configuration and autopilot.
 //!
-//! The leader knows the logs and the health of all servers, so every server asks it. Servers have the ids of their nodes
-//! in the catalog, as in `/v1/agent/members`.
+//! The leader knows the logs and the health of all servers, so every server asks it. Servers have the ids of
+//! their nodes in the catalog, as in `/v1/agent/members`.
 
 mod autopilot;
 mod health;

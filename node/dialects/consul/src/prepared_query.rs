@@ -73,7 +73,8 @@ async fn read(call: &Call, id: &str) -> HandlerResult {
     Ok(call.json(&[PreparedQueryWire::from(&*row)]).with_all(found.headers))
 }
 
-/// Finds the instances of a prepared query that clients should use, in the order in which they should try them.
+/// Finds the instances of a prepared query that clients should use, in the order in which they should try
+/// them.
 async fn execute(call: &Call, name: &str) -> HandlerResult {
     let limit = call.params.number("limit")?.unwrap_or_default();
     let peer = call.peer.as_deref().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! HTTP responses: a status, headers, and a body. Nearly all bodies are completely in memory, so that their length is known.
+//! HTTP responses: a status, headers, and a body. Nearly all bodies are completely in memory, so that their
+//! length is known.
 
 use std::{
     convert::Infallible,
@@ -20,8 +21,8 @@ use crate::limits;
 /// Size of the pieces in which a long body is sent. Each takes about 20 µs.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Extension of a response whose body is sent in pieces: the buffer that they all keep in memory. Other responses may have the
-/// same one.
+/// Extension of a response whose body is sent in pieces: the buffer that they all keep in memory. Other
+/// responses may have the same one.
 #[derive(Clone, Debug)]
 pub struct WholeBody(pub Bytes);
 
@@ -52,7 +53,8 @@ impl Reply {
         reply.with(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
-    /// Response with a body that is made while it is sent. An error breaks the connection, so that the client notices it.
+    /// Response with a body that is made while it is sent. An error breaks the connection, so that the client
+    /// notices it.
     pub(crate) fn stream(
         content_type: &'static str,
         body: impl Stream<Item = io::Result<Bytes>> + Send + 'static,

@@ -160,7 +160,8 @@ const ROUTE_SLASHES_MAX: usize = 6;
 
 /// Routes whose requests may only read although their method isn't `GET`.
 const READS_WITH_BODY: [&str; 3] = ["/v1/txn", "/v1/discovery-chain/", "/v1/agent/connect/authorize"];
-/// Routes that filter a list themselves, and never wait. All other lists are filtered where shared responses are made.
+/// Routes that filter a list themselves, and never wait. All other lists are filtered where shared responses
+/// are made.
 const UNSHARED_LISTS: [&str; 2] = ["/v1/agent/services", "/v1/agent/checks"];
 
 /// Mount at which values are encoded in hexadecimal. It contains the same keys.
@@ -230,7 +231,8 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
     }
 }
 
-/// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do nothing.
+/// Handles a request with a large body or a filter. Nothing is decoded or compiled for a sender who may do
+/// nothing.
 async fn handle_costly(
     mut call: Call,
     route: &Route,

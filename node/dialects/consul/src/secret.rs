@@ -1,4 +1,5 @@
-//! `/v1/spine/secret/`: secrets for services. Consul has no such endpoint; clients that speak its API over HTTP use it.
+//! `/v1/spine/secret/`: secrets for services. Consul has no such endpoint; clients that speak its API over
+//! HTTP use it.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderValue, StatusCode, header};
@@ -69,8 +70,8 @@ pub(crate) async fn get(call: Call) -> HandlerResult {
     Ok(reply.with(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }
 
-/// Stores the body as the next version of a secret, or with `?rotate` a random value. With `?cas`, only if that is the
-/// newest version; 0 stands for a new secret.
+/// Stores the body as the next version of a secret, or with `?rotate` a random value. With `?cas`, only if
+/// that is the newest version; 0 stands for a new secret.
 pub(crate) async fn put(call: Call) -> HandlerResult {
     call.params.at_most_one_of(&["rotate", "cas"])?;
     let name = name(&call)?;

@@ -283,7 +283,8 @@ impl SessionWire {
     }
 }
 
-/// Writes a TTL in seconds. Consul repeats the client's text, which isn't stored here; most clients send seconds.
+/// Writes a TTL in seconds. Consul repeats the client's text, which isn't stored here; most clients send
+/// seconds.
 fn in_seconds(ttl: Ttl) -> String {
     format!("{}s", std::time::Duration::from_millis(ttl.0).as_secs_f64())
 }

@@ -2,8 +2,8 @@
 //!
 //! If a thousand clients wait for one service, a change wakes all of them, and each gets the same bytes. The
 //! bytes are created once: the first request builds and encodes the response, and the others wait for it and
-//! send the same copy. Two requests are equal if they have the same [`ResponseKey`]. A response is valid as long
-//! as the index of its query doesn't change.
+//! send the same copy. Two requests are equal if they have the same [`ResponseKey`]. A response is valid as
+//! long as the index of its query doesn't change.
 //!
 //! A long response is created on a separate thread, so that short requests, and above all writes, don't wait
 //! for it. The number of such threads is limited, so that at least half of the processors remain free.
@@ -80,8 +80,8 @@ impl ResponseKey {
     }
 }
 
-/// Result of a query at one index. The response is created when it is first needed. Index and interest don't include the
-/// rights, which change at different times for those who share it.
+/// Result of a query at one index. The response is created when it is first needed. Index and interest don't
+/// include the rights, which change at different times for those who share it.
 #[derive(Debug)]
 struct SharedResponse {
     index: Index,
@@ -159,9 +159,9 @@ pub(super) fn half_of_the_processors() -> usize {
 }
 
 impl SharedResponses {
-    /// Returns the result of a query in this view, and its head for the view's sender. Changes of check outputs don't change the
-    /// index immediately. So a request that doesn't block sets `newest` to get the latest outputs, and a
-    /// blocking one accepts older ones.
+    /// Returns the result of a query in this view, and its head for the view's sender. Changes of check
+    /// outputs don't change the index immediately. So a request that doesn't block sets `newest` to get the
+    /// latest outputs, and a blocking one accepts older ones.
     fn find<Q: Query>(
         &self,
         key: &ResponseKey,
@@ -190,7 +190,8 @@ impl SharedResponses {
         Ok((shared, head))
     }
 
-    /// Creates a long response, or does other long work for a request, on a separate thread once a permit is available.
+    /// Creates a long response, or does other long work for a request, on a separate thread once a permit is
+    /// available.
     pub(super) async fn make<T: Send + 'static>(&self, response: Box<dyn FnOnce() -> T + Send>) -> T {
         compiling::run_in_turn(self.making.clone().acquire_owned().await, response).await
     }
@@ -267,8 +268,8 @@ impl Call {
         self.respond_near(None, query, encode).await
     }
 
-    /// Does the same with a list that begins close to a node. `encode` must sort it. These lists are always shared:
-    /// even a few instances are kilobytes of JSON.
+    /// Does the same with a list that begins close to a node. `encode` must sort it. These lists are always
+    /// shared: even a few instances are kilobytes of JSON.
     pub(crate) async fn respond_near<Q: Query + 'static>(
         self,
         near: Option<Origin>,

@@ -1,7 +1,7 @@
 //! `/v1/snapshot`: saving and restoring the state.
 //!
-//! The file is the same that `spine snapshot save` makes. It has everything that the cluster stores, so both directions
-//! need management rights.
+//! The file is the same that `spine snapshot save` makes. It has everything that the cluster stores, so both
+//! directions need management rights.
 
 mod upload;
 
@@ -99,7 +99,8 @@ async fn save(call: Call) -> HandlerResult {
     Ok(Reply::stream("application/octet-stream", sent).with_all(headers))
 }
 
-/// Sends all parts. A client that stops reading or loses its right gets a broken response, so that it doesn't take the file for complete.
+/// Sends all parts. A client that stops reading or loses its right gets a broken response, so that it doesn't
+/// take the file for complete.
 async fn send(call: &Call, state: &StateSnapshot, head: &Head, mut parts: Parts) {
     if let Err(error) = send_all(call, state, head, &mut parts).await {
         // The channel may be full, but each sender has one guaranteed slot, and a clone is a new sender.
@@ -139,7 +140,8 @@ pub(super) async fn restore(call: Call, body: Body) -> HandlerResult {
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Handler for the table of routes, which gives the methods. The body would be too long for it: see [`restore`].
+/// Handler for the table of routes, which gives the methods. The body would be too long for it: see
+/// [`restore`].
 async fn without_body(call: Call) -> HandlerResult {
     restore(call, Body::empty()).await
 }

@@ -1,8 +1,8 @@
 //! JSON types of responses, with the names, the order and the formats of Consul's fields.
 //!
 //! Lists and maps are never `null`, and durations are Go's strings. The core's rows contain no field only
-//! because Consul has it. Features that Consul shows and the core lacks, such as mesh gateways, are shown as Consul
-//! shows them when they are not used.
+//! because Consul has it. Features that Consul shows and the core lacks, such as mesh gateways, are shown as
+//! Consul shows them when they are not used.
 
 use std::{collections::BTreeMap, sync::Arc};
 

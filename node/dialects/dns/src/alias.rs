@@ -29,7 +29,8 @@ impl Unresolved {
         &self.question
     }
 
-    /// Message for the client, with what the recursor answered. Without its answer, the client gets only the alias.
+    /// Message for the client, with what the recursor answered. Without its answer, the client gets only the
+    /// alias.
     pub fn answer(mut self, resolved: Option<&[u8]>) -> Vec<u8> {
         let resolved = resolved.and_then(|answer| Message::from_vec(answer).ok());
         let is_address = |kind| matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME);

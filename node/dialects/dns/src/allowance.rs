@@ -1,9 +1,9 @@
 //! Protection of others from long answers.
 //!
-//! Anybody can send a datagram with the address of somebody else, who then gets the answer. With answers that are much
-//! longer than the questions, an attacker could flood that host. So each address has an allowance for the part of the
-//! answers beyond [`DNS_AMPLIFICATION_FREE`] times the question. Once it is used up, the answer only tells the client to
-//! ask over TCP, where addresses can't be forged.
+//! Anybody can send a datagram with the address of somebody else, who then gets the answer. With answers that
+//! are much longer than the questions, an attacker could flood that host. So each address has an allowance
+//! for the part of the answers beyond [`DNS_AMPLIFICATION_FREE`] times the question. Once it is used up, the
+//! answer only tells the client to ask over TCP, where addresses can't be forged.
 
 use std::net::IpAddr;
 
@@ -40,8 +40,8 @@ impl Allowance {
         Self { used: Mutex::new(vec![unused; DNS_ALLOWANCES].into()), seed }
     }
 
-    /// Returns true if an answer of this length may be sent to an address, and counts it. This machine can always be
-    /// reached: no datagram from outside has a loopback address.
+    /// Returns true if an answer of this length may be sent to an address, and counts it. This machine can
+    /// always be reached: no datagram from outside has a loopback address.
     pub fn covers(&self, client: IpAddr, question: usize, answer: usize, now: Instant) -> bool {
         let client = client.to_canonical();
         let excess = answer.saturating_sub(question * DNS_AMPLIFICATION_FREE) as u64;

@@ -62,8 +62,8 @@ pub(super) fn set_edns(request: &Message, response: &mut Message) {
     response.set_edns(edns);
 }
 
-/// Encodes what was found. If it is too long, the last items are left out, and the client is told to ask over TCP. It isn't
-/// for addresses, unless the settings want that: each of them will do.
+/// Encodes what was found. If it is too long, the last items are left out, and the client is told to ask over
+/// TCP. It isn't for addresses, unless the settings want that: each of them will do.
 pub(super) fn found(mut response: Message, found: Found, limits: Limits) -> Vec<u8> {
     let Found { exists, items, authorities, is_cut, .. } = found;
     response.metadata.authoritative = true;

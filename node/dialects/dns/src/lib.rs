@@ -9,9 +9,9 @@
 //! | `consul` | SOA and NS |
 //! | `….in-addr.arpa`, `….ip6.arpa` | the node or the service with an address (PTR) |
 //!
-//! [`Dns::try_answer`] takes the bytes of a message and returns those of the answer. It needs no socket and never waits: it
-//! reads the newest state that this server has applied. `question.rs` reads names, `lookup.rs` asks the registry, and
-//! `encode.rs` makes the answer fit.
+//! [`Dns::try_answer`] takes the bytes of a message and returns those of the answer. It needs no socket and
+//! never waits: it reads the newest state that this server has applied. `question.rs` reads names,
+//! `lookup.rs` asks the registry, and `encode.rs` makes the answer fit.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
 
@@ -81,8 +81,8 @@ pub enum Transport {
 pub enum Reply {
     /// Message for the client.
     Answer(Vec<u8>),
-    /// The name belongs to nobody here. The message goes to a recursor, whose answer goes back to the client. Only with
-    /// [`Settings::has_recursors`].
+    /// The name belongs to nobody here. The message goes to a recursor, whose answer goes back to the client.
+    /// Only with [`Settings::has_recursors`].
     Recurse,
     /// The registry only knows another name of the host. A recursor knows its address. Only with
     /// [`Settings::has_recursors`].
@@ -103,18 +103,20 @@ impl Dns {
         }
     }
 
-    /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that serves other
-    /// clients calls [`try_answer`](Self::try_answer) instead.
+    /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that
+    /// serves other clients calls [`try_answer`](Self::try_answer) instead.
     pub fn answer(&self, message: &[u8], transport: Transport) -> Reply {
         self.reply(message, transport, true).unwrap_or_else(|| unavailable(message))
     }
 
-    /// Answers a message unless that would compile a template. Then [`answer_in_turn`](Self::answer_in_turn) answers it.
+    /// Answers a message unless that would compile a template. Then [`answer_in_turn`](Self::answer_in_turn)
+    /// answers it.
     pub fn try_answer(&self, message: &[u8], transport: Transport) -> Option<Reply> {
         self.reply(message, transport, false)
     }
 
-    /// Answers a message on one of the threads for compiling. If too many requests wait for them, the answer is `SERVFAIL`.
+    /// Answers a message on one of the threads for compiling. If too many requests wait for them, the answer
+    /// is `SERVFAIL`.
     pub async fn answer_in_turn(self: Arc<Self>, message: &[u8], transport: Transport) -> Reply {
         let copy = message.to_vec();
         let reply = compiling::run(move || self.answer(&copy, transport)).await;
@@ -151,8 +153,8 @@ impl Dns {
         Some(Reply::Answer(encode::bytes(&response)))
     }
 
-    /// Finds the records of a name. If it is an alias of another name that is answered here, those of that one follow.
-    /// `None` if the name isn't in a domain that is answered here.
+    /// Finds the records of a name. If it is an alias of another name that is answered here, those of that
+    /// one follow. `None` if the name isn't in a domain that is answered here.
     fn find(
         &self,
         name: &Name,

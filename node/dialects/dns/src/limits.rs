@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-/// Size limit of a DNS answer in a datagram for a client that says how much it takes, in bytes. Longer datagrams are often
-/// lost on their way.
+/// Size limit of a DNS answer in a datagram for a client that says how much it takes, in bytes. Longer
+/// datagrams are often lost on their way.
 pub const DNS_UDP_BYTES_MAX: u16 = 4_096;
 /// The same for other clients.
 pub const DNS_PLAIN_BYTES_MAX: u16 = 512;
@@ -24,7 +24,8 @@ pub const DNS_ALLOWANCE_BYTES_PER_SECOND: u64 = 256 << 10;
 pub const DNS_ALLOWANCES: usize = 16_384;
 /// Aliases that are followed in one DNS answer.
 pub const DNS_ALIASES_MAX: usize = 3;
-/// Longest time for which a DNS client may send nothing, or take nothing of an answer, before it is disconnected.
+/// Longest time for which a DNS client may send nothing, or take nothing of an answer, before it is
+/// disconnected.
 pub const DNS_IDLE_MAX: Duration = Duration::from_secs(10);
 /// Questions about other names that wait for a recursor at the same time. Each one has a socket.
 pub const DNS_RECURSIONS_MAX: usize = 256;

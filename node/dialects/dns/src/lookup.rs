@@ -166,7 +166,8 @@ impl Lookup<'_> {
         }
     }
 
-    /// Puts the instances into an order that differs with each answer, so that clients that take the first one are spread.
+    /// Puts the instances into an order that differs with each answer, so that clients that take the first
+    /// one are spread.
     fn shuffled(&self, endpoints: impl Iterator<Item = Endpoint>) -> Vec<Endpoint> {
         let mut numbered: Vec<_> = (0_u64..)
             .zip(endpoints)
@@ -176,8 +177,8 @@ impl Lookup<'_> {
         numbered.into_iter().map(|(_, endpoint)| endpoint).collect()
     }
 
-    /// Takes as many items as the answer may have. Instances with the same address, or with the same address and port, give
-    /// one.
+    /// Takes as many items as the answer may have. Instances with the same address, or with the same address
+    /// and port, give one.
     fn distinct(&self, items: impl Iterator<Item = Item>) -> Found {
         let mut seen = BTreeSet::new();
         let mut items = items.filter(|item| seen.insert(item.answer.data.to_string()));
@@ -209,8 +210,8 @@ impl Lookup<'_> {
         self.record(&node.definition.address, tagged, ttl)
     }
 
-    /// Record with an address of the wanted family. A host with two addresses gives the other one in `lan_ipv4` or
-    /// `lan_ipv6`.
+    /// Record with an address of the wanted family. A host with two addresses gives the other one in
+    /// `lan_ipv4` or `lan_ipv6`.
     fn record<'a>(
         &self,
         address: &str,

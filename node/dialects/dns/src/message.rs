@@ -73,7 +73,8 @@ pub(super) fn begin(message: &[u8]) -> Result<(Message, Message), Reply> {
     Ok((request, response))
 }
 
-/// Reaction to bytes that are no valid message. A client learns that if at least the header of its question is there.
+/// Reaction to bytes that are no valid message. A client learns that if at least the header of its question
+/// is there.
 fn undecodable(message: &[u8]) -> Reply {
     let Some(([high, low, flags, _], _)) = message.split_first_chunk().filter(|_| message.len() >= 12) else {
         return Reply::Silence;

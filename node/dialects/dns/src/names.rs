@@ -11,8 +11,8 @@ use spine_core::{AllEndpoints, Index, NodeName, Nodes, ServiceName};
 use spine_registry::{registry::Error, view::View};
 use tokio::time::Instant;
 
-/// Time after which a change of the catalog shows in the names. Each change would otherwise cost a look at the whole catalog,
-/// however many questions there are.
+/// Time after which a change of the catalog shows in the names. Each change would otherwise cost a look at
+/// the whole catalog, however many questions there are.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Nodes and services by their addresses, as they were a moment ago.

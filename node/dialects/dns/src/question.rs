@@ -31,8 +31,8 @@ pub(super) enum Subject {
     Reverse(IpAddr),
     /// The domain itself.
     Domain,
-    /// A name that only has others below it, such as `service.consul`. Resolvers that reveal no more than necessary ask for
-    /// it first, and go no further if it doesn't exist.
+    /// A name that only has others below it, such as `service.consul`. Resolvers that reveal no more than
+    /// necessary ask for it first, and go no further if it doesn't exist.
     Parent,
     /// A name that can't exist.
     Nothing,

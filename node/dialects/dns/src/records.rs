@@ -10,8 +10,8 @@ use hickory_proto::rr::{
 /// Longest text in a TXT record. A longer one is split.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// Interval in which other name servers would ask for changes, in seconds. There are no zone transfers, so this and the
-/// two below only fill the record.
+/// Interval in which other name servers would ask for changes, in seconds. There are no zone transfers, so
+/// this and the two below only fill the record.
 const REFRESH_SECONDS: i32 = 3_600;
 const RETRY_SECONDS: i32 = 600;
 const EXPIRE_SECONDS: i32 = 86_400;

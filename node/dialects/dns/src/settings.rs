@@ -20,7 +20,8 @@ pub struct Settings {
     pub node_ttl: Duration,
     /// True if the caller can pass questions about other names to a recursor.
     pub has_recursors: bool,
-    /// True if an answer with only some of a service's addresses asks the client to use TCP, where it gets all of them.
+    /// True if an answer with only some of a service's addresses asks the client to use TCP, where it gets
+    /// all of them.
     pub truncate: bool,
     /// Credential with which the registry is read. Without it, the anonymous token's rights decide.
     pub credential: Option<Credential>,
@@ -72,8 +73,8 @@ impl fmt::Display for Domain {
     }
 }
 
-/// Times for which clients may keep the answers about services. A name that ends with `*` stands for all services that
-/// begin like it.
+/// Times for which clients may keep the answers about services. A name that ends with `*` stands for all
+/// services that begin like it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceTtls(BTreeMap<String, Duration>);
 

@@ -1,7 +1,8 @@
-//! Golden scripts of DNS, with questions as input and answers as output, and messages that nobody should send.
+//! Golden scripts of DNS, with questions as input and answers as output, and messages that nobody should
+//! send.
 //!
-//! Each script starts with a registry in memory that has one server, `n1`. `UPDATE_GOLDENFILES=1` rewrites the output; review
-//! it afterwards.
+//! Each script starts with a registry in memory that has one server, `n1`. `UPDATE_GOLDENFILES=1` rewrites
+//! the output; review it afterwards.
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
@@ -29,11 +30,10 @@ use spine_core::{
     access::{AccessSettings, Mode},
 };
 use spine_dns::{Allowance, Dns, Reply, ServiceTtls, Settings, Transport};
+use spine_fixtures::echo::Echo;
 use spine_registry::{Context as Call, Registry, local::Local, registry::Credential};
 use tokio::{runtime::Runtime, time::Instant};
 use tower::ServiceExt;
-
-use spine_fixtures::echo::Echo;
 
 #[test]
 fn scripts_match_their_output() {
@@ -199,7 +199,8 @@ impl Script {
     }
 }
 
-/// Formats the code, the flags and the records. These are sorted, because their order differs with each answer.
+/// Formats the code, the flags and the records. These are sorted, because their order differs with each
+/// answer.
 fn shown(reply: &Reply) -> String {
     let answer = match reply {
         Reply::Answer(answer) => Message::from_vec(answer).unwrap(),

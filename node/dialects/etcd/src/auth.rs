@@ -1,7 +1,8 @@
 //! The service `Auth`, and the identity of a call's sender.
 //!
-//! Authentication is on whenever the cluster's mode isn't `open`. The server that receives a call verifies the user's token or
-//! certificate. What the user may do is decided by the same authorizer as for every other credential.
+//! Authentication is on whenever the cluster's mode isn't `open`. The server that receives a call verifies
+//! the user's token or certificate. What the user may do is decided by the same authorizer as for every other
+//! credential.
 
 mod jwt;
 mod passwords;

@@ -110,8 +110,8 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<NestedTxn> {
     })
 }
 
-/// True if a server at the revision `applied` answers a read without the leader. A client may know a later revision from
-/// another server, as the STM of clientv3 does; then this one must catch up first.
+/// True if a server at the revision `applied` answers a read without the leader. A client may know a later
+/// revision from another server, as the STM of clientv3 does; then this one must catch up first.
 pub(crate) fn is_local(read: &pb::RangeRequest, applied: impl FnOnce() -> Revision) -> bool {
     read.serializable && revision(read.revision).is_none_or(|wanted| wanted <= applied())
 }

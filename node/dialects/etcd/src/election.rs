@@ -1,5 +1,5 @@
-//! The services `Lock` and `Election`. Both are [queues](spine_registry::queue) with the keys that etcd's client libraries use, so
-//! their own locks and these exclude each other.
+//! The services `Lock` and `Election`. Both are [queues](spine_registry::queue) with the keys that etcd's
+//! client libraries use, so their own locks and these exclude each other.
 
 use bytes::Bytes;
 use spine_core::{
@@ -71,7 +71,8 @@ pub(crate) async fn campaign(call: Call, request: pb::CampaignRequest) -> Result
     Ok(pb::CampaignResponse { header: call.header(), leader })
 }
 
-/// Executes an operation on the leader's key if that still exists. The first place stays the first until then.
+/// Executes an operation on the leader's key if that still exists. The first place stays the first until
+/// then.
 async fn as_leader(
     call: &Call,
     leader: Option<pb::LeaderKey>,

@@ -1,4 +1,5 @@
-//! Calls in JSON over HTTP. Messages are converted by their definitions, so no method has code of its own here.
+//! Calls in JSON over HTTP. Messages are converted by their definitions, so no method has code of its own
+//! here.
 
 use std::{
     convert::Infallible,
@@ -119,7 +120,8 @@ impl JsonReader {
         }
     }
 
-    /// Appends the next piece of the body, unless the buffer exceeds its limit already. Returns false at the end.
+    /// Appends the next piece of the body, unless the buffer exceeds its limit already. Returns false at the
+    /// end.
     async fn read_on(&mut self, bytes_max: usize) -> Result<bool> {
         if self.buffer.len() > bytes_max {
             return Err(EtcdRejection::RequestTooLarge.into());

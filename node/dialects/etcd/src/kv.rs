@@ -63,8 +63,8 @@ impl Iterator for RangePieces {
     }
 }
 
-/// Answers with one message. A long one is never in memory as a whole: its rows are read once for the length and once to
-/// be sent.
+/// Answers with one message. A long one is never in memory as a whole: its rows are read once for the length
+/// and once to be sent.
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Responses> {
     let is_local = decode::is_local(&request, || call.newest().revision());
     let mut pieces = RangePieces::read(call, is_local, decode::range(request)?).await?;

@@ -49,7 +49,8 @@ pub(crate) async fn revoke(call: Call, request: pb::LeaseRevokeRequest) -> Resul
     Ok(pb::LeaseRevokeResponse { header: call.header() })
 }
 
-/// Renews the leases of a stream side by side, so that they share log entries, and answers in the order of the requests.
+/// Renews the leases of a stream side by side, so that they share log entries, and answers in the order of
+/// the requests.
 pub(crate) async fn keep_alive(call: Call, mut requests: Requests, mut out: Outbox) -> Result<()> {
     let mut pending = FuturesOrdered::new();
     let mut is_open = true;

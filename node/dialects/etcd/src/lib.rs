@@ -7,8 +7,8 @@
 //! GET  ─► probes.rs, metrics.rs
 //! ```
 //!
-//! Both transports pass encoded messages to one table of methods. A method decodes, asks the registry and encodes; the
-//! semantics are in [`spine_core::etcd`]. `status.rs` has the code and text of every error.
+//! Both transports pass encoded messages to one table of methods. A method decodes, asks the registry and
+//! encodes; the semantics are in [`spine_core::etcd`]. `status.rs` has the code and text of every error.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on etcd's messages, and on nothing that implements
 //! the registry.

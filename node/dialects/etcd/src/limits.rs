@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// Size of a request, in bytes. Default of etcd.
 pub const REQUEST_BYTES_MAX: usize = spine_core::limits::LARGE_VALUE_BYTES_MAX;
-/// Size of a message that is read at all, and of a watch's response if the client accepts fragments. Default of etcd.
+/// Size of a message that is read at all, and of a watch's response if the client accepts fragments. Default
+/// of etcd.
 pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 /// Size of a request in JSON, in bytes.
 pub const JSON_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;

@@ -121,7 +121,8 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
     Ok(pb::HashResponse { header, hash })
 }
 
-/// Sends the state of this server as a snapshot file of Spine, and then its SHA-256. It needs no leader, as in etcd.
+/// Sends the state of this server as a snapshot file of Spine, and then its SHA-256. It needs no leader, as
+/// in etcd.
 pub(crate) async fn snapshot(call: Call, _: pb::SnapshotRequest, mut out: Outbox) -> Result<()> {
     const IN_MEMORY: &str = "a vector takes every chunk";
     let (state, revision) = call.clone().serializable(true).read(WholeState).await?;

@@ -55,7 +55,8 @@ enum Served {
 
 /// Shape and handler for each kind of function:
 /// - `unary` returns a message, and `encoded` returns [`Responses`] with one message;
-/// - `stream` writes to an outbox until it is [interrupted](Call::interrupted), and `lasting` chooses its own end;
+/// - `stream` writes to an outbox until it is [interrupted](Call::interrupted), and `lasting` chooses its own
+///   end;
 /// - `duplex` is a `stream` that reads the requests itself.
 macro_rules! handler {
     (unary $handle:path) => {

@@ -1,4 +1,5 @@
-//! Metrics under the names that etcd's dashboards and alerts query. The [`Host`](crate::Host) adds those of the node.
+//! Metrics under the names that etcd's dashboards and alerts query. The [`Host`](crate::Host) adds those of
+//! the node.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

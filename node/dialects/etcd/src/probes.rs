@@ -1,4 +1,5 @@
-//! Endpoints for monitoring: `/version`, `/health`, `/livez`, `/readyz`, `/metrics`, and the health service of gRPC.
+//! Endpoints for monitoring: `/version`, `/health`, `/livez`, `/readyz`, `/metrics`, and the health service
+//! of gRPC.
 
 use std::fmt::Write;
 
@@ -80,7 +81,8 @@ pub(crate) async fn answer(api: &Api, head: Parts) -> Response {
     }
 }
 
-/// Response of a server that is still starting, if the path has one of its own. The server is alive: a restart wouldn't help.
+/// Response of a server that is still starting, if the path has one of its own. The server is alive: a
+/// restart wouldn't help.
 pub(crate) fn while_starting(path: &str) -> Option<Response> {
     match path {
         "/livez" => Some("ok\n".into_response()),

@@ -4,7 +4,8 @@ use spine_core::{Rejection, access::Reason, etcd::EtcdRejection};
 use spine_registry::Error;
 use tonic::{Code, Status};
 
-/// Error of a call. It isn't a [`Status`] itself, because errors of the registry convert to those of the native API.
+/// Error of a call. It isn't a [`Status`] itself, because errors of the registry convert to those of the
+/// native API.
 #[derive(Debug)]
 pub(crate) struct CallError(pub(crate) Status);
 

@@ -1,7 +1,7 @@
 //! The service `Watch`: one task for each stream, with any number of watchers.
 //!
-//! The task reads changes from the history of the keys, so nothing is queued for a slow client. Its watchers form two groups,
-//! which get one batch each in turn:
+//! The task reads changes from the history of the keys, so nothing is queued for a slow client. Its watchers
+//! form two groups, which get one batch each in turn:
 //!
 //! ```text
 //! revisions    ──────────────┬──────────────────┬─────────────┬──►
@@ -9,11 +9,12 @@
 //!                  that is behind          of all live ones
 //! ```
 //!
-//! A watcher that starts in the past is *behind* until it has reached the *live* ones. These skip the revisions that didn't
-//! wake the stream, so a compaction of those doesn't end them.
+//! A watcher that starts in the past is *behind* until it has reached the *live* ones. These skip the
+//! revisions that didn't wake the stream, so a compaction of those doesn't end them.
 //!
 //! Invariants:
-//! - A live watcher has got all its events up to `read_through`. So a progress notice with that revision overtakes none.
+//! - A live watcher has got all its events up to `read_through`. So a progress notice with that revision
+//!   overtakes none.
 //! - No watcher gets an event before its `next`.
 
 mod watcher;
@@ -289,7 +290,8 @@ impl<'a> WatchStream<'a> {
         Ok(Some(view.ask(&ChangesFrom { from, is_wanted })?.value))
     }
 
-    /// Sends a batch to the watchers of a group. Returns the revision up to which the remaining ones have their events.
+    /// Sends a batch to the watchers of a group. Returns the revision up to which the remaining ones have
+    /// their events.
     async fn deliver(&mut self, group: Group, batch: Batch) -> Result<Revision> {
         let KeyChanges { changes, through } = match batch {
             Ok(batch) => batch,
@@ -338,7 +340,8 @@ impl<'a> WatchStream<'a> {
         Ok(Revision(oldest.0 - 1))
     }
 
-    /// Answers a progress request once all watchers have caught up, and sends the notices of idle watchers if they are due.
+    /// Answers a progress request once all watchers have caught up, and sends the notices of idle watchers if
+    /// they are due.
     async fn report_progress(&mut self, notices_are_due: bool) -> Result<()> {
         let through = self.read_through;
         let mut ids = Vec::new();

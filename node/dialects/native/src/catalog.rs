@@ -23,7 +23,8 @@ impl Catalog for Api {
         let command = if registration.node.is_empty() && registration.service.is_empty() {
             registration.into_command(self.registry.rules())
         } else {
-            // Below feature level 3, `into_command` would drop ports and localities. This command is refused there.
+            // Below feature level 3, `into_command` would drop ports and localities. This command is refused
+            // there.
             Command::Registration(Box::new(registration))
         };
         let (index, outcome) = self.propose(&cx, command).await?;

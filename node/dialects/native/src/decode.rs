@@ -135,7 +135,8 @@ pub(super) fn check_update(wire: v1::UpdateCheckRequest, own: NodeName) -> Decod
     })
 }
 
-/// Decodes a registration. Its messages are destructured without `..`, so that a new field can't be forgotten.
+/// Decodes a registration. Its messages are destructured without `..`, so that a new field can't be
+/// forgotten.
 pub(super) fn registration(
     wire: v1::RegisterRequest,
     own: NodeName,

@@ -1,9 +1,9 @@
 //! The native API, `spine.v1` over gRPC. The definitions in `proto/spine/v1` document each call.
 //!
 //! A call has three steps. [`decode`] converts the message to a command or a query, the [`Registry`] or a
-//! [`View`] executes it, and [`encode`] or [`status`] converts the result to a message or an error status. Watches are in
-//! [`watch`], and the standard health service, which reports whether this server is ready, is in
-//! [`readiness`]. [`unread`] handles requests that can't be decoded.
+//! [`View`] executes it, and [`encode`] or [`status`] converts the result to a message or an error status.
+//! Watches are in [`watch`], and the standard health service, which reports whether this server is ready, is
+//! in [`readiness`]. [`unread`] handles requests that can't be decoded.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on `spine-proto` and `spine-grant`, and on nothing
 //! that implements the registry.
@@ -62,8 +62,8 @@ pub trait Host: Debug + Send + Sync + 'static {
     /// Collects the data for a bug report. It contains no secrets.
     async fn debug(&self) -> v1::DebugResponse;
 
-    /// Ports that other machines reach without TLS, unless the configuration says that this is intended. With them, no
-    /// mode but `open` protects anything.
+    /// Ports that other machines reach without TLS, unless the configuration says that this is intended. With
+    /// them, no mode but `open` protects anything.
     fn unprotected_ports(&self) -> Vec<String>;
 }
 

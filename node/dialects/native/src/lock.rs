@@ -106,7 +106,8 @@ impl Election for Api {
         if !front.first.is_some_and(leads) {
             return Ok(Response::new(v1::ProclaimResponse { index: header.applied_index, leads: false }));
         }
-        // A place that is the first stays the first as long as it exists, so its existence is the only condition.
+        // A place that is the first stays the first as long as it exists, so its existence is the only
+        // condition.
         let txn = Txn {
             when: vec![Compare {
                 range: KeyRange::one(key.clone()),

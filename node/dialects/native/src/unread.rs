@@ -61,8 +61,8 @@ const UNKNOWN_METHOD: RejectionRow = RejectionRow {
     retry: false,
 };
 
-/// Wraps the services with a time limit for receiving the request, a check of the credential before a large message, and
-/// error metadata for requests that can't be decoded.
+/// Wraps the services with a time limit for receiving the request, a check of the credential before a large
+/// message, and error metadata for requests that can't be decoded.
 ///
 /// Each request must be a single message: in a stream of requests, the client may pause as long as it likes.
 pub(super) fn guarded(routes: Routes, registry: Arc<dyn Registry>) -> Routes {

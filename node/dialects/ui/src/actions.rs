@@ -1,4 +1,5 @@
-//! Forms that were sent. Each one becomes a request like that of any client, with the credential of the login.
+//! Forms that were sent. Each one becomes a request like that of any client, with the credential of the
+//! login.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use bytes::Bytes;
@@ -20,8 +21,8 @@ use super::{
 /// Longest cookie that all browsers store, in bytes.
 const COOKIE_BYTES_MAX: usize = 4_096;
 
-/// Carries out the form of a page. After a change the browser is sent to the page that shows it. Otherwise it gets the form
-/// again, with the reason and with what its user has typed.
+/// Carries out the form of a page. After a change the browser is sent to the page that shows it. Otherwise it
+/// gets the form again, with the reason and with what its user has typed.
 pub(super) async fn run(visit: &Visit) -> Result<Response, Error> {
     let form = || pages::of(visit, None);
     let page = match &visit.path {
@@ -78,7 +79,8 @@ fn page_after_login(visit: &Visit) -> PagePath {
     next.filter(|next| next.section() != PagePath::Unknown).unwrap_or(PagePath::Services)
 }
 
-/// Makes the change that a form asks for, and returns the page that shows it. `None` if a key is no longer as the form showed it.
+/// Makes the change that a form asks for, and returns the page that shows it. `None` if a key is no longer as
+/// the form showed it.
 async fn change(visit: &Visit) -> Result<Option<PagePath>, Error> {
     let registry = &visit.site.registry;
     let cx = visit.context();

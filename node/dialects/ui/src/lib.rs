@@ -6,10 +6,12 @@
 //!  live: tells the script in the browser when to fetch its page again
 //! ```
 //!
-//! A function in [`pages`] turns a view into a [`Page`]: tables, facts and forms, without any markup. One template renders
-//! them all, so text of users is escaped in one place. Every page and form works without the script.
+//! A function in [`pages`] turns a view into a [`Page`]: tables, facts and forms, without any markup. One
+//! template renders them all, so text of users is escaped in one place. Every page and form works without the
+//! script.
 //!
-//! Pages show the state that this server has applied. So they also work while the cluster has no leader, and then say so.
+//! Pages show the state that this server has applied. So they also work while the cluster has no leader, and
+//! then say so.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
 
@@ -40,7 +42,8 @@ use self::{page::Page, path::PagePath, visit::Visit};
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
-/// Number of pages that are rendered at the same time. A list of a large registry keeps a processor busy for a while.
+/// Number of pages that are rendered at the same time. A list of a large registry keeps a processor busy for
+/// a while.
 const RENDERED_AT_ONCE: usize = 2;
 
 /// Functions of the server process that the page needs.

@@ -11,7 +11,8 @@ use spine_registry::{Context, Read, Registry, read::CursorError};
 
 use super::{Site, path::PagePath, visit::Visit};
 
-/// Shortest time between two events to one browser, and the interval at which changes without an event are looked for.
+/// Shortest time between two events to one browser, and the interval at which changes without an event are
+/// looked for.
 const EVENT_GAP: Duration = Duration::from_millis(300);
 /// Longest silence. The script takes a longer one for a lost connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -52,7 +53,8 @@ pub(super) async fn events(State(site): State<Site>, request: Request) -> Respon
 }
 
 impl Subscription {
-    /// Waits until the browser's page may be outdated. `None` if the server stops, or the credential is no longer valid.
+    /// Waits until the browser's page may be outdated. `None` if the server stops, or the credential is no
+    /// longer valid.
     async fn changed(&mut self) -> Option<Index> {
         // A greater index comes from before the cluster's data were replaced.
         let mut is_outdated = self.seen > self.registry.newest_view(&self.cx).index();

@@ -129,7 +129,8 @@ impl Page {
         self.blocks.push(Block::Facts(facts.map(|(name, value)| (name.to_owned(), value)).collect()));
     }
 
-    /// Adds one page of a list, with links to its neighbours. `name` is also the parameter with the number of the page.
+    /// Adds one page of a list, with links to its neighbours. `name` is also the parameter with the number of
+    /// the page.
     pub(super) fn table<T, const N: usize>(
         &mut self,
         visit: &Visit,

@@ -58,7 +58,8 @@ impl PagePath {
         found.unwrap_or(Self::Unknown)
     }
 
-    /// Parses the parts behind the datacenter. Consul has tabs for a service or a node, which are one page here.
+    /// Parses the parts behind the datacenter. Consul has tabs for a service or a node, which are one page
+    /// here.
     pub(super) fn within_datacenter(parts: &[&str]) -> Option<Self> {
         let text = |part: &str| String::from_utf8(decode(part)).ok();
         let service = |part: &str| ServiceName::parse(&text(part)?).ok();
@@ -159,7 +160,8 @@ impl fmt::Display for PagePath {
     }
 }
 
-/// Encodes a name as one part of a path. Browsers resolve `.` and `..` even if they are escaped, so these get a mark.
+/// Encodes a name as one part of a path. Browsers resolve `.` and `..` even if they are escaped, so these get
+/// a mark.
 pub(super) fn encode(name: impl AsRef<[u8]>) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
     let mark = if matches!(name.as_ref(), b"." | b"..") { "!" } else { "" };

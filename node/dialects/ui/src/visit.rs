@@ -1,6 +1,7 @@
 //! Request of a browser: its page, its fields, and the view that its credential allows.
 //!
-//! The credential comes from the login form and stays in a cookie, which scripts can't read. It is never taken from a URL.
+//! The credential comes from the login form and stays in a cookie, which scripts can't read. It is never
+//! taken from a URL.
 
 use std::collections::BTreeMap;
 

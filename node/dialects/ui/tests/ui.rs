@@ -1,4 +1,5 @@
-//! The web page as HTTP: who may change what, its bounds, and its events. `tests/tests/browser.rs` walks it with a browser.
+//! The web page as HTTP: who may change what, its bounds, and its events. `tests/tests/browser.rs` walks it
+//! with a browser.
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 

@@ -1,7 +1,7 @@
 //! Builders: pure functions from registrations and config entries to resources.
 //!
-//! [`upstream`] builds the clusters, endpoints and routes for calling one service, which all its callers share. [`sidecar`],
-//! [`gateway`] and [`proxyless`] build the listeners of one client around those.
+//! [`upstream`] builds the clusters, endpoints and routes for calling one service, which all its callers
+//! share. [`sidecar`], [`gateway`] and [`proxyless`] build the listeners of one client around those.
 
 mod cluster;
 mod common;

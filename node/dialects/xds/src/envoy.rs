@@ -1,8 +1,9 @@
 //! Messages of Envoy's API, as far as Spine uses them.
 //!
-//! The definitions in `proto/` have Envoy's field names, numbers and types, so their encoding is Envoy's. They are all in
-//! one package, and the members of a `oneof` are optional fields. The comment of each message is its name in Envoy, under
-//! which Envoy documents it. `cargo x compat` compares each field with the original.
+//! The definitions in `proto/` have Envoy's field names, numbers and types, so their encoding is Envoy's.
+//! They are all in one package, and the members of a `oneof` are optional fields. The comment of each message
+//! is its name in Envoy, under which Envoy documents it. `cargo x compat` compares each field with the
+//! original.
 
 pub use self::generated::*;
 

@@ -7,11 +7,13 @@
 //!                                              └────── requests
 //! ```
 //!
-//! `build`, `stream` and [`bootstrap`] are pure. `read` asks a view and keeps what many proxies share. Only `server` waits.
+//! `build`, `stream` and [`bootstrap`] are pure. `read` asks a view and keeps what many proxies share. Only
+//! `server` waits.
 //!
 //! Invariants:
 //! - A server answers from the state that it has applied. It needs no leader, and a stream writes nothing.
-//! - The version of a resource is the same on every server, so a proxy that changes servers gets nothing again.
+//! - The version of a resource is the same on every server, so a proxy that changes servers gets nothing
+//!   again.
 //! - A stream has no queue. A slow proxy skips snapshots.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, on `spine-proto`, on `spine-consul` for the

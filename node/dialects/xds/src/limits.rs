@@ -16,11 +16,13 @@ pub const XDS_NAME_BYTES_MAX: usize = 1_024;
 pub const REJECTION_BYTES_MAX: usize = 2_048;
 /// Warnings that are kept for one proxy.
 pub const PROXY_WARNINGS_MAX: usize = 8;
-/// Resources of one type that are kept only because a client's old routes may use them. Beyond this the stream ends.
+/// Resources of one type that are kept only because a client's old routes may use them. Beyond this the
+/// stream ends.
 pub const RETIRED_RESOURCES_MAX: usize = 4_096;
 /// Time in which a client must send its first request, and acknowledge or reject a response.
 pub const XDS_SILENCE_MAX: Duration = Duration::from_mins(1);
-/// Time after which a stream notices that its credential has expired, or that its server has lost the cluster.
+/// Time after which a stream notices that its credential has expired, or that its server has lost the
+/// cluster.
 pub const XDS_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Proxies in one page of their list.
 pub const PROXIES_PAGE_MAX: usize = 200;

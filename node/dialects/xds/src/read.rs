@@ -1,11 +1,11 @@
 //! Reads the configuration of a client from a view, and builds again only what has changed.
 //!
-//! A configuration has two parts. The client's [`own`] part has its listeners and secrets. The [`upstreams`] have the
-//! clusters and endpoints of the services that it calls, and are shared with other clients.
+//! A configuration has two parts. The client's [`own`] part has its listeners and secrets. The [`upstreams`]
+//! have the clusters and endpoints of the services that it calls, and are shared with other clients.
 //!
-//! Rights: a sidecar or gateway needs the right to write its service, because it gets that service's certificate. Each
-//! client needs the right to read the services that it calls. A service without that right is left out, so that the rest,
-//! and above all the intentions, stay current.
+//! Rights: a sidecar or gateway needs the right to write its service, because it gets that service's
+//! certificate. Each client needs the right to read the services that it calls. A service without that right
+//! is left out, so that the rest, and above all the intentions, stay current.
 
 mod own;
 mod upstreams;
@@ -75,7 +75,8 @@ impl Source {
         }
     }
 
-    /// Newest view without restrictions, for what clients share. A client gets nothing of it before its rights are checked.
+    /// Newest view without restrictions, for what clients share. A client gets nothing of it before its
+    /// rights are checked.
     fn full_view(&self) -> View {
         self.registry.newest_view(&Context::new(Dialect::Internal))
     }

@@ -151,7 +151,8 @@ impl Resource {
 /// Resources of one type.
 pub(crate) type Resources = BTreeMap<Name, Arc<Resource>>;
 
-/// Configuration of one client, or a part of it. A whole one has exactly the resources that the client will subscribe to.
+/// Configuration of one client, or a part of it. A whole one has exactly the resources that the client will
+/// subscribe to.
 #[derive(Clone, Default)]
 pub(crate) struct Snapshot {
     pub resources: ByType<Resources>,

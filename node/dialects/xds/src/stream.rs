@@ -1,18 +1,21 @@
-//! State machine of one stream: brings a client from what it has to a [`Snapshot`], in an order in which no request fails.
+//! State machine of one stream: brings a client from what it has to a [`Snapshot`], in an order in which no
+//! request fails.
 //!
 //! ```text
 //!  clusters, endpoints, secrets ──ACK──► listeners, routes ──ACK, 1 s──► removal of old clusters
 //! ```
 //!
-//! Both protocols use this machine; [`wire`] converts their messages. The rules, and the behaviour of Envoy behind each:
+//! Both protocols use this machine; [`wire`] converts their messages. The rules, and the behaviour of Envoy
+//! behind each:
 //! - Endpoints and secrets don't wait for clusters. Envoy acknowledges a cluster only when it has them.
 //! - A changed cluster gets its endpoints again. Envoy waits for them, and doesn't ask.
 //! - A listener or routes wait for their own clusters. Envoy answers 503 on a route to an unknown cluster.
 //! - The last endpoint of a cluster is removed after the routes that avoid the cluster are sent.
 //! - Each type has one response in flight at most. Changes in the meantime are sent together.
-//! - With state of the world, Envoy keeps the version of a type when it drops the resources, and repeats it when it needs them
-//!   again. So the versions of endpoints, secrets and routes count only together with those of clusters and listeners. A changed
-//!   list of these has a provisional version, and is sent with its real one once the client has all that it refers to.
+//! - With state of the world, Envoy keeps the version of a type when it drops the resources, and repeats it
+//!   when it needs them again. So the versions of endpoints, secrets and routes count only together with
+//!   those of clusters and listeners. A changed list of these has a provisional version, and is sent with its
+//!   real one once the client has all that it refers to.
 
 mod subscription;
 #[cfg(test)]
@@ -36,7 +39,8 @@ use crate::{
     },
 };
 
-/// Time for which old clusters stay after the last route to them is gone, for requests that have been routed already.
+/// Time for which old clusters stay after the last route to them is gone, for requests that have been routed
+/// already.
 const REMOVAL_DELAY: Duration = Duration::from_secs(1);
 
 /// State of one stream. Times are durations since its start.
@@ -82,7 +86,8 @@ pub(crate) struct Request {
     pub error: Option<String>,
 }
 
-/// Subscription in a request. Versions are those from an earlier stream, and count only in the first request of a type.
+/// Subscription in a request. Versions are those from an earlier stream, and count only in the first request
+/// of a type.
 pub(crate) enum RequestedNames {
     Changed { added: Vec<String>, removed: Vec<String>, versions: BTreeMap<String, String> },
     All { names: Vec<String>, version: Version },
@@ -155,7 +160,8 @@ impl Stream {
     /// Takes a request. Returns the reply in it, if it has one to the response in flight.
     pub(crate) fn receive(&mut self, request: Request, now: Duration) -> Result<Option<Reply>, StreamError> {
         let Request { kind, names, nonce, error } = request;
-        // Envoy doesn't ask for clusters while one of them waits for endpoints. It then needs them, whatever it has.
+        // Envoy doesn't ask for clusters while one of them waits for endpoints. It then needs them, whatever
+        // it has.
         let is_warming = kind == Endpoints && !self.subscriptions[Cluster].is_open();
         // A gRPC client may repeat the version of resources that it has dropped.
         let trusts_versions = self.client == ClientKind::Envoy && !is_warming;
@@ -191,8 +197,8 @@ impl Stream {
         Ok(sent.map(|sent| Reply { kind, took: now.saturating_sub(sent), error }))
     }
 
-    /// Returns the next response. To be called until it returns `None`: after each request, after each new target, and at
-    /// the [deadline](Self::deadline).
+    /// Returns the next response. To be called until it returns `None`: after each request, after each new
+    /// target, and at the [deadline](Self::deadline).
     pub(crate) fn next(&mut self, now: Duration) -> Result<Option<Response>, StreamError> {
         if self.reply_deadline().is_some_and(|deadline| deadline <= now) {
             return Err(StreamError::Silent);
@@ -284,7 +290,8 @@ impl Stream {
         self.target.resources[kind].contains_key(name) || self.retired[kind].contains_key(name)
     }
 
-    /// True if the client sends no new request to a retired cluster. A listener that drains still subscribes to its routes.
+    /// True if the client sends no new request to a retired cluster. A listener that drains still subscribes
+    /// to its routes.
     fn is_routed(&self) -> bool {
         [Listener, Routes].into_iter().all(|kind| {
             let mut held = self.subscriptions[kind].held();

@@ -96,7 +96,8 @@ fn any_rules() -> impl Strategy<Value = Vec<Rule>> {
     vec(rule, 1..5)
 }
 
-/// Facts for rules, as another tool writes them. Nothing stops it from naming rights that the holder doesn't have.
+/// Facts for rules, as another tool writes them. Nothing stops it from naming rights that the holder doesn't
+/// have.
 fn datalog(rules: &[Rule]) -> String {
     let fact = |rule: &Rule| {
         let (fact, name) = match &rule.names {

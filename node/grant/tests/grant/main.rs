@@ -1,4 +1,5 @@
-//! Tests of grants. They are one program, because each further program would have to be linked again after each change.
+//! Tests of grants. They are one program, because each further program would have to be linked again after
+//! each change.
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 

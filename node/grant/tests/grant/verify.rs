@@ -188,8 +188,8 @@ fn a_first_block_needs_subject_issue_and_expiry() {
     assert!(Contents::read(&text).is_ok() && Contents::read(&format!("{text}x")).is_err());
 }
 
-/// Anybody can change an ECDSA signature into another valid one. The block would get a new id, and its revocation would
-/// have no effect.
+/// Anybody can change an ECDSA signature into another valid one. The block would get a new id, and its
+/// revocation would have no effect.
 #[test]
 fn keys_for_ecdsa_are_refused() {
     let cluster = Cluster::new();

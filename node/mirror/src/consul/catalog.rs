@@ -1,7 +1,7 @@
 //! Nodes and services in Consul.
 //!
-//! Three blocking queries follow a catalog of any size: all nodes, all checks, and the names of all services. One query for
-//! each service would exceed Consul's limit of connections.
+//! Three blocking queries follow a catalog of any size: all nodes, all checks, and the names of all services.
+//! One query for each service would exceed Consul's limit of connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,10 +144,11 @@ fn registration(instance: &Instance) -> Value {
     body
 }
 
-/// Removes the named ports or the localities if Consul's refusal is about them, because a copy without them is better
-/// than none. Returns false if there is nothing to remove.
+/// Removes the named ports or the localities if Consul's refusal is about them, because a copy without them
+/// is better than none. Returns false if there is nothing to remove.
 ///
-/// Older releases don't know these fields. Newer ones have limits that Spine lacks, such as not both `Port` and `Ports`.
+/// Older releases don't know these fields. Newer ones have limits that Spine lacks, such as not both `Port`
+/// and `Ports`.
 fn remove_refused_field(instance: &mut Instance, refusal: &str) -> bool {
     let refusal = refusal.to_ascii_lowercase();
     if refusal.contains("port") {

@@ -110,7 +110,8 @@ impl OldKeyStore for Consul {
     }
 
     async fn position(&self, prefix: &Key) -> Result<u64> {
-        // The index of a list falls when Consul drops its tombstones. That of a missing key is the index of all keys.
+        // The index of a list falls when Consul drops its tombstones. That of a missing key is the index of
+        // all keys.
         let path = format!("/v1/kv/{}?consistent", escaped(&probe(prefix)));
         Ok(self.read::<Vec<KeyWire>>(&path).await?.index)
     }

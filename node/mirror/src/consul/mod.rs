@@ -61,7 +61,8 @@ impl Consul {
 
     async fn read<T: DeserializeOwned + Default>(&self, path: &str) -> Result<Answer<T>> {
         let response = self.request(Method::GET, path).send().await?;
-        // A 404 without an index comes from another server. Taken for an empty list, it would delete all copies.
+        // A 404 without an index comes from another server. Taken for an empty list, it would delete all
+        // copies.
         let Some(index) = header(&response, "x-consul-index").and_then(|index| index.parse().ok()) else {
             http::successful(response).await?;
             return Err(Error::Unusable("its answer has no X-Consul-Index; check the URL".into()));

@@ -1,7 +1,7 @@
 //! Rules for keys, services and nodes in the text of one of Consul's policies, which is HCL 1 or JSON.
 //!
-//! Consul has accepted the text, and it ignores what it doesn't know. So this reader checks nothing, unlike the one for Spine's
-//! own policies, and skips all other settings.
+//! Consul has accepted the text, and it ignores what it doesn't know. So this reader checks nothing, unlike
+//! the one for Spine's own policies, and skips all other settings.
 
 use std::{iter::Peekable, str::Chars};
 
@@ -69,7 +69,8 @@ fn word(first: char, chars: &mut Peekable<Chars<'_>>) -> Option<String> {
     }
 }
 
-/// Rule for `key_prefix "app/" { policy = "read" }` and the like, unless it is for another namespace or partition.
+/// Rule for `key_prefix "app/" { policy = "read" }` and the like, unless it is for another namespace or
+/// partition.
 fn rule(path: &[String], value: &str) -> Option<Rule> {
     let [scopes @ .., keyword, name, setting] = path else {
         return None;

@@ -1,10 +1,12 @@
 //! Check that the mirror's token reads everything that is mirrored.
 //!
-//! Consul leaves out of a list what a token may not read. It says so only since 1.11, and never to a client without a token.
-//! So the rules decide:
-//! - Consul's authorizer (since 1.7), or else its default policy, says whether a prefix may be read in general.
+//! Consul leaves out of a list what a token may not read. It says so only since 1.11, and never to a client
+//! without a token. So the rules decide:
+//! - Consul's authorizer (since 1.7), or else its default policy, says whether a prefix may be read in
+//!   general.
 //! - The token's policies show the exceptions within it. Reading them needs `acl = "read"`.
-//! - Without that right, the authorizer can still prove that a whole prefix of keys may be written, and so be read.
+//! - Without that right, the authorizer can still prove that a whole prefix of keys may be written, and so be
+//!   read.
 
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
@@ -193,7 +195,8 @@ fn is_met(need: &Need, verdict: Verdict, rules: &TokenRules, has_token: bool) ->
     match (rules, verdict) {
         (TokenRules::Unneeded, _) | (TokenRules::Unknown, Verdict::Allowed) => true,
         (_, Verdict::Denied) | (TokenRules::Unknown, Verdict::Unknown) => false,
-        // Spine in the place of Consul, with a grant. It tells a client with a credential when it filters a list.
+        // Spine in the place of Consul, with a grant. It tells a client with a credential when it filters a
+        // list.
         (TokenRules::Unknown, Verdict::ByRules) => has_token,
         (TokenRules::Known(rules), _) => {
             let general = (verdict == Verdict::Allowed).then_some(Rule {

@@ -2,9 +2,9 @@
 //!
 //! One task does all of it, step by step, so no write of the mirror is under way while it reads or compares.
 //!
-//! A deletion passes three checks: the [inspector](crate::inspector) finds the right cluster and all rights, the
-//! [guard](super::guard) admits it, and the owner says that this very key is gone. A list leaves out what a credential may not
-//! read, but a read of one key fails.
+//! A deletion passes three checks: the [inspector](crate::inspector) finds the right cluster and all rights,
+//! the [guard](super::guard) admits it, and the owner says that this very key is gone. A list leaves out what
+//! a credential may not read, but a read of one key fails.
 
 mod cutover;
 #[cfg(test)]
@@ -138,7 +138,8 @@ impl<'a> KeyCopier<'a> {
         }
     }
 
-    /// Catches up, and returns the positions from which to follow. Returns `None` after a cutover that was waiting.
+    /// Catches up, and returns the positions from which to follow. Returns `None` after a cutover that was
+    /// waiting.
     async fn begin(&mut self) -> Result<Option<Pair<u64>>> {
         let record = self.read_record().await?;
         if let Some(cutover) = self.cutover().cloned() {
@@ -244,7 +245,8 @@ impl<'a> KeyCopier<'a> {
             return Ok(());
         }
         self.inspect(Age::Recent).await?;
-        // The update may be older than the mirror's last write of a copy, so a copy that seems changed is read again.
+        // The update may be older than the mirror's last write of a copy, so a copy that seems changed is
+        // read again.
         let copies: Vec<_> =
             news.keys().filter(|key| self.ownership.owner(key) != Some(side)).cloned().collect();
         for keys in copies.chunks(REQUESTS_AT_ONCE) {
@@ -308,7 +310,8 @@ impl<'a> KeyCopier<'a> {
         Ok(Written { copied, changed })
     }
 
-    /// Adds the puts that these keys need to `writes`. Returns the deletions, each with the side that has the key.
+    /// Adds the puts that these keys need to `writes`. Returns the deletions, each with the side that has the
+    /// key.
     fn plan_writes(&mut self, keys: BTreeSet<Key>, writes: &mut Pair<Vec<Write>>) -> Vec<(Side, Key)> {
         let mut deletions = Vec::new();
         for key in keys {

@@ -23,7 +23,8 @@ pub(crate) trait Exports: Send + Sync {
     async fn write(&self, root: &Key, keys: &Keys) -> Result<PathBuf>;
 }
 
-/// Directory that the operator has chosen. `None`: the current one, or the temporary one if that can't be written.
+/// Directory that the operator has chosen. `None`: the current one, or the temporary one if that can't be
+/// written.
 pub(crate) struct ExportDirectory(pub(crate) Option<PathBuf>);
 
 #[derive(Serialize)]

@@ -1,9 +1,12 @@
-//! Decisions about deletions of keys: which ones go ahead, and which are held until an operator confirms them.
+//! Decisions about deletions of keys: which ones go ahead, and which are held until an operator confirms
+//! them.
 //!
 //! The copy of a key is to be deleted when its owner lacks it. Two kinds of such deletions are held:
-//! - **Unproven ones.** Nobody saw the owner lose the key, so the copy may be the only one. The old registry has such keys
-//!   after a late write, or if it hid them during a cutover. Spine has them only while the guard is wary.
-//! - **Too many.** They exceed a tenth of a prefix within ten minutes. Later ones join them, however long they wait.
+//! - **Unproven ones.** Nobody saw the owner lose the key, so the copy may be the only one. The old registry
+//!   has such keys after a late write, or if it hid them during a cutover. Spine has them only while the
+//!   guard is wary.
+//! - **Too many.** They exceed a tenth of a prefix within ten minutes. Later ones join them, however long
+//!   they wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +38,8 @@ pub(crate) struct Guard {
     admitted: BTreeSet<Key>,
     held: BTreeMap<Key, Hold>,
     plan: Option<Plan>,
-    /// True until the first comparison of a new root. Spine has keys there only if the operator has asked to overwrite them.
+    /// True until the first comparison of a new root. Spine has keys there only if the operator has asked to
+    /// overwrite them.
     is_replacing: bool,
 }
 
@@ -47,7 +51,8 @@ pub(crate) struct Memory {
     deleted: BTreeMap<String, BTreeMap<u64, usize>>,
     /// True while deletions are held as too many.
     is_holding: bool,
-    /// True while Spine may have keys that the old registry owns and has never had, or has lost without a client's request.
+    /// True while Spine may have keys that the old registry owns and has never had, or has lost without a
+    /// client's request.
     pub(crate) is_wary: bool,
     /// True if a file has the old registry's keys from before the mirror changed them.
     pub(crate) is_exported: bool,
@@ -72,7 +77,8 @@ pub(crate) struct Plan {
 }
 
 impl Guard {
-    /// Continues with the memory of an earlier mirror. Without one, copies of an earlier mirror are reason to be wary.
+    /// Continues with the memory of an earlier mirror. Without one, copies of an earlier mirror are reason to
+    /// be wary.
     pub(crate) fn new(memory: Option<Memory>, has_earlier_copies: bool) -> Self {
         let unknown = Memory { is_wary: has_earlier_copies, ..Memory::default() };
         Self {
@@ -117,7 +123,8 @@ impl Guard {
         self.held.retain(|key, _| stays(key));
     }
 
-    /// Decides about deletions, each with the side that has the key. Returns those that may go ahead, and holds the others.
+    /// Decides about deletions, each with the side that has the key. Returns those that may go ahead, and
+    /// holds the others.
     pub(crate) fn admit(
         &mut self,
         deletions: Vec<(Side, Key)>,
@@ -179,7 +186,8 @@ impl Guard {
             plan.keys.retain(|key| self.held.contains_key(key));
             plan.keys.len()
         });
-        // A few later deletions stay outside of the plan. Otherwise its id could change faster than anybody can type it.
+        // A few later deletions stay outside of the plan. Otherwise its id could change faster than anybody
+        // can type it.
         if self.held.is_empty() {
             self.plan = None;
         } else if (self.held.len() - planned) * SHARE > planned {

@@ -48,7 +48,8 @@ pub(crate) trait OldKeyStore: KeyStore {
     /// Reads a number that never falls while the cluster keeps its data, with the right to read a prefix.
     async fn position(&self, prefix: &Key) -> Result<u64>;
 
-    /// Sets the [access rule](rule_name) of a prefix to write or to read. Returns false if the operator has created none.
+    /// Sets the [access rule](rule_name) of a prefix to write or to read. Returns false if the operator has
+    /// created none.
     async fn allow_writes(&self, prefix: &Key, is_allowed: bool) -> Result<bool>;
 
     /// Instruction to create that rule.
@@ -114,7 +115,8 @@ pub(crate) enum Update {
     Changed(Changes),
 }
 
-/// Name of the policy or role in the old registry by which its clients may write a prefix. The mirror changes no other one.
+/// Name of the policy or role in the old registry by which its clients may write a prefix. The mirror changes
+/// no other one.
 pub(crate) fn rule_name(prefix: &[u8]) -> String {
     let prefix = String::from_utf8_lossy(prefix).replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     match prefix.trim_matches('-') {

@@ -1,10 +1,11 @@
 //! Keeps the copies of all services up to date.
 //!
-//! A hint only names a service. The copier then reads that service on both sides, so the order of hints doesn't matter. Consul
-//! doesn't name the service of each change. Those changes are found by a sweep, which reads all services at a limited rate.
+//! A hint only names a service. The copier then reads that service on both sides, so the order of hints
+//! doesn't matter. Consul doesn't name the service of each change. Those changes are found by a sweep, which
+//! reads all services at a limited rate.
 //!
-//! A copy whose original has vanished is removed in a step of its own: the rights are checked, the [guard](super::guard) decides,
-//! and the service is read once more.
+//! A copy whose original has vanished is removed in a step of its own: the rights are checked, the
+//! [guard](super::guard) decides, and the service is read once more.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -35,7 +36,8 @@ use crate::{
     record::{Record, RecordStore, Slot},
 };
 
-/// Services that are updated at the same time, and writes at the same time for each. Consul allows a client 200 connections.
+/// Services that are updated at the same time, and writes at the same time for each. Consul allows a client
+/// 200 connections.
 const SERVICES_AT_ONCE: usize = 16;
 const WRITES_AT_ONCE: usize = 4;
 /// Pause between two steps of a sweep, which makes at most 320 services a second.
@@ -189,7 +191,8 @@ impl ServiceCopier {
                 outcome
             });
             if let Err(error) = outcome {
-                // After a failed removal the plain update would succeed, and both would follow each other without a pause.
+                // After a failed removal the plain update would succeed, and both would follow each other
+                // without a pause.
                 if !has_failed_before && removals.old.is_empty() && removals.spine.is_empty() {
                     self.enqueue([service.clone()].into());
                 }
@@ -198,7 +201,8 @@ impl ServiceCopier {
         }
     }
 
-    /// Brings the copies of a service up to date. Returns what it has found, and the outcome of the registrations.
+    /// Brings the copies of a service up to date. Returns what it has found, and the outcome of the
+    /// registrations.
     async fn update(
         &self,
         catalogs: Catalogs<'_>,
@@ -223,7 +227,8 @@ impl ServiceCopier {
                 );
                 outcome = Err(Error::Conflict(text));
             }
-            // New copies come first, so that the service is never empty in between. A refused one must not keep dead ones listed.
+            // New copies come first, so that the service is never empty in between. A refused one must not
+            // keep dead ones listed.
             for copies in register.chunks(WRITES_AT_ONCE) {
                 let results = join_all(copies.iter().map(|copy| catalogs[side].register(copy))).await;
                 outcome = outcome.and(results.into_iter().collect());
@@ -309,7 +314,8 @@ impl ServiceCopier {
         Ok(())
     }
 
-    /// Reads the services that had originals on a side again, until one still has. The hints for the others may be on their way.
+    /// Reads the services that had originals on a side again, until one still has. The hints for the others
+    /// may be on their way.
     async fn find_original(&mut self, catalogs: Catalogs<'_>, side: Side) -> bool {
         let has = |census: &Census| census.has_originals[side];
         let services = self.services.iter().filter(|(_, census)| has(census));

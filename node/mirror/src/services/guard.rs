@@ -1,7 +1,8 @@
 //! Decision about copies of instances whose originals have vanished.
 //!
-//! A dead instance that stays listed does harm, so such copies are removed at once. The exception is a registry that suddenly
-//! has no instance at all: that is more likely its own fault than the end of all services.
+//! A dead instance that stays listed does harm, so such copies are removed at once. The exception is a
+//! registry that suddenly has no instance at all: that is more likely its own fault than the end of all
+//! services.
 
 use std::collections::BTreeSet;
 
@@ -52,10 +53,11 @@ impl Guard {
 
     /// Decides about all copies on a side that have lost their original. Returns those to remove.
     ///
-    /// `is_complete` is false if a service couldn't be read, whose held copies are then missing in `vanished`.
+    /// `is_complete` is false if a service couldn't be read, whose held copies are then missing in
+    /// `vanished`.
     ///
-    /// A held copy stays until its original returns or an operator confirms, even if other originals appear: a restored
-    /// registry fills one instance after another.
+    /// A held copy stays until its original returns or an operator confirms, even if other originals appear:
+    /// a restored registry fills one instance after another.
     pub(crate) fn admit(
         &mut self,
         side: Side,

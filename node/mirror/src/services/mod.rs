@@ -68,7 +68,8 @@ pub(crate) struct Instance {
     pub(crate) status: v1::Status,
 }
 
-/// Name of the one check that the mirror registers with each copied instance. It has the status of the original.
+/// Name of the one check that the mirror registers with each copied instance. It has the status of the
+/// original.
 pub(crate) const CHECK_NAME: &str = "Health in the other registry";
 
 impl Instance {

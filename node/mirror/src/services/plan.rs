@@ -71,7 +71,8 @@ const fn origin_of_copies(side: Side) -> &'static str {
 }
 
 impl Instance {
-    /// True if the instance is to be copied. The servers of a registry and the proxies of its mesh are useless in the other.
+    /// True if the instance is to be copied. The servers of a registry and the proxies of its mesh are
+    /// useless in the other.
     pub(crate) fn is_original(&self) -> bool {
         let service = &self.service;
         !service.meta.contains_key(ORIGIN_MARK) && service.name != "consul" && service.kind.is_empty()
@@ -126,7 +127,8 @@ mod tests {
         }
     }
 
-    /// Planned writes to the old registry and to Spine, as `+NODE`, `-NODE` if replaced, and `?NODE` if vanished.
+    /// Planned writes to the old registry and to Spine, as `+NODE`, `-NODE` if replaced, and `?NODE` if
+    /// vanished.
     fn writes(old: &[&Instance], spine: &[&Instance]) -> [String; 2] {
         let [old, spine] = [old, spine].map(|all| all.iter().copied().cloned().collect());
         let found = Pair { old, spine };

@@ -14,8 +14,8 @@ use spine_grant::{Grant, GrantCache};
 use super::{ExternalIdentities, Sender, hash_secret, principals::Principals};
 use crate::{caller::Caller, registry::Credential};
 
-/// Least length of a grant's text. A key, its secret and a signature alone have 128 bytes, which is more in base64.
-/// Tokens of Consul have 36 characters.
+/// Least length of a grant's text. A key, its secret and a signature alone have 128 bytes, which is more in
+/// base64. Tokens of Consul have 36 characters.
 const GRANT_TEXT_BYTES_MIN: usize = 128;
 
 /// Finds the holders of credentials.

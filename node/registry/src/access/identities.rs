@@ -1,8 +1,8 @@
 //! Credentials of other systems, such as JWTs.
 //!
 //! Verifying one needs the keys of its issuer, which come over the network. So the two steps are apart:
-//! [`ExternalIdentities::prepare`] waits for the keys where a request arrives, and [`ExternalIdentities::identify`] decides
-//! without waiting where the leader makes entries.
+//! [`ExternalIdentities::prepare`] waits for the keys where a request arrives, and
+//! [`ExternalIdentities::identify`] decides without waiting where the leader makes entries.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use spine_core::{
 /// Verifies credentials of other systems by the auth methods and binding rules.
 #[async_trait]
 pub trait ExternalIdentities: Send + Sync {
-    /// Fetches the keys that a credential needs, if this server doesn't have them. Returns at once for tokens and grants.
+    /// Fetches the keys that a credential needs, if this server doesn't have them. Returns at once for tokens
+    /// and grants.
     async fn prepare(&self, governance: &Governance, credential: &str);
 
     /// True if [`prepare`](Self::prepare) would fetch keys for a credential.

@@ -8,10 +8,11 @@ use spine_core::{
 use super::{AccessControl, Sender, principal};
 
 impl AccessControl {
-    /// Id of the sender's credential, under which its use is counted. `None` if the registry is open, or the credential is
-    /// missing or not valid: such a sender could take another one for each request.
+    /// Id of the sender's credential, under which its use is counted. `None` if the registry is open, or the
+    /// credential is missing or not valid: such a sender could take another one for each request.
     ///
-    /// All grants that were narrowed from one have its id. Otherwise a holder could make further ones for further use.
+    /// All grants that were narrowed from one have its id. Otherwise a holder could make further ones for
+    /// further use.
     pub fn credential_id(&self, state: &State, sender: Sender<'_>) -> Option<CredentialId> {
         if state.governance().settings().content.mode == Mode::Open || sender.credential.is_none() {
             return None;

@@ -24,14 +24,16 @@ pub enum Demand {
 /// Refuses a request whose credential isn't valid, or doesn't meet the demand.
 ///
 /// # Errors
-/// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden), or the reason why this server can't confirm its state.
+/// [`Rejection::Forbidden`](spine_core::Rejection::Forbidden), or the reason why this server can't confirm
+/// its state.
 pub async fn precheck(registry: &dyn Registry, cx: &Context, demand: &Demand) -> Result<(), Error> {
     let access = registry.access();
     let sender = Sender::from(cx);
     if access.certain_refusal(&registry.hub().newest(), sender, demand).is_none() {
         return Ok(());
     }
-    // The credential or its rights may be newer than this server's state, or need keys that it hasn't fetched.
+    // The credential or its rights may be newer than this server's state, or need keys that it hasn't
+    // fetched.
     let confirmed = Context { consistency: Consistency::Linearizable, ..cx.with_default_deadline() };
     let state = registry.view(&confirmed).await?;
     access.prepare(&state, cx.credential.as_ref()).await;

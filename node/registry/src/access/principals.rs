@@ -1,8 +1,8 @@
 //! Cache of the principals of tokens and users.
 //!
-//! A principal is used only at the governance revision at which it was resolved, so a revocation counts at once. Resolving it
-//! again takes a few look-ups. Merging its rules takes milliseconds, so they are kept by their origin, and shared by all
-//! principals with that origin for as long as one of them is in use.
+//! A principal is used only at the governance revision at which it was resolved, so a revocation counts at
+//! once. Resolving it again takes a few look-ups. Merging its rules takes milliseconds, so they are kept by
+//! their origin, and shared by all principals with that origin for as long as one of them is in use.
 
 use std::{
     collections::HashMap,
@@ -88,8 +88,8 @@ impl Cache {
         }
     }
 
-    /// Removes the principals of changed and deleted credentials, and the rules that only they had. It runs again when the
-    /// number of rule sets may have doubled.
+    /// Removes the principals of changed and deleted credentials, and the rules that only they had. It runs
+    /// again when the number of rule sets may have doubled.
     fn sweep(&mut self, governance: &Governance) {
         self.by_credential.retain(|_, (resolved_at, principal)| {
             let changed = governance.credentials_changed(&principal.credentials, None);

@@ -8,9 +8,9 @@ use spine_core::{
 use super::{AccessControl, Sender, Write};
 
 impl AccessControl {
-    /// Checks the signatures of a grant before the write goes to the leader. The leader has one task for all writes, and
-    /// anybody can send forged grants, each of which costs a check. Everything else is left to the leader, because this
-    /// server may not know the newest rows.
+    /// Checks the signatures of a grant before the write goes to the leader. The leader has one task for all
+    /// writes, and anybody can send forged grants, each of which costs a check. Everything else is left to
+    /// the leader, because this server may not know the newest rows.
     ///
     /// Returns false if the credential is forged, but the write needs none: then it must be left out.
     ///

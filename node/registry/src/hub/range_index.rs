@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use spine_core::{DeletedKeys, Key, KeyRange};
 
-/// Values by interval and id. Nearly all intervals are one key or a prefix, and are found by the prefixes of a key. The
-/// others are checked one by one.
+/// Values by interval and id. Nearly all intervals are one key or a prefix, and are found by the prefixes of
+/// a key. The others are checked one by one.
 pub(super) struct RangeIndex<T> {
     exact: BTreeMap<(Key, u64), T>,
     prefix: BTreeMap<(Key, u64), T>,
@@ -67,8 +67,8 @@ impl<T> RangeIndex<T> {
         if !self.exact.is_empty() {
             at(&self.exact, key).for_each(|(id, value)| found(id, value));
         }
-        // Only prefixes that are in the index are examined. Each step finds the longest one that does not sort after the
-        // current part of the key.
+        // Only prefixes that are in the index are examined. Each step finds the longest one that does not
+        // sort after the current part of the key.
         let mut end = (!self.prefix.is_empty()).then_some(key.len());
         while let Some(part) = end.map(|end| key.slice(..end))
             && let Some(((start, _), _)) = self.prefix.range(..=(part.clone(), u64::MAX)).next_back()
@@ -87,8 +87,8 @@ impl<T> RangeIndex<T> {
         }
     }
 
-    /// Calls `found` for each interval that contains one of these keys. It iterates over the intervals, because there are
-    /// usually fewer of them than keys.
+    /// Calls `found` for each interval that contains one of these keys. It iterates over the intervals,
+    /// because there are usually fewer of them than keys.
     pub(super) fn containing_any(&self, keys: &DeletedKeys, found: impl FnMut(&T)) {
         let (first, last) = keys.span().into_inner();
         let exact = self.exact.range((first.clone(), 0)..=(last.clone(), u64::MAX));

@@ -11,8 +11,8 @@ use crate::{
     view::View,
 };
 
-/// Waiter for changes of the intervals of many watchers, and for changes of rights. Waking it costs the same for any
-/// number of them.
+/// Waiter for changes of the intervals of many watchers, and for changes of rights. Waking it costs the same
+/// for any number of them.
 pub struct Subscription<'a> {
     ticket: Ticket<'a>,
     access: &'a Arc<AccessControl>,
@@ -60,7 +60,8 @@ impl<'a> Subscription<'a> {
         self.ticket.touched().await.map(drop)
     }
 
-    /// Returns the newest view, and the revision up to which no interval has changed since the view of the last call.
+    /// Returns the newest view, and the revision up to which no interval has changed since the view of the
+    /// last call.
     pub fn newest(&mut self) -> (View, Revision) {
         let Ticket { hub, mark, .. } = &self.ticket;
         // A publication holds this lock until all marks are set.

@@ -112,8 +112,8 @@ fn selects(rule: &BindingRule, identity: &Identity, kind: AuthMethodKind, notati
         || (notation.selector)(&rule.selector, kind).is_ok_and(|selects| selects(&identity.fields))
 }
 
-/// Name of the service, node, role or policy, with the values of the credential. `None` if the credential lacks one of them:
-/// the rest of `admin${value.team}` names somebody else's role.
+/// Name of the service, node, role or policy, with the values of the credential. `None` if the credential
+/// lacks one of them: the rest of `admin${value.team}` names somebody else's role.
 ///
 /// # Errors
 /// The name is invalid. As in Consul, that holds also for the rest of a name.

@@ -1,7 +1,8 @@
 //! Exchange of a credential for a token, for every API.
 //!
-//! This server verifies the credential and works out the rights. The login itself is a request of the cluster, because its
-//! client has no token yet. It holds only if the binding rules are still the same when it is applied.
+//! This server verifies the credential and works out the rights. The login itself is a request of the
+//! cluster, because its client has no token yet. It holds only if the binding rules are still the same when
+//! it is applied.
 
 use spine_core::{
     Command, Dialect, GovernanceChange, GovernanceDone, GovernanceTables, GovernanceUpdate, Outcome,

@@ -48,7 +48,8 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Issuer that a JWT names, and the id of the key with which it says to be signed. The JWT isn't verified yet.
+/// Issuer that a JWT names, and the id of the key with which it says to be signed. The JWT isn't verified
+/// yet.
 pub(super) fn origin(token: &str) -> Result<(String, Option<String>), IdentityError> {
     let parts = Parts::parse(token)?;
     let issuer = parts.claims.get("iss").and_then(Value::as_str);
@@ -126,8 +127,8 @@ fn check_audience(config: &JwtConfig, claims: &Claims) -> Result<(), IdentityErr
     }
 }
 
-/// Time from which and until which a token is accepted, with the allowed difference of the clocks. Where one of the times is
-/// missing, it follows from the others, as in Consul.
+/// Time from which and until which a token is accepted, with the allowed difference of the clocks. Where one
+/// of the times is missing, it follows from the others, as in Consul.
 fn validity(config: &JwtConfig, claims: &Claims) -> Result<(WallTime, WallTime), IdentityError> {
     let time = |name: &str| match claims.get(name) {
         None | Some(Value::Null) => Ok(None),
@@ -159,7 +160,8 @@ fn seconds(value: &Value) -> Option<u64> {
     Some(millis)
 }
 
-/// Holder with the claims that the auth method maps to names. A missing claim has no entry, so that selectors can ask for it.
+/// Holder with the claims that the auth method maps to names. A missing claim has no entry, so that selectors
+/// can ask for it.
 fn identity(config: &JwtConfig, claims: &Value) -> Result<Identity, IdentityError> {
     let claim = |name: &str| {
         let found = match name.strip_prefix('/') {

@@ -49,7 +49,8 @@ impl Jwk {
     }
 }
 
-/// Reads a public key, or the key of a certificate, in PEM format. Nothing else of a certificate is validated.
+/// Reads a public key, or the key of a certificate, in PEM format. Nothing else of a certificate is
+/// validated.
 pub(super) fn from_pem(text: &str) -> Option<PublicKey> {
     // PEM libraries insist on lines of 64 characters, which keys in JSON and YAML files often lack.
     let (_, text) = text.split_once("-----BEGIN ")?;

@@ -28,8 +28,8 @@ use crate::{
 pub(super) const REFRESHED_AFTER: Duration = Duration::from_mins(5);
 /// Time for which keys are used if they can't be fetched again.
 const USED_FOR: Duration = Duration::from_hours(1);
-/// Shortest time between two attempts to fetch the same keys. Otherwise tokens with invented key ids would make a server ask
-/// the issuer all the time.
+/// Shortest time between two attempts to fetch the same keys. Otherwise tokens with invented key ids would
+/// make a server ask the issuer all the time.
 const RETRIED_AFTER: Duration = Duration::from_secs(10);
 /// Forged JWTs that one set of keys remembers.
 const FORGED_KEPT: usize = 256;
@@ -42,8 +42,8 @@ const OWN_KUBERNETES: [&str; 3] =
 #[derive(Debug, Default)]
 pub(super) struct KeySet {
     keys: Vec<Key>,
-    /// Hashes of recent JWTs that none of the keys has signed. A request is authorized several times, and by each auth method
-    /// of its issuer.
+    /// Hashes of recent JWTs that none of the keys has signed. A request is authorized several times, and by
+    /// each auth method of its issuer.
     forged: Mutex<HashSet<[u8; 32]>>,
 }
 
@@ -109,7 +109,8 @@ impl KeySet {
         keys.filter(move |key| key.fits(algorithm))
     }
 
-    /// True if one of the candidates has signed a token. `algorithm` and `id` are those of the header in `message`.
+    /// True if one of the candidates has signed a token. `algorithm` and `id` are those of the header in
+    /// `message`.
     pub(super) fn has_signed(
         &self,
         algorithm: Algorithm,
@@ -245,7 +246,8 @@ impl Keys {
     }
 
     async fn fetch(host: &dyn LoginHost, address: &KeyAddress) -> Result<KeySet, String> {
-        // By default, Kubernetes shows its keys only to service accounts. No other issuer may get the server's token.
+        // By default, Kubernetes shows its keys only to service accounts. No other issuer may get the
+        // server's token.
         let bearer = if is_own_kubernetes(&address.url) { host.kubernetes_token()? } else { None };
         let get = |url: Url| {
             host.send(LoginRequest { url, ca: address.ca.clone(), bearer: bearer.clone(), body: None })
@@ -281,7 +283,8 @@ fn configuration_of(provider: &Url) -> Url {
     url
 }
 
-/// Address of the keys that an OIDC provider names. It must be on the same server: no other one was configured.
+/// Address of the keys that an OIDC provider names. It must be on the same server: no other one was
+/// configured.
 fn keys_of_provider(provider: &Url, configuration: &[u8]) -> Result<Url, String> {
     #[derive(Deserialize)]
     struct Configuration {

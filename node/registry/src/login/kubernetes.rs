@@ -9,7 +9,8 @@ use url::Url;
 use super::{Identity, LoginHost, LoginRequest, method::KubernetesConfig};
 use crate::{access::IdentityError, limits::JWT_BYTES_MAX};
 
-/// Annotation of a service account that names the service, if it differs from the account. It is that of Consul.
+/// Annotation of a service account that names the service, if it differs from the account. It is that of
+/// Consul.
 const SERVICE_NAME: &str = "consul.hashicorp.com/service-name";
 
 #[derive(Default, Deserialize)]

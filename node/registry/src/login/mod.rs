@@ -4,8 +4,9 @@
 //! JWT ──► method (issuer, audience) ──► keys ──► claims ──► binding rules ──► rights
 //! ```
 //!
-//! An auth method names the issuer and its keys, which are fetched and kept (`keys`). `jwt` verifies the credential and
-//! `kubernetes` has it verified. Both return an [`Identity`], to which `binding` applies the rules.
+//! An auth method names the issuer and its keys, which are fetched and kept (`keys`). `jwt` verifies the
+//! credential and `kubernetes` has it verified. Both return an [`Identity`], to which `binding` applies the
+//! rules.
 
 mod binding;
 pub mod exchange;
@@ -43,11 +44,12 @@ use crate::{
 /// Functions of the server process that logins need.
 #[async_trait]
 pub trait LoginHost: Send + Sync {
-    /// Sends a request, and returns the body of a successful response. It follows no redirect, and has a limit for the time
-    /// and for the size of the response.
+    /// Sends a request, and returns the body of a successful response. It follows no redirect, and has a
+    /// limit for the time and for the size of the response.
     async fn send(&self, request: LoginRequest) -> Result<Bytes, String>;
 
-    /// Token with which this server asks the Kubernetes API, from its file. `None` if the server has no such file.
+    /// Token with which this server asks the Kubernetes API, from its file. `None` if the server has no such
+    /// file.
     fn kubernetes_token(&self) -> Result<Option<Arc<str>>, String>;
 
     /// Wall-clock time.
@@ -74,7 +76,8 @@ pub type Selector = Box<dyn Fn(&Value) -> bool + Send + Sync>;
 pub struct LoginRequest {
     /// Address, as an operator has configured it.
     pub url: url::Url,
-    /// Certificates that the system's certificate must be signed with, in PEM format. Empty for those of this machine.
+    /// Certificates that the system's certificate must be signed with, in PEM format. Empty for those of this
+    /// machine.
     pub ca: Arc<str>,
     /// Token for the header `Authorization`.
     pub bearer: Option<Arc<str>>,
@@ -88,7 +91,8 @@ struct Identity {
     subject: Arc<str>,
     /// Fields that selectors can use.
     fields: Value,
-    /// Values that names of binding rules can contain, by the name in the template. `None`: the credential lacks the claim.
+    /// Values that names of binding rules can contain, by the name in the template. `None`: the credential
+    /// lacks the claim.
     variables: HashMap<String, Option<String>>,
     not_before: Option<WallTime>,
     expires: Option<WallTime>,
@@ -123,8 +127,8 @@ impl KnownHolders {
         Self { since: Instant::now(), revision, by_hash: HashMap::new() }
     }
 
-    /// Forgets the holders after a change of the governance tables, and from time to time: their issuer may have withdrawn
-    /// its key.
+    /// Forgets the holders after a change of the governance tables, and from time to time: their issuer may
+    /// have withdrawn its key.
     fn refresh(&mut self, revision: Index) {
         if self.revision < revision || self.since.elapsed() >= REFRESHED_AFTER {
             *self = Self::new(self.revision.max(revision));
@@ -183,7 +187,8 @@ impl Identities {
         methods.filter(|config| config.jwt().is_some_and(lacks)).collect()
     }
 
-    /// Identifies the holder of a JWT by the auth methods of its issuer. If none accepts it, the last one says why.
+    /// Identifies the holder of a JWT by the auth methods of its issuer. If none accepts it, the last one
+    /// says why.
     fn identify_jwt(&self, governance: &Governance, token: &str) -> Result<Arc<Principal>, IdentityError> {
         let (issuer, _) = jwt::origin(token)?;
         let mut refusal = IdentityError::UnknownIssuer(issuer.clone());
@@ -304,7 +309,8 @@ impl ExternalIdentities for Identities {
     }
 }
 
-/// Names of the auth methods that accept JWTs for any audience, and so those that were issued for other services.
+/// Names of the auth methods that accept JWTs for any audience, and so those that were issued for other
+/// services.
 pub fn methods_for_any_audience(governance: &Governance, notation: Notation) -> Vec<String> {
     let accepts_any = |method| {
         let config = MethodConfig::parse(method, notation);
@@ -315,7 +321,8 @@ pub fn methods_for_any_audience(governance: &Governance, notation: Notation) -> 
     methods.map(|(name, _)| name.to_string()).collect()
 }
 
-/// True if a credential may be a JWT: three parts, of which the first is a JSON object. Tokens and grants aren't.
+/// True if a credential may be a JWT: three parts, of which the first is a JSON object. Tokens and grants
+/// aren't.
 fn looks_like_jwt(credential: &str) -> bool {
     credential.len() <= JWT_BYTES_MAX
         && credential.starts_with("ey")

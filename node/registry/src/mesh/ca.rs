@@ -1,7 +1,8 @@
-//! Certificate authority of the mesh. Every server that has the sealing key signs from its own state, also without a quorum.
+//! Certificate authority of the mesh. Every server that has the sealing key signs from its own state, also
+//! without a quorum.
 //!
-//! `certificate` makes certificates, and `leaves` says when a service gets a new one. A root's private key is opened for one
-//! signature. The private key of a leaf is only in memory.
+//! `certificate` makes certificates, and `leaves` says when a service gets a new one. A root's private key is
+//! opened for one signature. The private key of a leaf is only in memory.
 
 mod certificate;
 mod leaves;

@@ -1,4 +1,5 @@
-//! Parts of the service mesh that all APIs share: certificates, the settings in config entries, and the registration of sidecars.
+//! Parts of the service mesh that all APIs share: certificates, the settings in config entries, and the
+//! registration of sidecars.
 
 pub mod ca;
 pub mod settings;
@@ -10,7 +11,8 @@ use crate::{
     registry::{Context, Error, Registry},
 };
 
-/// Decoder of config entries. Every API takes them in Consul's JSON form, so the server passes that dialect's decoder to the others.
+/// Decoder of config entries. Every API takes them in Consul's JSON form, so the server passes that dialect's
+/// decoder to the others.
 pub type ConfigDecoder = fn(&[u8]) -> Result<ConfigEntry, Error>;
 
 /// Registers the sidecar of an instance, and returns its complete registration.

@@ -1,5 +1,5 @@
-//! Settings for proxies in the text of config entries. The same types validate an entry when it is written, and read it for the
-//! proxies. The way of requests isn't here, but in the discovery chain.
+//! Settings for proxies in the text of config entries. The same types validate an entry when it is written,
+//! and read it for the proxies. The way of requests isn't here, but in the discovery chain.
 //!
 //! Clients written in Go send 0 for most numbers that aren't set, so these count as missing.
 

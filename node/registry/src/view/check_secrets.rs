@@ -1,5 +1,6 @@
-//! Secrets of checks. The headers, the body and the URL's password of a check are shown only to those who may write it, and to
-//! the agent that runs it. That holds in the mode `writes` too, in which everybody may read the rest.
+//! Secrets of checks. The headers, the body and the URL's password of a check are shown only to those who may
+//! write it, and to the agent that runs it. That holds in the mode `writes` too, in which everybody may read
+//! the rest.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -40,8 +41,8 @@ impl View {
         });
     }
 
-    /// Identity of the rights that decide which secrets an answer has, for an answer that no right to read restricts. `None`
-    /// if all senders get the same.
+    /// Identity of the rights that decide which secrets an answer has, for an answer that no right to read
+    /// restricts. `None` if all senders get the same.
     pub(super) fn rights_to_secrets<Q: Query>(&self, query: &Q) -> Option<RightsId> {
         if query.checks().is_none() || !self.state.health().may_have_secrets() {
             return None;

@@ -1,14 +1,14 @@
-//! Decision of the leader to hand leadership over because of its disk. It follows from what the leader sees. Nothing
-//! here waits.
+//! Decision of the leader to hand leadership over because of its disk. It follows from what the leader sees.
+//! Nothing here waits.
 //!
 //! | disk of the leader | time until the transfer | pause until the next one |
 //! |---|---|---|
 //! | slow: half of its writes take over 50 ms, and over ten times what they take elsewhere | 10 s | 5 minutes |
 //! | stuck: a write has not finished for 5 s | none | none |
 //!
-//! The 5 minutes count from the last transfer of this kind, whichever server made it. The new leader's disk must be far
-//! faster, so leadership doesn't go back and forth: of two disks only one can be ten times slower than the other.
-//! `node/decisions/0016-slow-disks.md` explains the numbers.
+//! The 5 minutes count from the last transfer of this kind, whichever server made it. The new leader's disk
+//! must be far faster, so leadership doesn't go back and forth: of two disks only one can be ten times slower
+//! than the other. `node/decisions/0016-slow-disks.md` explains the numbers.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use super::Pace;
 
 /// Half of the writes of a slow disk take longer than this. A busy rotating disk needs less.
 pub const SLOW: Duration = Duration::from_millis(50);
-/// Factor by which writes of a slow disk take longer than elsewhere. If all disks are slow, no server is better.
+/// Factor by which writes of a slow disk take longer than elsewhere. If all disks are slow, no server is
+/// better.
 pub const SLOWER_TIMES: u32 = 10;
 /// Time for which a disk must be slow. A disk that is busy with something else for a moment is tolerated.
 pub const SLOW_FOR: Duration = Duration::from_secs(10);
@@ -76,14 +77,16 @@ pub struct TransferDecider {
 }
 
 impl TransferDecider {
-    /// Returns the transfer that is due, if there is one. To be called about once a second while this server leads.
+    /// Returns the transfer that is due, if there is one. To be called about once a second while this server
+    /// leads.
     pub fn next(&mut self, view: &DiskView) -> Option<LeadershipTransfer> {
         let before = self.looked.replace((view.now, view.committed));
         let (looked, committed) = before.unwrap_or((view.now, view.committed));
         if view.now.saturating_sub(looked) > CHECK_GAP_MAX {
             self.slow_since = None;
         }
-        // A voter that has by now what was committed at the last check has caught up, however fast the log grows.
+        // A voter that has by now what was committed at the last check has caught up, however fast the log
+        // grows.
         let ready = |voter: &&Voter| voter.matched.is_some_and(|matched| matched >= committed);
         if view.own.waiting >= STUCK {
             return best(view, view.others.iter().filter(ready));

@@ -1,7 +1,7 @@
 //! Speed of this server's log, measured by its own writes: each from its beginning until it is on disk.
 //!
-//! The write itself counts, and not the flush alone. If a file system is frozen or its cache is full, it is the write
-//! that waits.
+//! The write itself counts, and not the flush alone. If a file system is frozen or its cache is full, it is
+//! the write that waits.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -12,8 +12,8 @@ use crate::limits;
 /// Age after which a write no longer counts, so that a disk that has recovered is soon known to be fast.
 pub const WINDOW: Duration = Duration::from_secs(10);
 
-/// Log writes of the last [`WINDOW`]. The log's thread records them, other tasks read them. Times are of one monotonic
-/// clock.
+/// Log writes of the last [`WINDOW`]. The log's thread records them, other tasks read them. Times are of one
+/// monotonic clock.
 #[derive(Debug, Default)]
 pub struct Flushes(Mutex<RecentWrites>);
 

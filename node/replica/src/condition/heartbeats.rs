@@ -1,6 +1,6 @@
-//! Additional heartbeats while this server leads, for members that expect them more often than it sends them. These
-//! were started with a shorter `--peer-round-trip`, or run an earlier release. So the setting can be changed on one
-//! server after another.
+//! Additional heartbeats while this server leads, for members that expect them more often than it sends them.
+//! These were started with a shorter `--peer-round-trip`, or run an earlier release. So the setting can be
+//! changed on one server after another.
 
 use std::sync::Arc;
 

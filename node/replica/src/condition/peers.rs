@@ -72,7 +72,8 @@ pub(super) struct ConditionPoller {
 }
 
 impl ConditionPoller {
-    /// Creates a poller that uses `links`, identifies itself as this server, and stores the responses in `condition`.
+    /// Creates a poller that uses `links`, identifies itself as this server, and stores the responses in
+    /// `condition`.
     pub(super) fn new(
         links: Arc<Links>,
         me: NodeBoot,
@@ -128,8 +129,8 @@ impl ConditionPoller {
     }
 }
 
-/// Reads a response. Its request was sent at `began`, and it arrived at `at`, by the monotonic clock. `wall_ms` is the
-/// wall clock now.
+/// Reads a response. Its request was sent at `began`, and it arrived at `at`, by the monotonic clock.
+/// `wall_ms` is the wall clock now.
 fn read_response(answer: &proto::AskResponse, began: Duration, at: Duration, wall_ms: u64) -> Answer {
     let round_trip = at.saturating_sub(began);
     // The response was written about half of the round trip ago.

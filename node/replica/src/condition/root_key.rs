@@ -7,8 +7,8 @@
 //!                 removed when in force ◄── leader: most voters request the same key
 //! ```
 //!
-//! Only the servers' user can write into the directory. Whoever has this access on most machines controls the cluster
-//! anyway, so nothing else is asked for. The file survives restarts.
+//! Only the servers' user can write into the directory. Whoever has this access on most machines controls the
+//! cluster anyway, so nothing else is asked for. The file survives restarts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,8 +35,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub struct RootKeyRequest {
     /// New public key, Ed25519.
     pub key: [u8; 32],
-    /// Index of the last change of the root authority that the key replaces; 0 if there is none. So a request that was
-    /// reported before another replacement doesn't undo it.
+    /// Index of the last change of the root authority that the key replaces; 0 if there is none. So a request
+    /// that was reported before another replacement doesn't undo it.
     pub replaces: Index,
 }
 

@@ -19,13 +19,14 @@ use crate::{
 
 /// Interval between two rounds of polls.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Time for a voter to take over leadership. One that hasn't by then never will, and the transfer is tried again.
+/// Time for a voter to take over leadership. One that hasn't by then never will, and the transfer is tried
+/// again.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Age up to which a response counts: three rounds.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(3);
 
-/// Polls the other servers, hands leadership over when that is due, sends the additional [heartbeats] that other servers
-/// expect, and reports a requested [root key](root_key), until it is aborted.
+/// Polls the other servers, hands leadership over when that is due, sends the additional [heartbeats] that
+/// other servers expect, and reports a requested [root key](root_key), until it is aborted.
 pub(crate) fn run(
     links: &Arc<Links>,
     me: NodeBoot,
@@ -64,8 +65,8 @@ impl DiskMonitor {
             let asked_ago = asked.map(|asked| now.saturating_sub(asked));
             let is_asked = asked_ago.is_some_and(|ago| ago < TAKEOVER_TIMEOUT);
             let Some(composition) = self.consensus.composition() else {
-                // While its disk is stuck, this server repeats the transfer. It learns of the new leader when the disk
-                // works again.
+                // While its disk is stuck, this server repeats the transfer. It learns of the new leader when
+                // the disk works again.
                 if asked_ago.is_some_and(|ago| ago < 2 * TAKEOVER_TIMEOUT) {
                     self.stepped_aside(now);
                 }
@@ -113,8 +114,8 @@ impl DiskMonitor {
             other_ms = other.as_secs_f64() * 1e3,
             "writes to this server's disk take far longer than elsewhere: leadership is handed over; see to the disk"
         );
-        // This server learns of the new leader only after its own disk has stored the vote for it, so a missing answer
-        // says little.
+        // This server learns of the new leader only after its own disk has stored the vote for it, so a
+        // missing answer says little.
         if let Err(error) = self.consensus.transfer_to(to).await {
             tracing::info!(%error, "no other server has confirmed its leadership yet");
         }

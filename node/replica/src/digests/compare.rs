@@ -10,7 +10,8 @@ use spine_core::Index;
 use super::DigestAtIndex;
 use crate::limits::DIGEST_MARKS_MAX;
 
-/// Two marks of the same number that should be equal and are not. One of the two servers has applied something else.
+/// Two marks of the same number that should be equal and are not. One of the two servers has applied
+/// something else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// Mark of this server.
@@ -46,7 +47,8 @@ impl Comparison {
         let compared = self.compared(peer);
         let mut differences = Vec::new();
         for mark in theirs.iter().filter(|mark| mark.index > compared) {
-            // Without a mark of its own this server can't compare: it was not running, or hasn't come that far yet.
+            // Without a mark of its own this server can't compare: it was not running, or hasn't come that
+            // far yet.
             let Ok(position) = own.binary_search_by_key(&mark.number(), DigestAtIndex::number) else {
                 continue;
             };
@@ -63,8 +65,8 @@ impl Comparison {
         differences
     }
 
-    /// Returns one difference at an index where most of the voters contradict this server, if there is such an index.
-    /// `peers` are the other voters, `voters` is the number of all.
+    /// Returns one difference at an index where most of the voters contradict this server, if there is such
+    /// an index. `peers` are the other voters, `voters` is the number of all.
     pub fn contradicted(&self, peers: &BTreeSet<u64>, voters: usize) -> Option<Difference> {
         self.differing.values().find_map(|differing| {
             let of_voters = || differing.iter().filter(|(peer, _)| peers.contains(peer));

@@ -99,8 +99,8 @@ impl fmt::Debug for DigestComparer {
 }
 
 impl DigestComparer {
-    /// Creates the task of a server, given its identity and the number of its boot. It compares `marks` with those of
-    /// the voters that `consensus` knows.
+    /// Creates the task of a server, given its identity and the number of its boot. It compares `marks` with
+    /// those of the voters that `consensus` knows.
     pub fn new(
         links: &Arc<Links>,
         (identity, boot_number): (Identity, u64),

@@ -58,8 +58,8 @@ impl LeaderConnection {
     }
 }
 
-/// Decides what a failed call may have done. A server that refuses a call as a whole does so before anything is
-/// proposed.
+/// Decides what a failed call may have done. A server that refuses a call as a whole does so before anything
+/// is proposed.
 fn call_error(status: &Status) -> CallError {
     let text = format!("{:?}: {}", status.code(), status.message());
     let mut sources = std::iter::successors(status.source(), |&error| error.source());

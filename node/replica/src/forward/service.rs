@@ -1,5 +1,5 @@
-//! Leader's side of forwarding. Requests from followers are treated like those of this node's own clients, but are
-//! never forwarded again.
+//! Leader's side of forwarding. Requests from followers are treated like those of this node's own clients,
+//! but are never forwarded again.
 //!
 //! The port uses Raft's runtime, and only moves bytes there. The work is done on the node's own runtime.
 
@@ -46,7 +46,8 @@ impl fmt::Debug for ForwardHandler {
 }
 
 impl ForwardHandler {
-    /// Creates a service that submits the followers' requests to `registry`. To be called on the node's own runtime.
+    /// Creates a service that submits the followers' requests to `registry`. To be called on the node's own
+    /// runtime.
     pub fn new(registry: Arc<NodeRegistry>, identity: Identity, gate: Arc<dyn Gate>) -> Self {
         Self { registry, identity, gate, runtime: Handle::current(), calls: Mutex::default() }
     }

@@ -1,10 +1,10 @@
-//! Request session of this node. It numbers the requests of the node's clients, so that a request that is sent twice is
-//! applied once.
+//! Request session of this node. It numbers the requests of the node's clients, so that a request that is
+//! sent twice is applied once.
 //!
-//! A session is opened by a log entry, once in a node's life unless it is lost. The replicated state keeps at most
-//! [`SESSION_OUTCOMES_MAX`] outcomes that the node hasn't acknowledged, so no more numbers are in use at once. While
-//! another node leads, further requests wait, as they would for room in a message. While this node leads, they are
-//! proposed without a number.
+//! A session is opened by a log entry, once in a node's life unless it is lost. The replicated state keeps at
+//! most [`SESSION_OUTCOMES_MAX`] outcomes that the node hasn't acknowledged, so no more numbers are in use at
+//! once. While another node leads, further requests wait, as they would for room in a message. While this
+//! node leads, they are proposed without a number.
 
 use std::{
     collections::BTreeSet,
@@ -75,8 +75,9 @@ impl Session {
     }
 }
 
-/// Number of a request. It counts as answered when this is dropped: the client has its answer, or has given up. A copy
-/// of the request that is still in transit may be applied until the state learns of that, and not afterwards.
+/// Number of a request. It counts as answered when this is dropped: the client has its answer, or has given
+/// up. A copy of the request that is still in transit may be applied until the state learns of that, and not
+/// afterwards.
 #[derive(Debug)]
 pub struct Number {
     session: Arc<Session>,

@@ -1,9 +1,9 @@
-//! Governance as a server is configured with it: the mode, the first management token and the root authority of a new
-//! cluster.
+//! Governance as a server is configured with it: the mode, the first management token and the root authority
+//! of a new cluster.
 //!
-//! The leader of a new cluster sets the mode in its first entry, before any client's write. From then on the replicated
-//! settings hold. A server that is configured more strictly than its cluster takes no writes of clients, because their
-//! operator relies on a protection that isn't there.
+//! The leader of a new cluster sets the mode in its first entry, before any client's write. From then on the
+//! replicated settings hold. A server that is configured more strictly than its cluster takes no writes of
+//! clients, because their operator relies on a protection that isn't there.
 
 use std::sync::Arc;
 
@@ -17,8 +17,9 @@ use crate::condition::root_key::RootKeyRequest;
 
 /// One minute in milliseconds.
 const MINUTE: u64 = 60_000;
-/// Time from the expiry of a token or a revocation until its row is dropped, in milliseconds: a day. A credential that
-/// expires before the rows that were dropped is refused for ever, so a clock that is a little wrong mustn't matter.
+/// Time from the expiry of a token or a revocation until its row is dropped, in milliseconds: a day. A
+/// credential that expires before the rows that were dropped is refused for ever, so a clock that is a little
+/// wrong mustn't matter.
 const FORGOTTEN_AFTER: u64 = 24 * 60 * MINUTE;
 
 /// Governance as configured.
@@ -58,8 +59,8 @@ impl ConfiguredGovernance {
         (self.mode != Mode::Open).then(|| update(change))
     }
 
-    /// Command that creates the first management token, if the cluster never had one. A token that was deleted isn't
-    /// created again.
+    /// Command that creates the first management token, if the cluster never had one. A token that was
+    /// deleted isn't created again.
     pub(super) fn first_token(self, state: &State, now: WallTime) -> Option<Command> {
         let ManagementToken { secret, accessor } = self.management?;
         if state.governance().bootstrapped().is_some() {
@@ -74,8 +75,8 @@ impl ConfiguredGovernance {
         state.admits(&command).is_ok().then_some(command)
     }
 
-    /// Command that registers the root authority, if the cluster never had an authority. A revoked one keeps its row, so
-    /// this happens once.
+    /// Command that registers the root authority, if the cluster never had an authority. A revoked one keeps
+    /// its row, so this happens once.
     pub(super) fn first_authority(self, state: &State) -> Option<Command> {
         let key = self.root?;
         if !state.governance().authorities().is_empty() {
@@ -107,7 +108,8 @@ impl ConfiguredGovernance {
     }
 }
 
-/// Command that replaces the key of the root authority, as most voters request. `None` if another change was faster.
+/// Command that replaces the key of the root authority, as most voters request. `None` if another change was
+/// faster.
 pub(super) fn replaced_root(state: &State, request: Option<RootKeyRequest>) -> Option<Command> {
     let RootKeyRequest { key, replaces } = request?;
     let governance = state.governance();
@@ -123,8 +125,8 @@ pub(super) fn replaced_root(state: &State, request: Option<RootKeyRequest>) -> O
     state.admits(&command).is_ok().then_some(command)
 }
 
-/// Command that forgets tokens and revocations a day after their expiry. The time is a whole minute, so that there is at most
-/// one such command a minute for a bounded number of rows.
+/// Command that forgets tokens and revocations a day after their expiry. The time is a whole minute, so that
+/// there is at most one such command a minute for a bounded number of rows.
 pub(super) fn forget_expired(state: &State, now: WallTime) -> Option<Command> {
     let expired = state.governance().next_expiry()?;
     let minutes = now.0.saturating_sub(FORGOTTEN_AFTER) / MINUTE;

@@ -1,12 +1,12 @@
 //! Compaction of the keys' history: limits on its size, and the revisions to remove.
 //!
-//! Three limits are configured: the number of revisions, their age, and the bytes of the old versions. The fourth is
-//! the quota: once the state is near it, history is removed before writes are refused. If there are too many bytes, the
-//! older half of the revisions is removed, again and again until there are few enough. History is removed by a log
-//! entry, so on all servers alike. The entries after it delete the rows.
+//! Three limits are configured: the number of revisions, their age, and the bytes of the old versions. The
+//! fourth is the quota: once the state is near it, history is removed before writes are refused. If there are
+//! too many bytes, the older half of the revisions is removed, again and again until there are few enough.
+//! History is removed by a log entry, so on all servers alike. The entries after it delete the rows.
 //!
-//! A leader knows the age of a revision only if it was leading when the revision was made. So after an election history
-//! may be kept for up to twice the configured age, and never for less.
+//! A leader knows the age of a revision only if it was leading when the revision was made. So after an
+//! election history may be kept for up to twice the configured age, and never for less.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -14,9 +14,9 @@ use spine_core::{Revision, State, limits};
 
 use super::Quota;
 
-/// Newest revisions that are spared when history is removed early, because watchers need them. They are not spared once
-/// growth is slowed down, because all that was deleted may lie in the last of them, nor if they hold more bytes than
-/// history may.
+/// Newest revisions that are spared when history is removed early, because watchers need them. They are not
+/// spared once growth is slowed down, because all that was deleted may lie in the last of them, nor if they
+/// hold more bytes than history may.
 pub const REVISIONS_MIN: u64 = 1_000;
 /// Smallest limit for the bytes of history: old versions of 32 of the largest values.
 pub const HISTORY_BYTES_MIN: u64 = 32 * limits::VALUE_BYTES_MAX as u64;
@@ -39,8 +39,8 @@ pub struct HistoryKept {
 }
 
 impl Default for HistoryKept {
-    /// 100,000 revisions of any age: enough for a watcher that was away for minutes of full load. In 128 MiB they may
-    /// have 1.3 KiB each.
+    /// 100,000 revisions of any age: enough for a watcher that was away for minutes of full load. In 128 MiB
+    /// they may have 1.3 KiB each.
     fn default() -> Self {
         Self { revisions: 100_000, age: None, bytes: 128 << 20 }
     }
@@ -79,7 +79,8 @@ impl Compaction {
         let newest = state.revision().0;
         let oldest = state.kv().compacted().0;
         let by_count = newest.saturating_sub(self.kept.revisions);
-        // Small steps cost entries. So a step is a hundredth of the revisions that are kept, or one sample of the age.
+        // Small steps cost entries. So a step is a hundredth of the revisions that are kept, or one sample of
+        // the age.
         let worth = (self.kept.revisions / 100).max(1);
         let by_count = (by_count >= oldest + worth).then_some(by_count);
         let by_age = self.older_than_kept(now).filter(|floor| *floor > oldest);
@@ -125,8 +126,8 @@ impl Compaction {
     }
 }
 
-/// Middle of the history, if its old versions have too many bytes. `None` while some of them are being deleted, because
-/// they count until they are gone.
+/// Middle of the history, if its old versions have too many bytes. `None` while some of them are being
+/// deleted, because they count until they are gone.
 fn beyond_bytes(bytes_max: u64, state: &State) -> Option<u64> {
     let kv = state.kv();
     let is_beyond = kv.history_bytes() > bytes_max && kv.is_swept();

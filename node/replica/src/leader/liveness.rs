@@ -6,12 +6,12 @@ use spine_core::{MemberReport, MemberStatus, State};
 
 use crate::raft::Timing;
 
-/// Time at which the leader last received an answer from each server, by its own monotonic clock. Servers that have not
-/// answered since it leads are missing.
+/// Time at which the leader last received an answer from each server, by its own monotonic clock. Servers
+/// that have not answered since it leads are missing.
 pub type LastContacts = BTreeMap<u64, Duration>;
 
-/// Tracks which servers still answer the leader. Reports one as failed after [`Timing::lost_after`] of silence, 1 s by
-/// default.
+/// Tracks which servers still answer the leader. Reports one as failed after [`Timing::lost_after`] of
+/// silence, 1 s by default.
 #[derive(Clone, Debug)]
 pub(super) struct FailureDetector {
     /// Node id of this server, which always counts as alive.
@@ -40,8 +40,8 @@ impl FailureDetector {
         }
     }
 
-    /// Returns a change of a server's status, if there is one. To be called much more often than once in an election
-    /// timeout.
+    /// Returns a change of a server's status, if there is one. To be called much more often than once in an
+    /// election timeout.
     pub(super) fn check(
         &mut self,
         state: &State,
@@ -89,8 +89,8 @@ impl FailureDetector {
             self.answering_since.remove(&id);
             return MemberStatus::Failed;
         }
-        // Meanwhile the server catches up with the log, and an unstable connection doesn't move its checks more often.
-        // A server that was restarted announces itself when it has caught up.
+        // Meanwhile the server catches up with the log, and an unstable connection doesn't move its checks
+        // more often. A server that was restarted announces itself when it has caught up.
         let since = *self.answering_since.entry(id).or_insert(now);
         if now.saturating_sub(since) >= self.timing.lost_after() {
             MemberStatus::Alive
@@ -138,8 +138,8 @@ mod tests {
         MemberReport { name: NodeName::parse(&format!("n{id}")).unwrap(), id, status }
     }
 
-    /// Checks every 50 ms. Returns the first report and its time. `heard` gives the time of the last answer of servers
-    /// 2 and 3.
+    /// Checks every 50 ms. Returns the first report and its time. `heard` gives the time of the last answer
+    /// of servers 2 and 3.
     fn first_report(
         detector: &mut FailureDetector,
         state: &State,

@@ -1,14 +1,15 @@
 //! Quota for the size of the state, and the measures before it is reached.
 //!
-//! The replicated core refuses writes at the quota. The quota itself is part of the state. A leader that is configured
-//! with another one proposes it. The measures before that are each server's own, and no answer depends on them:
+//! The replicated core refuses writes at the quota. The quota itself is part of the state. A leader that is
+//! configured with another one proposes it. The measures before that are each server's own, and no answer
+//! depends on them:
 //! - From three quarters of the quota on, the leader removes old history.
-//! - From nine tenths on, the alarm is on, and writes that make the state grow wait a little before they are proposed.
-//!   The less room is left, the longer they wait. Clients notice that something is wrong while all their requests still
-//!   succeed, and an operator has time to react to the alarm.
+//! - From nine tenths on, the alarm is on, and writes that make the state grow wait a little before they are
+//!   proposed. The less room is left, the longer they wait. Clients notice that something is wrong while all
+//!   their requests still succeed, and an operator has time to react to the alarm.
 //!
-//! Deletes, renewals and everything else that doesn't make the state grow never wait, as they are never refused. The
-//! alarm ends by itself once there is room again.
+//! Deletes, renewals and everything else that doesn't make the state grow never wait, as they are never
+//! refused. The alarm ends by itself once there is room again.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
-//! Raise of the feature level. It is due once every member has run a release that knows a newer one for some days, or
-//! when an operator asks for it.
+//! Raise of the feature level. It is due once every member has run a release that knows a newer one for some
+//! days, or when an operator asks for it.
 //!
-//! After a raise, a downgrade is no longer possible: a release that doesn't know the new level can't read the log. The
-//! wait before it is measured in cluster time, from the moment when the last member first ran its release. Each member
-//! records that moment on its own disk and reports it to the other servers ([`condition`](crate::condition)). So the
-//! wait continues if the leader changes, or a member is restarted or away. A cluster that this release founds was never
-//! run by an older one, so its first entry raises the feature level. `node/decisions/0015-upgrades.md` explains the reasons.
+//! After a raise, a downgrade is no longer possible: a release that doesn't know the new level can't read the
+//! log. The wait before it is measured in cluster time, from the moment when the last member first ran its
+//! release. Each member records that moment on its own disk and reports it to the other servers
+//! ([`condition`](crate::condition)). So the wait continues if the leader changes, or a member is restarted
+//! or away. A cluster that this release founds was never run by an older one, so its first entry raises the
+//! feature level. `node/decisions/0015-upgrades.md` explains the reasons.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -110,8 +111,8 @@ impl<'a> Servers<'a> {
         known.min().unwrap_or(0)
     }
 
-    /// Status of the upgrade at `now`. The leader holds a newer feature level back for `hold`; `None`: until an operator raises
-    /// it.
+    /// Status of the upgrade at `now`. The leader holds a newer feature level back for `hold`; `None`: until
+    /// an operator raises it.
     pub fn status(self, hold: Option<Duration>, now: Time) -> UpgradeStatus {
         let rules = self.state.rules();
         let mut next_rules = self.known_by_all();
@@ -135,8 +136,8 @@ impl<'a> Servers<'a> {
         status
     }
 
-    /// Cluster time at which the last member first ran a release that knows this feature level; `None` while it waits for a
-    /// member.
+    /// Cluster time at which the last member first ran a release that knows this feature level; `None` while
+    /// it waits for a member.
     fn run_since(self, rules: u32) -> Option<Time> {
         if self.members.keys().any(|id| self.blocker(*id, rules).is_some()) {
             return None;
@@ -221,7 +222,8 @@ mod tests {
             cluster
         }
 
-        /// Starts a server that announces which feature level it knows, and reports since when it runs its release.
+        /// Starts a server that announces which feature level it knows, and reports since when it runs its
+        /// release.
         fn runs(&mut self, id: u64, rules: u32, since: Option<Time>) {
             let member = Member {
                 name: name(id),

@@ -1,4 +1,5 @@
-//! Changes of the members. This node makes them itself while it leads, and sends them to the leader otherwise.
+//! Changes of the members. This node makes them itself while it leads, and sends them to the leader
+//! otherwise.
 
 use std::{
     collections::BTreeSet,
@@ -34,8 +35,8 @@ use crate::{
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two checks while answers of other servers are awaited.
 const RECHECK_PAUSE: Duration = Duration::from_millis(20);
-/// Election timeouts for which an unsafe change is tried again. A new leader has not received answers from all servers
-/// yet.
+/// Election timeouts for which an unsafe change is tried again. A new leader has not received answers from
+/// all servers yet.
 const UNSAFE_RETRY_TIMEOUTS: u32 = 2;
 
 /// Interface to change the members of this node's cluster.
@@ -86,7 +87,8 @@ impl Departure {
 }
 
 impl Members {
-    /// Creates the interface for the cluster of `consensus`. `boot_number` is the present start of this server.
+    /// Creates the interface for the cluster of `consensus`. `boot_number` is the present start of this
+    /// server.
     pub fn new(
         consensus: Arc<Consensus>,
         links: Arc<Links>,
@@ -199,8 +201,8 @@ impl Members {
         self.request_removal(&wish, Some(node), deadline).await
     }
 
-    /// Has the leader carry out a removal. `counts` is a node that is known to have been a member. Its id is returned
-    /// if an earlier attempt turns out to have removed it.
+    /// Has the leader carry out a removal. `counts` is a node that is known to have been a member. Its id is
+    /// returned if an earlier attempt turns out to have removed it.
     async fn request_removal(
         &self,
         wish: &RemovalRequest,
@@ -297,7 +299,8 @@ impl Members {
     /// The same as for [`remove`](Self::remove).
     pub async fn leave(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         self.departure.asked.store(true, Ordering::Relaxed);
-        // Whichever comes first: the leader's answer, or a report from another server that this one was removed.
+        // Whichever comes first: the leader's answer, or a report from another server that this one was
+        // removed.
         let left = tokio::select! {
             biased;
             removed = self.remove_one(name, self.me.identity.node, deadline) => removed.map(drop),

@@ -1,5 +1,5 @@
-//! Decisions about members: join, promotion and removal. They follow from what the leader sees. Nothing here waits
-//! or sends requests.
+//! Decisions about members: join, promotion and removal. They follow from what the leader sees. Nothing here
+//! waits or sends requests.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,18 +22,19 @@ pub enum JoinDecision {
     Refused(String),
     /// A member has the same name and answers.
     NameInUse(String),
-    /// A member has the same name, and may have been silent only for a moment. The caller must ask again soon.
+    /// A member has the same name, and may have been silent only for a moment. The caller must ask again
+    /// soon.
     Recheck,
     /// Reason why no server can join at present.
     NotNow(String),
 }
 
-/// Decides whether the server `peer`, whose directory has the node id `node`, may join. `ago` is the time since its
-/// request.
+/// Decides whether the server `peer`, whose directory has the node id `node`, may join. `ago` is the time
+/// since its request.
 ///
-/// A new server begins as a learner. If a member of its name no longer answers, the new server replaces it: a learner
-/// is removed at once, a voter when the new server becomes one. A leader that was busy, or is new, has not received
-/// answers from all servers, so it waits for them first.
+/// A new server begins as a learner. If a member of its name no longer answers, the new server replaces it: a
+/// learner is removed at once, a voter when the new server becomes one. A leader that was busy, or is new,
+/// has not received answers from all servers, so it waits for them first.
 pub fn join(seen: &MembersView, node: u64, peer: &Peer, ago: Duration) -> JoinDecision {
     if let Some(known) = seen.members.get(&node) {
         return if known.peer.name == peer.name {
@@ -90,8 +91,8 @@ pub fn join(seen: &MembersView, node: u64, peer: &Peer, ago: Duration) -> JoinDe
 pub struct RemovalRequest {
     /// Name of the server.
     pub name: String,
-    /// Node ids of the members that had this name at the time of the request. A server that takes the name later is not
-    /// meant, however often the request is repeated. Empty: whichever servers have the name.
+    /// Node ids of the members that had this name at the time of the request. A server that takes the name
+    /// later is not meant, however often the request is repeated. Empty: whichever servers have the name.
     pub nodes: BTreeSet<u64>,
     /// Removes the server even if too few of the remaining voters answer.
     pub forced: bool,
@@ -108,8 +109,8 @@ impl RemovalRequest {
 pub enum RemovalDecision {
     /// No member has the name.
     Unknown,
-    /// Change that removes the server, and the server's node id. If a voter and learners have the name, this is the id
-    /// of the voter.
+    /// Change that removes the server, and the server's node id. If a voter and learners have the name, this
+    /// is the id of the voter.
     Remove(Change, u64),
     /// The server leads: another one must take over first.
     HandOver,
@@ -121,9 +122,9 @@ pub enum RemovalDecision {
 
 /// Decides whether a server may be removed. `ago` is the time since the request.
 ///
-/// The remaining servers must be able to go on: a majority of their voters must have answered since the request, unless
-/// it is `forced`. A server that answered before may have died meanwhile. Then the removal itself could not be
-/// committed, nor anything after it. The last voter is never removed.
+/// The remaining servers must be able to go on: a majority of their voters must have answered since the
+/// request, unless it is `forced`. A server that answered before may have died meanwhile. Then the removal
+/// itself could not be committed, nor anything after it. The last voter is never removed.
 pub fn removal(seen: &MembersView, wish: &RemovalRequest, ago: Duration) -> RemovalDecision {
     let name = &wish.name;
     let members = seen.members.iter();
@@ -176,10 +177,11 @@ pub struct Steward {
 }
 
 impl Steward {
-    /// Returns the change that is due, if there is one. There is one at a time, and none while another change is in
-    /// progress.
+    /// Returns the change that is due, if there is one. There is one at a time, and none while another change
+    /// is in progress.
     ///
-    /// A learner has caught up when it has everything that was committed at the last check, however fast the log grows.
+    /// A learner has caught up when it has everything that was committed at the last check, however fast the
+    /// log grows.
     pub fn next(&mut self, seen: &MembersView, settings: &Autopilot, now: Moment) -> Option<Change> {
         let before = self.committed.replace(seen.committed);
         self.health.update(seen, settings, now);
@@ -278,13 +280,14 @@ impl MembersView {
         self.members.iter().filter(|(_, member)| member.votes)
     }
 
-    /// Returns whether a member has answered within the election timeout. If not, another server may replace it.
+    /// Returns whether a member has answered within the election timeout. If not, another server may replace
+    /// it.
     fn hears(&self, id: u64, member: &MemberState) -> bool {
         self.heard_within(self.timing.election_timeout(), id, member)
     }
 
-    /// Returns whether a member has acknowledged something that was sent within this time. The leader itself always
-    /// has.
+    /// Returns whether a member has acknowledged something that was sent within this time. The leader itself
+    /// always has.
     fn heard_within(&self, time: Duration, id: u64, member: &MemberState) -> bool {
         id == self.leader || member.heard.is_some_and(|heard| heard <= time)
     }

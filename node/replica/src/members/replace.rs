@@ -1,8 +1,9 @@
-//! Replacement of a member by a server with another name. Once the new server is a voter, it has the old one removed.
+//! Replacement of a member by a server with another name. Once the new server is a voter, it has the old one
+//! removed.
 //!
-//! So there are never fewer voters than before, and the leader's own checks decide whether the removal is safe. The
-//! replaced member is the one that had the name when this server joined. A server that takes the same name later is
-//! left alone, however often this server starts with the same command line.
+//! So there are never fewer voters than before, and the leader's own checks decide whether the removal is
+//! safe. The replaced member is the one that had the name when this server joined. A server that takes the
+//! same name later is left alone, however often this server starts with the same command line.
 
 use std::{sync::Arc, time::Duration};
 

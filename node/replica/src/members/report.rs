@@ -72,8 +72,8 @@ impl Members {
         })
     }
 
-    /// Servers as this node knows them without a leader: their names, addresses and votes. Nothing is known about their
-    /// logs and their health.
+    /// Servers as this node knows them without a leader: their names, addresses and votes. Nothing is known
+    /// about their logs and their health.
     pub fn known(&self) -> ServersReport {
         let status = self.consensus.status();
         let leader = self.consensus.leader().borrow().as_ref().map(|leader| leader.id);

@@ -28,8 +28,8 @@ pub(super) enum Transferred {
 }
 
 impl Members {
-    /// Hands leadership to the voter `name`, or to the one with the most complete log, and returns the name of the new
-    /// leader.
+    /// Hands leadership to the voter `name`, or to the one with the most complete log, and returns the name
+    /// of the new leader.
     ///
     /// # Errors
     /// No voter has the name, none takes over, or the result is unknown.
@@ -58,8 +58,8 @@ impl Members {
         }
     }
 
-    /// Hands leadership over as the leader. The voters get an election timeout to answer, because a new leader has not
-    /// received any answers yet.
+    /// Hands leadership over as the leader. The voters get an election timeout to answer, because a new
+    /// leader has not received any answers yet.
     ///
     /// # Errors
     /// The node is shutting down.

@@ -1,7 +1,8 @@
 //! Current addresses of the other servers. They may differ from those in the log.
 //!
-//! A server that restarts with another address reports it to the other servers. The leader then writes it to the log.
-//! If all servers restart with other addresses, there is no leader before they have found each other.
+//! A server that restarts with another address reports it to the other servers. The leader then writes it to
+//! the log. If all servers restart with other addresses, there is no leader before they have found each
+//! other.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +21,8 @@ struct ReportedAddresses {
 }
 
 impl PeerAddresses {
-    /// Address at which a server is to be contacted: the one that it reported for itself, or else `logged`, the one in
-    /// the log.
+    /// Address at which a server is to be contacted: the one that it reported for itself, or else `logged`,
+    /// the one in the log.
     pub fn current(&self, node: u64, logged: &str) -> String {
         self.reported(node).unwrap_or_else(|| logged.to_owned())
     }
@@ -36,7 +37,8 @@ impl PeerAddresses {
         self.0.read().get(&node)?.by_another.clone()
     }
 
-    /// Records the address that a server reports for itself. Returns its previous address if it has another one now.
+    /// Records the address that a server reports for itself. Returns its previous address if it has another
+    /// one now.
     pub fn record(&self, node: u64, address: &str) -> Option<String> {
         if address.is_empty() {
             return None;

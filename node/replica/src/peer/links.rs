@@ -1,12 +1,12 @@
 //! Connections to peers: one for each lane and address, made when it is first used.
 //!
-//! A channel's tasks belong to the runtime on which the channel was first requested. So Raft's lanes are used from
-//! Raft's own runtime, the other lanes from the node's.
+//! A channel's tasks belong to the runtime on which the channel was first requested. So Raft's lanes are used
+//! from Raft's own runtime, the other lanes from the node's.
 //!
-//! tonic reopens a connection that breaks. A connection that only falls silent would block its lane until TCP gives up.
-//! That happens if the peer is behind a partition, or the network lost a segment for good. So each user of a link
-//! reports whether answers arrive ([`Link::heard`], [`Links::unheard`]). After a silence the next request gets a new
-//! connection.
+//! tonic reopens a connection that breaks. A connection that only falls silent would block its lane until TCP
+//! gives up. That happens if the peer is behind a partition, or the network lost a segment for good. So each
+//! user of a link reports whether answers arrive ([`Link::heard`], [`Links::unheard`]). After a silence the
+//! next request gets a new connection.
 
 use std::{
     collections::BTreeMap,
@@ -33,8 +33,8 @@ use crate::{
 
 /// Silence on a connection after which a ping is sent.
 const PING_EVERY: Duration = Duration::from_millis(500);
-/// Time for the answer to a ping. Without one the connection is closed. A machine under load answers late; a network
-/// that lost the connection never does.
+/// Time for the answer to a ping. Without one the connection is closed. A machine under load answers late; a
+/// network that lost the connection never does.
 const PING_ANSWER_WITHIN: Duration = Duration::from_millis(1500);
 
 /// Purpose of a connection. Slow or large messages never share a connection with urgent ones.
@@ -119,8 +119,8 @@ impl Links {
         self.tls.as_ref()
     }
 
-    /// Records whether the server at `address` announces TLS. If so, the next request on [`Lane::Hello`] tries it, unless
-    /// it works already.
+    /// Records whether the server at `address` announces TLS. If so, the next request on [`Lane::Hello`]
+    /// tries it, unless it works already.
     pub(crate) fn record_tls(&self, address: &str, announces: bool) {
         if let Some(tls) = &self.tls
             && tls.record_announcement(address, announces)
@@ -175,8 +175,8 @@ impl Links {
         link
     }
 
-    /// Records that a request over `link` failed, or was not answered in time. The link is discarded if there was no
-    /// answer for an election timeout. A single request may fail for reasons of its own.
+    /// Records that a request over `link` failed, or was not answered in time. The link is discarded if there
+    /// was no answer for an election timeout. A single request may fail for reasons of its own.
     pub fn unheard(&self, link: &Link) {
         if link.heard.lock().elapsed() > self.timing.election_timeout() {
             self.discard(link);

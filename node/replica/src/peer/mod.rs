@@ -1,5 +1,5 @@
-//! Communication between the servers of a cluster: the port on which they answer each other, and the connections to
-//! other servers.
+//! Communication between the servers of a cluster: the port on which they answer each other, and the
+//! connections to other servers.
 //!
 //! ```text
 //!   this node                                          a peer
@@ -10,9 +10,9 @@
 //!   probe         ──►        Probe                              Probes  (probe::peers)
 //! ```
 //!
-//! Each [`Lane`] is a connection of its own, so that a heartbeat never waits behind a snapshot. The port is bound
-//! before anything else, and the service `Hello` answers first. The services of a running node are [`LateService`]: they
-//! answer UNAVAILABLE until they have begun.
+//! Each [`Lane`] is a connection of its own, so that a heartbeat never waits behind a snapshot. The port is
+//! bound before anything else, and the service `Hello` answers first. The services of a running node are
+//! [`LateService`]: they answer UNAVAILABLE until they have begun.
 
 pub mod addresses;
 mod call;

@@ -1,5 +1,5 @@
-//! Port for peers: gRPC over HTTP/2, within limits, on Raft's runtime. With [TLS](super::tls), a connection is from
-//! another server, or from anybody as long as plain text is accepted.
+//! Port for peers: gRPC over HTTP/2, within limits, on Raft's runtime. With [TLS](super::tls), a connection
+//! is from another server, or from anybody as long as plain text is accepted.
 
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -28,8 +28,8 @@ use crate::{
     world::net::{Listener, Stream},
 };
 
-/// Interval between pings on a quiet connection. It is closed if no answer comes. A peer that returns after a partition
-/// reconnects, and its old connections would otherwise stay for ever.
+/// Interval between pings on a quiet connection. It is closed if no answer comes. A peer that returns after a
+/// partition reconnects, and its old connections would otherwise stay for ever.
 const PING_EVERY: Duration = Duration::from_secs(5);
 const PING_ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, which mostly means that no file descriptors are left.

@@ -1,7 +1,8 @@
 //! TLS between the servers of a cluster.
 //!
-//! Both sides of a connection show a certificate. A CA of the peers must have signed it, and it must carry the name of
-//! the servers, `server.DATACENTER.spine`. So a client is refused although the same CA has signed its certificate.
+//! Both sides of a connection show a certificate. A CA of the peers must have signed it, and it must carry
+//! the name of the servers, `server.DATACENTER.spine`. So a client is refused although the same CA has signed
+//! its certificate.
 //!
 //! | mode | accepts | connects with |
 //! |---|---|---|
@@ -9,10 +10,11 @@
 //! | [`Prefer`](TlsMode::Prefer) | both | TLS where the peer has announced it and it works, otherwise plain text |
 //! | [`Require`](TlsMode::Require) | TLS | TLS |
 //!
-//! A running cluster goes from one mode to the next by restarts of one server after the other. A server announces TLS in
-//! its introduction. The peer then tries it on the lane [`Lane::Hello`], where a failure delays nothing urgent. The other
-//! lanes follow once it has worked. `Require` is in force once TLS works with each member in both directions, and acts
-//! like `Prefer` until then. The server records that, so that a later start doesn't wait for it again.
+//! A running cluster goes from one mode to the next by restarts of one server after the other. A server
+//! announces TLS in its introduction. The peer then tries it on the lane [`Lane::Hello`], where a failure
+//! delays nothing urgent. The other lanes follow once it has worked. `Require` is in force once TLS works
+//! with each member in both directions, and acts like `Prefer` until then. The server records that, so that a
+//! later start doesn't wait for it again.
 
 mod certificates;
 mod record;
@@ -60,8 +62,8 @@ pub struct PeerTls {
     mode: TlsMode,
     /// Set while plain text is refused.
     required: watch::Sender<bool>,
-    /// Servers that have announced TLS, by the address at which they were asked. There are no more of them than addresses
-    /// in the configuration and of members.
+    /// Servers that have announced TLS, by the address at which they were asked. There are no more of them
+    /// than addresses in the configuration and of members.
     announced: Mutex<BTreeMap<String, TlsAttempt>>,
     /// Members whose last introduction arrived over TLS.
     arrived: Mutex<BTreeSet<u64>>,
@@ -175,8 +177,8 @@ impl PeerTls {
         let certificates = self.certificates.read().clone();
         let connected = async {
             let stream = certificates.connector.connect(certificates.name, stream).await?;
-            // In TLS 1.3 the handshake ends here before the server has checked this side's certificate. An HTTP/2 server
-            // speaks first, so a first byte shows that it has accepted it.
+            // In TLS 1.3 the handshake ends here before the server has checked this side's certificate. An
+            // HTTP/2 server speaks first, so a first byte shows that it has accepted it.
             Prefaced::begun(Box::new(stream)).await
         };
         match connected.await {
@@ -207,8 +209,8 @@ impl PeerTls {
         *last = attempt;
     }
 
-    /// Records whether the server at `address` announces TLS. Returns true if the next connection on [`Lane::Hello`] has
-    /// to try it.
+    /// Records whether the server at `address` announces TLS. Returns true if the next connection on
+    /// [`Lane::Hello`] has to try it.
     pub(super) fn record_announcement(&self, address: &str, announces: bool) -> bool {
         let mut announced = self.announced.lock();
         if announces {
@@ -235,8 +237,8 @@ impl PeerTls {
         }
     }
 
-    /// Reason why plain text is still needed for a member, by its node id and address; `None` if TLS works in both
-    /// directions.
+    /// Reason why plain text is still needed for a member, by its node id and address; `None` if TLS works in
+    /// both directions.
     pub(crate) fn plain_reason(&self, node: u64, address: &str) -> Option<String> {
         match self.announced.lock().get(address) {
             None => Some("it has not announced TLS; start it with --peer-tls prefer".to_owned()),

@@ -9,8 +9,8 @@ use super::{ProbeResult, opinion::is_opinion_due};
 
 /// Shortest interval between two runs of a check.
 pub(super) const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Consecutive failures, at the least, before a check that another server ran until now becomes critical. The first run
-/// from here may fail for reasons of its own, and that must not remove a healthy service.
+/// Consecutive failures, at the least, before a check that another server ran until now becomes critical. The
+/// first run from here may fail for reasons of its own, and that must not remove a healthy service.
 const TAKE_OVER_FAILURES: u32 = 2;
 
 /// A check that this server or this host's agent runs.
@@ -24,7 +24,8 @@ pub struct AssignedCheck {
     counter: Counter,
     /// True if another server ran the check before, and the runs from here haven't settled its status yet.
     unconfirmed: bool,
-    /// Consecutive failed runs that left it critical or with a warning, and that no other server contradicted.
+    /// Consecutive failed runs that left it critical or with a warning, and that no other server
+    /// contradicted.
     failed_runs: u32,
     /// Status that the check should have after the last run, with that run's output.
     pub(super) latest: Option<ProbeResult>,
@@ -39,11 +40,11 @@ pub struct AssignedCheck {
 pub(super) enum NextStep {
     /// Record the result.
     Count,
-    /// Ask another server first, and record the combined result. The failure would end the check's passing status, or
-    /// keep it from passing again.
+    /// Ask another server first, and record the combined result. The failure would end the check's passing
+    /// status, or keep it from passing again.
     Ask,
-    /// Record the result, but keep the reported output. The result changes nothing, and another server was asked
-    /// recently.
+    /// Record the result, but keep the reported output. The result changes nothing, and another server was
+    /// asked recently.
     Repeat,
 }
 
@@ -78,7 +79,8 @@ impl AssignedCheck {
         thresholds
     }
 
-    /// Decides the next step after a run with this `result`. `has_others` is true if there are other live servers.
+    /// Decides the next step after a run with this `result`. `has_others` is true if there are other live
+    /// servers.
     pub(super) fn next_step(&mut self, result: Status, has_others: bool) -> NextStep {
         let mut counter = self.counter;
         let status = counter.record(&self.thresholds(), result, self.check.status);
@@ -93,8 +95,8 @@ impl AssignedCheck {
         }
     }
 
-    /// Records a run's result. Returns the status that the check should have, and the time from this run's start to the
-    /// next one.
+    /// Records a run's result. Returns the status that the check should have, and the time from this run's
+    /// start to the next one.
     pub(super) fn record(&mut self, result: Status) -> (Status, Duration) {
         if result != Status::Critical {
             self.failed_runs = 0;

@@ -32,7 +32,8 @@ pub(super) async fn follow(registry: Arc<dyn Registry>, updates: mpsc::Sender<Ca
     }
 }
 
-/// Waits for the next changes after `from`. Returns them with the index that they reach, or `None` when the node stops.
+/// Waits for the next changes after `from`. Returns them with the index that they reach, or `None` when the
+/// node stops.
 async fn changes(registry: &dyn Registry, from: Index) -> Option<(CatalogUpdate, Index)> {
     loop {
         match registry.watch(vec![Topic::Checks, Topic::Members], from).next(None).await {

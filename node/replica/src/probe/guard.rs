@@ -1,6 +1,6 @@
-//! Restrictions on the targets of probes. Anyone who may register a check can make this server connect to an address of
-//! their choice. Therefore the addresses that are worth an attack are denied: link-local ones, the metadata services of
-//! clouds, which give out credentials, and Spine's own ports.
+//! Restrictions on the targets of probes. Anyone who may register a check can make this server connect to an
+//! address of their choice. Therefore the addresses that are worth an attack are denied: link-local ones, the
+//! metadata services of clouds, which give out credentials, and Spine's own ports.
 
 use std::{
     collections::BTreeSet,
@@ -46,8 +46,8 @@ pub enum Denied {
 }
 
 impl Guard {
-    /// Allows the networks of `allow`, or all networks if it is `None`. Some addresses are always denied, among them
-    /// `own_ports` on this machine.
+    /// Allows the networks of `allow`, or all networks if it is `None`. Some addresses are always denied,
+    /// among them `own_ports` on this machine.
     pub fn new(allow: Option<Vec<IpNet>>, own_ports: impl IntoIterator<Item = u16>) -> Self {
         Self { allow, own_ports: own_ports.into_iter().collect(), is_local }
     }

@@ -1,7 +1,7 @@
 //! HTTP probe: status 2xx is passing, 429 is a warning, and everything else is critical.
 //!
-//! A redirect is followed if the check's options allow it, and is critical otherwise. Each new address is checked like
-//! the first one, so a target can't send this server to an address that a check couldn't name.
+//! A redirect is followed if the check's options allow it, and is critical otherwise. Each new address is
+//! checked like the first one, so a target can't send this server to an address that a check couldn't name.
 
 use std::str::FromStr;
 
@@ -204,8 +204,8 @@ async fn read(response: Response<Incoming>, follows: bool) -> TargetResponse {
     TargetResponse { status, location, body }
 }
 
-/// Reads as much of the body as fits into the output. The rest isn't read, and an error in it doesn't matter, because
-/// the status line has already given the result.
+/// Reads as much of the body as fits into the output. The rest isn't read, and an error in it doesn't matter,
+/// because the status line has already given the result.
 async fn beginning(response: Response<Incoming>) -> Bytes {
     let mut body = response.into_body();
     let mut beginning = Vec::new();

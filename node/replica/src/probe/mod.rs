@@ -1,14 +1,15 @@
 //! Health probes: checks that the servers run themselves, over HTTP, TCP and gRPC.
 //!
-//! `spine_core` assigns each check to one live server by rendezvous hashing over the members. So each check runs once
-//! in the cluster, and another server takes it over if its server fails. A server follows the catalog and keeps its own
-//! checks in a queue, sorted by the time of their next run ([`queue`]). A bounded number of workers runs them
-//! ([`scheduler`]). The core's counter of consecutive results decides whether a check changes its status. A change of
-//! the status is proposed at once, a change of the output alone only every few minutes. Before a check becomes
-//! critical, another server probes its target as well ([`opinion`], over [`peers`]).
+//! `spine_core` assigns each check to one live server by rendezvous hashing over the members. So each check
+//! runs once in the cluster, and another server takes it over if its server fails. A server follows the
+//! catalog and keeps its own checks in a queue, sorted by the time of their next run ([`queue`]). A bounded
+//! number of workers runs them ([`scheduler`]). The core's counter of consecutive results decides whether a
+//! check changes its status. A change of the status is proposed at once, a change of the output alone only
+//! every few minutes. Before a check becomes critical, another server probes its target as well ([`opinion`],
+//! over [`peers`]).
 //!
-//! [`net`] runs the probes. [`guard`] keeps them from link-local addresses, cloud metadata services and Spine's own
-//! ports, so that nobody can misuse a check to attack the network around the server.
+//! [`net`] runs the probes. [`guard`] keeps them from link-local addresses, cloud metadata services and
+//! Spine's own ports, so that nobody can misuse a check to attack the network around the server.
 
 mod assigned;
 mod follow;
@@ -42,8 +43,8 @@ pub use self::{
 /// Runs a probe. The scheduler's tests have their own implementation.
 #[async_trait]
 pub trait Prober: Send + Sync + 'static {
-    /// Probes the target once. Returns within the time limit of the check. It never fails: an error is part of the
-    /// finding.
+    /// Probes the target once. Returns within the time limit of the check. It never fails: an error is part
+    /// of the finding.
     async fn run(&self, kind: &CheckKind, options: &ProbeOptions) -> ProbeResult;
 }
 

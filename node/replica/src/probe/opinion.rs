@@ -1,14 +1,16 @@
 //! Second opinions: a check becomes critical only if another server finds the same. Nothing here blocks.
 //!
-//! A server may lose its route to the services while it can still reach the other servers. All its probes fail then,
-//! and all instances that it checks would stop passing. So a failed run that would make a check critical, or keep it
-//! so, is followed by a run on the next live server in the check's ranking. If that run doesn't fail, its result is
-//! used instead. The same holds for a warning, if the check's thresholds turn a few failures into one.
+//! A server may lose its route to the services while it can still reach the other servers. All its probes
+//! fail then, and all instances that it checks would stop passing. So a failed run that would make a check
+//! critical, or keep it so, is followed by a run on the next live server in the check's ranking. If that run
+//! doesn't fail, its result is used instead. The same holds for a warning, if the check's thresholds turn a
+//! few failures into one.
 //!
-//! For a check that stays critical, another server is asked after 1, 2, 4 and 8 consecutive failed runs, and then after
-//! every eighth. If a service has recovered, but this server can't reach it, that is noticed after about the length of
-//! the outage. A service that is gone for good costs an eighth more probes. If only this server finds a check critical,
-//! another one is asked after every run, because no other server probes the check otherwise.
+//! For a check that stays critical, another server is asked after 1, 2, 4 and 8 consecutive failed runs, and
+//! then after every eighth. If a service has recovered, but this server can't reach it, that is noticed after
+//! about the length of the outage. A service that is gone for good costs an eighth more probes. If only this
+//! server finds a check critical, another one is asked after every run, because no other server probes the
+//! check otherwise.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,8 +30,8 @@ pub(super) struct Opinion {
     pub(super) finding: ProbeResult,
 }
 
-/// Returns true if another server should be asked after this number of consecutive failed runs, the last of which
-/// changed nothing.
+/// Returns true if another server should be asked after this number of consecutive failed runs, the last of
+/// which changed nothing.
 pub(super) fn is_opinion_due(runs: u32) -> bool {
     if runs < ASK_EVERY { runs.is_power_of_two() } else { runs.is_multiple_of(ASK_EVERY) }
 }
@@ -50,7 +52,8 @@ pub(super) fn ranked_servers(state: &State, check: &CheckKey, me: &NodeName) -> 
     ranked.map(|name| live[name].clone()).collect()
 }
 
-/// Combines the failed run of `me` with the other server's result. It is critical only if the other server failed, too.
+/// Combines the failed run of `me` with the other server's result. It is critical only if the other server
+/// failed, too.
 pub(super) fn combined(me: &NodeName, own: &ProbeResult, other: &Opinion) -> ProbeResult {
     let Opinion { server, finding } = other;
     let summary = match finding.status {

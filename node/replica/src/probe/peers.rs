@@ -1,7 +1,7 @@
 //! Probes that servers run for each other, over the port for peers.
 //!
-//! A request contains a check and the index of its definition. The target comes from the state of the server that runs
-//! the probe, so a request can't reach anything that this server wouldn't probe as its own check.
+//! A request contains a check and the index of its definition. The target comes from the state of the server
+//! that runs the probe, so a request can't reach anything that this server wouldn't probe as its own check.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -41,8 +41,8 @@ pub struct PeerProbes {
 }
 
 impl PeerProbes {
-    /// Creates the client and server for these probes. `identity` and the boot number identify this server. Requests go
-    /// out over `links`, and `service` answers those of other servers.
+    /// Creates the client and server for these probes. `identity` and the boot number identify this server.
+    /// Requests go out over `links`, and `service` answers those of other servers.
     pub fn new(
         links: Arc<Links>,
         (identity, boot_number): (Identity, u64),
@@ -52,8 +52,8 @@ impl PeerProbes {
         Self { links, identity, boot_number, gate, service }
     }
 
-    /// Starts to answer requests of other servers, for checks in `registry` and with `prober`. Call it on the runtime
-    /// that should run the probes, because the port's runtime only transfers bytes.
+    /// Starts to answer requests of other servers, for checks in `registry` and with `prober`. Call it on the
+    /// runtime that should run the probes, because the port's runtime only transfers bytes.
     pub fn answer(&self, registry: Arc<dyn Registry>, prober: Arc<dyn Prober>) {
         let answers = PeerAnswers {
             identity: self.identity,
@@ -108,8 +108,8 @@ impl fmt::Debug for PeerAnswers {
 }
 
 impl PeerAnswers {
-    /// Finds the requested check. Returns `None` if this server's state doesn't have it with that definition, or if
-    /// servers don't probe it.
+    /// Finds the requested check. Returns `None` if this server's state doesn't have it with that definition,
+    /// or if servers don't probe it.
     fn find(&self, request: &proto::RunProbeRequest) -> Option<Arc<Check>> {
         let key =
             CheckKey { node: NodeName::parse(&request.node).ok()?, id: CheckId::parse(&request.check).ok()? };

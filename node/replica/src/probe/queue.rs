@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 /// Queue of runs and reports, sorted by due time. It replaces a timer for each check.
 ///
-/// An entry stays in the queue when its check changes. Its `generation` no longer matches then, and the scheduler drops
-/// it when it is due.
+/// An entry stays in the queue when its check changes. Its `generation` no longer matches then, and the
+/// scheduler drops it when it is due.
 #[derive(Debug, Default)]
 pub(super) struct Queue(BinaryHeap<Reverse<QueueEntry>>);
 

@@ -5,8 +5,8 @@
 //! | the same host | headers, and after 307 and 308 the body |
 //! | another host, or from `https` to `http` | neither, because they may contain secrets |
 //!
-//! Credentials in a URL are sent only with that URL, as in every client. TLS verifies the definition's server name for
-//! the first host, and for any other host the name in the redirect.
+//! Credentials in a URL are sent only with that URL, as in every client. TLS verifies the definition's server
+//! name for the first host, and for any other host the name in the redirect.
 
 use std::{collections::BTreeMap, sync::Arc};
 

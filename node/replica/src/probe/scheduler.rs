@@ -1,9 +1,9 @@
 //! Runs the checks that are assigned to this server, and reports their changes.
 //!
-//! A single task owns all state here. Another one [follows](follow) the changes of the catalog. Probes, requests to
-//! other servers and reports run as separate tasks, at most [`PROBE_RUNS_MAX`], [`PROBE_QUESTIONS_MAX`] and
-//! [`PROBE_REPORTS_MAX`] at once. Further ones wait. The metric `spine_probe_delay_seconds` shows this delay for
-//! probes.
+//! A single task owns all state here. Another one [follows](follow) the changes of the catalog. Probes,
+//! requests to other servers and reports run as separate tasks, at most [`PROBE_RUNS_MAX`],
+//! [`PROBE_QUESTIONS_MAX`] and [`PROBE_REPORTS_MAX`] at once. Further ones wait. The metric
+//! `spine_probe_delay_seconds` shows this delay for probes.
 //!
 //! ```text
 //!  queue ──► run ──► handle_result ─────────────────────► record_result ──► report ──► handle_answer
@@ -43,16 +43,17 @@ use crate::{
     world::rng::Rng,
 };
 
-/// Shortest interval between two reports of a check whose output changes, but not its status. Outputs often contain
-/// times and counters, and each report is a log entry.
+/// Shortest interval between two reports of a check whose output changes, but not its status. Outputs often
+/// contain times and counters, and each report is a log entry.
 pub const OUTPUT_REPORT_INTERVAL: Duration = Duration::from_mins(3);
-/// Time within which a check that another server ran before has its first run here, because the time of its last run is
-/// unknown. All checks of a lost server arrive at once, so their first runs are spread over this time.
+/// Time within which a check that another server ran before has its first run here, because the time of its
+/// last run is unknown. All checks of a lost server arrive at once, so their first runs are spread over this
+/// time.
 const TAKEOVER_SPREAD: Duration = Duration::from_millis(500);
 /// Shortest pause before a failed report is repeated. A random part of the same length is added.
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Shortest interval between two log lines about contradictions by other servers. Each line gives their number. A
-/// server that has lost its route to the services gets one for each of its runs.
+/// Shortest interval between two log lines about contradictions by other servers. Each line gives their
+/// number. A server that has lost its route to the services gets one for each of its runs.
 const CONTRADICTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Capacity of the channel from the task that watches the catalog to the scheduler, in updates.
 const UPDATES_MAX: usize = 16;
@@ -65,8 +66,8 @@ pub struct Probes {
 }
 
 impl Probes {
-    /// Starts to run the checks that are assigned to this server, now and after each change of the catalog. `prober`
-    /// runs them. If a run fails, `others` runs the check on another server.
+    /// Starts to run the checks that are assigned to this server, now and after each change of the catalog.
+    /// `prober` runs them. If a run fails, `others` runs the check on another server.
     pub fn start(
         registry: Arc<dyn Registry>,
         prober: Arc<dyn Prober>,
@@ -121,8 +122,8 @@ struct Scheduler {
     tally: [usize; 3],
     runs: JoinSet<FinishedRun>,
     questions: JoinSet<ReviewedRun>,
-    /// Failed runs that wait until another server can be asked about them. The next run of a check follows after the
-    /// response, so each check is in this queue at most once.
+    /// Failed runs that wait until another server can be asked about them. The next run of a check follows
+    /// after the response, so each check is in this queue at most once.
     to_ask: VecDeque<FinishedRun>,
     contradictions: Contradictions,
     reports: JoinSet<ReportAnswer>,
@@ -223,8 +224,9 @@ impl Scheduler {
         (assignment.member == self.me).then_some(assignment.since)
     }
 
-    /// Adds a check, or updates its row. A changed definition starts a new generation, and so does a check that another
-    /// server ran in the meantime. Results of the old generation are ignored then, and its queue entry is void.
+    /// Adds a check, or updates its row. A changed definition starts a new generation, and so does a check
+    /// that another server ran in the meantime. Results of the old generation are ignored then, and its queue
+    /// entry is void.
     fn update_check(&mut self, check: &Arc<Check>, since: Index) {
         let key = check.key();
         if let Some(probe) = self.probes.get_mut(&key)
@@ -259,8 +261,8 @@ impl Scheduler {
         }
     }
 
-    /// Removes void entries if they are more than half of the queue. Otherwise they would stay until they are due,
-    /// which may take days.
+    /// Removes void entries if they are more than half of the queue. Otherwise they would stay until they are
+    /// due, which may take days.
     fn clean_queue(&mut self) {
         if self.queue.len() > 2 * self.probes.len() + PROBE_RUNS_MAX {
             let probes = &self.probes;
@@ -411,11 +413,12 @@ impl Scheduler {
             match answer {
                 Ok(Applied { result: Ok(_), .. }) => {
                     probe.output_at = now() + OUTPUT_REPORT_INTERVAL;
-                    // The change is already applied on this server. The catalog's watcher will notice it too, but perhaps only
-                    // after the next run.
+                    // The change is already applied on this server. The catalog's watcher will notice it too,
+                    // but perhaps only after the next run.
                     self.refresh(&[key].into());
                 }
-                // The check has changed, or another server runs it now. The catalog's watcher will notice that.
+                // The check has changed, or another server runs it now. The catalog's watcher will notice
+                // that.
                 Ok(Applied { result: Err(refusal), .. }) | Err(Error::Refused(refusal)) => {
                     tracing::debug!(node = %key.node, check = %key.id, %refusal, "a probe's report was rejected");
                     probe.latest = None;

@@ -74,8 +74,8 @@ fn unverified() -> Arc<ClientConfig> {
     Arc::new(builder.with_no_client_auth())
 }
 
-/// Verifier that accepts any certificate, for checks with `TLSSkipVerify`. The target still has to prove that it has
-/// the certificate's key.
+/// Verifier that accepts any certificate, for checks with `TLSSkipVerify`. The target still has to prove that
+/// it has the certificate's key.
 #[derive(Debug)]
 struct AcceptAnyCertificate(WebPkiSupportedAlgorithms);
 

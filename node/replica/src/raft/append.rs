@@ -1,15 +1,17 @@
 //! Sends log entries to a follower: a stream of requests and a stream of responses, pipelined.
 //!
-//! openraft provides a stream of requests, which it creates on demand, and consumes the responses. Four points need
-//! care:
+//! openraft provides a stream of requests, which it creates on demand, and consumes the responses. Four
+//! points need care:
 //!
-//! - The pause that openraft makes after an error is part of the stream of requests. So the first request is awaited
-//!   before a connection is opened. Otherwise a peer that is down would be called again as fast as it refuses.
-//! - Only one task may poll the requests, because all streams to a follower share one source behind one lock. If
-//!   hyper polled them, a dead connection would keep the lock, and its successor would get no requests. So the stream
-//!   of responses polls them and forwards them through a channel. When openraft drops the responses, the polling ends.
-//! - A silent follower must be noticed. So each request has a deadline for its response. A stream without pending
-//!   requests has none.
+//! - The pause that openraft makes after an error is part of the stream of requests. So the first request is
+//!   awaited before a connection is opened. Otherwise a peer that is down would be called again as fast as it
+//!   refuses.
+//! - Only one task may poll the requests, because all streams to a follower share one source behind one lock.
+//!   If hyper polled them, a dead connection would keep the lock, and its successor would get no requests. So
+//!   the stream of responses polls them and forwards them through a channel. When openraft drops the
+//!   responses, the polling ends.
+//! - A silent follower must be noticed. So each request has a deadline for its response. A stream without
+//!   pending requests has none.
 //! - After a failure, the connection is discarded together with the stream.
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
@@ -42,8 +44,8 @@ use crate::{
     peer::{Lane, Link},
 };
 
-/// Deadline for a response. A response normally takes as long as a flush of the follower's disk. The deadline is for a
-/// peer that responds to the pings of the connection, but to nothing else.
+/// Deadline for a response. A response normally takes as long as a flush of the follower's disk. The deadline
+/// is for a peer that responds to the pings of the connection, but to nothing else.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between two checks for an overdue response.
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,10 +1,10 @@
 //! Checkpoints of the state: when one is due, what it contains, and how much of the log it replaces.
 //!
-//! A checkpoint contains the state at one log position, as chunks in the core's snapshot format, and a header with the
-//! identity of the node. The state is an immutable value, so nothing waits while a checkpoint is written. Afterwards it
-//! is read back, and its digest is compared with that of the original state. [`snapshot::Proof`] does so without a
-//! second state in memory. Then openraft is informed, and the log is purged up to the *older* of the two generations
-//! that are kept.
+//! A checkpoint contains the state at one log position, as chunks in the core's snapshot format, and a header
+//! with the identity of the node. The state is an immutable value, so nothing waits while a checkpoint is
+//! written. Afterwards it is read back, and its digest is compared with that of the original state.
+//! [`snapshot::Proof`] does so without a second state in memory. Then openraft is informed, and the log is
+//! purged up to the *older* of the two generations that are kept.
 
 use std::sync::Arc;
 
@@ -26,15 +26,16 @@ use crate::startup::identity::Identity;
 
 /// Minimum bytes of log between two checkpoints.
 pub const LOGGED_MIN: u64 = 32 << 20;
-/// Maximum bytes of log between two checkpoints. The history of the keys makes the state grow by more than is logged.
-/// Without this limit, no checkpoint would become due before the quota is reached. The log that is kept for two
-/// generations thus stays at about 1 GiB.
+/// Maximum bytes of log between two checkpoints. The history of the keys makes the state grow by more than is
+/// logged. Without this limit, no checkpoint would become due before the quota is reached. The log that is
+/// kept for two generations thus stays at about 1 GiB.
 pub const LOGGED_MAX: u64 = 512 << 20;
 /// Minimum bytes of log that are worth a checkpoint at a graceful stop.
 pub const LOGGED_AT_STOP: u64 = 1 << 20;
 
-/// Returns true if a checkpoint is due after `logged` bytes of log, with a state of `state_bytes`. Checkpoints are rare
-/// enough to cost at most twice as much as the log, and frequent enough that a restart replays little.
+/// Returns true if a checkpoint is due after `logged` bytes of log, with a state of `state_bytes`.
+/// Checkpoints are rare enough to cost at most twice as much as the log, and frequent enough that a restart
+/// replays little.
 pub fn due(logged: u64, state_bytes: u64) -> bool {
     logged > (state_bytes / 2).clamp(LOGGED_MIN, LOGGED_MAX)
 }
@@ -90,8 +91,8 @@ pub type Progress<'a> = &'a dyn Fn(Step, u64);
 #[derive(Clone, Debug)]
 pub struct Checkpoints {
     engine: Arc<dyn Engine>,
-    /// Lock of the data directory, if there is one. It is held while a checkpoint is written, even if the node has
-    /// ended meanwhile. So no other node can use the directory.
+    /// Lock of the data directory, if there is one. It is held while a checkpoint is written, even if the
+    /// node has ended meanwhile. So no other node can use the directory.
     _held: Option<Arc<dyn DirLock>>,
 }
 
@@ -110,8 +111,8 @@ impl Checkpoints {
     /// Loads the newest checkpoint that passes verification. `None` if there was never one.
     ///
     /// # Errors
-    /// [`CheckpointError::Newer`] if one was written by a newer release. If this release started from an older
-    /// checkpoint, the log after it would contain entries that this release doesn't support.
+    /// [`CheckpointError::Newer`] if one was written by a newer release. If this release started from an
+    /// older checkpoint, the log after it would contain entries that this release doesn't support.
     pub fn load(&self) -> Result<Option<Loaded>, CheckpointError> {
         let mut found = None;
         let mut newer = None;
@@ -183,7 +184,8 @@ impl Checkpoints {
 
     /// Last log index that may be purged. `None` if nothing may be purged.
     pub fn log_covered(&self) -> Result<Option<u64>, CheckpointError> {
-        // Generation 0 is the state before the log's first entry, which has index 0. That entry must be kept for it.
+        // Generation 0 is the state before the log's first entry, which has index 0. That entry must be kept
+        // for it.
         Ok(self.engine.log_index_kept()?.filter(|index| *index > 0))
     }
 }
@@ -197,7 +199,8 @@ fn count_bytes(step: Step, progress: Progress<'_>) -> impl FnMut(&Chunk) + '_ {
     }
 }
 
-/// Refuses a checkpoint of a newer release. Ignores an invalid header, because [`restore_state`] reports that.
+/// Refuses a checkpoint of a newer release. Ignores an invalid header, because [`restore_state`] reports
+/// that.
 fn check_release(header: &Header) -> Result<(), String> {
     let Ok(meta) = Meta::decode(header.meta.clone()) else {
         return Ok(());

@@ -36,8 +36,8 @@ pub struct ReceivedState {
 pub struct NewestCheckpoint {
     /// Length of the log's stream at the time of the checkpoint, in bytes.
     stream_bytes: u64,
-    /// The same for the checkpoint before it. After a start that is unknown, and `stream_bytes` is used, which is no
-    /// less.
+    /// The same for the checkpoint before it. After a start that is unknown, and `stream_bytes` is used,
+    /// which is no less.
     older_stream_bytes: u64,
     /// Log index of the checkpoint. 0 for generation 0.
     position: u64,
@@ -81,8 +81,8 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// Runs until `stop` receives a message. Then it writes a last checkpoint, if enough was logged. If the other end
-    /// of `stop` is dropped instead, the node has ended, and no checkpoint is begun any more.
+    /// Runs until `stop` receives a message. Then it writes a last checkpoint, if enough was logged. If the
+    /// other end of `stop` is dropped instead, the node has ended, and no checkpoint is begun any more.
     pub async fn run(mut self, mut stop: oneshot::Receiver<()>) {
         let mut due_check = tokio::time::interval(DUE_CHECK_INTERVAL);
         due_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -120,12 +120,13 @@ impl CheckpointWriter {
 
     /// Writes a checkpoint of the applied state, and purges the log before it. Returns its log position.
     async fn write(&mut self) -> Result<u64, Arc<str>> {
-        // Reads the length of the stream first. Entries that arrive meanwhile count toward the next checkpoint.
+        // Reads the length of the stream first. Entries that arrive meanwhile count toward the next
+        // checkpoint.
         let stream_bytes = self.log.state().stream_bytes;
         let applied = self.consensus.applied().borrow().clone();
         let position = applied.position.map_or(0, |position| position.index);
-        // A state received from another node may be written already, but not published yet. No older state may be
-        // written after it.
+        // A state received from another node may be written already, but not published yet. No older state
+        // may be written after it.
         if position <= self.newest.position {
             return Ok(self.newest.position);
         }
@@ -135,7 +136,8 @@ impl CheckpointWriter {
         Ok(position)
     }
 
-    /// Writes a checkpoint of `applied`, and records its duration. Returns the last log index that may be purged then.
+    /// Writes a checkpoint of `applied`, and records its duration. Returns the last log index that may be
+    /// purged then.
     async fn write_timed(&mut self, applied: Applied, stream_bytes: u64) -> Result<Option<u64>, Arc<str>> {
         let position = applied.position.map_or(0, |position| position.index);
         let began = self.clock.monotonic();

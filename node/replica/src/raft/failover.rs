@@ -1,8 +1,9 @@
 //! Early election after the leader's connection has closed.
 //!
-//! Followers refuse votes for the time of the leader's lease. After that openraft waits for a random time as well, because
-//! silence may be a mere pause. A process that dies closes its connections, so its followers skip the random time and
-//! campaign in the order of their ids. They ask for pre-votes as always, so a mistake deposes no leader.
+//! Followers refuse votes for the time of the leader's lease. After that openraft waits for a random time as
+//! well, because silence may be a mere pause. A process that dies closes its connections, so its followers
+//! skip the random time and campaign in the order of their ids. They ask for pre-votes as always, so a
+//! mistake deposes no leader.
 
 use std::sync::Arc;
 

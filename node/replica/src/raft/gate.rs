@@ -1,7 +1,7 @@
 //! Checks that every request of a peer must pass.
 //!
-//! [`admit`] compares the cluster id, and the node id that the request is addressed to. A [`Gate`] checks the sender:
-//! whether it is known, and whether its boot number shows that it runs on an old copy of its disk.
+//! [`admit`] compares the cluster id, and the node id that the request is addressed to. A [`Gate`] checks the
+//! sender: whether it is known, and whether its boot number shows that it runs on an old copy of its disk.
 
 use std::fmt::Debug;
 
@@ -16,11 +16,11 @@ use crate::startup::identity::Identity;
 #[error("{0}")]
 pub struct PeerRefusal(pub String);
 
-/// Decides which peers are accepted. Also receives the current members and feature level, which may exclude a peer or this
-/// node.
+/// Decides which peers are accepted. Also receives the current members and feature level, which may exclude a
+/// peer or this node.
 pub trait Gate: Send + Sync + Debug {
-    /// Accepts a sender that is known, unless its boot number is lower than the last one received. Called for each
-    /// unary call and at the start of each stream. Must not block.
+    /// Accepts a sender that is known, unless its boot number is lower than the last one received. Called for
+    /// each unary call and at the start of each stream. Must not block.
     fn admit(&self, header: &proto::Header) -> Result<(), PeerRefusal>;
 
     /// Receives the members after this node's log has changed them. Must not block.
@@ -30,8 +30,8 @@ pub trait Gate: Send + Sync + Debug {
     fn rules_are(&self, rules: u32);
 }
 
-/// Creates the header of a request: cluster, sender with its boot number, and receiver. The receiver checks it with
-/// [`admit`].
+/// Creates the header of a request: cluster, sender with its boot number, and receiver. The receiver checks
+/// it with [`admit`].
 pub fn header(own: Identity, boot_number: u64, to: u64) -> proto::Header {
     proto::Header { cluster_id: own.cluster.to_bytes(), from: own.node, to, boot: boot_number }
 }

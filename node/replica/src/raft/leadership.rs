@@ -1,5 +1,5 @@
-//! Leader of the cluster as this node sees it, transfer of leadership, and the cluster time that a leader sends with
-//! its messages.
+//! Leader of the cluster as this node sees it, transfer of leadership, and the cluster time that a leader
+//! sends with its messages.
 
 use std::{
     collections::BTreeMap,
@@ -48,8 +48,8 @@ pub struct Leader {
     pub term: u64,
 }
 
-/// Contact between the leader and its followers: the last message of the leader, and the cluster time that is sent with
-/// entries and heartbeats. Shared by the Raft client, the Raft service and the registry.
+/// Contact between the leader and its followers: the last message of the leader, and the cluster time that is
+/// sent with entries and heartbeats. Shared by the Raft client, the Raft service and the registry.
 #[derive(Debug)]
 pub(super) struct LeaderContact {
     timing: Timing,
@@ -91,10 +91,11 @@ impl LeaderContact {
         self.heartbeats_paused.load(Ordering::Relaxed)
     }
 
-    /// Returns the cluster time to send as the leader of `term`, in milliseconds. 0 if this node has set none in that
-    /// term.
+    /// Returns the cluster time to send as the leader of `term`, in milliseconds. 0 if this node has set none
+    /// in that term.
     ///
-    /// The time of an earlier term is not sent again. [`record_leader`](Self::record_leader) gives the reason.
+    /// The time of an earlier term is not sent again. [`record_leader`](Self::record_leader) gives the
+    /// reason.
     pub(super) fn time_of_term(&self, term: u64) -> u64 {
         match *self.own_time.lock() {
             (of, time_ms) if of == term => time_ms,
@@ -104,9 +105,9 @@ impl LeaderContact {
 
     /// Records a message of the leader of `term`, with its cluster time.
     ///
-    /// Only the time of the newest leader counts. An earlier leader may have sent a later time that reached only this
-    /// node. The new leader's clock started without that time and has set deadlines since. They would expire too early
-    /// if the old time counted again.
+    /// Only the time of the newest leader counts. An earlier leader may have sent a later time that reached
+    /// only this node. The new leader's clock started without that time and has set deadlines since. They
+    /// would expire too early if the old time counted again.
     pub(super) fn record_leader(&self, term: u64, time_ms: u64) {
         let mut heard = self.last_contact.lock();
         let time_ms = match *heard {
@@ -154,15 +155,15 @@ pub enum TransferError {
 }
 
 impl Consensus {
-    /// Watches the current leader. `None` while this node knows none. Another leader that failed or lost its connection
-    /// is still named for at most an election timeout. A leader that lost its connection still names itself: see
-    /// [`majority_heard`](Self::majority_heard).
+    /// Watches the current leader. `None` while this node knows none. Another leader that failed or lost its
+    /// connection is still named for at most an election timeout. A leader that lost its connection still
+    /// names itself: see [`majority_heard`](Self::majority_heard).
     pub fn leader(&self) -> watch::Receiver<Option<Leader>> {
         self.leader.clone()
     }
 
-    /// Time since each member last responded to this leader. `None` for a member that hasn't responded since this node
-    /// became leader. This node itself is included, with zero. Empty if this node isn't the leader.
+    /// Time since each member last responded to this leader. `None` for a member that hasn't responded since
+    /// this node became leader. This node itself is included, with zero. Empty if this node isn't the leader.
     pub fn contacts(&self) -> BTreeMap<u64, Option<Duration>> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let Some(heartbeat) = metrics.heartbeat else {
@@ -195,11 +196,11 @@ impl Consensus {
         self.contact.since_last_contact()
     }
 
-    /// Time since a majority of the voters, this node included, last confirmed this node as their leader. `None` if it
-    /// isn't the leader, or if no majority has confirmed it yet. Zero if it is the only voter.
+    /// Time since a majority of the voters, this node included, last confirmed this node as their leader.
+    /// `None` if it isn't the leader, or if no majority has confirmed it yet. Zero if it is the only voter.
     ///
-    /// In Raft, a leader without contact to the other servers remains leader until it learns of a new one. Only this
-    /// value shows that it has lost its majority.
+    /// In Raft, a leader without contact to the other servers remains leader until it learns of a new one.
+    /// Only this value shows that it has lost its majority.
     pub fn majority_heard(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         // A short borrow, which blocks openraft for less time than a copy of all metrics takes.
@@ -213,8 +214,8 @@ impl Consensus {
         metrics.last_quorum_acked.as_ref().map(|acked| acked.elapsed())
     }
 
-    /// Returns true if this node is in contact with its cluster: it knows a leader, or it is the leader and a majority
-    /// responded within the last election timeout.
+    /// Returns true if this node is in contact with its cluster: it knows a leader, or it is the leader and a
+    /// majority responded within the last election timeout.
     pub fn hears_cluster(&self) -> bool {
         let leader = self.leader.borrow().as_ref().map(|leader| leader.id);
         leader.is_some_and(|leader| {
@@ -230,8 +231,8 @@ impl Consensus {
         voters.filter_map(|id| Some((id, members.get_node(&id)?.clone()))).collect()
     }
 
-    /// Greatest cluster time received from the newest leader. If this node becomes leader, its own clock must not start
-    /// lower.
+    /// Greatest cluster time received from the newest leader. If this node becomes leader, its own clock must
+    /// not start lower.
     pub fn heard_time(&self) -> Time {
         Time(self.contact.leader_time_ms())
     }
@@ -242,8 +243,8 @@ impl Consensus {
         self.heard_time().max(Time(own_ms))
     }
 
-    /// Sets the cluster time that this node, as the leader of `term`, sends with its entries and heartbeats from now
-    /// on.
+    /// Sets the cluster time that this node, as the leader of `term`, sends with its entries and heartbeats
+    /// from now on.
     pub fn tell_time(&self, term: u64, time: Time) {
         *self.contact.own_time.lock() = (term, time.0);
     }
@@ -316,8 +317,8 @@ pub(super) async fn follow(publisher: LeadershipPublisher) {
     }
 }
 
-/// Publishes the leader, the members and the feature level until Raft ends. Runs after each change in Raft, and at
-/// least once per heartbeat interval, because a silent leader causes no change.
+/// Publishes the leader, the members and the feature level until Raft ends. Runs after each change in Raft,
+/// and at least once per heartbeat interval, because a silent leader causes no change.
 async fn publish(publisher: LeadershipPublisher) {
     let LeadershipPublisher { raft, cluster, contact, links, observer, gate, applied, leader_sender } =
         publisher;
@@ -369,8 +370,8 @@ async fn publish(publisher: LeadershipPublisher) {
     }
 }
 
-/// Time since a majority last responded to this leader. Zero if this node isn't the leader, or is the only voter.
-/// `began` keeps the term that it leads, and the start of that term.
+/// Time since a majority last responded to this leader. Zero if this node isn't the leader, or is the only
+/// voter. `began` keeps the term that it leads, and the start of that term.
 fn unanswered(
     raft: &openraft::Raft<Types, StateMachine>,
     seen: &RaftServerMetrics<Types>,
@@ -396,8 +397,8 @@ fn unanswered(
 enum MemberRole {
     Learner,
     Voter,
-    /// The server isn't a member, or a membership change is in its joint phase. Then the votes of the old members are
-    /// still needed. If one of them is lost now, there may be no leader any more.
+    /// The server isn't a member, or a membership change is in its joint phase. Then the votes of the old
+    /// members are still needed. If one of them is lost now, there may be no leader any more.
     Other,
 }
 

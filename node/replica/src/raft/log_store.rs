@@ -1,8 +1,9 @@
 //! Stores openraft's log and vote in a [`LogStore`].
 //!
-//! Writes reach the log in the order in which openraft submits them. Only a vote and a truncation are awaited here.
-//! Entries are acknowledged by a callback, which the log's own thread calls after the flush. Raft's thread never waits
-//! for a disk: it reads the newest entries from the log's memory, and older ones on a blocking thread.
+//! Writes reach the log in the order in which openraft submits them. Only a vote and a truncation are awaited
+//! here. Entries are acknowledged by a callback, which the log's own thread calls after the flush. Raft's
+//! thread never waits for a disk: it reads the newest entries from the log's memory, and older ones on a
+//! blocking thread.
 
 use std::{
     fmt::Debug,
@@ -33,8 +34,8 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct RaftLog {
     store: Arc<dyn LogStore>,
-    /// Index after the last entry that openraft has appended since the start. The log has that entry, unless it has
-    /// refused it.
+    /// Index after the last entry that openraft has appended since the start. The log has that entry, unless
+    /// it has refused it.
     appended_end: Arc<Mutex<u64>>,
     home: RaftHome,
 }
@@ -55,8 +56,8 @@ impl RaftLog {
         self.store.submit(write, Box::new(done));
     }
 
-    /// Submits a write without waiting until it is durable. Only its order matters. If it fails, the log's fatal hook
-    /// ends the node.
+    /// Submits a write without waiting until it is durable. Only its order matters. If it fails, the log's
+    /// fatal hook ends the node.
     async fn submit_in_order(&self, write: Write) {
         self.submit(write, |result| {
             if let Err(error) = result {
@@ -78,7 +79,8 @@ impl RaftLog {
         }
     }
 
-    /// Reads the existing entries of `range`: about `bytes_max` bytes at most, but at least one entry if there is one.
+    /// Reads the existing entries of `range`: about `bytes_max` bytes at most, but at least one entry if
+    /// there is one.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         let entries = if let Some(entries) = self.store.read_recent(range.clone(), bytes_max) {
             entries
@@ -92,11 +94,11 @@ impl RaftLog {
 
     /// Limits `range` to the entries that the log has at this moment.
     ///
-    /// Returns an error if the log has refused entries. openraft learns of the refusal only later, and would treat the
-    /// missing entries as applied.
+    /// Returns an error if the log has refused entries. openraft learns of the refusal only later, and would
+    /// treat the missing entries as applied.
     fn clamp(&self, range: &impl RangeBounds<u64>) -> io::Result<Range<u64>> {
-        // Reads both under one lock. An append changes the log first and then `appended_end`, a truncation the other
-        // way round.
+        // Reads both under one lock. An append changes the log first and then `appended_end`, a truncation
+        // the other way round.
         let appended_end = self.appended_end.lock();
         let appended = *appended_end;
         let state = self.store.state();
@@ -227,8 +229,8 @@ impl RaftLogStorage<Types> for RaftLog {
         Ok(())
     }
 
-    /// Waits until the truncation is durable, which is acceptable because it is rare. A follower's response may depend
-    /// on the removed entries being gone, so they must not reappear after a crash.
+    /// Waits until the truncation is durable, which is acceptable because it is rare. A follower's response
+    /// may depend on the removed entries being gone, so they must not reappear after a crash.
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let end = last.map_or(0, |last| last.index + 1);
         {

@@ -1,9 +1,9 @@
-//! Members of the cluster as its leader sees them, and changes of the membership. Changes go through the log, one at a
-//! time.
+//! Members of the cluster as its leader sees them, and changes of the membership. Changes go through the log,
+//! one at a time.
 //!
 //! [`crate::members`] decides on the changes. openraft changes the set of voters with two log entries (joint
-//! consensus). If the leader fails between them, both sets of voters stay in force until the next leader applies
-//! [`Change::Finish`].
+//! consensus). If the leader fails between them, both sets of voters stay in force until the next leader
+//! applies [`Change::Finish`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -110,8 +110,8 @@ pub enum Change {
 /// Error of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// This node isn't the leader. Either nothing was proposed, or the change is in its joint phase and the next leader
-    /// completes it.
+    /// This node isn't the leader. Either nothing was proposed, or the change is in its joint phase and the
+    /// next leader completes it.
     #[error("this node does not lead")]
     NotLeader,
     /// Another change is in progress, or was a moment ago. Nothing was proposed.
@@ -187,8 +187,8 @@ impl Consensus {
         Roster::of(cluster, &metrics.membership_config)
     }
 
-    /// Changes the members, and waits until the change is committed. `decide` chooses the change from the current state
-    /// of the members. If it returns an error instead, nothing is changed.
+    /// Changes the members, and waits until the change is committed. `decide` chooses the change from the
+    /// current state of the members. If it returns an error instead, nothing is changed.
     pub async fn change_members<T>(
         &self,
         decide: impl FnOnce(&MembersView) -> Result<Change, T>,

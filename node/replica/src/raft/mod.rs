@@ -85,8 +85,8 @@ pub struct ConsensusParts {
     pub identity: Identity,
     /// Number of starts of this server, the current one included.
     pub boot_number: u64,
-    /// First voters of a new cluster. Set only on the node that creates it. Without this value, a node with an unused
-    /// log waits until a leader contacts it. A node with a used log ignores this value.
+    /// First voters of a new cluster. Set only on the node that creates it. Without this value, a node with
+    /// an unused log waits until a leader contacts it. A node with a used log ignores this value.
     pub first_voters: Option<BTreeMap<u64, Peer>>,
     /// Connections to the other servers.
     pub links: Arc<Links>,
@@ -309,8 +309,8 @@ impl Consensus {
         self.service.clone()
     }
 
-    /// Proposes an entry. `answer` is called with the results of its requests, on the task that applies entries. If
-    /// Raft ends first, `answer` is dropped without being called.
+    /// Proposes an entry. `answer` is called with the results of its requests, on the task that applies
+    /// entries. If Raft ends first, `answer` is dropped without being called.
     pub async fn propose(
         &self,
         entry: Bytes,
@@ -323,7 +323,8 @@ impl Consensus {
         written.map_err(|_| ProposeError::Ended)
     }
 
-    /// Returns the read index: a linearizable read that starts now must wait until the entry at this index is applied.
+    /// Returns the read index: a linearizable read that starts now must wait until the entry at this index is
+    /// applied.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         use openraft::errors::LinearizableReadError as E;
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
@@ -347,7 +348,8 @@ impl Consensus {
     /// Returns the current status of Raft.
     pub fn status(&self) -> RaftStatus {
         let metrics = self.raft.metrics();
-        // openraft can't publish its metrics during this borrow, which is shorter than one for a clone of them.
+        // openraft can't publish its metrics during this borrow, which is shorter than one for a clone of
+        // them.
         let metrics = metrics.borrow_watched();
         let members = &metrics.membership_config;
         let role = match metrics.state {
@@ -392,9 +394,9 @@ impl Consensus {
         }
     }
 
-    /// Reports a checkpoint to openraft and purges the log up to and including `covered`. Entries that a lagging member
-    /// still needs are kept. But if `exceeds_log_limit` is set, too much log is kept already: it is purged all the same,
-    /// and the member gets a snapshot.
+    /// Reports a checkpoint to openraft and purges the log up to and including `covered`. Entries that a
+    /// lagging member still needs are kept. But if `exceeds_log_limit` is set, too much log is kept already:
+    /// it is purged all the same, and the member gets a snapshot.
     pub async fn checkpointed(
         &self,
         applied: &Applied,
@@ -418,17 +420,17 @@ impl Consensus {
         let covered = if exceeds_log_limit { covered } else { self.unneeded(covered) };
         if let Some(covered) = covered {
             self.raft.trigger().purge_log(covered).await.map_err(ended)?;
-            // Usually done at once. It takes longer while the entries to be purged are being sent to a follower. Then
-            // nothing waits for it.
+            // Usually done at once. It takes longer while the entries to be purged are being sent to a
+            // follower. Then nothing waits for it.
             let purged = |metrics: &RaftMetrics<Types>| metrics.purged.index() >= Some(covered);
             let _ = self.raft.wait(Some(PURGE_TIMEOUT)).metrics(purged, "the log is purged").await;
         }
         Ok(())
     }
 
-    /// Returns the last index up to `covered` that no other member needs. A member needs the entries after its last
-    /// one. If it is receiving a snapshot, it needs the entries after that. A member that needs purged entries gets a
-    /// snapshot, so it needs no log.
+    /// Returns the last index up to `covered` that no other member needs. A member needs the entries after
+    /// its last one. If it is receiving a snapshot, it needs the entries after that. A member that needs
+    /// purged entries gets a snapshot, so it needs no log.
     fn unneeded(&self, covered: Option<u64>) -> Option<u64> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let purged = metrics.purged.index();
@@ -439,8 +441,8 @@ impl Consensus {
         needing.chain(offered).fold(covered, Option::min)
     }
 
-    /// Drops the snapshot that was kept for lagging members once none of them fetches it any more. Also drops a partly
-    /// received snapshot whose transfer wasn't resumed.
+    /// Drops the snapshot that was kept for lagging members once none of them fetches it any more. Also drops
+    /// a partly received snapshot whose transfer wasn't resumed.
     pub fn drop_expired_snapshots(&self) {
         self.offers.held();
         self.snapshot_receiver.drop_expired();
@@ -511,8 +513,8 @@ fn config(timing: Timing) -> Config {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
-        // With a probe, openraft would pause heartbeats as soon as the leader lease ends. `Timing::sends_heartbeats`
-        // waits longer.
+        // With a probe, openraft would pause heartbeats as soon as the leader lease ends.
+        // `Timing::sends_heartbeats` waits longer.
         quorum_loss_probe_interval: None,
         ..Config::default()
     }

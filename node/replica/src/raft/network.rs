@@ -1,8 +1,8 @@
-//! Sends openraft's requests to the other servers. Entries ([`super::append`]) and snapshots are streams. All other
-//! requests are single calls on the connection for heartbeats, which never carries anything large.
+//! Sends openraft's requests to the other servers. Entries ([`super::append`]) and snapshots are streams. All
+//! other requests are single calls on the connection for heartbeats, which never carries anything large.
 //!
-//! An unreachable peer is always an error, for a pre-vote too. Nothing here grants a vote or acknowledges an entry on
-//! behalf of a peer.
+//! An unreachable peer is always an error, for a pre-vote too. Nothing here grants a vote or acknowledges an
+//! entry on behalf of a peer.
 
 use std::{fmt, future::Future, iter, sync::Arc, time::Duration};
 
@@ -44,8 +44,8 @@ use crate::{
 /// Interval between two attempts to reach a peer.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// openraft drops a heartbeat at its deadline. The call ends this much earlier, so that a missing response is still
-/// recorded for the connection.
+/// openraft drops a heartbeat at its deadline. The call ends this much earlier, so that a missing response is
+/// still recorded for the connection.
 const HEARTBEAT_MARGIN: Duration = Duration::from_millis(5);
 
 /// State that the clients of all peers share.
@@ -112,7 +112,8 @@ impl PeerClient {
     /// gRPC client on the connection for `lane`.
     pub(super) fn client(&self, lane: Lane) -> (Link, RaftClient<Channel>) {
         let links = &self.network.links;
-        // openraft keeps its clients when the log changes an address, so the address is looked up for each call.
+        // openraft keeps its clients when the log changes an address, so the address is looked up for each
+        // call.
         let link = links.get(lane, &links.addresses().current(self.target, &self.peer.address));
         let client = RaftClient::new(link.channel.clone()).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         (link, client)
@@ -195,8 +196,8 @@ impl NetStreamAppend<Types> for PeerClient {
                     );
                     return Err(self.unreachable(status.into()).into());
                 }
-                // Uses all available time. On a busy machine, a late response keeps a leader that would otherwise step
-                // down.
+                // Uses all available time. On a busy machine, a late response keeps a leader that would
+                // otherwise step down.
                 let within = option.hard_ttl().saturating_sub(HEARTBEAT_MARGIN);
                 let began = Instant::now();
                 let answer = self.heartbeat(heartbeat, within).await;

@@ -6,17 +6,18 @@
 //! recover ──► the same directory, as the first server of a new cluster with this state
 //! ```
 //!
-//! All entries of the survivor's log are applied, even those that it doesn't know to be committed. Some of these may
-//! have been acknowledged, because a follower learns of a commit a moment later. Others were never acknowledged, and
-//! take effect now. Clients must expect that: the outcome of a request is unknown until its response arrives.
+//! All entries of the survivor's log are applied, even those that it doesn't know to be committed. Some of
+//! these may have been acknowledged, because a follower learns of a commit a moment later. Others were never
+//! acknowledged, and take effect now. Clients must expect that: the outcome of a request is unknown until its
+//! response arrives.
 //!
-//! Of several survivors, the one whose last entry has the greatest (term, index) has all committed entries that any of
-//! them has. Raft elects its leaders by the same rule. So [`assess`] refuses the others.
+//! Of several survivors, the one whose last entry has the greatest (term, index) has all committed entries
+//! that any of them has. Raft elects its leaders by the same rule. So [`assess`] refuses the others.
 //!
 //! The new cluster has an id of its own, so no server of the old one can vote in it.
-//! [`State::resumed`](spine_core::State::resumed) skips indexes and revisions, so that clients notice a possible loss.
-//! The directory changes to the new cluster in one atomic step ([`mod@switch`]). The servers of the new cluster inform
-//! those of the old one that their cluster was abandoned ([`Lineage`]).
+//! [`State::resumed`](spine_core::State::resumed) skips indexes and revisions, so that clients notice a
+//! possible loss. The directory changes to the new cluster in one atomic step ([`mod@switch`]). The servers
+//! of the new cluster inform those of the old one that their cluster was abandoned ([`Lineage`]).
 
 mod assessment;
 pub(crate) mod switch;
@@ -47,8 +48,8 @@ use crate::{
     world::World,
 };
 
-/// Number of indexes and revisions that a recovered or restored cluster skips. At 20,000 writes per second, they cover
-/// 14 hours of writes that the survivor, or the snapshot, may lack.
+/// Number of indexes and revisions that a recovered or restored cluster skips. At 20,000 writes per second,
+/// they cover 14 hours of writes that the survivor, or the snapshot, may lack.
 pub const NUMBERS_SKIPPED: u64 = 1_000_000_000;
 
 /// Bytes of the log that are read and applied at a time.
@@ -105,8 +106,8 @@ pub struct Member {
     pub peer_address: String,
     /// True for a voter, false for a learner.
     pub votes: bool,
-    /// Durable state that it last reported to the survivor. `None` for the survivor itself, and for a member that never
-    /// reported any.
+    /// Durable state that it last reported to the survivor. `None` for the survivor itself, and for a member
+    /// that never reported any.
     pub said: Option<ReportedState>,
 }
 
@@ -151,8 +152,8 @@ pub struct Recovered {
     pub aside: String,
 }
 
-/// Reads the data of a stopped server in `directory`, and keeps the directory locked. `None` if no server has used it.
-/// Blocks on the disk.
+/// Reads the data of a stopped server in `directory`, and keeps the directory locked. `None` if no server has
+/// used it. Blocks on the disk.
 ///
 /// # Errors
 /// A server is running in the directory, or the data is damaged or inconsistent.
@@ -184,8 +185,8 @@ pub fn inspect(
     Ok(Some(InspectedServer { stopped, survivor, state }))
 }
 
-/// Describes a server by the state of its log and its checkpoint, without reading log entries. Leaves the other fields
-/// empty.
+/// Describes a server by the state of its log and its checkpoint, without reading log entries. Leaves the
+/// other fields empty.
 fn describe_storage(stopped: &StoppedServer) -> Result<Survivor, StartError> {
     let LogState { vote, committed, last, purged, .. } = stopped.log.state();
     let vote = vote.as_deref().map(wire::decode_vote).transpose();
@@ -200,7 +201,8 @@ fn describe_storage(stopped: &StoppedServer) -> Result<Survivor, StartError> {
         starts: 0,
         term: vote.map(|vote| vote.leader_id.term),
         last: last.max(purged).map(|last| LogEnd { term: last.term, index: last.index }),
-        // Entries in a checkpoint were applied, and purged entries were in a checkpoint, so both are committed.
+        // Entries in a checkpoint were applied, and purged entries were in a checkpoint, so both are
+        // committed.
         committed: index(committed).max(index(purged)).max(checkpoint),
         checkpoint,
         index: 0,
@@ -256,8 +258,8 @@ impl InspectedServer {
         &self.survivor
     }
 
-    /// Turns the directory into that of the only server of a new cluster, which continues from this state. The old data
-    /// is kept in a subdirectory. Blocks on the disk.
+    /// Turns the directory into that of the only server of a new cluster, which continues from this state.
+    /// The old data is kept in a subdirectory. Blocks on the disk.
     ///
     /// # Errors
     /// Errors of the disk. The directory is then unchanged, or the next start completes the recovery.
@@ -307,8 +309,8 @@ impl InspectedServer {
 
 /// Position after which the new cluster's log begins.
 ///
-/// The log begins after entries that no server has. So a joining server gets the state as a snapshot, and doesn't
-/// mistake the log for a complete one.
+/// The log begins after entries that no server has. So a joining server gets the state as a snapshot, and
+/// doesn't mistake the log for a complete one.
 fn log_begins_after(survivor: &Survivor) -> Position {
     Position {
         // Term 0, so that the entries of every leader come later.

@@ -1,8 +1,8 @@
 //! Members of a cluster, as of one log entry.
 //!
-//! A committed roster is final, so servers may pass it on. They send each other the newest committed one that they
-//! know. So a server that was offline learns which members joined or left meanwhile, and accepts the new ones, before
-//! its own log has the entries.
+//! A committed roster is final, so servers may pass it on. They send each other the newest committed one that
+//! they know. So a server that was offline learns which members joined or left meanwhile, and accepts the new
+//! ones, before its own log has the entries.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -43,8 +43,8 @@ pub struct Rosters {
 const LOOKED_THROUGH_BYTES: usize = 4 << 20;
 
 impl Rosters {
-    /// Reads the members from a server's disk: the newest of `base`, which is committed, of the checkpoint, and of the
-    /// log after it. Blocks on the disk.
+    /// Reads the members from a server's disk: the newest of `base`, which is committed, of the checkpoint,
+    /// and of the log after it. Blocks on the disk.
     pub(crate) fn on_disk(
         base: Roster,
         checkpoint: &Applied,
@@ -131,8 +131,8 @@ impl Roster {
         Some(Self { cluster, at: Some(at), members: membership.nodes().map(member).collect() })
     }
 
-    /// Describes these members as the bootstrap of the cluster. For a server that has no record of the bootstrap, because
-    /// it joined later or created the cluster alone.
+    /// Describes these members as the bootstrap of the cluster. For a server that has no record of the
+    /// bootstrap, because it joined later or created the cluster alone.
     pub fn as_bootstrap(&self) -> ClusterBootstrap {
         let members = self.members.iter();
         ClusterBootstrap {

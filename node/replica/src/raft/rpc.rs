@@ -1,5 +1,5 @@
-//! Conversion between the messages of `raft.proto` and openraft's types. Functions named `…_message` create a message,
-//! those named `message_…` read one.
+//! Conversion between the messages of `raft.proto` and openraft's types. Functions named `…_message` create a
+//! message, those named `message_…` read one.
 
 use bytes::Bytes;
 use openraft::{
@@ -36,8 +36,8 @@ pub(super) fn append_message(
     }
 }
 
-/// Reads an append request. Its entries are copied, because tonic decodes them as slices of its read buffer, and an
-/// entry that is kept would keep the whole buffer.
+/// Reads an append request. Its entries are copied, because tonic decodes them as slices of its read buffer,
+/// and an entry that is kept would keep the whole buffer.
 pub(super) fn message_append(
     message: proto::AppendRequest,
 ) -> Result<AppendEntriesRequest<Types>, Malformed> {

@@ -1,8 +1,8 @@
 //! Raft service: handles the Raft requests of other servers.
 //!
-//! openraft seeds its random numbers for each task that it spawns. A handler runs in a task of hyper, which has no
-//! seed. openraft would panic there when it spawns a task or draws a number. So each handler runs in a scope with a new
-//! seed.
+//! openraft seeds its random numbers for each task that it spawns. A handler runs in a task of hyper, which
+//! has no seed. openraft would panic there when it spawns a task or draws a number. So each handler runs in a
+//! scope with a new seed.
 
 use std::{collections::VecDeque, fmt, future::Future, sync::Arc};
 
@@ -88,9 +88,9 @@ impl RaftHandler {
         gate::admit(self.0.identity, &*self.0.gate, header)
     }
 
-    /// Handles a heartbeat. openraft responds once everything before it is flushed. A leader that only asks whether it
-    /// is still the leader needn't wait for that. So it gets its response as soon as openraft has accepted it, unless
-    /// openraft has another response by then.
+    /// Handles a heartbeat. openraft responds once everything before it is flushed. A leader that only asks
+    /// whether it is still the leader needn't wait for that. So it gets its response as soon as openraft has
+    /// accepted it, unless openraft has another response by then.
     async fn append_heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
@@ -181,8 +181,8 @@ impl raft_server::Raft for RaftHandler {
         &self,
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<AppendResponses>, Status> {
-        // Sends the response headers now. A leader that had to wait for them until the first response would wait
-        // forever.
+        // Sends the response headers now. A leader that had to wait for them until the first response would
+        // wait forever.
         let server = self.clone();
         let answers = self.scoped(async move { server.append_stream(request.into_inner()) }).await;
         Ok(Response::new(answers))

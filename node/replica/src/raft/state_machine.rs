@@ -1,9 +1,10 @@
 //! State machine: applies committed entries, and publishes the new state.
 //!
-//! openraft passes batches of committed entries, on its own runtime. [`StateMachine`] forwards them to the [`Applier`],
-//! a task on the node's main runtime, and waits for it without blocking a thread. The applier decodes and applies the
-//! entries, publishes the new state and its events to the hub, and only then sends the responses. So a client that has
-//! its response also finds the state that belongs to it. Watches are woken last.
+//! openraft passes batches of committed entries, on its own runtime. [`StateMachine`] forwards them to the
+//! [`Applier`], a task on the node's main runtime, and waits for it without blocking a thread. The applier
+//! decodes and applies the entries, publishes the new state and its events to the hub, and only then sends
+//! the responses. So a client that has its response also finds the state that belongs to it. Watches are
+//! woken last.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,8 +34,8 @@ use super::{
 };
 use crate::{digests::Marks, metrics_sink::NodeMetrics, startup::StartError, trace::AppliedBatch};
 
-/// Maximum number of entries, and of requests in them, that are applied between two publications. A response waits for
-/// no more than those, and for the rest of the last entry.
+/// Maximum number of entries, and of requests in them, that are applied between two publications. A response
+/// waits for no more than those, and for the rest of the last entry.
 const BATCH_ENTRIES: usize = 64;
 const BATCH_REQUESTS: usize = 1_024;
 /// Maximum number of batches and received snapshots that wait for the applier.
@@ -113,7 +114,8 @@ pub(super) struct Applier {
     progress: Arc<ApplyProgress>,
 }
 
-/// Creates a state machine that begins with `applied`, and its applier. `checkpointed` has the newest checkpoint.
+/// Creates a state machine that begins with `applied`, and its applier. `checkpointed` has the newest
+/// checkpoint.
 pub(super) fn pair(
     applied: Applied,
     marks: Arc<Marks>,
@@ -316,8 +318,8 @@ fn apply(next: &mut Applied, entry: RaftEntry, events: &mut Vec<Event>) -> io::R
     }
 }
 
-/// Decodes the log entry at `position`, and checks that this release supports it. To be called for each entry before it
-/// is applied: an unsupported entry would lead to another state than on the other servers.
+/// Decodes the log entry at `position`, and checks that this release supports it. To be called for each entry
+/// before it is applied: an unsupported entry would lead to another state than on the other servers.
 ///
 /// # Errors
 /// The reason why it can't be applied, and what to do.

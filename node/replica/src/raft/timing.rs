@@ -1,5 +1,5 @@
-//! Heartbeat interval, election timeout and the times that depend on them. All follow from the longest round trip
-//! between two servers.
+//! Heartbeat interval, election timeout and the times that depend on them. All follow from the longest round
+//! trip between two servers.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
 
 /// Times by which the servers of a cluster detect that another one is lost.
 ///
-/// Servers of one cluster may have different times. The leader then sends heartbeats at the shortest interval that any
-/// member needs.
+/// Servers of one cluster may have different times. The leader then sends heartbeats at the shortest interval
+/// that any member needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     round_trip: Duration,
@@ -36,19 +36,20 @@ impl Timing {
         self.round_trip
     }
 
-    /// Interval between two heartbeats of the leader. A heartbeat without a response within this time counts as lost.
+    /// Interval between two heartbeats of the leader. A heartbeat without a response within this time counts
+    /// as lost.
     pub fn heartbeat(self) -> Duration {
         (self.round_trip * 3 / 2).max(HEARTBEAT_MIN)
     }
 
-    /// Shortest and longest random delay that openraft adds to the leader lease before a follower campaigns. The
-    /// longest one is also the length of the lease.
+    /// Shortest and longest random delay that openraft adds to the leader lease before a follower campaigns.
+    /// The longest one is also the length of the lease.
     pub(super) fn campaign_after(self) -> (Duration, Duration) {
         (self.heartbeat() * 3 / 2, self.heartbeat() * 3)
     }
 
-    /// Election timeout. A follower without contact to a leader for this time campaigns. Another server that was silent
-    /// for this time counts as not responding.
+    /// Election timeout. A follower without contact to a leader for this time campaigns. Another server that
+    /// was silent for this time counts as not responding.
     pub fn election_timeout(self) -> Duration {
         self.heartbeat() * 6
     }
@@ -58,24 +59,26 @@ impl Timing {
         self.heartbeat() * 3
     }
 
-    /// Silence after which the leader considers a member lost. Another server must run the member's checks within 3 s
-    /// of its failure. If the member was the leader, an election comes first. The checks then start spread over half a
-    /// second.
+    /// Silence after which the leader considers a member lost. Another server must run the member's checks
+    /// within 3 s of its failure. If the member was the leader, an election comes first. The checks then
+    /// start spread over half a second.
     pub fn lost_after(self) -> Duration {
         self.heartbeat() * 10
     }
 
-    /// Time after which a server without a leader, or a leader without a majority, stops serving. Elections are over by
-    /// then, even several in a row, and clients still wait.
+    /// Time after which a server without a leader, or a leader without a majority, stops serving. Elections
+    /// are over by then, even several in a row, and clients still wait.
     pub fn unready_after(self) -> Duration {
         self.heartbeat() * 30
     }
 
-    /// Returns true if a leader should send heartbeats when no majority has responded for the time `unanswered`.
+    /// Returns true if a leader should send heartbeats when no majority has responded for the time
+    /// `unanswered`.
     ///
-    /// Its messages may still arrive while the responses are lost. Heartbeats would then prevent the election of
-    /// another leader. So it alternates: it sends heartbeats for one election timeout, then none for one election
-    /// timeout. A pause of all followers that is shorter than an election timeout thus causes no election.
+    /// Its messages may still arrive while the responses are lost. Heartbeats would then prevent the election
+    /// of another leader. So it alternates: it sends heartbeats for one election timeout, then none for one
+    /// election timeout. A pause of all followers that is shorter than an election timeout thus causes no
+    /// election.
     pub(super) fn sends_heartbeats(self, unanswered: Duration) -> bool {
         let timeouts = unanswered.as_nanos() / self.election_timeout().as_nanos();
         timeouts.is_multiple_of(2)

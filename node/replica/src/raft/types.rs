@@ -1,7 +1,7 @@
 //! Types that configure openraft: log entries, votes, memberships and responses.
 //!
-//! openraft doesn't look into an entry. The content is a [`Payload`]: the bytes of a [`spine_core::Entry`], encoded
-//! once by the proposer. The same bytes are written to the log and sent to the followers.
+//! openraft doesn't look into an entry. The content is a [`Payload`]: the bytes of a [`spine_core::Entry`],
+//! encoded once by the proposer. The same bytes are written to the log and sent to the followers.
 
 use std::fmt::{self, Debug, Display};
 
@@ -87,8 +87,8 @@ pub struct Peer {
     pub address: String,
 }
 
-/// Callback for the result of a write. If openraft has no result, it drops the callback. That also drops everything
-/// that the closure owns, for example a channel, so the waiting caller notices.
+/// Callback for the result of a write. If openraft has no result, it drops the callback. That also drops
+/// everything that the closure owns, for example a channel, so the waiting caller notices.
 pub struct ResponseCallback<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ResponseCallback<T> {

@@ -1,5 +1,5 @@
-//! Encoding of votes, memberships and log positions, for the log and the network. They are protobuf messages, so that
-//! fields can be added. The payload of an entry is opaque here.
+//! Encoding of votes, memberships and log positions, for the log and the network. They are protobuf messages,
+//! so that fields can be added. The payload of an entry is opaque here.
 //!
 //! Functions named `…_message` create a message, those named `message_…` read one.
 
@@ -26,8 +26,8 @@ pub struct Malformed(pub &'static str);
 /// `spine_core::codec` writes. An entry without any bytes is the first one of a new leader.
 const MEMBERSHIP_FORMAT: [u8; 2] = [0xff, 0xff];
 
-/// Converts openraft's log id to a position in the log. The leader's node id is left out, because a term has only one
-/// leader.
+/// Converts openraft's log id to a position in the log. The leader's node id is left out, because a term has
+/// only one leader.
 pub(super) fn position(id: &LogId) -> Position {
     Position { term: id.leader_id.term, leader: 0, index: id.index }
 }

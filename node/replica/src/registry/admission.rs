@@ -1,5 +1,5 @@
-//! Admission of writes. Every write passes [`Admission::admit`] on the leader before it gets into an entry, whether a
-//! client of this server sent it or another server forwarded it.
+//! Admission of writes. Every write passes [`Admission::admit`] on the leader before it gets into an entry,
+//! whether a client of this server sent it or another server forwarded it.
 //!
 //! | checked | where |
 //! |---|---|
@@ -26,7 +26,8 @@ use crate::leader::Quota;
 
 /// Decides who the author of a write is, and whether the write is allowed.
 pub(super) trait Authorizer: Debug + Send + Sync {
-    /// Authorizes a write of `requester` in `state`. The task that makes all entries calls this, so it must not block.
+    /// Authorizes a write of `requester` in `state`. The task that makes all entries calls this, so it must
+    /// not block.
     ///
     /// # Errors
     /// Refusal for the client. Nothing is written then.
@@ -92,9 +93,9 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Checks requests that get into the next entry. Answers the clients of those that are refused, and returns the
-    /// others with their authors and rights. Those beyond the work of one entry return to `waiting`. A request that returns
-    /// to the queue is checked again.
+    /// Checks requests that get into the next entry. Answers the clients of those that are refused, and
+    /// returns the others with their authors and rights. Those beyond the work of one entry return to
+    /// `waiting`. A request that returns to the queue is checked again.
     pub(super) fn admit<Q: Authorized, A>(
         &self,
         batch: Vec<Pending<Q, A>>,
@@ -146,8 +147,8 @@ impl Admission {
     }
 }
 
-/// Takes back the last of the admitted requests if the entry would become too large with their authorizations. At least one
-/// request stays: the authorization of one is bounded.
+/// Takes back the last of the admitted requests if the entry would become too large with their
+/// authorizations. At least one request stays: the authorization of one is bounded.
 pub(super) fn take_excess<Q: Authorized, A>(
     admitted: &mut Vec<Pending<Q, A>>,
     entry_bytes_max: u64,

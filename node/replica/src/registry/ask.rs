@@ -19,8 +19,8 @@ use tokio::{
 use super::requester::Requester;
 use crate::forward::session::Number;
 
-/// Longest time between two turns of a loop that handles the queue. It is a fraction of the election timeout, which is
-/// the delay that deadlines may have.
+/// Longest time between two turns of a loop that handles the queue. It is a fraction of the election timeout,
+/// which is the delay that deadlines may have.
 pub(super) const TURN_EVERY: Duration = Duration::from_millis(50);
 
 /// A command in progress.
@@ -65,7 +65,8 @@ impl RequestStage {
         self.step(Self::PROPOSED, Self::WAITING);
     }
 
-    /// Withdraws the request for a client that has given up. Returns `false` if it may have been proposed already.
+    /// Withdraws the request for a client that has given up. Returns `false` if it may have been proposed
+    /// already.
     pub(super) fn withdraw(&self) -> bool {
         self.step(Self::WAITING, Self::WITHDRAWN)
     }
@@ -94,8 +95,8 @@ pub(super) struct Envelope {
     pub(super) deadline: Instant,
     /// Index that was applied when the client's server received the request. Its outcome has a greater one.
     pub(super) received_at: Index,
-    /// Set if another server forwarded the request. That server looks for the leader itself, so this one doesn't
-    /// forward the request again.
+    /// Set if another server forwarded the request. That server looks for the leader itself, so this one
+    /// doesn't forward the request again.
     pub(super) forwarded: bool,
 }
 
@@ -106,8 +107,8 @@ impl Envelope {
     }
 }
 
-/// Client that waits for the answer to a request, and the progress of that request. If this is dropped without an
-/// answer, the receiver of the answer checks the [`RequestStage`].
+/// Client that waits for the answer to a request, and the progress of that request. If this is dropped
+/// without an answer, the receiver of the answer checks the [`RequestStage`].
 pub(super) struct WaitingClient<A> {
     pub(super) envelope: Envelope,
     /// Number of the request in this node's request session, once it has one.
@@ -164,8 +165,8 @@ impl<A> WaitingClient<A> {
         self.uncertain = true;
     }
 
-    /// Returns whether an earlier attempt may take effect. Then the refusal of a later one doesn't mean that the
-    /// request failed.
+    /// Returns whether an earlier attempt may take effect. Then the refusal of a later one doesn't mean that
+    /// the request failed.
     pub(super) fn is_uncertain(&self) -> bool {
         self.uncertain
     }
@@ -187,8 +188,8 @@ pub(super) fn outcome_unknown() -> Error {
     Error::Unknown("leadership changed before the write was committed".into())
 }
 
-/// Requests that wait to be proposed or forwarded. Each holds a share of the limit for requests in progress, which also
-/// bounds the queue.
+/// Requests that wait to be proposed or forwarded. Each holds a share of the limit for requests in progress,
+/// which also bounds the queue.
 pub(super) struct RequestQueue {
     /// Commands in the order of their arrival.
     pub(super) commands: VecDeque<PendingCommand>,
@@ -219,9 +220,9 @@ impl RequestQueue {
         }
     }
 
-    /// Waits until it is time for another turn, or enough requests have arrived, or none can arrive any more. Without
-    /// `has_room`, requests stay in the channel and don't end the wait. No request is lost if this future is dropped before
-    /// its end.
+    /// Waits until it is time for another turn, or enough requests have arrived, or none can arrive any more.
+    /// Without `has_room`, requests stay in the channel and don't end the wait. No request is lost if this
+    /// future is dropped before its end.
     pub(super) async fn wait(&mut self, has_room: bool, has_enough: impl Fn(&Self) -> bool) {
         loop {
             let arrived = tokio::select! {
@@ -262,8 +263,8 @@ impl RequestQueue {
         return_forwarded(&mut self.renewals);
     }
 
-    /// Returns whether no request waits, none can arrive, and none in progress might return to the queue. Entries of a
-    /// leadership that was handed over are answered under the next leader.
+    /// Returns whether no request waits, none can arrive, and none in progress might return to the queue.
+    /// Entries of a leadership that was handed over are answered under the next leader.
     pub(super) fn is_done(&self) -> bool {
         let may_return = self.back.sender_strong_count() > 1;
         self.closed
@@ -292,8 +293,8 @@ fn return_forwarded<Q, A>(batch: &mut VecDeque<Pending<Q, A>>) {
     }
 }
 
-/// Takes the requests for one message or entry: at most `count_max`, and at most `bytes_max` together unless a single
-/// one is larger. From then on they may take effect.
+/// Takes the requests for one message or entry: at most `count_max`, and at most `bytes_max` together unless
+/// a single one is larger. From then on they may take effect.
 pub(super) fn take_batch<Q, A>(
     waiting: &mut VecDeque<Pending<Q, A>>,
     count_max: usize,

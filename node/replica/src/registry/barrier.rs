@@ -1,5 +1,6 @@
-//! Read indexes, shared between readers. All readers that arrive while a round is in progress get their index from the
-//! next one. On a follower, a round is one call to the leader, which shares its own rounds among all callers.
+//! Read indexes, shared between readers. All readers that arrive while a round is in progress get their index
+//! from the next one. On a follower, a round is one call to the leader, which shares its own rounds among all
+//! callers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,7 +45,8 @@ impl ReadBarrier {
         (Self { waiting }, Task::spawn(rounds.run(readers)))
     }
 
-    /// Log index that a linearizable read which begins now must have applied; `None` if too many readers wait.
+    /// Log index that a linearizable read which begins now must have applied; `None` if too many readers
+    /// wait.
     pub(super) async fn read_index(&self) -> Option<Result<u64, ReadError>> {
         let (sender, receiver) = oneshot::channel();
         match self.waiting.try_send(sender) {

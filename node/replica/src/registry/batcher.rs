@@ -1,7 +1,9 @@
-//! Batches of requests from the queue of a node: a leader makes an entry of each, a follower a call to the leader.
+//! Batches of requests from the queue of a node: a leader makes an entry of each, a follower a call to the
+//! leader.
 //!
-//! Requests that arrive while batches are in flight share the next one. Under load, it also waits a moment for the answer to
-//! the last one, and for that one's clients ([`super::gather`]). At most one batch of renewals is in flight.
+//! Requests that arrive while batches are in flight share the next one. Under load, it also waits a moment
+//! for the answer to the last one, and for that one's clients ([`super::gather`]). At most one batch of
+//! renewals is in flight.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,8 +17,8 @@ use super::{
 };
 use crate::forward::session::Session;
 
-/// Longest time for which commands wait because other batches are in flight. Over long distances batches thus still follow
-/// each other without waiting for a round trip.
+/// Longest time for which commands wait because other batches are in flight. Over long distances batches thus
+/// still follow each other without waiting for a round trip.
 const HOLD_MAX: Duration = Duration::from_millis(10);
 
 /// Batches for one leader, from the queue.
@@ -132,8 +134,9 @@ impl<'a> Batcher<'a> {
         self.paused_until.is_some()
     }
 
-    /// Waits until a further batch may be possible, or it is time for another turn. Without room for a batch, requests
-    /// stay in the channel and don't end the wait. Nothing is lost if this future is dropped before its end.
+    /// Waits until a further batch may be possible, or it is time for another turn. Without room for a batch,
+    /// requests stay in the channel and don't end the wait. Nothing is lost if this future is dropped before
+    /// its end.
     pub(super) async fn wait(&mut self, has_room: bool) {
         let dues = [self.commands_due.take(), self.renewals_due.take()];
         let [commands, renewals] = dues.map(|due| due.map_or(1, |due| due.size));

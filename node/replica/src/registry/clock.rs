@@ -1,8 +1,9 @@
 //! Cluster time: the only time that the state machine knows, made from the leader's monotonic clock.
 //!
-//! It continues from the greatest timestamp in the log and never goes back. Time in which the leader could not have
-//! answered a renewal is not counted, so a client that was about to renew loses nothing. That is the case during a
-//! pause of the process, when the loop that makes timestamps did not run, and while committed entries are not applied.
+//! It continues from the greatest timestamp in the log and never goes back. Time in which the leader could
+//! not have answered a renewal is not counted, so a client that was about to renew loses nothing. That is the
+//! case during a pause of the process, when the loop that makes timestamps did not run, and while committed
+//! entries are not applied.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
 //! The task that handles writes, while another node leads: it forwards them to the leader.
 //!
-//! Requests that arrive while calls are in progress are sent with the next call. When the leader changes, calls to the
-//! old one are given up, and their requests are sent to the new one at once. A command keeps its number, so that it is
-//! applied once. A renewal needs none, because it has the same effect if it is applied twice.
+//! Requests that arrive while calls are in progress are sent with the next call. When the leader changes,
+//! calls to the old one are given up, and their requests are sent to the new one at once. A command keeps its
+//! number, so that it is applied once. A renewal needs none, because it has the same effect if it is applied
+//! twice.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -242,7 +243,8 @@ impl LeaderForwarder<'_> {
                 },
                 Err(_) => self.pause(),
             },
-            // If a session was opened without an answer arriving here, it expires by itself after some idle time.
+            // If a session was opened without an answer arriving here, it expires by itself after some idle
+            // time.
             _ => self.pause(),
         }
     }
@@ -294,8 +296,8 @@ impl LeaderForwarder<'_> {
         answer_when_applied(self.forwarder.applied.clone(), settled, self.batcher.queue.give_back.clone());
     }
 
-    /// Returns requests to the queue that have to be sent again. `done` is set if the call had an effect for other
-    /// requests.
+    /// Returns requests to the queue that have to be sent again. `done` is set if the call had an effect for
+    /// other requests.
     fn return_for_retry<Q, A>(
         &mut self,
         back: Vec<Pending<Q, A>>,
@@ -406,8 +408,8 @@ fn longest<Q, A>(batch: &[Pending<Q, A>]) -> Duration {
     last.map_or(Duration::ZERO, |last| last.saturating_duration_since(Instant::now()))
 }
 
-/// Answers each client once this node has applied its request, so that the client's next read here shows it. Until then
-/// the queue is not done: `give_back` can still return requests to it.
+/// Answers each client once this node has applied its request, so that the client's next read here shows it.
+/// Until then the queue is not done: `give_back` can still return requests to it.
 fn answer_when_applied<Q: Send + 'static, A: Send + 'static>(
     mut applied: watch::Receiver<raft::Applied>,
     mut settled: Vec<(Index, Pending<Q, A>, A)>,

@@ -1,5 +1,5 @@
-//! Requests that followers forward to this node. They get into the same queue as those of its own clients, and the
-//! answers are encoded for the network.
+//! Requests that followers forward to this node. They get into the same queue as those of its own clients,
+//! and the answers are encoded for the network.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -58,8 +58,9 @@ impl NodeRegistry {
         self.consensus.leader().borrow().as_ref().map_or(0, |leader| leader.id)
     }
 
-    /// Begins to fetch what this node needs to verify the credentials of forwarded requests. They don't wait for it, because a
-    /// call is answered as a whole: one that can't be verified yet is refused, and can be sent again.
+    /// Begins to fetch what this node needs to verify the credentials of forwarded requests. They don't wait
+    /// for it, because a call is answered as a whole: one that can't be verified yet is refused, and can be
+    /// sent again.
     fn begin_to_prepare(&self, requests: &[proto::Forwarded]) {
         let requesters = requests.iter().filter_map(|request| request.requester.as_ref());
         for credential in requesters.filter_map(|requester| requester.credential.as_deref()) {

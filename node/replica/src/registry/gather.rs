@@ -1,8 +1,8 @@
 //! Group commit: the next batch waits a moment for the clients of the last one.
 //!
-//! A batch costs every server a flush and several messages, however few requests it holds. Busy clients send their next
-//! request soon after an answer. So after each answer, the next batch waits until there are as many requests as there were
-//! just before, or no more arrive. A client that is alone never waits.
+//! A batch costs every server a flush and several messages, however few requests it holds. Busy clients send
+//! their next request soon after an answer. So after each answer, the next batch waits until there are as
+//! many requests as there were just before, or no more arrive. A client that is alone never waits.
 
 use std::time::Duration;
 

@@ -25,8 +25,8 @@ use crate::{limits, metrics_sink::NodeMetrics, world::clock::Clock};
 /// Shortest time between two log lines about the same credential and reason.
 const LOGGED_EVERY: Duration = Duration::from_secs(10);
 
-/// Time in which the leader fetches the keys of an issuer, if that answers: one request for the configuration of a provider,
-/// and one for the keys.
+/// Time in which the leader fetches the keys of an issuer, if that answers: one request for the configuration
+/// of a provider, and one for the keys.
 const KEYS_WITHIN: Duration = Duration::from_secs(2 * limits::LOGIN_TIME_MAX.as_secs());
 /// First pause before a write is sent again to a leader that fetches keys. It doubles each time.
 const KEYS_AGAIN_AFTER: Duration = Duration::from_millis(20);
@@ -58,8 +58,9 @@ impl<'a> From<&'a Requester> for Sender<'a> {
 }
 
 impl NodeRegistry {
-    /// Checks that the request session that a client names is its own. In a server's session it could store outcomes
-    /// under the numbers of other clients' writes, which would then be answered without being applied.
+    /// Checks that the request session that a client names is its own. In a server's session it could store
+    /// outcomes under the numbers of other clients' writes, which would then be answered without being
+    /// applied.
     pub(super) async fn check_named_session(&self, cx: &Context) -> Result<(), Error> {
         let Some(RequestId { session, .. }) = cx.request.filter(|_| !cx.dialect.is_cluster()) else {
             return Ok(());
@@ -78,8 +79,9 @@ impl NodeRegistry {
 
     /// Submits a request of this node's own client, and waits for the answer.
     ///
-    /// Another node that leads may lack the keys with which this one has verified the client's JWT. It refuses the request
-    /// then, without proposing it, and begins to fetch them. So the request is sent again until it has them.
+    /// Another node that leads may lack the keys with which this one has verified the client's JWT. It
+    /// refuses the request then, without proposing it, and begins to fetch them. So the request is sent again
+    /// until it has them.
     pub(super) async fn submit_retrying_for_jwt_keys<Q: Clone, A>(
         &self,
         content: Q,
@@ -116,8 +118,8 @@ fn is_about_keys(error: &Error) -> bool {
     matches!(refusal.reason, Reason::KeysUnavailable | Reason::UnacceptableJwt)
 }
 
-/// Counts all refusals, and logs them by the public id of the credential. A client that repeats a refused request gets a
-/// line every ten seconds.
+/// Counts all refusals, and logs them by the public id of the credential. A client that repeats a refused
+/// request gets a line every ten seconds.
 pub(super) struct RefusalLog {
     pub(super) metrics: Arc<dyn NodeMetrics>,
     pub(super) clock: Arc<dyn Clock>,

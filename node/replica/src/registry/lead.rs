@@ -1,7 +1,7 @@
 //! The task that handles writes, while this node leads: it makes log entries.
 //!
-//! Only this task gives them their timestamps in cluster time, so these rise in the order of the log. It puts only
-//! requests into them that [`super::admission`] has admitted. Several entries are in flight at once.
+//! Only this task gives them their timestamps in cluster time, so these rise in the order of the log. It puts
+//! only requests into them that [`super::admission`] has admitted. Several entries are in flight at once.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -36,8 +36,8 @@ use crate::{
 pub(super) const ENTRY_OVERHEAD: u64 = 64;
 /// Number of entries in flight at which the next one waits a moment: one is flushed while another is applied.
 const BUSY_ENTRIES: usize = 2;
-/// Pause after openraft refused an entry although this node still seems to lead. Leadership is being handed over, or
-/// its lease has run out.
+/// Pause after openraft refused an entry although this node still seems to lead. Leadership is being handed
+/// over, or its lease has run out.
 const AGAIN_AFTER: Duration = Duration::from_millis(10);
 
 /// Content of an entry.
@@ -130,8 +130,8 @@ impl LeaderWriter {
 
     /// Makes entries of the requests until another server leads, or no more requests can arrive.
     ///
-    /// It also ends when this node leads in another term. Another leader's clock was used in between, and this one may
-    /// be ahead of it.
+    /// It also ends when this node leads in another term. Another leader's clock was used in between, and
+    /// this one may be ahead of it.
     pub(super) async fn run(
         mut self,
         mut batcher: Batcher<'_>,
@@ -201,8 +201,8 @@ impl LeaderWriter {
         }
     }
 
-    /// Session that numbers the requests of this node's own clients, if another node might lead next. If this node
-    /// loses leadership, it sends them there. Nothing waits while a session is being opened.
+    /// Session that numbers the requests of this node's own clients, if another node might lead next. If this
+    /// node loses leadership, it sends them there. Nothing waits while a session is being opened.
     async fn session(
         &mut self,
         batcher: &Batcher<'_>,
@@ -268,8 +268,8 @@ impl LeaderWriter {
         now
     }
 
-    /// Updates the servers' last answers, the members and the releases, but not on each turn: that copies all of Raft's
-    /// metrics.
+    /// Updates the servers' last answers, the members and the releases, but not on each turn: that copies all
+    /// of Raft's metrics.
     fn refresh_servers(&mut self, now: Duration) {
         if now < self.refresh_at {
             return;
@@ -282,7 +282,8 @@ impl LeaderWriter {
         self.root_key = self.requested_root_key();
     }
 
-    /// Root key that most voters request. `None` while the voters change, because then there are two majorities.
+    /// Root key that most voters request. `None` while the voters change, because then there are two
+    /// majorities.
     fn requested_root_key(&self) -> Option<RootKeyRequest> {
         let requests = self.condition.root_key_requests(self.node);
         if requests.is_empty() {
@@ -335,7 +336,8 @@ impl LeaderWriter {
         .await;
     }
 
-    /// Gives an entry its timestamp, encodes and proposes it. `answer` gets the result, and the requests back.
+    /// Gives an entry its timestamp, encodes and proposes it. `answer` gets the result, and the requests
+    /// back.
     async fn propose(
         &mut self,
         kind: EntryKind,
@@ -347,8 +349,8 @@ impl LeaderWriter {
         let bytes = Bytes::from(codec::encode_entry(&entry, self.hub.newest().rules()));
         let requests = entry.requests;
         let mut in_flight = InFlightEntry {
-            // Stays true if Raft has ended, because no answer comes then. It causes a pause, without which the same
-            // would be proposed again at once.
+            // Stays true if Raft has ended, because no answer comes then. It causes a pause, without which
+            // the same would be proposed again at once.
             landed: LandedEntry { kind, refused: true },
             sender: self.landed_sender.clone(),
         };
@@ -461,7 +463,8 @@ fn renewals(requests: Vec<Request>) -> Vec<RenewalRequest> {
         .collect()
 }
 
-/// Handles a request whose entry was not applied. It returns to the queue for the next leader, if that can do no harm.
+/// Handles a request whose entry was not applied. It returns to the queue for the next leader, if that can do
+/// no harm.
 fn retry_or_answer<Q, A>(
     mut pending: Pending<Q, A>,
     error: &ProposeError,
@@ -478,6 +481,7 @@ fn retry_or_answer<Q, A>(
         ProposeError::Unknown => return pending.client.answer(Err(outcome_unknown())),
         ProposeError::Ended => return pending.client.refuse(Error::NoLeader),
     }
-    // A closed queue means that the node ends. The client's error then depends on the progress of its request.
+    // A closed queue means that the node ends. The client's error then depends on the progress of its
+    // request.
     let _ = back.send(PendingRequest::from(pending));
 }

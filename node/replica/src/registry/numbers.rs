@@ -1,5 +1,5 @@
-//! Numbers of this node's own requests in its request session. With a number, a request that has lost its leader can be
-//! sent again to any later one, and is applied once.
+//! Numbers of this node's own requests in its request session. With a number, a request that has lost its
+//! leader can be sent again to any later one, and is applied once.
 //!
 //! Requests from another server have numbers of that server's session, and clients may number their requests
 //! themselves. Both are left as they are.
@@ -11,7 +11,8 @@ use spine_core::{Applied, Index, Outcome, Rejection, SessionId};
 use super::ask::{PendingCommand, outcome_unknown};
 use crate::forward::session::{Number, Session};
 
-/// Request session of a node, opened when it is first needed. It is kept whether this node leads or another one.
+/// Request session of a node, opened when it is first needed. It is kept whether this node leads or another
+/// one.
 #[derive(Debug, Default)]
 pub(super) struct RequestNumbering {
     session: Option<Arc<Session>>,
@@ -42,8 +43,8 @@ pub(super) fn opened(applied: Applied) -> Option<Result<SessionId, Rejection>> {
     }
 }
 
-/// Gives numbers to the commands that need one, in their order, until none is free. Returns the number of commands that
-/// are ready.
+/// Gives numbers to the commands that need one, in their order, until none is free. Returns the number of
+/// commands that are ready.
 pub(super) fn number<'a>(
     batch: impl Iterator<Item = &'a mut PendingCommand>,
     session: &Arc<Session>,
@@ -81,7 +82,8 @@ pub(super) enum CommandFate {
     AlreadyAnswered,
 }
 
-/// Decides whether an answer belongs to the command, or only says that this node's session is of no use any more.
+/// Decides whether an answer belongs to the command, or only says that this node's session is of no use any
+/// more.
 pub(super) fn command_fate(mut pending: PendingCommand, applied: Applied) -> CommandFate {
     if let Some(session) = pending.client.number.as_ref().map(Number::session)
         && let Some(fault) = session_fault(session.id(), pending.client.envelope.received_at, &applied)
@@ -104,8 +106,8 @@ pub(super) fn command_fate(mut pending: PendingCommand, applied: Applied) -> Com
     CommandFate::Retry(pending)
 }
 
-/// Fault of this node's session that the answer to a request shows. All but the first mean that somebody else has used
-/// the session, which a client can do through a server of release 0.4.0.
+/// Fault of this node's session that the answer to a request shows. All but the first mean that somebody else
+/// has used the session, which a client can do through a server of release 0.4.0.
 fn session_fault(session: SessionId, received_at: Index, applied: &Applied) -> Option<&'static str> {
     match &applied.result {
         Err(Rejection::UnknownSession(id)) if *id == session => Some("has ended"),

@@ -1,7 +1,7 @@
 //! Audit of the operations that Raft carries out: removals of servers, and transfers of leadership.
 //!
-//! The request is recorded before it is carried out, because a server that has left can't propose anything, and an operation
-//! whose outcome is unknown must have a record, too.
+//! The request is recorded before it is carried out, because a server that has left can't propose anything,
+//! and an operation whose outcome is unknown must have a record, too.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::NodeRegistry;
 const TRANSFER_RECORD_TIME: Duration = Duration::from_secs(1);
 
 impl NodeRegistry {
-    /// Records who has asked for an operation, if changes are recorded and the feature level in force allow it.
+    /// Records who has asked for an operation, if changes are recorded and the feature level in force allow
+    /// it.
     pub(super) async fn record_operation(&self, cx: &Context, command: &AdminCommand) -> Result<(), Error> {
         let Some(operation) = self.operation(cx, command) else {
             return Ok(());
@@ -40,7 +41,8 @@ impl NodeRegistry {
         }
     }
 
-    /// Operation of a command. `None` if it changes nothing in the cluster, has a record of its own, or names no member.
+    /// Operation of a command. `None` if it changes nothing in the cluster, has a record of its own, or names
+    /// no member.
     fn operation(&self, cx: &Context, command: &AdminCommand) -> Option<Operation> {
         let members = self.consensus.member_names();
         let member = |name: &str| {

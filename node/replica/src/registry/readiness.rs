@@ -1,8 +1,8 @@
-//! Readiness of this node. It serves if it has caught up, has a leader or leads with a majority, its disk accepts
-//! writes, and it applies entries.
+//! Readiness of this node. It serves if it has caught up, has a leader or leads with a majority, its disk
+//! accepts writes, and it applies entries.
 //!
-//! A node whose disk is stuck would make every client wait: as a leader for a majority to which it can't count itself,
-//! as a follower for entries that it can't apply. So would one whose apply loop is stuck.
+//! A node whose disk is stuck would make every client wait: as a leader for a majority to which it can't
+//! count itself, as a follower for entries that it can't apply. So would one whose apply loop is stuck.
 
 use std::{
     sync::{
@@ -33,11 +33,11 @@ pub(super) struct Readiness {
     pub(super) leader_watch: watch::Receiver<Option<Leader>>,
     pub(super) condition: Arc<PeerStatus>,
     pub(super) applied: watch::Receiver<raft::Applied>,
-    /// Set while this node has applied what a leader had committed after its start, and there is a leader with a
-    /// majority.
+    /// Set while this node has applied what a leader had committed after its start, and there is a leader
+    /// with a majority.
     pub(super) ready: watch::Sender<bool>,
-    /// Set once this node has applied what a leader had committed after its start. From then on it never shows less
-    /// than it did before the start.
+    /// Set once this node has applied what a leader had committed after its start. From then on it never
+    /// shows less than it did before the start.
     pub(super) caught_up: Arc<AtomicBool>,
 }
 
@@ -56,7 +56,8 @@ impl Readiness {
         }
     }
 
-    /// Waits until this node has applied a read index that was requested after this call; `None` once the node ends.
+    /// Waits until this node has applied a read index that was requested after this call; `None` once the
+    /// node ends.
     async fn catch_up(&mut self) -> Option<()> {
         loop {
             while self.condition.obstacle().is_some() {

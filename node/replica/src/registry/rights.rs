@@ -1,4 +1,5 @@
-//! Rights that don't depend on the log: whether this server takes writes of clients at all, and who may administer it.
+//! Rights that don't depend on the log: whether this server takes writes of clients at all, and who may
+//! administer it.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use super::{NodeRegistry, requester::Requester};
 const KEYS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 impl NodeRegistry {
-    /// Refuses a client's write while this server is configured more strictly than its cluster. Changes of the governance
-    /// tables are allowed, because one of them ends the difference.
+    /// Refuses a client's write while this server is configured more strictly than its cluster. Changes of
+    /// the governance tables are allowed, because one of them ends the difference.
     pub(super) async fn check_mode_matches_config(
         &self,
         cx: &Context,
@@ -65,8 +66,8 @@ impl NodeRegistry {
         let state = self.hub.newest();
         match state.governance().settings().content.mode {
             Mode::Open => {}
-            // Only some reads need a credential, such as those of secrets. An issuer that is down must not stop the others,
-            // so the wait is short, and the fetch continues in the background.
+            // Only some reads need a credential, such as those of secrets. An issuer that is down must not
+            // stop the others, so the wait is short, and the fetch continues in the background.
             Mode::Writes => {
                 // The read itself needs time, too.
                 let left = cx.deadline.saturating_duration_since(Instant::now());

@@ -1,8 +1,8 @@
-//! The one task that handles all writes of this node. It puts them into entries while this node leads, and forwards
-//! them while another one does.
+//! The one task that handles all writes of this node. It puts them into entries while this node leads, and
+//! forwards them while another one does.
 //!
-//! Requests that were not proposed when the leader changes go to the next one. Without a leader they wait until their
-//! clients give up.
+//! Requests that were not proposed when the leader changes go to the next one. Without a leader they wait
+//! until their clients give up.
 
 use std::{sync::Arc, time::Duration};
 
@@ -81,8 +81,8 @@ impl Submitter {
         }
     }
 
-    /// Waits until everything is applied that earlier leaders may have proposed. The state then has the greatest
-    /// timestamp.
+    /// Waits until everything is applied that earlier leaders may have proposed. The state then has the
+    /// greatest timestamp.
     async fn take_lead(
         &mut self,
         term: u64,
@@ -111,8 +111,8 @@ impl Submitter {
             }
         }
         let state = self.hub.newest();
-        // Followers have received later cluster times than the log holds. Time continues from the latest one known
-        // here, so that no deadline comes earlier than they expect.
+        // Followers have received later cluster times than the log holds. Time continues from the latest one
+        // known here, so that no deadline comes earlier than they expect.
         let time = state.time().max(self.consensus.heard_time());
         tracing::info!(index = %state.index(), time_ms = time.0, "this node leads");
         Ok(LeaderWriter::begin(self, term, ClusterClock::start(time, self.clock.monotonic())))

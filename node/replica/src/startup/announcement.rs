@@ -11,8 +11,8 @@ use crate::{raft::Applied, registry::NodeRegistry};
 /// Pause after an announcement that wasn't applied.
 const ANNOUNCE_AGAIN: Duration = Duration::from_millis(200);
 
-/// Announces a node and its addresses in the replicated state. The node catches up first, because checks are assigned
-/// to it from then on.
+/// Announces a node and its addresses in the replicated state. The node catches up first, because checks are
+/// assigned to it from then on.
 pub(crate) async fn announce(
     registry: Arc<NodeRegistry>,
     member: Member,

@@ -1,13 +1,14 @@
 //! Starts of a server on its data directory: the boot number, which counts them, and a random value for each.
 //!
-//! The peers remember the last start of each server, and so detect one that runs on an old copy of its disk. The number
-//! alone doesn't reveal such a copy for long: after enough starts, the copy's number exceeds the one that the peers
-//! remember. So a peer remembers, for example, start 7 with its random value. A directory that doesn't know *that*
-//! start 7 isn't the one that the peer was in contact with.
+//! The peers remember the last start of each server, and so detect one that runs on an old copy of its disk.
+//! The number alone doesn't reveal such a copy for long: after enough starts, the copy's number exceeds the
+//! one that the peers remember. So a peer remembers, for example, start 7 with its random value. A directory
+//! that doesn't know *that* start 7 isn't the one that the peer was in contact with.
 //!
-//! The file `boot` contains the number, the file `starts` the random values. `starts` also says since when the
-//! directory has been used only by releases that support the same feature level as the current one. Each start writes the file
-//! anew, and an older release drops the fields that it doesn't know. So that time begins anew after a downgrade.
+//! The file `boot` contains the number, the file `starts` the random values. `starts` also says since when
+//! the directory has been used only by releases that support the same feature level as the current one. Each
+//! start writes the file anew, and an older release drops the fields that it doesn't know. So that time
+//! begins anew after a downgrade.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
@@ -66,14 +67,14 @@ impl BootHistory {
         Ok(history)
     }
 
-    /// Cluster time since which only releases that support the same feature level as this one have used this directory. `None`
-    /// if it isn't stored.
+    /// Cluster time since which only releases that support the same feature level as this one have used this
+    /// directory. `None` if it isn't stored.
     pub fn release_since(&self) -> Option<Time> {
         self.release_since
     }
 
-    /// Stores that this release has been running in `directory` since the cluster time `since`. `self` must be the
-    /// history of that directory. Durable on return.
+    /// Stores that this release has been running in `directory` since the cluster time `since`. `self` must
+    /// be the history of that directory. Durable on return.
     ///
     /// # Errors
     /// Errors of the disk.
@@ -110,8 +111,8 @@ impl BootHistory {
         self.current
     }
 
-    /// Returns true if this directory knows the start that a peer remembers. A start before the oldest stored one
-    /// counts as known.
+    /// Returns true if this directory knows the start that a peer remembers. A start before the oldest stored
+    /// one counts as known.
     pub fn contains(&self, boot: Boot) -> bool {
         let first = self.nonces.first_key_value().map(|(number, _)| *number);
         first.is_some_and(|first| boot.number < first) || self.nonces.get(&boot.number) == Some(&boot.nonce)
@@ -143,8 +144,8 @@ const BOOT_BYTES: usize = 20;
 
 /// Increments the boot number in `directory` and returns it. Durable on return. The first one is 1.
 ///
-/// A missing file counts as 0, because a crash during the first start leaves none. If the file was lost later, the
-/// number falls. The peers remember the higher one and refuse this node.
+/// A missing file counts as 0, because a crash during the first start leaves none. If the file was lost
+/// later, the number falls. The peers remember the higher one and refuse this node.
 pub fn raise_boot_number(files: &dyn Files, directory: &Path) -> io::Result<u64> {
     let number = boot_number(files, directory)? + 1;
     atomic_file::replace(files, directory, BOOT_FILE, &boot_bytes(number))?;

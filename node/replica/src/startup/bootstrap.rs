@@ -1,8 +1,9 @@
-//! Bootstrap of a cluster: its creation by several empty servers, the founders. [`next_step`] decides what a server
-//! does next, without I/O.
+//! Bootstrap of a cluster: its creation by several empty servers, the founders. [`next_step`] decides what a
+//! server does next, without I/O.
 //!
-//! Each server is given the same list of founders (`--initial-cluster`). Before it contacts any other server, it stores
-//! a random node id in its directory. Then it asks the other founders for their introduction, round after round:
+//! Each server is given the same list of founders (`--initial-cluster`). Before it contacts any other server,
+//! it stores a random node id in its directory. Then it asks the other founders for their introduction, round
+//! after round:
 //!
 //! ```text
 //!  a founder already has a cluster
@@ -17,11 +18,11 @@
 //!
 //! Invariants:
 //!
-//! - There is never a second cluster. It takes all founders to create one. A founder that lost its directory gets a
-//!   new node id with the new one, so the others notice that it was a member before.
+//! - There is never a second cluster. It takes all founders to create one. A founder that lost its directory
+//!   gets a new node id with the new one, so the others notice that it was a member before.
 //! - No server votes twice. An identity is only taken by the directory that its node id was created for.
-//! - A crash at any moment is harmless. The node id, the decision and the identity are each durable before another
-//!   server learns of them. The next start continues from there.
+//! - A crash at any moment is harmless. The node id, the decision and the identity are each durable before
+//!   another server learns of them. The next start continues from there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,15 +39,16 @@ use super::{
 };
 use crate::raft::Peer;
 
-/// Result of a bootstrap: cluster id, first voters and feature level. One founder decides it, and the others adopt it.
+/// Result of a bootstrap: cluster id, first voters and feature level. One founder decides it, and the others
+/// adopt it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterBootstrap {
     /// Cluster id.
     pub cluster: ClusterId,
     /// First voters, by node id.
     pub members: BTreeMap<u64, Peer>,
-    /// Feature level that the cluster starts with: the newest one that all founders support. 0 if the release that
-    /// decided the bootstrap doesn't store it.
+    /// Feature level that the cluster starts with: the newest one that all founders support. 0 if the release
+    /// that decided the bootstrap doesn't store it.
     pub rules: u32,
 }
 
@@ -56,7 +58,8 @@ impl ClusterBootstrap {
         self.members.contains_key(&node).then_some(Identity { cluster: self.cluster, node })
     }
 
-    /// Returns true if this node writes the first entry of the cluster's log. That is the first member by name.
+    /// Returns true if this node writes the first entry of the cluster's log. That is the first member by
+    /// name.
     pub fn is_first(&self, node: u64) -> bool {
         let first = self.members.iter().min_by_key(|(_, peer)| &peer.name);
         first.is_some_and(|(id, _)| *id == node)

@@ -1,8 +1,8 @@
-//! First contact with other servers at a start: to create a cluster with them, to join theirs, or to have the disk
-//! confirmed.
+//! First contact with other servers at a start: to create a cluster with them, to join theirs, or to have the
+//! disk confirmed.
 //!
-//! The decisions are made elsewhere ([`bootstrap::next_step`], [`crate::members`], [`old_disk`](super::old_disk)). This
-//! module sends requests, waits, and carries the decisions out.
+//! The decisions are made elsewhere ([`bootstrap::next_step`], [`crate::members`],
+//! [`old_disk`](super::old_disk)). This module sends requests, waits, and carries the decisions out.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,8 +39,8 @@ use crate::{
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// Interval at which missing servers are logged.
 const LOG_MISSING_EVERY: Duration = Duration::from_secs(5);
-/// Time for which a server keeps asking to join while its name is in use. It may replace a server of the same name
-/// before the cluster has noticed that the old one is gone.
+/// Time for which a server keeps asking to join while its name is in use. It may replace a server of the same
+/// name before the cluster has noticed that the old one is gone.
 const NAME_FREE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Contacts of one server with other servers at its start.
@@ -58,8 +58,8 @@ impl ClusterFormation {
         Self { hello, links, wait_status, last_logged: Mutex::default() }
     }
 
-    /// Creates a cluster together with the other founders, or finds that it exists already. Afterwards this directory
-    /// belongs to a node of that cluster.
+    /// Creates a cluster together with the other founders, or finds that it exists already. Afterwards this
+    /// directory belongs to a node of that cluster.
     ///
     /// # Errors
     /// This directory can't be part of the existing cluster, or the disk failed.
@@ -88,8 +88,8 @@ impl ClusterFormation {
         self.create_log(directory, bootstrap, roster, home).await
     }
 
-    /// Asks the servers at `seeds` to admit this one to their cluster, until one of them has. Afterwards this directory
-    /// belongs to a node of that cluster.
+    /// Asks the servers at `seeds` to admit this one to their cluster, until one of them has. Afterwards this
+    /// directory belongs to a node of that cluster.
     ///
     /// # Errors
     /// The cluster doesn't admit this server, or the disk failed.
@@ -150,8 +150,8 @@ impl ClusterFormation {
         }
     }
 
-    /// Asks the other founders, round after round, until there is a bootstrap that this server can adopt or has to
-    /// decide.
+    /// Asks the other founders, round after round, until there is a bootstrap that this server can adopt or
+    /// has to decide.
     async fn agree_on_bootstrap(
         &self,
         own: &EmptyServer,
@@ -195,9 +195,9 @@ impl ClusterFormation {
         asked.collect().await
     }
 
-    /// Waits until another voter has compared what is durable here with what it remembers. If there is no other voter,
-    /// no other server could know more, and this returns at once. `seeds` are further addresses at which other members
-    /// may be found.
+    /// Waits until another voter has compared what is durable here with what it remembers. If there is no
+    /// other voter, no other server could know more, and this returns at once. `seeds` are further addresses
+    /// at which other members may be found.
     ///
     /// # Errors
     /// Another server remembers more than this disk holds, or this server was removed.

@@ -1,5 +1,5 @@
-//! File `founding` in a data directory: the node id, and the cluster that the server created with others or joined. It
-//! is written before another server learns of its content.
+//! File `founding` in a data directory: the node id, and the cluster that the server created with others or
+//! joined. It is written before another server learns of its content.
 
 use std::{io, path::Path, sync::Arc};
 

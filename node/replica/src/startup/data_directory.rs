@@ -1,12 +1,13 @@
 //! Data directory of a node: opens its identity, log and state, or creates them on the first start.
 //!
-//! The first start writes checkpoint generation 0, which is empty, and then the first log segment. The identity exists
-//! once the header of that segment is flushed. A crash in between leaves generation 0 without a log, which counts as an
-//! empty directory. A server that creates a cluster alone does all this at once. One of several founders gets an
-//! [`EmptyDirectory`], and continues when [`bootstrap`](super::bootstrap) has decided its identity.
+//! The first start writes checkpoint generation 0, which is empty, and then the first log segment. The
+//! identity exists once the header of that segment is flushed. A crash in between leaves generation 0 without
+//! a log, which counts as an empty directory. A server that creates a cluster alone does all this at once.
+//! One of several founders gets an [`EmptyDirectory`], and continues when [`bootstrap`](super::bootstrap) has
+//! decided its identity.
 //!
-//! Anything else that doesn't fit together is refused with safe instructions. A node that guessed could vote twice, or
-//! serve a state that the cluster never had.
+//! Anything else that doesn't fit together is refused with safe instructions. A node that guessed could vote
+//! twice, or serve a state that the cluster never had.
 
 mod empty;
 mod stopped;
@@ -55,7 +56,8 @@ pub struct OpenedNode {
     pub checkpoints: Checkpoints,
     /// Checkpoint that the state was loaded from.
     pub loaded: Loaded,
-    /// Lock of the data directory. Held while the node runs, and afterwards by tasks that may still write there.
+    /// Lock of the data directory. Held while the node runs, and afterwards by tasks that may still write
+    /// there.
     pub lock: Arc<dyn DirLock>,
 }
 
@@ -101,8 +103,8 @@ impl DirectoryContent {
     }
 }
 
-/// File that exists in a directory while a snapshot is being restored into it ([`backup`](spine_server::backup)). Until it is
-/// removed, no server can start there.
+/// File that exists in a directory while a snapshot is being restored into it
+/// ([`backup`](spine_server::backup)). Until it is removed, no server can start there.
 pub const RESTORING: &str = "restoring";
 
 /// Opens the node in `directory`, or performs its first start. Blocks on the disk.
@@ -165,8 +167,9 @@ pub fn open(
     })))
 }
 
-/// Locks the directory for this process, and completes an interrupted recovery. An incomplete restore is refused before
-/// anything is opened there, because a server with a part of the state would look like a complete one.
+/// Locks the directory for this process, and completes an interrupted recovery. An incomplete restore is
+/// refused before anything is opened there, because a server with a part of the state would look like a
+/// complete one.
 fn lock_directory(world: &World, directory: &Path) -> Result<Arc<dyn DirLock>, StartError> {
     let lock = world.locks.lock(directory).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StartError::InUse(directory.to_owned()),
@@ -264,8 +267,8 @@ fn find_checkpoint(
     }
 }
 
-/// Creates a node: generation 0, then the log. An existing generation 0 keeps its identity, which no other server knows
-/// yet.
+/// Creates a node: generation 0, then the log. An existing generation 0 keeps its identity, which no other
+/// server knows yet.
 fn create_node(
     world: &World,
     checkpoints: &Checkpoints,
@@ -283,8 +286,8 @@ fn write_empty_checkpoint(identity: Identity, checkpoints: &Checkpoints) -> Resu
     write_first_checkpoint(&State::new(), identity, checkpoints, &|_, _| {})
 }
 
-/// Writes a checkpoint of the time before the first log entry. It has a state only in a restored directory, whose
-/// server creates a cluster alone.
+/// Writes a checkpoint of the time before the first log entry. It has a state only in a restored directory,
+/// whose server creates a cluster alone.
 pub fn write_first_checkpoint(
     state: &State,
     identity: Identity,

@@ -115,8 +115,8 @@ pub enum StartError {
     /// Another server remembers newer data of this one, so its disk is an old copy.
     #[error(transparent)]
     OldDisk(#[from] OldDisk),
-    /// There is a gap between the checkpoint and the log. This happens if the newest checkpoint is damaged and holds a
-    /// state that another server sent, because the log before such a state is purged.
+    /// There is a gap between the checkpoint and the log. This happens if the newest checkpoint is damaged
+    /// and holds a state that another server sent, because the log before such a state is purged.
     #[error(
         "{}: {passed_over}the newest checkpoint that can be loaded ends at log position {checkpoint}, and the log begins after \
          {purged}: what lies between is gone; {SAFE_RECOVERY}", .directory.display()

@@ -1,7 +1,7 @@
 //! Service `Hello`: servers introduce themselves to each other, and return what they remember of each other.
 //!
-//! [`HelloService`] exists from the moment the port for peers is bound, before Raft runs. It answers other servers, and
-//! sends this server's introduction when it contacts them.
+//! [`HelloService`] exists from the moment the port for peers is bound, before Raft runs. It answers other
+//! servers, and sends this server's introduction when it contacts them.
 
 use std::{
     sync::{
@@ -88,8 +88,8 @@ pub struct HelloAnswer {
 }
 
 impl HelloService {
-    /// Creates the service of the server `own`, whose directory has the node id `node`. `founders` is the list that it
-    /// was given.
+    /// Creates the service of the server `own`, whose directory has the node id `node`. `founders` is the
+    /// list that it was given.
     pub fn new(
         own: Peer,
         node: u64,
@@ -144,8 +144,8 @@ impl HelloService {
         })
     }
 
-    /// Addresses at which a member may be reached, in this order: the one that it reported, the one in the log, the one
-    /// that another server reported, and the one in the list of founders.
+    /// Addresses at which a member may be reached, in this order: the one that it reported, the one in the
+    /// log, the one that another server reported, and the one in the list of founders.
     pub fn addresses(&self, node: u64, member: &RosterMember) -> Vec<String> {
         let known = self.0.links.addresses();
         let listed = self.0.founders.address(&member.peer.name).map(ToOwned::to_owned);
@@ -192,8 +192,8 @@ impl HelloService {
         HelloServer::new(self.clone()).max_decoding_message_size(HELLO_BYTES_MAX)
     }
 
-    /// Introduces this server to the one at `address`, with a report of what is durable here, and returns the response.
-    /// `known_boot` is the start of this server that the other one said it remembers.
+    /// Introduces this server to the one at `address`, with a report of what is durable here, and returns the
+    /// response. `known_boot` is the start of this server that the other one said it remembers.
     ///
     /// # Errors
     /// A short reason why there is no response.
@@ -219,8 +219,8 @@ impl HelloService {
         Ok(answer)
     }
 
-    /// Learns the members and their addresses from another server's introduction. Returns whether that server is
-    /// another member.
+    /// Learns the members and their addresses from another server's introduction. Returns whether that server
+    /// is another member.
     fn learn_members(&self, from: &Introduction) -> bool {
         let mut cluster = self.0.cluster.write();
         let Some(own) = cluster.as_mut() else { return false };
@@ -348,8 +348,8 @@ fn read_answer(message: proto::HelloResponse) -> Result<HelloAnswer, Malformed> 
     })
 }
 
-/// Asks the server at `address` for its introduction. The caller doesn't identify itself, so it counts as an unknown
-/// server.
+/// Asks the server at `address` for its introduction. The caller doesn't identify itself, so it counts as an
+/// unknown server.
 ///
 /// # Errors
 /// The reason why there is no introduction.

@@ -1,4 +1,5 @@
-//! Identity of a node: cluster id and node id. It is created once. Every log segment and every checkpoint contains it.
+//! Identity of a node: cluster id and node id. It is created once. Every log segment and every checkpoint
+//! contains it.
 
 use std::{fmt, str::FromStr, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! Earlier clusters that a cluster was recovered from, stored in the directory of its first server.
 //!
-//! The servers send this list whenever they introduce themselves. A server of an earlier cluster thus learns that its
-//! cluster was abandoned, and that it must not continue.
+//! The servers send this list whenever they introduce themselves. A server of an earlier cluster thus learns
+//! that its cluster was abandoned, and that it must not continue.
 
 use std::{io, path::Path, sync::Arc};
 

@@ -16,15 +16,16 @@
 //!     and refuses plain text once all of them speak TLS              tls_transition
 //! ```
 //!
-//! `sequence` runs steps 1 to 5. Once the directory is open, the service [`Hello`](hello) answers other servers:
-//! they need the [`Introduction`](introduction::Introduction) for their own steps 3 and 4. A server without other
-//! voters has nothing to do in these two steps.
+//! `sequence` runs steps 1 to 5. Once the directory is open, the service [`Hello`](hello) answers other
+//! servers: they need the [`Introduction`](introduction::Introduction) for their own steps 3 and 4. A server
+//! without other voters has nothing to do in these two steps.
 //!
-//! Decisions are functions without I/O: [`bootstrap::next_step`], [`old_disk::check_disk`]. The other modules ask, wait,
-//! read and write.
+//! Decisions are functions without I/O: [`bootstrap::next_step`], [`old_disk::check_disk`]. The other modules
+//! ask, wait, read and write.
 //!
 //! # Files in the data directory
-//! Each is small and is replaced atomically. Log and checkpoints contain the [`Identity`](identity::Identity) as well.
+//! Each is small and is replaced atomically. Log and checkpoints contain the [`Identity`](identity::Identity)
+//! as well.
 //!
 //! | file | content | module |
 //! |---|---|---|
@@ -35,7 +36,8 @@
 //! | `peer-tls` | empty; exists once plain text between servers is refused | `tls_transition` |
 //!
 //! # Invariants
-//! - A node id belongs to one directory for ever. Whoever loses the directory comes back with another node id.
+//! - A node id belongs to one directory for ever. Whoever loses the directory comes back with another node
+//!   id.
 //! - Each decision is durable before another server learns of it, so a crash at any moment is harmless.
 //! - No vote and no election campaign before step 4 is done.
 

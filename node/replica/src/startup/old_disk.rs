@@ -1,13 +1,13 @@
 //! Detects a server that runs on an old copy of its disk, with the help of the other servers.
 //!
-//! Such a server has forgotten votes that it gave and entries that it acknowledged. If it counted as a voter, the
-//! cluster could lose committed entries. The server can't detect this alone. So each server reports its durable state
-//! to the others ([`reporter`](super::reporter)), at its start and then every few seconds. They remember the greatest
-//! values ([`peer_reports`](super::peer_reports)), and return them to a server that starts. A server that has less than
-//! it reported before is refused ([`check_disk`]).
+//! Such a server has forgotten votes that it gave and entries that it acknowledged. If it counted as a voter,
+//! the cluster could lose committed entries. The server can't detect this alone. So each server reports its
+//! durable state to the others ([`reporter`](super::reporter)), at its start and then every few seconds. They
+//! remember the greatest values ([`peer_reports`](super::peer_reports)), and return them to a server that
+//! starts. A server that has less than it reported before is refused ([`check_disk`]).
 //!
-//! A report contains only data that no crash can undo: the start, the flushed vote, and the *committed* part of the
-//! log. Uncommitted entries may be replaced by those of another leader.
+//! A report contains only data that no crash can undo: the start, the flushed vote, and the *committed* part
+//! of the log. Uncommitted entries may be replaced by those of another leader.
 
 use std::fmt;
 
@@ -19,8 +19,8 @@ use super::{
 };
 use crate::raft::wire;
 
-/// Vote that a node must keep to. In each term it votes for one candidate, and then for the elected leader, which may
-/// be another node: a candidate votes for itself and then follows the winner.
+/// Vote that a node must keep to. In each term it votes for one candidate, and then for the elected leader,
+/// which may be another node: a candidate votes for itself and then follows the winner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteRecord {
     /// Term of the vote.
@@ -64,8 +64,8 @@ impl DurabilityReport {
         })
     }
 
-    /// Merges an earlier report of the same server into this one. The vote and the commit position never go back; `boot`
-    /// is always that of this report.
+    /// Merges an earlier report of the same server into this one. The vote and the commit position never go
+    /// back; `boot` is always that of this report.
     pub(super) fn merge(self, before: Self) -> Self {
         let vote = match (self.vote, before.vote) {
             (Some(now), Some(then)) if then.rank() > now.rank() => Some(then),
@@ -141,8 +141,8 @@ impl fmt::Display for MissingData {
     }
 }
 
-/// Checks that the disk of a server with the durable state `own` and these starts is no old copy. `known` is the report
-/// that a peer remembers of it.
+/// Checks that the disk of a server with the durable state `own` and these starts is no old copy. `known` is
+/// the report that a peer remembers of it.
 ///
 /// # Errors
 /// Data that the peer remembers, and that is missing here.

@@ -28,8 +28,8 @@ pub struct PeerReports {
     reports: Mutex<BTreeMap<u64, DurabilityReport>>,
     /// Held while the file is written, so that an old version never replaces a newer one.
     writing: Mutex<()>,
-    /// Lock of the data directory, if there is one. Held only while the file is written, because this value may outlive
-    /// the node.
+    /// Lock of the data directory, if there is one. Held only while the file is written, because this value
+    /// may outlive the node.
     lock: Option<Weak<dyn DirLock>>,
 }
 
@@ -44,7 +44,8 @@ impl PeerReports {
         Ok(Self { file, reports: Mutex::new(reports), writing: Mutex::default(), lock: None })
     }
 
-    /// Returns the same data, bound to the lock of the data directory. Once nothing else holds the lock, writes fail.
+    /// Returns the same data, bound to the lock of the data directory. Once nothing else holds the lock,
+    /// writes fail.
     #[must_use]
     pub fn with_lock(self, lock: &Arc<dyn DirLock>) -> Self {
         Self { lock: Some(Arc::downgrade(lock)), ..self }
@@ -66,11 +67,12 @@ impl PeerReports {
         self.reports.lock().retain(|node, _| is_member(*node));
     }
 
-    /// Stores the report of a node, and returns the one that was known before. Durable on return. Blocks on the disk.
+    /// Stores the report of a node, and returns the one that was known before. Durable on return. Blocks on
+    /// the disk.
     ///
-    /// A new start is only accepted from a node that proves with `known_boot` that it knows the start remembered here.
-    /// Otherwise the report of an old disk copy would replace the remembered one, and the copy would be accepted at its
-    /// next start.
+    /// A new start is only accepted from a node that proves with `known_boot` that it knows the start
+    /// remembered here. Otherwise the report of an old disk copy would replace the remembered one, and the
+    /// copy would be accepted at its next start.
     pub fn record(
         &self,
         node: u64,

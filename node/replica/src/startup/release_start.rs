@@ -1,5 +1,5 @@
-//! Records in the data directory since when this server runs its release. A newer feature level waits until all servers have run a
-//! release that knows them for some time.
+//! Records in the data directory since when this server runs its release. A newer feature level waits until
+//! all servers have run a release that knows them for some time.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -14,7 +14,8 @@ use crate::{
     world::RaftHome,
 };
 
-/// Records the start of a release, once the server has caught up. The server doesn't know the cluster time before.
+/// Records the start of a release, once the server has caught up. The server doesn't know the cluster time
+/// before.
 pub(crate) struct ReleaseStartRecorder {
     pub(crate) condition: Arc<PeerStatus>,
     pub(crate) boots: BootHistory,
@@ -26,7 +27,8 @@ pub(crate) struct ReleaseStartRecorder {
 }
 
 impl ReleaseStartRecorder {
-    /// Waits until the server has caught up, and records the time, unless the newest feature level is in force already.
+    /// Waits until the server has caught up, and records the time, unless the newest feature level is in
+    /// force already.
     pub(crate) async fn run(self, registry: Arc<NodeRegistry>) {
         let is_ready = registry.ready().wait_for(|ready| *ready).await.is_ok();
         if is_ready && registry.hub().newest().rules() < RULES_KNOWN {
@@ -34,8 +36,8 @@ impl ReleaseStartRecorder {
         }
     }
 
-    /// Records that this release runs here since the cluster time `now`, and reports that to other servers from then
-    /// on.
+    /// Records that this release runs here since the cluster time `now`, and reports that to other servers
+    /// from then on.
     async fn record(self, now: Time) {
         let Self { condition, mut boots, files, directory, lock, home } = self;
         let recorded = home.blocking(move || {

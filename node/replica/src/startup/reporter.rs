@@ -1,6 +1,6 @@
-//! Reports of a member to the other members, about the data that is durable on its disk. They begin at its start, and
-//! continue while it runs. The responses contain what those members remember of it, the present members, and their
-//! addresses.
+//! Reports of a member to the other members, about the data that is durable on its disk. They begin at its
+//! start, and continue while it runs. The responses contain what those members remember of it, the present
+//! members, and their addresses.
 //!
 //! [`old_disk::check_disk`] and the rosters in the responses decide what follows from them.
 
@@ -33,7 +33,8 @@ use crate::raft::{
 
 /// Time that the other servers get to object, once one voter has confirmed the disk.
 const OBJECTION_TIMEOUT: Duration = Duration::from_millis(100);
-/// Interval between two reports to each peer. An old copy of the disk is found by comparison with these reports.
+/// Interval between two reports to each peer. An old copy of the disk is found by comparison with these
+/// reports.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Interval between two reports to a peer that didn't answer, and between two checks which reports are due.
 const REPORT_AGAIN: Duration = Duration::from_secs(1);
@@ -61,8 +62,8 @@ enum ReportVerdict {
 }
 
 impl DurabilityReporter {
-    /// Creates the reports of the server that introduces itself with `hello`. `boots` are its starts so far. Other
-    /// members may be found at `seeds`.
+    /// Creates the reports of the server that introduces itself with `hello`. `boots` are its starts so far.
+    /// Other members may be found at `seeds`.
     pub(super) fn new(hello: HelloService, boots: BootHistory, seeds: Vec<String>) -> Self {
         Self { hello, boots, seeds }
     }
@@ -71,8 +72,8 @@ impl DurabilityReporter {
         self.hello.roster().expect("a member has a cluster")
     }
 
-    /// Reports to all other members, at every address where they may be. Succeeds if one other voter accepts the report
-    /// and none objects. Otherwise returns the voters that are missing.
+    /// Reports to all other members, at every address where they may be. Succeeds if one other voter accepts
+    /// the report and none objects. Otherwise returns the voters that are missing.
     pub(super) async fn report_to_all(
         &self,
         report: DurabilityReport,
@@ -140,14 +141,15 @@ impl DurabilityReporter {
         voters.map(missing).collect()
     }
 
-    /// Reports to the other members every few seconds what is durable here. Returns when one of them remembers more, or
-    /// says that this server was removed or its cluster given up.
+    /// Reports to the other members every few seconds what is durable here. Returns when one of them
+    /// remembers more, or says that this server was removed or its cluster given up.
     ///
-    /// Without a leader, reports are more frequent. This server may then have been removed: the leader doesn't contact
-    /// servers that are no longer members, so they don't learn of it from the leader.
+    /// Without a leader, reports are more frequent. This server may then have been removed: the leader
+    /// doesn't contact servers that are no longer members, so they don't learn of it from the leader.
     ///
-    /// While another member is not at its known addresses, the seeds are contacted as well. If all servers have moved,
-    /// some may have found each other before the rest was there, and no log has the new addresses.
+    /// While another member is not at its known addresses, the seeds are contacted as well. If all servers
+    /// have moved, some may have found each other before the rest was there, and no log has the new
+    /// addresses.
     pub async fn run(
         self,
         log: Arc<dyn LogStore>,
@@ -191,8 +193,8 @@ impl DurabilityReporter {
         }
     }
 
-    /// Reports to the servers at the seeds, so that both sides know each other's address from then on. Returns the
-    /// reason why this server ends, if one of them gives one.
+    /// Reports to the servers at the seeds, so that both sides know each other's address from then on.
+    /// Returns the reason why this server ends, if one of them gives one.
     async fn report_to_seeds(&self, log: &dyn LogStore) -> Option<StartError> {
         let report = self.report(log);
         let mut reports: FuturesUnordered<_> =
@@ -233,8 +235,9 @@ impl DurabilityReporter {
         (node, None)
     }
 
-    /// Reports to the server at `address`, and returns that server's node id and verdict. If it remembers an earlier
-    /// start, a second request confirms that this is the same server, so that it records the present start.
+    /// Reports to the server at `address`, and returns that server's node id and verdict. If it remembers an
+    /// earlier start, a second request confirms that this is the same server, so that it records the present
+    /// start.
     async fn report_to_address(
         &self,
         address: &str,
@@ -265,7 +268,8 @@ impl DurabilityReporter {
         }
     }
 
-    /// Reason why this server's cluster no longer exists, if the response comes from a cluster that continues it.
+    /// Reason why this server's cluster no longer exists, if the response comes from a cluster that continues
+    /// it.
     fn given_up(&self, answer: &HelloAnswer) -> Option<StartRefusal> {
         let from = &answer.from;
         let cluster = self.roster().cluster;
@@ -278,8 +282,8 @@ impl DurabilityReporter {
         })
     }
 
-    /// Returns the response if it comes from another member of the cluster. That includes a member that hasn't taken
-    /// its identity yet.
+    /// Returns the response if it comes from another member of the cluster. That includes a member that
+    /// hasn't taken its identity yet.
     fn require_member(&self, answer: HelloAnswer) -> Result<HelloAnswer, ContactError> {
         let from = &answer.from;
         let roster = self.roster();

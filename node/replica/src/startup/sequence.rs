@@ -47,7 +47,8 @@ pub(crate) struct PreparedNode {
     pub(crate) services: Services,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) port: Option<Port>,
-    /// Reports to the other members, which have to go on while the node runs. `None` without a port for peers.
+    /// Reports to the other members, which have to go on while the node runs. `None` without a port for
+    /// peers.
     pub(crate) reporter: Option<DurabilityReporter>,
     /// TLS with the other members. `None`: plain text.
     pub(crate) peer_tls: Option<MemberTls>,
@@ -55,8 +56,8 @@ pub(crate) struct PreparedNode {
     pub(crate) tls_transition: Option<TlsTransition>,
 }
 
-/// Keeps reporting to the other servers what is durable here. Ends the node if one of them remembers more than that, or
-/// reports that this node was removed without having asked for it.
+/// Keeps reporting to the other servers what is durable here. Ends the node if one of them remembers more
+/// than that, or reports that this node was removed without having asked for it.
 pub(crate) fn keep_reporting(
     reporter: DurabilityReporter,
     log: Arc<dyn LogStore>,
@@ -241,8 +242,8 @@ impl StartSequence<'_> {
         Err(StartError::NoPeerPort { directory: self.settings.data_dir.clone(), members })
     }
 
-    /// Creates a cluster with the other founders, joins one, or returns to the cluster that this directory belongs to.
-    /// Then has another voter confirm that the disk is no old copy.
+    /// Creates a cluster with the other founders, joins one, or returns to the cluster that this directory
+    /// belongs to. Then has another voter confirm that the disk is no old copy.
     async fn enter_cluster(
         &self,
         content: DirectoryContent,
@@ -318,8 +319,8 @@ impl StartSequence<'_> {
     }
 }
 
-/// Returns whether an empty directory has to join a cluster, or has been admitted to one already. If it has agreed to
-/// create one, it continues with that.
+/// Returns whether an empty directory has to join a cluster, or has been admitted to one already. If it has
+/// agreed to create one, it continues with that.
 fn joins_cluster(directory: &EmptyDirectory, seeds: &[String]) -> bool {
     directory.bootstrap().is_none() && (directory.joined().is_some() || !seeds.is_empty())
 }

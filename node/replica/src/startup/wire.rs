@@ -1,4 +1,5 @@
-//! Messages about a server's start and its cluster, for other servers and for the files in the data directory.
+//! Messages about a server's start and its cluster, for other servers and for the files in the data
+//! directory.
 //!
 //! Functions named `…_message` create a message, those named `message_…` read one.
 

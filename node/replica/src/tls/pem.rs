@@ -1,11 +1,11 @@
-//! PEM files with damaged line ends. A certificate or key that was passed through an environment variable has often
-//! lost its line ends, or has them written as `\n`.
+//! PEM files with damaged line ends. A certificate or key that was passed through an environment variable has
+//! often lost its line ends, or has them written as `\n`.
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
 
-/// Returns the PEM sections of `text`, with each marker on a line of its own and without white space in the data. Text
-/// outside of sections is dropped.
+/// Returns the PEM sections of `text`, with each marker on a line of its own and without white space in the
+/// data. Text outside of sections is dropped.
 pub(super) fn with_line_ends(text: &str) -> String {
     let text = text.replace("\\r", "\r").replace("\\n", "\n");
     let mut repaired = String::new();

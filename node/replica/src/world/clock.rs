@@ -1,7 +1,7 @@
 //! Clocks of a machine: a monotonic one and the wall clock.
 //!
-//! Cluster time is derived from the monotonic clock ([`crate::registry`]), and the state machine uses it. Wall time is only for
-//! display. Timers are tokio's, which a simulator can pause and advance.
+//! Cluster time is derived from the monotonic clock ([`crate::registry`]), and the state machine uses it.
+//! Wall time is only for display. Timers are tokio's, which a simulator can pause and advance.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -40,6 +40,7 @@ impl Clock for OsClock {
 
 #[cfg(target_os = "linux")]
 const COUNTS_SUSPEND: rustix::time::ClockId = rustix::time::ClockId::Boottime;
-/// Other systems have no such clock. The monotonic clock comes closest, and macOS's also counts the time of suspension.
+/// Other systems have no such clock. The monotonic clock comes closest, and macOS's also counts the time of
+/// suspension.
 #[cfg(not(target_os = "linux"))]
 const COUNTS_SUSPEND: rustix::time::ClockId = rustix::time::ClockId::Monotonic;

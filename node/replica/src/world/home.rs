@@ -1,7 +1,8 @@
 //! Runtime for Raft's tasks.
 //!
-//! Heartbeats and votes must never wait for a disk, for entries that are being applied, or for busy dialects. Therefore
-//! openraft's tasks have a thread with a separate runtime. A simulated world has a single runtime for everything.
+//! Heartbeats and votes must never wait for a disk, for entries that are being applied, or for busy dialects.
+//! Therefore openraft's tasks have a thread with a separate runtime. A simulated world has a single runtime
+//! for everything.
 
 use std::{io, thread};
 
@@ -13,7 +14,8 @@ pub enum RaftHome {
     /// A separate thread with its own runtime.
     #[default]
     OwnThread,
-    /// The runtime that starts the node. Disk operations run directly on it, because simulated disks don't block.
+    /// The runtime that starts the node. Disk operations run directly on it, because simulated disks don't
+    /// block.
     Here,
 }
 

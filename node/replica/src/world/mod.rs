@@ -1,7 +1,7 @@
 //! Interfaces between the node and its environment: small traits and their real implementations.
 //!
-//! The rest of the node uses its environment only through them. So a simulator that passes other implementations runs
-//! exactly the node's own code.
+//! The rest of the node uses its environment only through them. So a simulator that passes other
+//! implementations runs exactly the node's own code.
 
 pub mod clock;
 pub mod home;

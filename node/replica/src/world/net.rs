@@ -19,7 +19,8 @@ pub trait Net: Send + Sync + Debug {
     /// Connects to `address`. Small writes are sent at once (`TCP_NODELAY`).
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>>;
 
-    /// Resolves `host`, a name or an IP address. Returns its addresses with `port`, in the order in which to try them.
+    /// Resolves `host`, a name or an IP address. Returns its addresses with `port`, in the order in which to
+    /// try them.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>>;
 }
 
@@ -66,8 +67,8 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
-/// Bytes that the kernel accepts beyond those that it can send at once. Otherwise it keeps megabytes for a slow reader, and
-/// accepts more only when a third of them is read, so the reader would seem to have stopped.
+/// Bytes that the kernel accepts beyond those that it can send at once. Otherwise it keeps megabytes for a
+/// slow reader, and accepts more only when a third of them is read, so the reader would seem to have stopped.
 #[cfg(target_os = "linux")]
 const KERNEL_UNSENT_BYTES: u32 = 128 << 10;
 

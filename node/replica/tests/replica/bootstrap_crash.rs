@@ -1,5 +1,5 @@
-//! Power failures at every step of a first start with several servers: everything that the other servers may have received is
-//! still there afterwards.
+//! Power failures at every step of a first start with several servers: everything that the other servers may
+//! have received is still there afterwards.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -146,8 +146,8 @@ fn whatever_was_told_is_there_after_a_crash() {
     assert!(untold > 0 && began > 0, "from the first step to the last: {untold}, {began}");
 }
 
-/// Records starts 2 to 7 of a node until the power fails at this step. Returns the last start that was confirmed, and the one
-/// that is stored afterwards.
+/// Records starts 2 to 7 of a node until the power fails at this step. Returns the last start that was
+/// confirmed, and the one that is stored afterwards.
 fn record_until(step: u64, faults: Faults, rng: &mut Rng) -> (u64, u64) {
     let report =
         |number| DurabilityReport { boot: Boot { number, nonce: number }, vote: None, committed: None };

@@ -149,7 +149,8 @@ async fn messages_of_peers_have_bounds() {
     let cluster = Cluster::start().await;
     let address = cluster.node(0).peer_address().unwrap();
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-    // Each message gets a connection of its own. On a busy machine, the server's pings may end one that carries several.
+    // Each message gets a connection of its own. On a busy machine, the server's pings may end one that
+    // carries several.
     let channel = || endpoint.connect_lazy();
 
     let append = |bytes: usize| {

@@ -25,7 +25,8 @@ async fn write_past_a_mark(cluster: &Cluster, leader: usize) {
     }
 }
 
-/// Applies one more request to the checkpoint of the node in `directory`, so that its state differs from the other nodes'.
+/// Applies one more request to the checkpoint of the node in `directory`, so that its state differs from the
+/// other nodes'.
 fn plant(directory: &Path) {
     let checkpoints = Checkpoints::new((World::real().engine)(&directory.join("checkpoint")).unwrap());
     let mut loaded = checkpoints.load().unwrap().expect("it was started before");

@@ -13,8 +13,8 @@ use spine_fixtures::{
 use spine_registry::AdminCommand;
 use spine_replica::{NodeSettings, raft::Timing};
 
-/// Writes nothing for three seconds, until a lease ends, so that only heartbeats keep the leader. Returns the terms before
-/// and after.
+/// Writes nothing for three seconds, until a lease ends, so that only heartbeats keep the leader. Returns the
+/// terms before and after.
 async fn terms_over_a_rest(cluster: &Cluster) -> [u64; 2] {
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let registry = cluster.registry(leader);
@@ -43,7 +43,8 @@ async fn servers_with_a_round_trip_of_300_ms_keep_their_leader() {
     cluster.stop().await;
 }
 
-/// Servers that were started with a shorter distance, or run release 0.3.0, expect heartbeats at the usual interval.
+/// Servers that were started with a shorter distance, or run release 0.3.0, expect heartbeats at the usual
+/// interval.
 #[tokio::test]
 async fn a_leader_sends_heartbeats_as_often_as_the_others_want() {
     let change = |settings: &mut NodeSettings| {

@@ -1,5 +1,5 @@
-//! Guarantees for clients of any of three nodes: writes, renewals and reads work through each node, whichever one leads, and
-//! each write takes effect once.
+//! Guarantees for clients of any of three nodes: writes, renewals and reads work through each node, whichever
+//! one leads, and each write takes effect once.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -70,7 +70,8 @@ async fn every_node_takes_writes_and_shows_them_at_once() {
     for node in ALL {
         let key = format!("through-{node}");
         write(&*cluster.registry(node), &key, "here").await;
-        // The node that took the write shows it in a stale read. The other nodes show it in a linearizable read.
+        // The node that took the write shows it in a stale read. The other nodes show it in a linearizable
+        // read.
         let there = cluster.registry(node).view(&stale()).await.unwrap();
         assert!(GetKey(key.clone().into()).ask(&there).value.is_some());
         for other in ALL {

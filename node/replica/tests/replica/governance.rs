@@ -1,4 +1,5 @@
-//! Governance of writes on three nodes: a credential allows what its rules say, until the moment of its revocation.
+//! Governance of writes on three nodes: a credential allows what its rules say, until the moment of its
+//! revocation.
 
 #![expect(
     clippy::disallowed_methods,
@@ -62,7 +63,8 @@ pub(crate) fn update(change: GovernanceChange) -> Command {
     Command::Governance(Box::new(GovernanceUpdate::always(change)))
 }
 
-/// Starts three nodes that ask for credentials, and waits until each has the mode and the first management token.
+/// Starts three nodes that ask for credentials, and waits until each has the mode and the first management
+/// token.
 pub(crate) async fn governed_cluster(mode: Mode) -> Cluster {
     let cluster = Cluster::start_with(|settings| settings.governance = governed(mode)).await;
     for node in ALL {
@@ -260,8 +262,8 @@ async fn a_server_with_a_stricter_flag_takes_no_writes_until_the_cluster_agrees(
 /// Credential that [`Issuer`] knows.
 const JWT: &str = "ey.jwt.x";
 
-/// Verifier of one JWT. Without keys it refuses the JWT for `reason`. It gets them only after that, so that the first attempt
-/// always fails.
+/// Verifier of one JWT. Without keys it refuses the JWT for `reason`. It gets them only after that, so that
+/// the first attempt always fails.
 struct Issuer {
     has_keys: AtomicBool,
     reason: Reason,
@@ -328,7 +330,8 @@ impl ExternalIdentities for Issuer {
     }
 }
 
-/// A leader without the keys, or with those from before the issuer's new one, fetches them while the client waits.
+/// A leader without the keys, or with those from before the issuer's new one, fetches them while the client
+/// waits.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_write_waits_until_the_leader_can_judge_its_jwt() {
     for reason in [Reason::KeysUnavailable, Reason::UnacceptableJwt] {

@@ -1,4 +1,5 @@
-//! Grants on three nodes: each reason for a refusal, with nothing written, and revocation while clients write.
+//! Grants on three nodes: each reason for a refusal, with nothing written, and revocation while clients
+//! write.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -198,8 +198,8 @@ async fn a_cluster_shrinks_from_five_to_three_while_it_takes_writes() {
     cluster.stop().await;
 }
 
-/// The response to a removal is lost. The server returns under its name before the request is repeated. It has a new
-/// directory then, and must not be removed.
+/// The response to a removal is lost. The server returns under its name before the request is repeated. It
+/// has a new directory then, and must not be removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_whose_answer_was_lost_does_not_remove_the_next_of_the_name() {
     let mut cluster = Cluster::start().await;

@@ -1,5 +1,5 @@
-//! Node as an embedding program uses it: started, written to, stopped and started again. It refuses to start on inconsistent
-//! data.
+//! Node as an embedding program uses it: started, written to, stopped and started again. It refuses to start
+//! on inconsistent data.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -149,7 +149,8 @@ async fn checkpoints_let_the_log_go_and_a_restart_goes_on_from_them() {
     }
     assert!(checkpoint().await > second);
     node.halt().await.unwrap();
-    // The log has the entries that the newer of the two checkpoints lacks, and not those that the older one has.
+    // The log has the entries that the newer of the two checkpoints lacks, and not those that the older one
+    // has.
     assert_eq!(log_purged(directory.path()), Some(second));
 
     let node = start(directory.path()).await;

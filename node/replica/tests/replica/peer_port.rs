@@ -50,7 +50,8 @@ async fn port() -> Port {
     Port::serve(listener, Routes::from(router), None, &Handle::current()).unwrap()
 }
 
-/// Sends the beginning of an HTTP/2 connection. Returns the connection if the server answers, and `None` if it closes it.
+/// Sends the beginning of an HTTP/2 connection. Returns the connection if the server answers, and `None` if
+/// it closes it.
 async fn greet(address: SocketAddr) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let _ = stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
@@ -94,7 +95,8 @@ fn endless(taken: &Arc<AtomicUsize>) -> Body {
 
 #[tokio::test]
 async fn what_is_not_taken_is_not_sent_beyond_the_windows() {
-    /// Bytes that may have been read from a body but not sent yet: some pieces for each call, in the client's buffers.
+    /// Bytes that may have been read from a body but not sent yet: some pieces for each call, in the client's
+    /// buffers.
     const SPARE: usize = 1 << 20;
     let port = port().await;
     let stream = TcpStream::connect(port.address()).await.unwrap();

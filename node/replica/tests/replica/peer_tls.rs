@@ -1,4 +1,5 @@
-//! TLS between servers: strangers and clients are refused, running clusters go over to it, and certificates are replaced.
+//! TLS between servers: strangers and clients are refused, running clusters go over to it, and certificates
+//! are replaced.
 
 #![expect(
     clippy::disallowed_methods,
@@ -93,8 +94,8 @@ async fn channel(address: String, config: Option<ClientConfig>) -> Result<Channe
     Endpoint::from_static("http://peer").connect_with_connector(connector).await
 }
 
-/// Acts like a member of the cluster towards a node: asks it to admit a server, to vote, to append and to forward. Returns
-/// the result of each request.
+/// Acts like a member of the cluster towards a node: asks it to admit a server, to vote, to append and to
+/// forward. Returns the result of each request.
 async fn act_as_member(
     cluster: &Cluster,
     number: usize,

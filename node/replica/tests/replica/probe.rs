@@ -53,7 +53,8 @@ fn http(url: &str) -> HttpProbe {
     }
 }
 
-/// Starts a target that sends `answer` on each connection and closes it. The second value has the requests that it received.
+/// Starts a target that sends `answer` on each connection and closes it. The second value has the requests
+/// that it received.
 async fn target(answer: &'static [u8]) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -143,8 +144,8 @@ async fn a_redirect_is_critical_unless_it_is_to_be_followed() {
     assert!(asked_elsewhere.lock()[0].starts_with("GET /there HTTP/1.1\r\n"));
 }
 
-/// Starts a target that redirects from `/N` to `N-1`, that is N times, and answers at `/0`. `/loop` redirects to itself. The
-/// second value counts the requests.
+/// Starts a target that redirects from `/N` to `N-1`, that is N times, and answers at `/0`. `/loop` redirects
+/// to itself. The second value counts the requests.
 async fn countdown() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -346,7 +347,8 @@ async fn spines_own_port_is_closed_under_every_name() {
     assert!(asked.lock().is_empty());
 }
 
-/// TLS target with a self-signed certificate for `localhost`. It records the server names that clients ask for.
+/// TLS target with a self-signed certificate for `localhost`. It records the server names that clients ask
+/// for.
 struct TlsTarget {
     address: SocketAddr,
     names: Arc<Mutex<Vec<String>>>,

@@ -1,5 +1,5 @@
-//! Second opinions: a check becomes critical only if another server gets the same result. The first tests have scripted
-//! results for the other servers, the later ones have three nodes.
+//! Second opinions: a check becomes critical only if another server gets the same result. The first tests
+//! have scripted results for the other servers, the later ones have three nodes.
 
 #![expect(clippy::unwrap_used, reason = "a test ends at what it did not expect")]
 #![expect(clippy::disallowed_methods, reason = "targets of probes are part of the world outside")]

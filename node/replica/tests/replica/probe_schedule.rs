@@ -205,8 +205,8 @@ async fn what_was_found_before_a_check_was_anothers_is_not_reported_after() {
     let assigned = |id: &&String| local.hub().newest().assignment(&check(&local, id)).unwrap();
     let mine = ids.iter().find(|id| assigned(id).member == node("n1")).unwrap();
     wait("it passes", || check(&local, mine).status == Status::Passing).await;
-    // Without a leader, this server finds the target down and can't report it. Meanwhile the check is assigned to another
-    // server, and then to this one again.
+    // Without a leader, this server finds the target down and can't report it. Meanwhile the check is
+    // assigned to another server, and then to this one again.
     local.set_leaderless(true);
     prober.say(mine, Status::Critical, "down");
     let runs = prober.runs_of(mine);
@@ -254,8 +254,8 @@ async fn ten_thousand_checks_share_a_bounded_number_of_workers() {
     );
     let passing = || tally.0.lock().get(&Status::Passing).copied() == Some(10_000);
     wait("all pass", passing).await;
-    // The checks are spread over the interval of 10 s. That makes 1,000 a second, of 200 ms each: about 200 at the same time,
-    // all on schedule.
+    // The checks are spread over the interval of 10 s. That makes 1,000 a second, of 200 ms each: about 200
+    // at the same time, all on schedule.
     let took = began.elapsed();
     assert!(took < Duration::from_secs(11), "{took:?}");
     let most = prober.running_most.load(Ordering::SeqCst);

@@ -1,5 +1,5 @@
-//! Recovery of one of three servers. It continues with everything in its log, or its directory stays as it was, at whatever
-//! step the power fails.
+//! Recovery of one of three servers. It continues with everything in its log, or its directory stays as it
+//! was, at whatever step the power fails.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -177,8 +177,8 @@ fn all_of_its_log_goes_on_in_another_cluster() {
     assert!(matches!(alone, recovery::UnsafeRecovery::Blank { .. }), "{alone}");
 }
 
-/// This release doesn't know the effect of the newest feature level on the entries after them. With a recovery, the data could
-/// change.
+/// This release doesn't know the effect of the newest feature level on the entries after them. With a
+/// recovery, the data could change.
 #[test]
 fn a_log_that_a_newer_release_wrote_is_left_to_that() {
     let (remains, old) = stopped();
@@ -248,8 +248,8 @@ fn names(directory: &Path) -> BTreeSet<String> {
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-/// Recovers the server of a real directory, and checks that everything in it was moved aside. Returns the names of these
-/// files, without the lock and the data that was moved aside before.
+/// Recovers the server of a real directory, and checks that everything in it was moved aside. Returns the
+/// names of these files, without the lock and the data that was moved aside before.
 fn recover_and_compare(settings: &NodeSettings) -> BTreeSet<String> {
     let (world, directory) = (World::real(), &settings.data_dir);
     let mut before = names(directory);

@@ -1,4 +1,5 @@
-//! Guarantees of a node's registry: renewals share entries, deadlines are kept, and outcomes are reported truthfully.
+//! Guarantees of a node's registry: renewals share entries, deadlines are kept, and outcomes are reported
+//! truthfully.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
@@ -15,8 +16,10 @@ use spine_core::{
     InstanceKey, LeaseGrant, LeaseId, NodeName, Outcome, Query, RULES_KNOWN, Register, Renewal, Renewed,
     Scope, Service, ServiceName, Status, Thresholds, Ttl, UpdateSource, WallTime, Weights,
 };
-use spine_fixtures::node::{cx, put, read, settings, start, try_start, write};
-use spine_fixtures::wait::until_true;
+use spine_fixtures::{
+    node::{cx, put, read, settings, start, try_start, write},
+    wait::until_true,
+};
 use spine_registry::{AdminCommand, Consistency, Context, Error, Registry};
 use spine_replica::{Node, World, limits, metrics_sink::Uncounted, world::clock::Clock};
 use spine_storage::files::{File, Files, Open, OsFiles};
@@ -78,8 +81,8 @@ fn report(status: Status) -> Command {
     })
 }
 
-/// Waits until the node has announced itself and writes no more entries of its own: its catalog node exists, and the newest
-/// feature level is in force.
+/// Waits until the node has announced itself and writes no more entries of its own: its catalog node exists,
+/// and the newest feature level is in force.
 async fn announced(registry: &dyn Registry) {
     let until = Instant::now() + Duration::from_secs(10);
     loop {
@@ -377,7 +380,8 @@ async fn a_node_that_is_not_ready_shows_no_stale_state() {
     node.stop().await.unwrap();
 }
 
-/// With one thread, all requests are queued before the first entry is made, so entries are as large as they may be.
+/// With one thread, all requests are queued before the first entry is made, so entries are as large as they
+/// may be.
 #[tokio::test]
 async fn an_entry_holds_so_much_and_the_rest_comes_in_the_next() {
     use spine_core::limits::{ENTRY_BYTES_MAX, ENTRY_RENEWALS_MAX, ENTRY_REQUESTS_MAX};
@@ -417,7 +421,8 @@ async fn an_entry_holds_so_much_and_the_rest_comes_in_the_next() {
     node.stop().await.unwrap();
 }
 
-/// With one thread, nothing is taken from a queue until all requests are in it, so its limit is reached exactly.
+/// With one thread, nothing is taken from a queue until all requests are in it, so its limit is reached
+/// exactly.
 #[tokio::test]
 async fn what_is_too_much_at_once_is_refused_and_the_rest_is_done() {
     let directory = tempfile::tempdir().unwrap();

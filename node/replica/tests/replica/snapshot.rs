@@ -27,9 +27,9 @@ use tokio::{
     time::timeout,
 };
 
-/// One node is down while the others write, and purge their logs after checkpoints. It returns with connections that break
-/// after one megabyte each, while writes and checkpoints continue. It receives a single snapshot, in pieces, and then
-/// entries.
+/// One node is down while the others write, and purge their logs after checkpoints. It returns with
+/// connections that break after one megabyte each, while writes and checkpoints continue. It receives a
+/// single snapshot, in pieces, and then entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_is_too_far_behind_gets_the_state() {
     const STATE: u64 = 15 << 20;
@@ -41,7 +41,8 @@ async fn a_follower_that_is_too_far_behind_gets_the_state() {
         for number in 0.. {
             write(&*registry, &format!("load{}", number % 50), number.to_string()).await;
             if number % 20 == 0 {
-                // On a busy machine, this takes longer than the deadline of the request. The checkpoint is written anyway.
+                // On a busy machine, this takes longer than the deadline of the request. The checkpoint is
+                // written anyway.
                 let _ = registry.admin(&cx(), AdminCommand::Checkpoint).await;
             }
         }
@@ -63,8 +64,8 @@ async fn a_follower_that_is_too_far_behind_gets_the_state() {
     cluster.stop().await;
 }
 
-/// Writes and makes checkpoints without one of the followers, until the leader's log no longer has the entries that it needs.
-/// Returns the leader and that follower.
+/// Writes and makes checkpoints without one of the followers, until the leader's log no longer has the
+/// entries that it needs. Returns the leader and that follower.
 async fn leave_behind(cluster: &mut Cluster) -> (usize, usize) {
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let away = (leader + 1) % 3;
@@ -180,8 +181,8 @@ impl AsyncWrite for BrittleStream {
     }
 }
 
-/// A follower's power fails when the snapshot that it received is on its disk as a checkpoint, and nothing of it is in its
-/// log or in memory. The follower continues from the checkpoint.
+/// A follower's power fails when the snapshot that it received is on its disk as a checkpoint, and nothing of
+/// it is in its log or in memory. The follower continues from the checkpoint.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_that_is_durable_and_not_installed_is_begun_with() {
     let mut cluster = Cluster::start_with(|settings| settings.log_kept_for_members = 0).await;
@@ -206,8 +207,9 @@ async fn a_state_that_is_durable_and_not_installed_is_begun_with() {
     cluster.stop().await;
 }
 
-/// The log before an installed snapshot is purged, so the server can't continue from the checkpoint before it. If the newest
-/// checkpoint is damaged, the server is refused, because only the other servers have the missing data.
+/// The log before an installed snapshot is purged, so the server can't continue from the checkpoint before
+/// it. If the newest checkpoint is damaged, the server is refused, because only the other servers have the
+/// missing data.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_whose_only_checkpoint_is_damaged_is_refused_and_gets_the_state_anew() {
     let mut cluster = Cluster::start_with(|settings| settings.log_kept_for_members = 0).await;

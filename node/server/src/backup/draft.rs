@@ -1,5 +1,5 @@
-//! A file that appears under its name only once it is complete. Only its owner may read it, because it contains the
-//! whole registry.
+//! A file that appears under its name only once it is complete. Only its owner may read it, because it
+//! contains the whole registry.
 
 #![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 

@@ -73,8 +73,8 @@ pub(super) fn unfinished<'a>(files: impl IntoIterator<Item = &'a str>, cluster: 
     files.into_iter().filter(is_unfinished).collect()
 }
 
-/// Selects the backups to remove, so that `keep` remain. `verified` has just been read back and always remains, like
-/// every newer one.
+/// Selects the backups to remove, so that `keep` remain. `verified` has just been read back and always
+/// remains, like every newer one.
 pub(super) fn to_remove(names: &[BackupName], verified: &BackupName, keep: usize) -> Vec<BackupName> {
     let older = names.iter().filter(|name| *name < verified);
     let mut older: Vec<BackupName> = older.cloned().collect();

@@ -1,7 +1,7 @@
 //! Scheduled backups: the leader writes one at a fixed interval, such as every hour, and keeps the newest.
 //!
-//! Every server may have this option, but only the leader writes backups. A new leader continues from the newest backup
-//! that it finds, so all servers should use the same destination.
+//! Every server may have this option, but only the leader writes backups. A new leader continues from the
+//! newest backup that it finds, so all servers should use the same destination.
 
 use std::{
     io,
@@ -147,8 +147,8 @@ impl Schedule {
     }
 }
 
-/// Age of a backup, when one is due after `every`. The clocks of two leaders may differ a little. A backup from further
-/// in the future than `every` says nothing about its age, and counts as due.
+/// Age of a backup, when one is due after `every`. The clocks of two leaders may differ a little. A backup
+/// from further in the future than `every` says nothing about its age, and counts as due.
 fn age(at: SystemTime, now: SystemTime, every: Duration) -> Duration {
     match now.duration_since(at) {
         Ok(age) => age,

@@ -18,7 +18,8 @@ pub(super) trait BackupStore {
     /// Lists the names of all files.
     fn files(&self) -> io::Result<Vec<String>>;
 
-    /// Writes a file with the content that `fill` produces. The file appears under its name once all of it is durable.
+    /// Writes a file with the content that `fill` produces. The file appears under its name once all of it is
+    /// durable.
     fn write(&self, name: &str, fill: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>) -> io::Result<()>;
 
     /// Reads a file.

@@ -139,14 +139,14 @@ fn read_secret(path: &Path) -> Result<Secret, ConfigError> {
 }
 
 impl Config {
-    /// Ports that other machines reach without TLS, if the configuration doesn't say that this is intended. Credentials
-    /// could be read there on the network.
+    /// Ports that other machines reach without TLS, if the configuration doesn't say that this is intended.
+    /// Credentials could be read there on the network.
     pub fn unprotected_ports(&self) -> Vec<&'static str> {
         if self.governance.without_tls { Vec::new() } else { self.plain_ports() }
     }
 
-    /// Refuses a new server whose mode needs credentials that could be read on the network. A member that restarts only
-    /// warns.
+    /// Refuses a new server whose mode needs credentials that could be read on the network. A member that
+    /// restarts only warns.
     pub(super) fn check_protection(&self) -> Result<(), ConfigError> {
         let ports = self.unprotected_ports();
         if self.governance.mode == Mode::Open || ports.is_empty() || !is_new(self.data_dir.as_deref()) {

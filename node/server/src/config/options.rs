@@ -1,5 +1,5 @@
-//! Options of `spine dev` and `spine serve`. Each has the same name as a flag, as an environment variable and in a TOML
-//! file. They are only parsed here; [`super::Config`] validates them.
+//! Options of `spine dev` and `spine serve`. Each has the same name as a flag, as an environment variable and
+//! in a TOML file. They are only parsed here; [`super::Config`] validates them.
 
 use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
 
@@ -25,8 +25,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// Storage engine of the log: segment files or sled. A data directory keeps the engine that it was created with
-    /// [default: segment]
+    /// Storage engine of the log: segment files or sled. A data directory keeps the engine that it was
+    /// created with [default: segment]
     #[arg(long, env = "SPINE_LOG_ENGINE", value_name = "segment|sled")]
     #[serde(default, deserialize_with = "parse_string")]
     pub log_engine: Option<LogEngine>,
@@ -39,8 +39,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_HTTPS_ADDR", value_name = "HOST:PORT|off")]
     pub https_addr: Option<Listen>,
 
-    /// Certificate of the HTTPS port, and of the gRPC port with --grpc-tls, in PEM form, followed by its chain towards
-    /// the root
+    /// Certificate of the HTTPS port, and of the gRPC port with --grpc-tls, in PEM form, followed by its
+    /// chain towards the root
     #[arg(long, env = "SPINE_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
 
@@ -48,8 +48,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
 
-    /// CAs in PEM form that sign the certificates of clients. A client may then show a certificate, and one that no CA here
-    /// has signed is refused [default: none is asked for]
+    /// CAs in PEM form that sign the certificates of clients. A client may then show a certificate, and one
+    /// that no CA here has signed is refused [default: none is asked for]
     #[arg(long, env = "SPINE_TLS_CLIENT_CA", value_name = "FILE")]
     pub tls_client_ca: Option<PathBuf>,
 
@@ -61,7 +61,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_TLS_CLIENT_AUTH", value_name = "optional|require")]
     pub tls_client_auth: Option<ClientAuth>,
 
-    /// Unix socket with the same services as the HTTP port, for local users in the server's group [default: none]
+    /// Unix socket with the same services as the HTTP port, for local users in the server's group [default:
+    /// none]
     #[arg(long, env = "SPINE_HTTP_SOCKET", value_name = "PATH")]
     pub http_socket: Option<PathBuf>,
 
@@ -73,8 +74,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_GRPC_ADDR", value_name = "HOST:PORT|off")]
     pub grpc_addr: Option<Listen>,
 
-    /// TLS on the port of the native API, with the certificate of --tls-cert. `prefer`: also accepts plain text. `require`:
-    /// accepts only TLS [default: off]
+    /// TLS on the port of the native API, with the certificate of --tls-cert. `prefer`: also accepts plain
+    /// text. `require`: accepts only TLS [default: off]
     #[arg(long, env = "SPINE_GRPC_TLS", value_name = "off|prefer|require")]
     pub grpc_tls: Option<OrOff<TlsMode>>,
 
@@ -82,8 +83,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_ADVERTISE_GRPC_ADDR", value_name = "HOST:PORT")]
     pub advertise_grpc_addr: Option<HostPort>,
 
-    /// Address for etcd's API. If another process uses the default one, the server starts without it [default: dev
-    /// 127.0.0.1:2379, serve off]
+    /// Address for etcd's API. If another process uses the default one, the server starts without it
+    /// [default: dev 127.0.0.1:2379, serve off]
     #[arg(long, env = "SPINE_ETCD_ADDR", value_name = "HOST:PORT|off")]
     pub etcd_addr: Option<Listen>,
 
@@ -107,8 +108,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_ETCD_AUTH_TOKEN", value_name = "KIND")]
     pub etcd_auth_token: Option<String>,
 
-    /// Address for DNS, over UDP and TCP. If another process uses the default one, the server starts without DNS
-    /// [default: dev 127.0.0.1:8600, serve off]
+    /// Address for DNS, over UDP and TCP. If another process uses the default one, the server starts without
+    /// DNS [default: dev 127.0.0.1:8600, serve off]
     #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off")]
     pub dns_addr: Option<Listen>,
 
@@ -120,12 +121,13 @@ pub struct Options {
     #[arg(long, env = "SPINE_DNS_DOMAIN", value_name = "DOMAIN,…", value_delimiter = ',')]
     pub dns_domain: Option<Vec<String>>,
 
-    /// DNS servers to which questions about all other names are passed, in this order [default: none, so these are refused]
+    /// DNS servers to which questions about all other names are passed, in this order [default: none, so
+    /// these are refused]
     #[arg(long, env = "SPINE_DNS_RECURSORS", value_name = "IP[:PORT],…", value_delimiter = ',')]
     pub dns_recursors: Option<Vec<Recursor>>,
 
-    /// Time for which DNS clients may keep the addresses of services, or of those with this name. `NAME*` stands for all
-    /// names that begin like it [default: 0s]
+    /// Time for which DNS clients may keep the addresses of services, or of those with this name. `NAME*`
+    /// stands for all names that begin like it [default: 0s]
     #[arg(long, env = "SPINE_DNS_SERVICE_TTL", value_name = "[NAME=]DURATION,…", value_delimiter = ',')]
     pub dns_service_ttl: Option<Vec<ServiceTtl>>,
 
@@ -137,27 +139,29 @@ pub struct Options {
     #[arg(long, env = "SPINE_DNS_ONLY_PASSING", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub dns_only_passing: Option<bool>,
 
-    /// Tell DNS clients to use TCP if an answer over UDP has only some of a service's addresses [default: false]
+    /// Tell DNS clients to use TCP if an answer over UDP has only some of a service's addresses [default:
+    /// false]
     #[arg(long, env = "SPINE_DNS_TRUNCATE", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub dns_truncate: Option<bool>,
 
-    /// File with the token whose rights decide which services and nodes DNS shows in the mode `all` [default: the anonymous
-    /// token]
+    /// File with the token whose rights decide which services and nodes DNS shows in the mode `all` [default:
+    /// the anonymous token]
     #[arg(long, env = "SPINE_DNS_TOKEN_FILE", value_name = "FILE")]
     pub dns_token_file: Option<PathBuf>,
 
-    /// Address for the other servers [default: off; this server's address in --initial-cluster, if that names several
-    /// servers; 127.0.0.1:8300 with --join]
+    /// Address for the other servers [default: off; this server's address in --initial-cluster, if that names
+    /// several servers; 127.0.0.1:8300 with --join]
     #[arg(long, env = "SPINE_PEER_ADDR", value_name = "HOST:PORT|off")]
     pub peer_addr: Option<Listen>,
 
-    /// Address that the other servers use for this one, if it differs from the one bound. It must be the one in
-    /// --initial-cluster, if that is given
+    /// Address that the other servers use for this one, if it differs from the one bound. It must be the one
+    /// in --initial-cluster, if that is given
     #[arg(long, env = "SPINE_ADVERTISE_PEER_ADDR", value_name = "HOST:PORT")]
     pub advertise_peer_addr: Option<HostPort>,
 
-    /// TLS between servers. `prefer`: also accepts plain text, for a cluster that goes over to TLS. `require`: accepts only
-    /// TLS, as soon as every member speaks it. Servers show each other their certificates [default: off]
+    /// TLS between servers. `prefer`: also accepts plain text, for a cluster that goes over to TLS.
+    /// `require`: accepts only TLS, as soon as every member speaks it. Servers show each other their
+    /// certificates [default: off]
     #[arg(long, env = "SPINE_PEER_TLS", value_name = "off|prefer|require")]
     pub peer_tls: Option<OrOff<TlsMode>>,
 
@@ -182,41 +186,45 @@ pub struct Options {
     #[arg(long, env = "SPINE_PEER_TLS_NAME", value_name = "NAME")]
     pub peer_tls_name: Option<String>,
 
-    /// Longest round trip between two servers, at busy hours too. It sets the heartbeat interval and the election
-    /// timeout: with more than 90ms and the default, the cluster can't keep a leader [default: 50ms]
+    /// Longest round trip between two servers, at busy hours too. It sets the heartbeat interval and the
+    /// election timeout: with more than 90ms and the default, the cluster can't keep a leader [default: 50ms]
     #[arg(long, env = "SPINE_PEER_ROUND_TRIP", value_name = "DURATION")]
     pub peer_round_trip: Option<Span>,
 
-    /// Servers that form the cluster on their first start, this one included, each with its peer address. Give all of
-    /// them the same list [default: this server alone]
+    /// Servers that form the cluster on their first start, this one included, each with its peer address.
+    /// Give all of them the same list [default: this server alone]
     #[arg(long, env = "SPINE_INITIAL_CLUSTER", value_name = "NAME=HOST:PORT,…", value_delimiter = ',')]
     pub initial_cluster: Option<Vec<Founder>>,
 
-    /// Peer addresses of servers of an existing cluster. A server with an empty data directory joins it as a learner,
-    /// and votes once it has caught up. A member uses them as well, to find the other servers [default: none]
+    /// Peer addresses of servers of an existing cluster. A server with an empty data directory joins it as a
+    /// learner, and votes once it has caught up. A member uses them as well, to find the other servers
+    /// [default: none]
     #[arg(long, env = "SPINE_JOIN", value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub join: Option<Vec<HostPort>>,
 
-    /// With --join: name of the member that this server replaces. That member is removed once this server votes,
-    /// whether it runs or not [default: none]
+    /// With --join: name of the member that this server replaces. That member is removed once this server
+    /// votes, whether it runs or not [default: none]
     #[arg(long, env = "SPINE_REPLACE", value_name = "NAME")]
     pub replace: Option<String>,
 
-    /// Requests that need a credential. `open`: none, so every client that reaches a port may do everything. `writes`:
-    /// all writes. `all`: reads as well. It is the mode of a new cluster; later `spine governance mode` changes it
+    /// Requests that need a credential. `open`: none, so every client that reaches a port may do everything.
+    /// `writes`: all writes. `all`: reads as well. It is the mode of a new cluster; later
+    /// `spine governance mode` changes it
     #[arg(long, env = "SPINE_GOVERNANCE", value_name = "open|writes|all")]
     pub governance: Option<String>,
 
-    /// With the modes `writes` and `all`: only count and log what would be refused. For a new cluster, as the mode
+    /// With the modes `writes` and `all`: only count and log what would be refused. For a new cluster, as the
+    /// mode
     #[arg(long, env = "SPINE_GOVERNANCE_DRY_RUN", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub governance_dry_run: Option<bool>,
 
-    /// Allow the modes `writes` and `all` although other machines reach a port without TLS, because the network itself is
-    /// protected
+    /// Allow the modes `writes` and `all` although other machines reach a port without TLS, because the
+    /// network itself is protected
     #[arg(long, env = "SPINE_GOVERNANCE_WITHOUT_TLS", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub governance_without_tls: Option<bool>,
 
-    /// Secret of the first management token. Use the variable or the file: other users of the machine see flags
+    /// Secret of the first management token. Use the variable or the file: other users of the machine see
+    /// flags
     #[arg(
         long,
         env = "SPINE_INITIAL_MANAGEMENT_TOKEN",
@@ -226,23 +234,25 @@ pub struct Options {
     )]
     pub initial_management_token: Option<Secret>,
 
-    /// File with the secret of the first management token, which may do everything. The leader creates the token if the
-    /// cluster never had one. The variable `SPINE_INITIAL_MANAGEMENT_TOKEN` can hold the secret itself
+    /// File with the secret of the first management token, which may do everything. The leader creates the
+    /// token if the cluster never had one. The variable `SPINE_INITIAL_MANAGEMENT_TOKEN` can hold the secret
+    /// itself
     #[arg(long, env = "SPINE_INITIAL_MANAGEMENT_TOKEN_FILE", value_name = "FILE")]
     pub initial_management_token_file: Option<PathBuf>,
 
-    /// File with the public key of the root authority, which signs grants: root.pub of `spine governance init`. The leader
-    /// registers it if the cluster never had an authority. Later `spine authority` changes it
+    /// File with the public key of the root authority, which signs grants: root.pub of
+    /// `spine governance init`. The leader registers it if the cluster never had an authority. Later
+    /// `spine authority` changes it
     #[arg(long, env = "SPINE_GOVERNANCE_ROOT", value_name = "FILE")]
     pub governance_root: Option<PathBuf>,
 
-    /// File with the token of a service account for the Kubernetes API, for auth methods of the type `kubernetes`. It is read
-    /// for each login
+    /// File with the token of a service account for the Kubernetes API, for auth methods of the type
+    /// `kubernetes`. It is read for each login
     #[arg(long, env = "SPINE_KUBERNETES_TOKEN_FILE", value_name = "FILE")]
     pub kubernetes_token_file: Option<PathBuf>,
 
-    /// Time to live of a registration without checks that its service repeats: it is removed this long after the last
-    /// repeat. One that is not repeated this often stays [default: dev 30s, serve off]
+    /// Time to live of a registration without checks that its service repeats: it is removed this long after
+    /// the last repeat. One that is not repeated this often stays [default: dev 30s, serve off]
     #[arg(long, env = "SPINE_DEFAULT_SERVICE_TTL", value_name = "DURATION|off")]
     pub default_service_ttl: Option<OrOff<Span>>,
 
@@ -254,24 +264,25 @@ pub struct Options {
     #[arg(long, env = "SPINE_HISTORY_AGE", value_name = "DURATION|off")]
     pub history_age: Option<OrOff<Span>>,
 
-    /// Bytes of old key versions that this server keeps at most while it leads, even if that means fewer revisions; at
-    /// least 16777216 [default: 134217728]
+    /// Bytes of old key versions that this server keeps at most while it leads, even if that means fewer
+    /// revisions; at least 16777216 [default: 134217728]
     #[arg(long, env = "SPINE_HISTORY_BYTES", value_name = "NUMBER")]
     pub history_bytes: Option<u64>,
 
-    /// Time that all servers must have run a newer release before the upgrade becomes final. After that, no server can
-    /// go back to the older release. `always`: only `spine upgrade finalize` makes it final. The leader's value counts
-    /// [default: 7d]
+    /// Time that all servers must have run a newer release before the upgrade becomes final. After that, no
+    /// server can go back to the older release. `always`: only `spine upgrade finalize` makes it final. The
+    /// leader's value counts [default: 7d]
     #[arg(long, env = "SPINE_RULES_HOLD", value_name = "DURATION|always")]
     pub rules_hold: Option<OrAlways<Span>>,
 
-    /// Size of the state in bytes, history included, above which this server rejects writes that make it grow, while it
-    /// leads; at least 16777216 [default and at most: 4294967296]
+    /// Size of the state in bytes, history included, above which this server rejects writes that make it
+    /// grow, while it leads; at least 16777216 [default and at most: 4294967296]
     #[arg(long, env = "SPINE_STATE_QUOTA_BYTES", value_name = "NUMBER")]
     pub state_quota_bytes: Option<u64>,
 
-    /// Destination of the backups that this server writes while it leads: a directory that all servers share, or an S3
-    /// bucket. The usual AWS environment variables give its credentials, region and endpoint [default: none]
+    /// Destination of the backups that this server writes while it leads: a directory that all servers share,
+    /// or an S3 bucket. The usual AWS environment variables give its credentials, region and endpoint
+    /// [default: none]
     #[arg(long, env = "SPINE_BACKUP_TO", value_name = "DIR|s3://BUCKET/PREFIX")]
     pub backup_to: Option<BackupTo>,
 
@@ -287,8 +298,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_CA_SEAL_KEY", value_name = "FILE")]
     pub ca_seal_key: Option<PathBuf>,
 
-    /// Networks that health probes may reach. Link-local addresses, cloud metadata services and Spine's own ports are
-    /// always denied [default: all others]
+    /// Networks that health probes may reach. Link-local addresses, cloud metadata services and Spine's own
+    /// ports are always denied [default: all others]
     #[arg(long, env = "SPINE_PROBE_ALLOW", value_name = "CIDR,…", value_delimiter = ',', value_parser = network)]
     pub probe_allow: Option<Vec<ipnet::IpNet>>,
 
@@ -296,12 +307,14 @@ pub struct Options {
     #[arg(long, env = "SPINE_CONNECTIONS_MAX", value_name = "NUMBER")]
     pub connections_max: Option<usize>,
 
-    /// Limit of the requests that each client may send in a second. Heartbeats, registrations and renewals are always
-    /// accepted. A client is the holder of a credential, or a network address if there is none [default: no limit]
+    /// Limit of the requests that each client may send in a second. Heartbeats, registrations and renewals
+    /// are always accepted. A client is the holder of a credential, or a network address if there is none
+    /// [default: no limit]
     #[arg(long, env = "SPINE_CLIENT_RATE", value_name = "NUMBER")]
     pub client_rate: Option<u32>,
 
-    /// Limit of the requests that each client may have in progress, with blocking queries and watches [default: no limit]
+    /// Limit of the requests that each client may have in progress, with blocking queries and watches
+    /// [default: no limit]
     #[arg(long, env = "SPINE_CLIENT_REQUESTS_MAX", value_name = "NUMBER")]
     pub client_requests_max: Option<u32>,
 
@@ -318,8 +331,9 @@ pub struct Options {
     #[arg(long, env = "SPINE_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
 
-    /// File with a key of 32 random bytes that protects secrets and the mesh CA's private key. All servers need the same
-    /// one. Without it, there are no secrets, and the private key is discarded when the CA is made
+    /// File with a key of 32 random bytes that protects secrets and the mesh CA's private key. All servers
+    /// need the same one. Without it, there are no secrets, and the private key is discarded when the CA is
+    /// made
     #[arg(long, env = "SPINE_SEAL_KEY", value_name = "FILE")]
     pub seal_key: Option<PathBuf>,
 
@@ -331,12 +345,13 @@ pub struct Options {
     #[arg(long, env = "SPINE_CORE_DUMPS", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub core_dumps: Option<bool>,
 
-    /// Directory with definitions of services and checks, as Consul's agents read them: files in JSON and HCL. They are read
-    /// again at SIGHUP [default: none]
+    /// Directory with definitions of services and checks, as Consul's agents read them: files in JSON and
+    /// HCL. They are read again at SIGHUP [default: none]
     #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR")]
     pub config_dir: Option<PathBuf>,
 
-    /// Send traces to this OpenTelemetry collector, by OTLP over HTTP, which usually has port 4318 [default: none]
+    /// Send traces to this OpenTelemetry collector, by OTLP over HTTP, which usually has port 4318 [default:
+    /// none]
     #[arg(long, env = "SPINE_OTLP_ENDPOINT", value_name = "URL", hide_env_values = true)]
     pub otlp_endpoint: Option<String>,
 }
@@ -440,7 +455,8 @@ impl HostPort {
         Self { host: host.into(), port }
     }
 
-    /// Returns true for a loopback address. A name counts only if it is `localhost`; other names aren't looked up.
+    /// Returns true for a loopback address. A name counts only if it is `localhost`; other names aren't
+    /// looked up.
     pub fn is_loopback(&self) -> bool {
         let address = self.host.parse::<IpAddr>();
         address.map_or_else(|_| self.host == "localhost", |address| address.is_loopback())

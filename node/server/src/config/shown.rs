@@ -1,7 +1,8 @@
 //! Configuration as it may be shown to others. Secrets and paths appear only as "set" or "not set".
 //!
-//! The function destructures `Config` by field name. So a new field doesn't compile before it has been decided here
-//! whether to show it. Paths are not shown, because they reveal user names and the locations of keys.
+//! The function destructures `Config` by field name. So a new field doesn't compile before it has been
+//! decided here whether to show it. Paths are not shown, because they reveal user names and the locations of
+//! keys.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -62,8 +62,9 @@ pub enum ClientAuth {
 }
 
 impl Config {
-    /// Options of the ports that other machines can reach in plain text. Empty: whoever sees the network can neither read
-    /// nor change the traffic of this server, once [`TlsMode::Require`] is in force between the servers.
+    /// Options of the ports that other machines can reach in plain text. Empty: whoever sees the network can
+    /// neither read nor change the traffic of this server, once [`TlsMode::Require`] is in force between the
+    /// servers.
     pub fn plain_ports(&self) -> Vec<&'static str> {
         let is_required = |mode: Option<TlsMode>| mode == Some(TlsMode::Require);
         let ports = [

@@ -1,4 +1,5 @@
-//! Data about this machine in the form of Consul's `agent/host`. What the system doesn't provide is 0 or empty.
+//! Data about this machine in the form of Consul's `agent/host`. What the system doesn't provide is 0 or
+//! empty.
 
 use std::{fs, path::Path};
 

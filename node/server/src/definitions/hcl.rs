@@ -106,8 +106,8 @@ fn number(word: &str) -> Option<Number> {
     Number::from_i128(sign * magnitude)
 }
 
-/// Adds a member. As in HCL 1, the objects and lists of a repeated key are collected in one list, and any other value
-/// replaces the earlier one.
+/// Adds a member. As in HCL 1, the objects and lists of a repeated key are collected in one list, and any
+/// other value replaces the earlier one.
 fn add(members: &mut Map<String, Value>, key: String, value: Value) {
     match members.get_mut(&key) {
         Some(before @ (Value::Array(_) | Value::Object(_))) if value.is_array() || value.is_object() => {

@@ -43,7 +43,8 @@ impl DefinitionFiles {
         Ok(())
     }
 
-    /// Keeps the node's registrations equal to the files, until it is dropped. A refused definition is sent again after a reload.
+    /// Keeps the node's registrations equal to the files, until it is dropped. A refused definition is sent
+    /// again after a reload.
     pub async fn keep_registered(&self, endpoints: &dyn AgentEndpoints) {
         let mut files = self.wanted.subscribe();
         let mut registered = Definitions::new();
@@ -71,7 +72,8 @@ impl DefinitionFiles {
     }
 }
 
-/// Sends a call until a server accepts or refuses it, and returns true if it is accepted. A refusal is logged.
+/// Sends a call until a server accepts or refuses it, and returns true if it is accepted. A refusal is
+/// logged.
 async fn send(
     endpoints: &dyn AgentEndpoints,
     (path, body): (String, String),

@@ -1,9 +1,9 @@
 //! Accepts Go clients that send a malformed `:authority`.
 //!
-//! etcdctl 3.4 sends a whole URL in that header, and clientv3 3.5.0 a list of endpoints. The library of HTTP/2 would reset such
-//! a call. No method needs the header, so the one byte that names it in a connection's first call is changed to name
-//! `user-agent`. Both names have ten letters, so the header tables of both sides keep the same sizes (RFC 7541, section
-//! 4.1). Later calls refer to that entry of the table.
+//! etcdctl 3.4 sends a whole URL in that header, and clientv3 3.5.0 a list of endpoints. The library of
+//! HTTP/2 would reset such a call. No method needs the header, so the one byte that names it in a
+//! connection's first call is changed to name `user-agent`. Both names have ten letters, so the header tables
+//! of both sides keep the same sizes (RFC 7541, section 4.1). Later calls refer to that entry of the table.
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Type of a frame with headers, and its flags without padding and priority.
@@ -33,7 +33,8 @@ impl AuthorityFilter {
     }
 }
 
-/// Position of the header, if the first call begins as those of gRPC for Go do: method, scheme, path, authority.
+/// Position of the header, if the first call begins as those of gRPC for Go do: method, scheme, path,
+/// authority.
 fn find(beginning: &[u8]) -> Option<usize> {
     let mut rest = beginning.strip_prefix(PREFACE)?;
     loop {

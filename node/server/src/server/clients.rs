@@ -5,8 +5,9 @@
 //! | requests in a second, and requests in progress | the credential, if the cluster asks for one and it is valid; otherwise the network address |
 //! | connections | the network address, because a connection begins without a credential |
 //!
-//! Heartbeats, repeated registrations and renewals of leases are never refused: without them, a healthy service would be
-//! removed or a lock lost. Other servers use another port, so their requests aren't limited either.
+//! Heartbeats, repeated registrations and renewals of leases are never refused: without them, a healthy
+//! service would be removed or a lock lost. Other servers use another port, so their requests aren't limited
+//! either.
 
 mod connections;
 mod requests;

@@ -1,4 +1,5 @@
-//! Definition files of a server. They pass through its Consul dialect, so they are validated and authorized like the requests of any client.
+//! Definition files of a server. They pass through its Consul dialect, so they are validated and authorized
+//! like the requests of any client.
 
 use async_trait::async_trait;
 use axum::{

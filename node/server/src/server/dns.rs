@@ -1,6 +1,7 @@
 //! Port for DNS: datagrams and connections.
 //!
-//! `spine_dns` answers the messages. This module carries them, and passes those about other names on to recursors.
+//! `spine_dns` answers the messages. This module carries them, and passes those about other names on to
+//! recursors.
 
 mod recursor;
 mod tcp;
@@ -117,7 +118,8 @@ impl Parts {
         }
     }
 
-    /// Answers a message from the registry, or says that a recursor must. `None` if a template must be compiled first.
+    /// Answers a message from the registry, or says that a recursor must. `None` if a template must be
+    /// compiled first.
     fn reply(&self, message: &[u8], transport: Transport) -> Option<Reply> {
         match self.dns.get() {
             Some(dns) => dns.try_answer(message, transport),

@@ -105,8 +105,8 @@ impl spine_native::Host for Host {
         let state = self.registry.hub().newest();
         let pace = self.condition.pace();
         let (disk, probe) = tokio::join!(self.disk(), async {
-            // No test write while the log has recent writes, or one that the disk hasn't finished: their times are
-            // enough.
+            // No test write while the log has recent writes, or one that the disk hasn't finished: their
+            // times are enough.
             if pace.writes == 0 && pace.waiting.is_zero() { self.probe().await } else { None }
         });
         let marks = self.marks.after(Index(0)).into_iter();

@@ -111,7 +111,8 @@ pub(super) enum ClientListener {
 #[derive(Clone)]
 pub(super) struct PortSecurity {
     acceptor: Acceptor,
-    /// Treatment of clients that speak plain text: they are served, or told to use TLS. `None`: their connection ends.
+    /// Treatment of clients that speak plain text: they are served, or told to use TLS. `None`: their
+    /// connection ends.
     plain: Option<TlsMode>,
 }
 
@@ -192,8 +193,9 @@ pub(super) enum ClientStream {
 }
 
 impl AcceptedConnection {
-    /// Stream of the connection's requests, after the TLS handshake if there is one. The handshake waits for the
-    /// client, so call this in the connection's own task, where it counts against the limit of connections.
+    /// Stream of the connection's requests, after the TLS handshake if there is one. The handshake waits for
+    /// the client, so call this in the connection's own task, where it counts against the limit of
+    /// connections.
     pub(super) async fn stream(self) -> io::Result<ClientStream> {
         let Some((acceptor, plain)) = self.tls else {
             return Ok(ClientStream::Accepted(self.stream, None));

@@ -1,7 +1,7 @@
 //! Requests to the systems whose credentials are accepted, for logins.
 //!
-//! An operator configures their addresses, so these aren't restricted as those of health checks are. Redirects aren't followed:
-//! no other address is contacted, apart from the proxy that `HTTPS_PROXY` names.
+//! An operator configures their addresses, so these aren't restricted as those of health checks are.
+//! Redirects aren't followed: no other address is contacted, apart from the proxy that `HTTPS_PROXY` names.
 
 use std::{
     fmt::Display,
@@ -54,7 +54,8 @@ const ACCEPTED: &str = "application/json, application/jwk-set+json";
 /// Functions of this server for logins.
 pub(super) struct LoginClient {
     world: World,
-    /// File with the token for the Kubernetes API. It is read for each request, because Kubernetes replaces it.
+    /// File with the token for the Kubernetes API. It is read for each request, because Kubernetes replaces
+    /// it.
     kubernetes_token: Option<PathBuf>,
     /// TLS with the root certificates of this machine.
     system: OnceLock<Arc<ClientConfig>>,
@@ -85,8 +86,8 @@ impl LoginClient {
         connector::exchange(stream, message, read_body).await.map_err(|error| error.to_string())?
     }
 
-    /// Proxy for a request. There is none for plain HTTP, where a proxy could replace the keys, and none for requests with this
-    /// server's token, which go to its Kubernetes API.
+    /// Proxy for a request. There is none for plain HTTP, where a proxy could replace the keys, and none for
+    /// requests with this server's token, which go to its Kubernetes API.
     fn proxy_for(&self, request: &LoginRequest) -> Option<Intercept> {
         let is_loopback = match request.url.host()? {
             Host::Domain(name) => name == "localhost",
@@ -138,7 +139,8 @@ async fn connect(net: &dyn Net, host: &str, port: u16) -> Result<Box<dyn Stream>
     })
 }
 
-/// Asks a proxy to connect the stream to a target. As an `async fn`, the compiler couldn't prove that it is `Send`.
+/// Asks a proxy to connect the stream to a target. As an `async fn`, the compiler couldn't prove that it is
+/// `Send`.
 fn open_tunnel(
     stream: Box<dyn Stream>,
     proxy: &Intercept,

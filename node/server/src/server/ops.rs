@@ -30,7 +30,8 @@ pub(super) struct ServerHandles {
     pub(super) process: Arc<ProcessControl>,
 }
 
-/// File in the data directory with the number that allows another first management token. Its name is that of Consul.
+/// File in the data directory with the number that allows another first management token. Its name is that of
+/// Consul.
 const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
 
 impl ServerHandles {

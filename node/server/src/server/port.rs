@@ -97,7 +97,8 @@ impl BoundPort {
                 accepted = self.accept() => accepted,
             };
             if connections.len() >= self.connections_max {
-                // Closed at once, so that the client notices. A connection that ends makes room for another one.
+                // Closed at once, so that the client notices. A connection that ends makes room for another
+                // one.
                 self.metrics.connection_refused(self.name);
                 continue;
             }
@@ -228,8 +229,8 @@ async fn connection(
 
 /// Stream of a connection's requests.
 ///
-/// etcd's clients send calls to every server that has greeted them, and repeat no write. So a server that is starting
-/// greets none of them, and answers only the probes of monitoring.
+/// etcd's clients send calls to every server that has greeted them, and repeat no write. So a server that is
+/// starting greets none of them, and answers only the probes of monitoring.
 async fn stream_of(
     accepted: AcceptedConnection,
     protocol: Protocol,
@@ -273,8 +274,8 @@ fn answer(
         }
     }
     let request = match request.version() {
-        // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for a
-        // message.
+        // A gRPC call may be silent for long. Pings detect a dead client, and the dialect limits the time for
+        // a message.
         Version::HTTP_2 => request.map(Body::new),
         _ => request.map(|body| Body::new(TimeoutBody::new(BODY_PAUSE_MAX, body))),
     };

@@ -21,8 +21,8 @@ use crate::telemetry::count::Counted;
 /// Service behind a port.
 pub(super) type PortService = Either<Router, DirectService>;
 
-/// API that finds its handlers itself. It needs no router unless there are limits or traces, which saves up to a tenth of a
-/// request.
+/// API that finds its handlers itself. It needs no router unless there are limits or traces, which saves up
+/// to a tenth of a request.
 pub(super) type DirectService = Counted<Either<ConsulService, EtcdService>>;
 
 /// Routers of a server that is ready.
@@ -34,8 +34,8 @@ pub(super) struct ReadyRouters {
     pub(super) etcd: PortService,
 }
 
-/// Routers of the client ports. All ports become ready at the same moment: a client that sees one port ready may use the
-/// others.
+/// Routers of the client ports. All ports become ready at the same moment: a client that sees one port ready
+/// may use the others.
 #[derive(Clone, Default)]
 pub(super) struct PortRouters(Arc<SetOnce<ReadyRouters>>);
 
@@ -112,8 +112,8 @@ impl NotReady {
         }
     }
 
-    /// Router for the HTTP port: alive, but not ready. Consul's API responds as if there were no leader, so that its
-    /// clients retry.
+    /// Router for the HTTP port: alive, but not ready. Consul's API responds as if there were no leader, so
+    /// that its clients retry.
     fn http(self) -> Router {
         Router::new()
             .route("/livez", get(|| async { "alive\n" }))

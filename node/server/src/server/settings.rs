@@ -51,7 +51,8 @@ pub(super) fn of_node(
             .filter_map(|(name, address)| Some((name.into(), address.as_ref()?.to_string().into())))
             .chain(etcd)
             .collect(),
-        // A single server has no port for peers. Clients still tell servers apart by the address that it would have.
+        // A single server has no port for peers. Clients still tell servers apart by the address that it
+        // would have.
         peer_address: match (config.founders.address(config.name.as_str()), peer) {
             (Some(listed), _) => listed.into(),
             (None, Some(advertised)) => advertised.to_string().into(),
@@ -74,8 +75,8 @@ pub(super) fn of_node(
     }
 }
 
-/// Host that other machines can use to reach the address `bound`. For an unspecified address, such as 0.0.0.0, this is
-/// the address that the machine sends from.
+/// Host that other machines can use to reach the address `bound`. For an unspecified address, such as
+/// 0.0.0.0, this is the address that the machine sends from.
 fn advertised_host(bound: SocketAddr) -> String {
     let ip = bound.ip();
     if !ip.is_unspecified() {
@@ -84,8 +85,8 @@ fn advertised_host(bound: SocketAddr) -> String {
     source_address(ip).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
 }
 
-/// Source address of packets that this machine sends. No packet is sent: connecting a UDP socket is enough to select
-/// the address.
+/// Source address of packets that this machine sends. No packet is sent: connecting a UDP socket is enough to
+/// select the address.
 #[expect(clippy::disallowed_methods, reason = "asks the machine about its addresses")]
 fn source_address(any: IpAddr) -> Option<IpAddr> {
     let somewhere: IpAddr = match any {

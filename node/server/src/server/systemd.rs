@@ -6,10 +6,11 @@ use sd_notify::NotifyState;
 use spine_registry::Registry;
 use spine_replica::startup::WaitStatus;
 
-/// Time after which a server that waits for other servers is reported as started. It is longer than an election and
-/// longer than the restart of a server.
+/// Time after which a server that waits for other servers is reported as started. It is longer than an
+/// election and longer than the restart of a server.
 const STARTED_WITHOUT_PEERS_AFTER: Duration = Duration::from_secs(5);
-/// Interval between two status reports of a starting server. A watchdog period below this interval is not supported.
+/// Interval between two status reports of a starting server. A watchdog period below this interval is not
+/// supported.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports that the server is ready.
@@ -19,8 +20,8 @@ pub fn ready() {
 
 /// Reports the reason for the wait while the server starts. Runs until it is dropped.
 ///
-/// A server that waits for unreachable servers is reported as started, so that a script that starts one server after
-/// the other can go on to the next.
+/// A server that waits for unreachable servers is reported as started, so that a script that starts one
+/// server after the other can go on to the next.
 pub async fn waiting(wait_status: WaitStatus) {
     let mut is_started = false;
     loop {
@@ -43,8 +44,9 @@ pub fn stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
-/// Sends two watchdog notifications in each of systemd's watchdog periods. Each one proves that the runtime runs tasks
-/// and that the registry returns its status. Returns at once if systemd doesn't watch this service.
+/// Sends two watchdog notifications in each of systemd's watchdog periods. Each one proves that the runtime
+/// runs tasks and that the registry returns its status. Returns at once if systemd doesn't watch this
+/// service.
 pub async fn watchdog(registry: Arc<dyn Registry>) {
     let Some(period) = sd_notify::watchdog_enabled() else {
         return;

@@ -91,8 +91,8 @@ fn client_verifier(clients: &ClientCertificates) -> Result<Arc<dyn ClientCertVer
     Ok(builder.build().expect("there is at least one CA"))
 }
 
-/// Warns if every user of the machine can read the key. This is no error: a container may only get a copy of the file
-/// with this mode, and a group for keys is a sound setup.
+/// Warns if every user of the machine can read the key. This is no error: a container may only get a copy of
+/// the file with this mode, and a group for keys is a sound setup.
 fn warn_of_readers(key: &PemFile) {
     if let Err(ReadableByOthers { mode, .. }) = key.check_readers()
         && mode & 0o007 != 0

@@ -8,10 +8,11 @@
 //!                           UnsentResponses           one for a server or an agent: who is closed if they are too large?
 //! ```
 //!
-//! A piece counts until hyper drops it, wherever it waits: for the socket, or for the window of HTTP/2. A connection without
-//! such pieces, such as that of an idle watch, has no limit here.
+//! A piece counts until hyper drops it, wherever it waits: for the socket, or for the window of HTTP/2. A
+//! connection without such pieces, such as that of an idle watch, has no limit here.
 //!
-//! A short response changes a few atomic numbers of its own connection. It takes no lock, and sets no timer unless it waits.
+//! A short response changes a few atomic numbers of its own connection. It takes no lock, and sets no timer
+//! unless it waits.
 
 mod body;
 mod ledger;
@@ -121,7 +122,8 @@ impl Backlog {
     }
 
     fn begin_wait(&self) {
-        // The time is set first, so that nobody sees a waiting piece together with the time of an earlier one.
+        // The time is set first, so that nobody sees a waiting piece together with the time of an earlier
+        // one.
         if self.waiting.load(Ordering::Acquire) == 0 {
             self.moved();
         }

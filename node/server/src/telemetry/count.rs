@@ -101,14 +101,15 @@ impl Drop for RequestInProgress {
     }
 }
 
-/// Returns true for a blocking query. It lasts until something changes, so its duration says nothing about the server.
+/// Returns true for a blocking query. It lasts until something changes, so its duration says nothing about
+/// the server.
 fn is_blocking<B>(request: &Request<B>) -> bool {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     parameters.any(|parameter| parameter.starts_with("index=") && parameter != "index=0")
 }
 
-/// Outcome label of a response. A gRPC response without a message has its status in the header `grpc-status`, beside
-/// HTTP's 200.
+/// Outcome label of a response. A gRPC response without a message has its status in the header `grpc-status`,
+/// beside HTTP's 200.
 pub(super) fn outcome(status: StatusCode, headers: &HeaderMap) -> &'static str {
     if headers.get("x-spine-outcome").is_some_and(|outcome| outcome == "unknown") {
         return "unknown";
@@ -117,8 +118,8 @@ pub(super) fn outcome(status: StatusCode, headers: &HeaderMap) -> &'static str {
         Some(b"0") => "ok",
         // Not found.
         Some(b"5") => "not_found",
-        // The client's errors: cancelled, invalid argument, already exists, permission denied, failed precondition,
-        // aborted, out of range, unimplemented, unauthenticated.
+        // The client's errors: cancelled, invalid argument, already exists, permission denied, failed
+        // precondition, aborted, out of range, unimplemented, unauthenticated.
         Some(b"1" | b"3" | b"6" | b"7" | b"9" | b"10" | b"11" | b"12" | b"16") => "refused",
         Some(_) => "error",
         None if status == StatusCode::NOT_FOUND => "not_found",

@@ -1,5 +1,5 @@
-//! Escaping of control characters in the log. Fields hold texts of clients, which could forge lines with line ends, or control
-//! the terminal of whoever reads the log.
+//! Escaping of control characters in the log. Fields hold texts of clients, which could forge lines with line
+//! ends, or control the terminal of whoever reads the log.
 
 use std::fmt::{self, Write};
 
@@ -13,7 +13,8 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-/// Format of the message and the fields of events and spans in a text log. The colours of the rest of the line stay.
+/// Format of the message and the fields of events and spans in a text log. The colours of the rest of the
+/// line stay.
 pub(super) struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {

@@ -1,8 +1,8 @@
-//! All metrics. Their names, units and meanings are in [`SERIES`]. `/metrics` shows exactly these, in the `OpenMetrics`
-//! text format.
+//! All metrics. Their names, units and meanings are in [`SERIES`]. `/metrics` shows exactly these, in the
+//! `OpenMetrics` text format.
 //!
-//! The number of label values is bounded: dialects, outcomes, commands and statuses, but never a key, a name or a
-//! token.
+//! The number of label values is bounded: dialects, outcomes, commands and statuses, but never a key, a name
+//! or a token.
 
 mod etcd;
 mod labelled;

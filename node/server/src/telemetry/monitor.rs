@@ -41,8 +41,8 @@ struct Follower {
 }
 
 impl Followers {
-    /// Adds a client. `changed` is called with the most verbose level that any client follows, now and when this client
-    /// leaves. `None` if there are too many clients.
+    /// Adds a client. `changed` is called with the most verbose level that any client follows, now and when
+    /// this client leaves. `None` if there are too many clients.
     pub(super) fn follow(
         &self,
         level: Level,

@@ -1,4 +1,5 @@
-//! The newest lines of the log, kept for `spine debug`. Their number, their length and their total size are limited.
+//! The newest lines of the log, kept for `spine debug`. Their number, their length and their total size are
+//! limited.
 
 use std::{
     collections::VecDeque,

@@ -1,7 +1,8 @@
 //! Output of the log that never holds the server up, even if nobody reads it.
 //!
-//! A thread writes the lines. Whoever logs waits for that a moment, so that no line is lost when the process ends. Once a
-//! write has taken longer, nobody waits until the output has caught up, and lines beyond a limit are dropped.
+//! A thread writes the lines. Whoever logs waits for that a moment, so that no line is lost when the process
+//! ends. Once a write has taken longer, nobody waits until the output has caught up, and lines beyond a limit
+//! are dropped.
 
 use std::{
     io::{self, Write},

@@ -105,8 +105,8 @@ async fn a_restored_cluster_has_the_data_and_another_id_and_its_counters_go_on()
     node.stop().await.unwrap();
 }
 
-/// Numbers that the old cluster gave its clients after the snapshot aren't given to others. A lease that was renewed
-/// meanwhile doesn't end earlier.
+/// Numbers that the old cluster gave its clients after the snapshot aren't given to others. A lease that was
+/// renewed meanwhile doesn't end earlier.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_number_from_after_the_save_is_given_again() {
     const LEASE: LeaseId = LeaseId(7);

@@ -92,8 +92,8 @@ async fn certificates_of_clients_are_checked_where_they_are_shown_and_may_be_req
         server.write(&showing(&certificates, certificates.client())).await.unwrap();
         let forged = server.write(&showing(&certificates, others.client())).await;
         assert!(forged.is_err(), "{auth:?}");
-        // In TLS 1.3, a client hears of a missing certificate after it has sent the request. The text of the error
-        // depends on what it notices first.
+        // In TLS 1.3, a client hears of a missing certificate after it has sent the request. The text of the
+        // error depends on what it notices first.
         let answer = server.write(&trusting(&certificates)).await;
         assert_eq!(answer.is_ok(), without, "{auth:?}: {answer:?}");
         server.server.stop().await.unwrap();

@@ -46,8 +46,8 @@ async fn connect(server: &Server) -> TcpStream {
     stream
 }
 
-/// Checks that an operation took as long as its limit allows. The server's clock may have begun a moment earlier, and the end
-/// may be noticed a moment later.
+/// Checks that an operation took as long as its limit allows. The server's clock may have begun a moment
+/// earlier, and the end may be noticed a moment later.
 fn as_long(took: Duration, bound: Duration) {
     const MOMENT: Duration = Duration::from_secs(1);
     assert!(took + MOMENT >= bound && took <= bound + MOMENT, "{took:?} of {bound:?}");

@@ -31,7 +31,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 /// Time limit for an operation. One that takes longer hangs.
 const PATIENCE: Duration = HANDSHAKE_TIME_MAX.saturating_mul(2);
 
-/// Root certificate, and a certificate for `localhost` that it vouches for through an intermediate one, in files.
+/// Root certificate, and a certificate for `localhost` that it vouches for through an intermediate one, in
+/// files.
 struct TestCertificates {
     directory: tempfile::TempDir,
     roots: RootCertStore,

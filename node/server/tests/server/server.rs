@@ -193,8 +193,8 @@ async fn who_waits_for_a_change_is_answered_when_the_server_ends() {
     }
 }
 
-/// Checks that an operation took about as long as its limit. The paused clock also stops at other timers before, and each
-/// adds a little.
+/// Checks that an operation took about as long as its limit. The paused clock also stops at other timers
+/// before, and each adds a little.
 fn took(began: Instant, bound: Duration) {
     let took = began.elapsed();
     assert!(took + Duration::from_secs(1) >= bound && took < 2 * bound, "{took:?} of {bound:?}");

@@ -43,20 +43,21 @@ impl FromStr for LogEngine {
 pub struct LogOptions {
     /// Storage engine. Code that opens a log with a specific engine ignores it.
     pub engine: LogEngine,
-    /// Length of a segment file in bytes: a multiple of 4 KiB, from 64 KiB to 1 GiB. Default: 64 MiB. So new segments
-    /// are rare, and filling one with zeros takes well below a second. The sled engine has no segment files. It only
-    /// derives the maximum length of an entry from this value.
+    /// Length of a segment file in bytes: a multiple of 4 KiB, from 64 KiB to 1 GiB. Default: 64 MiB. So new
+    /// segments are rare, and filling one with zeros takes well below a second. The sled engine has no
+    /// segment files. It only derives the maximum length of an entry from this value.
     pub segment_bytes: u64,
-    /// Number of spare files that are kept for new segments. One is enough as long as a spare is prepared faster than a
-    /// segment is filled. The second one is a segment that the log doesn't need any more, and covers a burst.
+    /// Number of spare files that are kept for new segments. One is enough as long as a spare is prepared
+    /// faster than a segment is filled. The second one is a segment that the log doesn't need any more, and
+    /// covers a burst.
     pub spares: usize,
-    /// Limit of the payload bytes that are kept in memory for reads. Default: 32 MiB, several times the usual lag of
-    /// healthy followers. Entries that aren't flushed are kept even beyond it.
+    /// Limit of the payload bytes that are kept in memory for reads. Default: 32 MiB, several times the usual
+    /// lag of healthy followers. Entries that aren't flushed are kept even beyond it.
     pub tail_bytes: usize,
     /// Limit of the bytes in the queue. Default: 32 MiB, far more than one flush takes.
     pub queue_bytes: usize,
-    /// Maximum bytes of one group of writes. Default: 4 MiB, so that a flush stays short for those who wait for it. At
-    /// most a quarter of a segment, and at most 1 MiB in sled.
+    /// Maximum bytes of one group of writes. Default: 4 MiB, so that a flush stays short for those who wait
+    /// for it. At most a quarter of a segment, and at most 1 MiB in sled.
     pub group_bytes: usize,
     /// Idle time after which the last group is confirmed.
     pub confirm_after: Duration,
@@ -77,8 +78,8 @@ impl Default for LogOptions {
 }
 
 impl LogOptions {
-    /// Maximum length of an entry's payload in bytes. It is a quarter of a segment, so that no segment is left half
-    /// empty because of one entry.
+    /// Maximum length of an entry's payload in bytes. It is a quarter of a segment, so that no segment is
+    /// left half empty because of one entry.
     pub fn payload_bytes_max(&self) -> usize {
         self.segment_quarter() - 1024
     }

@@ -1,10 +1,11 @@
-//! Queue between the callers and the thread of a log: queued writes, the newest entries in memory, and the state of the
-//! log. All engines use it. Each engine keeps its own record of the flushed part, with the location of the entries
-//! ([`FlushedLog`]).
+//! Queue between the callers and the thread of a log: queued writes, the newest entries in memory, and the
+//! state of the log. All engines use it. Each engine keeps its own record of the flushed part, with the
+//! location of the entries ([`FlushedLog`]).
 //!
-//! One lock protects all of it. It is held only for changes in memory, never while a file is read, written or flushed,
-//! and never during a callback. [`submitted`](LogView::submitted) and [`tail`](LogView::tail) include the queued writes,
-//! [`flushed`](LogView::flushed) doesn't. So an entry that isn't in the tail is always flushed.
+//! One lock protects all of it. It is held only for changes in memory, never while a file is read, written or
+//! flushed, and never during a callback. [`submitted`](LogView::submitted) and [`tail`](LogView::tail)
+//! include the queued writes, [`flushed`](LogView::flushed) doesn't. So an entry that isn't in the tail is
+//! always flushed.
 
 use std::{collections::VecDeque, fmt, ops::Range, sync::Arc, time::Duration};
 
@@ -23,7 +24,8 @@ pub(crate) trait FlushedLog: fmt::Debug + Send {
     /// State of the log, without the writes that aren't flushed.
     fn summary(&self) -> &Summary;
 
-    /// Kept part of the log's stream, as offsets in bytes from its very beginning. It ends where the flushed data ends.
+    /// Kept part of the log's stream, as offsets in bytes from its very beginning. It ends where the flushed
+    /// data ends.
     fn stream(&self) -> Range<u64>;
 }
 
@@ -68,7 +70,8 @@ pub(crate) struct LogView<F> {
     /// Flushed part of the log, for finding entries that the tail doesn't have.
     pub(crate) flushed: F,
     phase: LogPhase,
-    /// True if the last wait of the log's thread has a timeout. It then finds a commit position without being woken.
+    /// True if the last wait of the log's thread has a timeout. It then finds a commit position without being
+    /// woken.
     awaits_idle_time: bool,
     room_waiters: Vec<Box<dyn FnOnce() + Send>>,
 }
@@ -110,8 +113,8 @@ impl<F: FlushedLog> LogView<F> {
         }
     }
 
-    /// Stores a commit position with the last queued write. Returns false if the position is not new, or if the log
-    /// doesn't reach it.
+    /// Stores a commit position with the last queued write. Returns false if the position is not new, or if
+    /// the log doesn't reach it.
     fn commit(&mut self, position: Position) -> bool {
         let news = self.submitted.committed.is_none_or(|known| known.index < position.index);
         if !news || !self.submitted.reaches(position.index) {
@@ -297,8 +300,8 @@ impl<F: FlushedLog> LogQueue<F> {
         })
     }
 
-    /// Waits for the next task: queued writes first, then a request to close. If `has_idle_work` is set, there is idle work,
-    /// which becomes the next task after `idle_after` without writes.
+    /// Waits for the next task: queued writes first, then a request to close. If `has_idle_work` is set,
+    /// there is idle work, which becomes the next task after `idle_after` without writes.
     pub(crate) fn wait(&self, has_idle_work: bool, idle_after: Duration) -> LogTask {
         let mut view = self.view.lock();
         loop {
@@ -317,8 +320,8 @@ impl<F: FlushedLog> LogQueue<F> {
         }
     }
 
-    /// Takes queued writes of at most `group_bytes` in total, but at least one, and the commit position that belongs to
-    /// them.
+    /// Takes queued writes of at most `group_bytes` in total, but at least one, and the commit position that
+    /// belongs to them.
     pub(crate) fn take(&self) -> (Vec<Submission>, Option<Position>) {
         self.with(|view| {
             let mut taken = Vec::new();
@@ -350,8 +353,8 @@ impl<F: FlushedLog> LogQueue<F> {
         });
     }
 
-    /// Subtracts `bytes` of flushed writes from the size of the queue, and drops entries from memory that needn't be
-    /// there any more.
+    /// Subtracts `bytes` of flushed writes from the size of the queue, and drops entries from memory that
+    /// needn't be there any more.
     pub(crate) fn release(&self, bytes: usize) {
         self.with(|view| {
             view.queued_bytes -= bytes;
@@ -397,8 +400,8 @@ impl<F: FlushedLog> LogQueue<F> {
     }
 }
 
-/// Guard that a log's thread holds. If the thread panics, the guard marks the log as failed. Otherwise nothing would
-/// notice.
+/// Guard that a log's thread holds. If the thread panics, the guard marks the log as failed. Otherwise
+/// nothing would notice.
 pub(crate) struct PanicGuard<F: FlushedLog>(Arc<LogQueue<F>>);
 
 impl<F: FlushedLog> PanicGuard<F> {

@@ -21,15 +21,16 @@ pub(crate) struct LogRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadStep {
     Done,
-    /// The engine must read entries from this index on from disk and pass them to [`take`](LogRead::take). It must read
-    /// at least the first one.
+    /// The engine must read entries from this index on from disk and pass them to [`take`](LogRead::take). It
+    /// must read at least the first one.
     Disk {
         from: u64,
     },
 }
 
 impl LogRead {
-    /// Begins a read of `range`: at most `bytes_max` bytes of payload, but at least one entry if there is one.
+    /// Begins a read of `range`: at most `bytes_max` bytes of payload, but at least one entry if there is
+    /// one.
     pub(crate) fn new(range: Range<u64>, bytes_max: usize) -> Self {
         Self { next: range.start, end: range.end, bytes_max, bytes: 0, entries: Vec::new() }
     }

@@ -1,8 +1,9 @@
 //! Records of a log's stream, and how they change the log. The same for every engine.
 //!
-//! The same code checks a write when it is submitted, updates the state once it is flushed, and checks the records that
-//! are read at open. So a stream that was accepted can be read again, and a stream that fails the check is damaged.
-//! The encodings here have no checksum, because they are parts of larger structures that have one.
+//! The same code checks a write when it is submitted, updates the state once it is flushed, and checks the
+//! records that are read at open. So a stream that was accepted can be read again, and a stream that fails
+//! the check is damaged. The encodings here have no checksum, because they are parts of larger structures
+//! that have one.
 
 use bytes::{Buf, BufMut, Bytes};
 

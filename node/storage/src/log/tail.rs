@@ -1,5 +1,5 @@
-//! Newest entries of the log in memory, limited by bytes. Replication and the state machine read entries that were just
-//! written.
+//! Newest entries of the log in memory, limited by bytes. Replication and the state machine read entries that
+//! were just written.
 
 use std::collections::VecDeque;
 

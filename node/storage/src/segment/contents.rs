@@ -15,7 +15,8 @@ use crate::{
     },
 };
 
-/// Length in bytes from which on a run of entries isn't extended, so that reading one entry reads little more.
+/// Length in bytes from which on a run of entries isn't extended, so that reading one entry reads little
+/// more.
 const RUN_BYTES: u32 = 64 * 1024;
 
 /// Location of a record.
@@ -57,8 +58,9 @@ impl EntryRun {
 
 /// State of the flushed log, with the location of each entry.
 ///
-/// Locations are stored for runs of entries, not for each entry. Under load a run is 64 KiB long. With few writes it is
-/// one group, which takes 4 KiB of the file. So the locations for a gigabyte of log need about 10 MB of memory at most.
+/// Locations are stored for runs of entries, not for each entry. Under load a run is 64 KiB long. With few
+/// writes it is one group, which takes 4 KiB of the file. So the locations for a gigabyte of log need about
+/// 10 MB of memory at most.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) summary: Summary,

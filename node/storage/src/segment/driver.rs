@@ -1,7 +1,8 @@
-//! Only writer of the log. It takes the queued writes, writes them at once, flushes once, and calls all callbacks.
+//! Only writer of the log. It takes the queued writes, writes them at once, flushes once, and calls all
+//! callbacks.
 //!
-//! No timer waits for more writes. The queue grows while a flush runs, and the next group takes all of it. So groups
-//! grow by themselves under load, and a single write is flushed at once.
+//! No timer waits for more writes. The queue grows while a flush runs, and the next group takes all of it. So
+//! groups grow by themselves under load, and a single write is flushed at once.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -31,9 +32,9 @@ pub(super) struct SegmentAllocator {
 impl SegmentAllocator {
     /// Begins a segment, in a spare file if one is ready, otherwise in a new one.
     ///
-    /// The header is flushed before the file gets its final name. So each file with the name of a segment has a
-    /// complete header with the same number. A crash can't make an old segment look like the newest one, and a header
-    /// that can't be read is always damage. Also returns whether the file was prepared.
+    /// The header is flushed before the file gets its final name. So each file with the name of a segment has
+    /// a complete header with the same number. A crash can't make an old segment look like the newest one,
+    /// and a header that can't be read is always damage. Also returns whether the file was prepared.
     pub(super) fn begin(&self, mut header: SegmentHeader) -> Result<(OpenSegment, bool), LogError> {
         let (name, how) = match self.spares.take() {
             Some(spare) => (spare, Open::Existing),
@@ -145,8 +146,8 @@ impl Driver {
             if driver.written.is_none() {
                 let (submissions, committed) = driver.shared.take();
                 if submissions.is_empty() {
-                    // A commit position alone isn't worth a write. It is written with the next group, or when the log
-                    // is idle.
+                    // A commit position alone isn't worth a write. It is written with the next group, or when
+                    // the log is idle.
                     driver.shared.put_back(committed);
                     return Ok(());
                 }
@@ -173,10 +174,11 @@ impl Driver {
         self.run(Self::flush_group)
     }
 
-    /// Confirms the last group if necessary, and stores a commit position that came without other writes. To be called
-    /// when nothing was submitted for a while, and before the end.
+    /// Confirms the last group if necessary, and stores a commit position that came without other writes. To
+    /// be called when nothing was submitted for a while, and before the end.
     ///
-    /// Until a later group confirms that a group was flushed, a damaged group looks like an interrupted write.
+    /// Until a later group confirms that a group was flushed, a damaged group looks like an interrupted
+    /// write.
     ///
     /// # Errors
     /// As [`write`](Self::write).
@@ -219,7 +221,8 @@ impl Driver {
                 LogTask::Writes => self.write().and_then(|_| self.flush()),
                 LogTask::Idle => self.confirm(),
                 LogTask::Close => {
-                    // The callbacks and the fatal hook have already received a failure. `close` returns it once more.
+                    // The callbacks and the fatal hook have already received a failure. `close` returns it
+                    // once more.
                     let _ = self.finish();
                     return;
                 }
@@ -310,7 +313,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Publishes the locations of the flushed entries to readers, and recycles segments that have no entries any more.
+    /// Publishes the locations of the flushed entries to readers, and recycles segments that have no entries
+    /// any more.
     fn publish(&self, records: &[Record], offsets: &[u64]) {
         let generation = self.active.header.generation;
         let retired = self.shared.with(|view| {

@@ -6,13 +6,13 @@
 //!              group header (64 bytes), then records of 36 bytes and a payload each; the rest of the block is zero
 //! ```
 //!
-//! All numbers are little-endian. The checksums of groups and records are a CRC-32C that starts from the log's *salt*,
-//! a random number that never leaves the node. So a client can't forge a group by writing its bytes into a value. They
-//! also cover the segment's generation and the offset in the file, so that the old content of a recycled file never
-//! passes as new.
+//! All numbers are little-endian. The checksums of groups and records are a CRC-32C that starts from the
+//! log's *salt*, a random number that never leaves the node. So a client can't forge a group by writing its
+//! bytes into a value. They also cover the segment's generation and the offset in the file, so that the old
+//! content of a recycled file never passes as new.
 //!
-//! The *epoch* is raised and flushed at each open, before anything else is written. When a torn tail is overwritten,
-//! its remaining blocks have a lower epoch. So they don't pass as parts of the new group.
+//! The *epoch* is raised and flushed at each open, before anything else is written. When a torn tail is
+//! overwritten, its remaining blocks have a lower epoch. So they don't pass as parts of the new group.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -27,8 +27,8 @@ pub(super) const BLOCK: u64 = 4096;
 /// Length of the segment header in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 4096;
 
-/// Length of a group header in bytes. It is less than the smallest sector, so a header is written as a whole or not at
-/// all.
+/// Length of a group header in bytes. It is less than the smallest sector, so a header is written as a whole
+/// or not at all.
 pub(super) const GROUP_HEADER_BYTES: usize = 64;
 
 /// Format that this code writes, and the newest one that it reads.
@@ -53,8 +53,8 @@ pub(super) fn round_up(bytes: u64) -> u64 {
 pub(super) struct SegmentHeader {
     /// Number of the segment, also in its file name; each has one more than the segment before it.
     pub(super) generation: u64,
-    /// Offset of this file's byte 0 in the log's stream. All of the stream before it was durable when the segment
-    /// began.
+    /// Offset of this file's byte 0 in the log's stream. All of the stream before it was durable when the
+    /// segment began.
     pub(super) stream_start: u64,
     /// Length of the file in bytes. No group ends after it. If the file is shorter, it was cut off.
     pub(super) capacity: u64,
@@ -64,8 +64,9 @@ pub(super) struct SegmentHeader {
     pub(super) epoch: u64,
     /// Random start value of the checksums.
     pub(super) salt: u64,
-    /// State of the log when the segment began. Each segment repeats it, so that older segments can be recycled.
-    /// Otherwise the only copy of a vote could be lost with them, if there was no newer one for a long time.
+    /// State of the log when the segment began. Each segment repeats it, so that older segments can be
+    /// recycled. Otherwise the only copy of a vote could be lost with them, if there was no newer one for a
+    /// long time.
     pub(super) summary: Summary,
     pub(super) identity: Bytes,
 }
@@ -206,8 +207,8 @@ impl GroupHeader {
         out[8..12].copy_from_slice(&checksum.to_le_bytes());
     }
 
-    /// Decodes the header at byte `offset` of the file. `None` unless it is complete and was written there for this
-    /// segment.
+    /// Decodes the header at byte `offset` of the file. `None` unless it is complete and was written there
+    /// for this segment.
     pub(super) fn decode(seal: Seal, offset: u64, bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..GROUP_HEADER_BYTES)?;
         let mut input = bytes;
@@ -268,8 +269,8 @@ impl Record {
         out[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
     }
 
-    /// Decodes the record at the start of `bytes`, which were read at `offset` of the file. Also returns its length.
-    /// `None` if it isn't complete. Payloads share the memory of `bytes`.
+    /// Decodes the record at the start of `bytes`, which were read at `offset` of the file. Also returns its
+    /// length. `None` if it isn't complete. Payloads share the memory of `bytes`.
     pub(super) fn decode(seal: Seal, epoch: u64, offset: u64, bytes: &Bytes) -> Option<(Self, usize)> {
         let mut input = bytes.get(..RECORD_HEADER_BYTES)?;
         let checksum = input.get_u32_le();
@@ -322,8 +323,8 @@ pub(super) fn encode_group<'a>(
     (header, places)
 }
 
-/// Decodes the records of a group's body, each with its offset in the file. `None` unless all are complete and fill the
-/// body.
+/// Decodes the records of a group's body, each with its offset in the file. `None` unless all are complete
+/// and fill the body.
 pub(super) fn decode_body(
     seal: Seal,
     header: &GroupHeader,

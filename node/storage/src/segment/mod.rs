@@ -10,13 +10,13 @@
 //! - `driver`: the writer. `spares`: prepares files for new segments. `recovery`: reads the log at open.
 //! - `queue` and `tail` of [`crate::log`]: the part that callers use, the same for every engine.
 //!
-//! Durable records are never overwritten as long as their segment is in use. Votes, purges and truncations are records
-//! like the entries. Otherwise a longer old end of the log could reappear. A segment is recycled only after the record
-//! that frees it was flushed. The header of each segment repeats the state of the log at its beginning, so that
-//! recycling never removes the only copy of the vote.
+//! Durable records are never overwritten as long as their segment is in use. Votes, purges and truncations
+//! are records like the entries. Otherwise a longer old end of the log could reappear. A segment is recycled
+//! only after the record that frees it was flushed. The header of each segment repeats the state of the log
+//! at its beginning, so that recycling never removes the only copy of the vote.
 //!
-//! The log uses neither a clock nor random numbers of its own. Without threads ([`Opened::driven`]), the caller runs
-//! each of its steps. So a simulator can run this very code.
+//! The log uses neither a clock nor random numbers of its own. Without threads ([`Opened::driven`]), the
+//! caller runs each of its steps. So a simulator can run this very code.
 
 mod contents;
 mod driver;
@@ -126,7 +126,8 @@ impl SegmentLogDirectory {
     /// Opens the log: reads it, cuts a torn tail, and makes the rest durable.
     ///
     /// # Errors
-    /// [`LogError::Absent`] if there is none, [`LogError::Damaged`] if something that was durable can't be read.
+    /// [`LogError::Absent`] if there is none, [`LogError::Damaged`] if something that was durable can't be
+    /// read.
     pub fn open(self) -> Result<Opened, LogError> {
         let options = checked(self.options.clone())?;
         let names = self.names()?;
@@ -210,8 +211,8 @@ impl Opened {
         let spares = Arc::clone(&self.allocator.spares);
         let held = self.hooks.held.take();
         let also_held = held.clone();
-        // The current segment is nearly full. If the disk has no space for another one, the start should fail here,
-        // before the node takes part in its cluster.
+        // The current segment is nearly full. If the disk has no space for another one, the start should fail
+        // here, before the node takes part in its cluster.
         if self.active.end + self.options.segment_bytes / 4 > self.options.segment_bytes {
             spares.have_one().map_err(LogError::io("make room for the log"))?;
         }
@@ -227,7 +228,8 @@ impl Opened {
             move || {
                 let _held = also_held;
                 spares.serve();
-                // The writer's last groups may free more segments. Its panic is recorded as the log's failure.
+                // The writer's last groups may free more segments. Its panic is recorded as the log's
+                // failure.
                 let _ = writer.join();
                 // After a failure the disk is left alone. The next open recycles the segments.
                 if shared.failure().is_none() {
@@ -239,7 +241,8 @@ impl Opened {
         Ok(log)
     }
 
-    /// Starts the log without threads. `wake` is called when there is work to do, and the caller then runs the driver.
+    /// Starts the log without threads. `wake` is called when there is work to do, and the caller then runs
+    /// the driver.
     pub fn driven(self, wake: Wake) -> Result<(SegmentLog, Driver), LogError> {
         self.assemble(Some(wake))
     }
@@ -284,7 +287,8 @@ struct Threads {
 }
 
 impl SegmentLog {
-    /// Takes entries from memory, or returns the location of the next ones on disk. `None` when the read is complete.
+    /// Takes entries from memory, or returns the location of the next ones on disk. `None` when the read is
+    /// complete.
     fn locate(
         reading: &mut LogRead,
         view: &LogView<FlushedSegments>,
@@ -355,8 +359,9 @@ impl LogStore for SegmentLog {
         self.shared.begin_close();
         if let Some(threads) = self.threads.lock().take() {
             threads.spares.close();
-            // A callback may drop the last reference to the log. Then this is the log's own thread, which can't wait
-            // for itself. Both threads still finish their work, and hold the directory's lock until then.
+            // A callback may drop the last reference to the log. Then this is the log's own thread, which
+            // can't wait for itself. Both threads still finish their work, and hold the directory's lock
+            // until then.
             if threads.writer != thread::current().id() {
                 assert!(threads.helper.join().is_ok(), "the thread that makes spares panicked");
             }

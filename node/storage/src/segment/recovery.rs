@@ -1,13 +1,14 @@
 //! Reads the log at open, cuts a torn tail, and refuses a damaged log.
 //!
-//! The blocks of one flush reach the disk in any order. So after a power cut, the last group may be incomplete at any
-//! point. That is no damage, because its writes were never acknowledged. This *torn tail* is cut. Anything else that
-//! can't be read was durable. A node that continued without it could vote twice, or lose entries that it acknowledged.
-//! So such a log is refused.
+//! The blocks of one flush reach the disk in any order. So after a power cut, the last group may be
+//! incomplete at any point. That is no damage, because its writes were never acknowledged. This *torn tail*
+//! is cut. Anything else that can't be read was durable. A node that continued without it could vote twice,
+//! or lose entries that it acknowledged. So such a log is refused.
 //!
-//! The data after the unreadable point tells the two apart. Each group stores the offset up to which the stream was
-//! durable when the group was written. Each segment header does so for everything before the segment. An unreadable
-//! group at or after the highest such offset is a torn tail. Before it, the log is damaged.
+//! The data after the unreadable point tells the two apart. Each group stores the offset up to which the
+//! stream was durable when the group was written. Each segment header does so for everything before the
+//! segment. An unreadable group at or after the highest such offset is a torn tail. Before it, the log is
+//! damaged.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -95,8 +96,8 @@ pub(super) fn recover(
     Ok(RecoveredLog { contents, tail, older, active, sequence, epoch, last_group, leftovers })
 }
 
-/// Opens the newest segment, and those before it up to the first gap. Segments before a gap aren't needed any more.
-/// Their numbers are returned as well.
+/// Opens the newest segment, and those before it up to the first gap. Segments before a gap aren't needed any
+/// more. Their numbers are returned as well.
 fn open_chain(
     files: &dyn Files,
     dir: &Path,
@@ -172,7 +173,8 @@ struct Replay {
 }
 
 impl Replay {
-    /// Reads a segment that has a successor. It must be complete up to the offset at which the successor begins.
+    /// Reads a segment that has a successor. It must be complete up to the offset at which the successor
+    /// begins.
     fn read_full(&mut self, segment: &OpenSegment, next: &SegmentHeader) -> Result<u64, LogError> {
         let generation = segment.header.generation;
         let stop = next.stream_start.saturating_sub(segment.header.stream_start);
@@ -196,8 +198,8 @@ impl Replay {
         }
     }
 
-    /// Reads the newest segment. It ends at the first group that can't be read, unless a later group shows that this
-    /// one was durable.
+    /// Reads the newest segment. It ends at the first group that can't be read, unless a later group shows
+    /// that this one was durable.
     fn read_newest(&mut self, segment: &OpenSegment) -> Result<u64, LogError> {
         let mut offset = BLOCK;
         while offset + BLOCK <= segment.header.capacity {
@@ -270,8 +272,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Searches from `from` on for a group that was written when the stream was durable beyond `bad`. Returns an error
-    /// if there is one.
+    /// Searches from `from` on for a group that was written when the stream was durable beyond `bad`. Returns
+    /// an error if there is one.
     fn search_behind(&self, segment: &OpenSegment, bad: u64, from: u64) -> Result<(), LogError> {
         let header = &segment.header;
         let mut start = from;
@@ -323,11 +325,11 @@ fn as_usize(bytes: u64) -> usize {
     usize::try_from(bytes).expect("a segment fits into the address space")
 }
 
-/// Makes the log durable as it was found. An earlier process may have ended between a write and its flush, but
-/// everything that is reported after an open counts as acknowledged.
+/// Makes the log durable as it was found. An earlier process may have ended between a write and its flush,
+/// but everything that is reported after an open counts as acknowledged.
 ///
-/// The last group is written again, with the same bytes. After a failed flush, the operating system may treat pages as
-/// written that never reached the disk. A flush alone would then succeed without writing them.
+/// The last group is written again, with the same bytes. After a failed flush, the operating system may treat
+/// pages as written that never reached the disk. A flush alone would then succeed without writing them.
 pub(super) fn settle(
     files: &Arc<dyn Files>,
     dir: &Path,

@@ -1,15 +1,15 @@
 //! Spare files for new segments, prepared outside of the log's thread.
 //!
-//! A spare is either a new file that was filled with zeros, or an old segment that isn't needed any more. The blocks of
-//! both are allocated and written, so a flush needn't go through the file system's journal. `fallocate` alone gains
-//! nothing, because the first writes to its blocks go through the journal too.
+//! A spare is either a new file that was filled with zeros, or an old segment that isn't needed any more. The
+//! blocks of both are allocated and written, so a flush needn't go through the file system's journal.
+//! `fallocate` alone gains nothing, because the first writes to its blocks go through the journal too.
 //!
-//! Filling a file competes with the log's flushes for the disk. So it is done only while no spare is ready, in small
-//! pieces with pauses between them. Once checkpoints purge the log, there are as many old segments as new ones are
-//! needed.
+//! Filling a file competes with the log's flushes for the disk. So it is done only while no spare is ready,
+//! in small pieces with pauses between them. Once checkpoints purge the log, there are as many old segments
+//! as new ones are needed.
 //!
-//! Names: `N.log` is segment `N`, `N.spare` is a spare, and `N.tmp` is a spare in preparation, which is useless after a
-//! crash.
+//! Names: `N.log` is segment `N`, `N.spare` is a spare, and `N.tmp` is a spare in preparation, which is
+//! useless after a crash.
 
 use std::{
     collections::VecDeque,
@@ -23,9 +23,9 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::files::{Files, Open};
 
-/// Length of the pieces in which zeros are written. Each piece is flushed before the next, so a flush of the log at the
-/// same time waits for one piece at most. With 8 MiB it waited 10 to 15 ms, which was noticeable in the slowest 1 % of
-/// all puts.
+/// Length of the pieces in which zeros are written. Each piece is flushed before the next, so a flush of the
+/// log at the same time waits for one piece at most. With 8 MiB it waited 10 to 15 ms, which was noticeable
+/// in the slowest 1 % of all puts.
 const PIECE_BYTES: u64 = 1024 * 1024;
 
 /// Pause between two pieces. It leaves the disk to the log's flushes.
@@ -100,8 +100,8 @@ struct State {
 }
 
 impl Spares {
-    /// Finds the spares among `names`, the files in `dir`. Keeps those of the right length, up to `wanted`, and removes
-    /// the others.
+    /// Finds the spares among `names`, the files in `dir`. Keeps those of the right length, up to `wanted`,
+    /// and removes the others.
     pub(super) fn open(
         files: Arc<dyn Files>,
         dir: PathBuf,
@@ -153,8 +153,8 @@ impl Spares {
         Ok(())
     }
 
-    /// Queues segment `generation` for recycling, because it isn't needed any more. The record that frees it must be
-    /// flushed.
+    /// Queues segment `generation` for recycling, because it isn't needed any more. The record that frees it
+    /// must be flushed.
     pub(super) fn retire(&self, generation: u64) {
         self.state.lock().jobs.push_back(SpareJob::Retire { generation });
         self.work.notify_one();
@@ -179,8 +179,8 @@ impl Spares {
 
     /// Runs all queued jobs, without pauses.
     ///
-    /// A failure here costs speed or space, but no data, so the log continues. If the disk really fails, a write of the
-    /// log will report it.
+    /// A failure here costs speed or space, but no data, so the log continues. If the disk really fails, a
+    /// write of the log will report it.
     pub(super) fn run_jobs(&self) {
         while let Some(job) = self.next_job() {
             self.run(job, Duration::ZERO);
@@ -206,7 +206,8 @@ impl Spares {
         }
     }
 
-    /// Ends [`serve`](Self::serve), even while it is filling a file. Queued jobs stay for [`finish`](Self::finish).
+    /// Ends [`serve`](Self::serve), even while it is filling a file. Queued jobs stay for
+    /// [`finish`](Self::finish).
     pub(super) fn close(&self) {
         self.state.lock().closed = true;
         self.work.notify_all();
@@ -285,8 +286,8 @@ impl Spares {
         state.closed
     }
 
-    /// Turns a segment into a spare, or removes it. The directory is flushed each time, so that segments disappear in
-    /// order.
+    /// Turns a segment into a spare, or removes it. The directory is flushed each time, so that segments
+    /// disappear in order.
     fn recycle(&self, generation: u64) -> io::Result<()> {
         let segment = self.dir.join(segment_name(generation));
         let fits = self.files.open(&segment, Open::Existing)?.len()? == self.segment_bytes;

@@ -1,7 +1,7 @@
 //! Opens, flushes and closes sled databases, for checkpoints and for the log.
 //!
-//! sled's own `flush` writes the data and asks the kernel to begin writing it back. It makes neither the file's length
-//! nor its blocks durable. sled also panics at some kinds of damage.
+//! sled's own `flush` writes the data and asks the kernel to begin writing it back. It makes neither the
+//! file's length nor its blocks durable. sled also panics at some kinds of damage.
 
 #![expect(clippy::disallowed_methods, reason = "sled works on the real disk alone")]
 
@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-/// Length of sled's segments in bytes. sled puts records above a quarter of it into separate files, which it never
-/// flushes. Our records are far shorter.
+/// Length of sled's segments in bytes. sled puts records above a quarter of it into separate files, which it
+/// never flushes. Our records are far shorter.
 pub(crate) const SEGMENT_BYTES: usize = 8 * 1024 * 1024;
 
 /// Size of sled's page cache in bytes.
@@ -46,8 +46,8 @@ pub(crate) fn data_file(dir: &Path) -> io::Result<fs::File> {
     fs::File::options().read(true).write(true).open(dir.join("db"))
 }
 
-/// Waits until sled's threads have released a database that was dropped. Before that, they may still write after our
-/// flush.
+/// Waits until sled's threads have released a database that was dropped. Before that, they may still write
+/// after our flush.
 pub(crate) fn wait_until_closed(file: &fs::File, pause: &dyn Fn(Duration)) -> io::Result<()> {
     for _ in 0..CLOSE_ATTEMPTS {
         match file.try_lock() {
@@ -59,8 +59,8 @@ pub(crate) fn wait_until_closed(file: &fs::File, pause: &dyn Fn(Duration)) -> io
     Err(io::Error::other("sled has not released its file"))
 }
 
-/// Returns the number of values that sled has put into separate files, which it never flushes. None of our values is
-/// long enough for that.
+/// Returns the number of values that sled has put into separate files, which it never flushes. None of our
+/// values is long enough for that.
 pub(crate) fn blobs(dir: &Path) -> io::Result<usize> {
     match fs::read_dir(dir.join("blobs")) {
         Ok(entries) => Ok(entries.count()),

@@ -23,8 +23,8 @@ use crate::{
     sled::db,
 };
 
-/// Number of rows that are removed at a time, which takes a few milliseconds. After a large group more rows are
-/// removed, so that the removal keeps up.
+/// Number of rows that are removed at a time, which takes a few milliseconds. After a large group more rows
+/// are removed, so that the removal keeps up.
 const SWEEP_ROWS: usize = 512;
 
 /// Writes the log, on the log's own thread.
@@ -96,8 +96,8 @@ impl Driver {
         self.write(group, committed)
     }
 
-    /// Does the work for idle times: stores a commit position that came without other writes, flushes the mark, and
-    /// removes invalid rows. `false` if the log has failed.
+    /// Does the work for idle times: stores a commit position that came without other writes, flushes the
+    /// mark, and removes invalid rows. `false` if the log has failed.
     fn do_idle_work(&mut self) -> bool {
         let committed = self.shared.take_committed();
         if committed.is_some() {
@@ -119,8 +119,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Closes the log cleanly: flushes everything, waits until sled has released its file, and records the close in the
-    /// mark.
+    /// Closes the log cleanly: flushes everything, waits until sled has released its file, and records the
+    /// close in the mark.
     fn finish(mut self) {
         while self.shared.with(|view| view.is_queued()) {
             if !self.round() {
@@ -221,8 +221,8 @@ impl Driver {
         inserted.map(drop).map_err(sled_failed("write to the log"))
     }
 
-    /// Removes the rows of the entries from `index` on. There are only a few, because truncated entries were not
-    /// committed.
+    /// Removes the rows of the entries from `index` on. There are only a few, because truncated entries were
+    /// not committed.
     fn remove_from(&self, index: u64) -> Result<(), LogError> {
         for key in self.trees.entries.range(rows::first_key(index)..).keys() {
             self.trees
@@ -257,7 +257,8 @@ impl Driver {
         self.mark.note(noted).map_err(LogError::io("write the log's mark"))
     }
 
-    /// Removes up to `rows_max` rows before the first entry. The state that makes them invalid was written before.
+    /// Removes up to `rows_max` rows before the first entry. The state that makes them invalid was written
+    /// before.
     fn sweep(&mut self, rows_max: usize) -> Result<(), LogError> {
         if self.swept {
             return Ok(());

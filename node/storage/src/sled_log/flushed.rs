@@ -8,8 +8,8 @@ use crate::log::{
     record::{Record, Summary},
 };
 
-/// Approximate distance between two stored offsets of the stream, in bytes. The number of kept bytes needn't be more
-/// accurate than this.
+/// Approximate distance between two stored offsets of the stream, in bytes. The number of kept bytes needn't
+/// be more accurate than this.
 const STEP_BYTES: u64 = 64 * 1024;
 
 /// Flushed part of the log.
@@ -23,7 +23,8 @@ pub(super) struct FlushedRows {
 }
 
 impl FlushedRows {
-    /// Creates the record for a log that was found at open. `lengths` has the index and length of each entry, in order.
+    /// Creates the record for a log that was found at open. `lengths` has the index and length of each entry,
+    /// in order.
     pub(super) fn new(state: &StateRow, lengths: Vec<(u64, u64)>) -> Self {
         let mut flushed =
             Self { summary: state.summary.clone(), stream_end: state.stream_end, offsets: VecDeque::new() };

@@ -1,9 +1,9 @@
 //! Small file beside sled's files: the last group that was flushed, and whether the log was closed cleanly.
 //!
-//! sled silently cuts a torn tail, and it would cut durable data as silently. So the number of each group is stored
-//! here once the group is flushed. If sled recovers fewer groups than that, the log is damaged. This file itself is
-//! only flushed when the log is idle, and at the end. After a power cut it may have an older number, which is still a
-//! correct lower bound.
+//! sled silently cuts a torn tail, and it would cut durable data as silently. So the number of each group is
+//! stored here once the group is flushed. If sled recovers fewer groups than that, the log is damaged. This
+//! file itself is only flushed when the log is idle, and at the end. After a power cut it may have an older
+//! number, which is still a correct lower bound.
 
 #![expect(clippy::disallowed_methods, reason = "it lies beside sled, on the real disk")]
 

@@ -6,12 +6,13 @@
 //! ```
 //!
 //! - `rows`: encoding of the rows. `driver`: the writer. `recovery`: reads and checks the log at open.
-//! - `mark`: number of the last flushed group, which sled doesn't know. `flushed`: in-memory record of the flushed
-//!   log.
+//! - `mark`: number of the last flushed group, which sled doesn't know. `flushed`: in-memory record of the
+//!   flushed log.
 //!
-//! The log relies on one property of sled: after a crash, it recovers a prefix of the writes, in their order. So the
-//! row with the state is written *after* the entries that it makes valid, and *before* the removal or replacement of
-//! entries that it makes invalid. Nothing else needs to be atomic. Invalid rows are removed later.
+//! The log relies on one property of sled: after a crash, it recovers a prefix of the writes, in their order.
+//! So the row with the state is written *after* the entries that it makes valid, and *before* the removal or
+//! replacement of entries that it makes invalid. Nothing else needs to be atomic. Invalid rows are removed
+//! later.
 //!
 //! This module does what sled doesn't:
 //!
@@ -57,12 +58,13 @@ use super::{
 };
 use crate::files::{Files, OsFiles};
 
-/// Maximum bytes that are written to sled between two flushes. sled writes about three times as much, because it
-/// rewrites whole pages. That is still less than one of its segments, and it reuses a segment only after it has written
-/// a whole one in between.
+/// Maximum bytes that are written to sled between two flushes. sled writes about three times as much, because
+/// it rewrites whole pages. That is still less than one of its segments, and it reuses a segment only after
+/// it has written a whole one in between.
 const GROUP_BYTES_MAX: usize = 1024 * 1024;
 
-/// Number of attempts to read an entry that may be replaced at the same time. After that, it counts as missing.
+/// Number of attempts to read an entry that may be replaced at the same time. After that, it counts as
+/// missing.
 const READ_ATTEMPTS: u32 = 5;
 
 /// Log in sled that can be created or opened.
@@ -121,7 +123,8 @@ impl SledLogDirectory {
     /// Opens the log and starts it. Its content is read, checked and made durable before.
     ///
     /// # Errors
-    /// [`LogError::Absent`] if there is none, [`LogError::Damaged`] if something that was durable can't be read.
+    /// [`LogError::Absent`] if there is none, [`LogError::Damaged`] if something that was durable can't be
+    /// read.
     pub fn open(self) -> Result<SledLog, LogError> {
         if !self.exists()? {
             return Err(LogError::Absent(self.dir.display().to_string()));
@@ -213,7 +216,8 @@ impl fmt::Debug for SledLog {
 }
 
 impl SledLog {
-    /// Reads the entries from index `from` on from sled into `reading`. `false` if even the first one is missing.
+    /// Reads the entries from index `from` on from sled into `reading`. `false` if even the first one is
+    /// missing.
     fn read_rows(&self, reading: &mut LogRead, from: u64) -> Result<bool, LogError> {
         // Held while reading, so that a close waits for it.
         let readers = self.readers.read();
@@ -264,8 +268,8 @@ impl LogStore for SledLog {
                 missed = 0;
                 continue;
             }
-            // The entry may have been purged or replaced since the last look at the log's state. The next look shows
-            // that.
+            // The entry may have been purged or replaced since the last look at the log's state. The next
+            // look shows that.
             missed += 1;
             if missed == READ_ATTEMPTS {
                 return Err(recovery::damaged(&format!("entry {from} can't be read back")));
@@ -296,8 +300,8 @@ impl LogStore for SledLog {
     fn close(&self) -> Result<(), LogError> {
         self.shared.begin_close();
         if let Some(writer) = self.writer.lock().take() {
-            // A callback may drop the last reference to the log. Then this is the log's own thread, which can't wait
-            // for itself.
+            // A callback may drop the last reference to the log. Then this is the log's own thread, which
+            // can't wait for itself.
             if writer.thread().id() != thread::current().id() {
                 // A panic of the thread is already recorded as the log's failure.
                 let _ = writer.join();

@@ -1,8 +1,8 @@
 //! Opens the log in sled, and checks that all durable data is still there.
 //!
-//! sled recovers by itself, and doesn't report what it dropped. So its file is made durable as it is before sled opens
-//! it, and then everything is read. The row with the state must belong to the group that the mark names, or to a later
-//! one. Each entry that it covers must be there, complete and in order.
+//! sled recovers by itself, and doesn't report what it dropped. So its file is made durable as it is before
+//! sled opens it, and then everything is read. The row with the state must belong to the group that the mark
+//! names, or to a later one. Each entry that it covers must be there, complete and in order.
 
 #![expect(clippy::disallowed_methods, reason = "sled works on the real disk alone")]
 
@@ -38,7 +38,8 @@ pub(super) struct RecoveredSledLog {
     pub(super) lengths: Vec<(u64, u64)>,
 }
 
-/// Opens and checks the log in `dir`, with sled's files in `sled_dir`. Everything that was found is durable on return.
+/// Opens and checks the log in `dir`, with sled's files in `sled_dir`. Everything that was found is durable
+/// on return.
 pub(super) fn recover(dir: &Path, sled_dir: &Path, tail_bytes: usize) -> Result<RecoveredSledLog, LogError> {
     let (mark, noted) = MarkFile::open(dir).map_err(LogError::io("read the log's mark"))?;
     let noted = noted.ok_or_else(|| damaged("the mark beside it can't be read"))?;
@@ -74,9 +75,9 @@ pub(super) fn recover(dir: &Path, sled_dir: &Path, tail_bytes: usize) -> Result<
     Ok(RecoveredSledLog { trees, mark, identity, state, tail, lengths })
 }
 
-/// Waits until no process uses sled's file, rewrites it with the same bytes, and flushes it. After a failed flush, the
-/// operating system may treat pages as written that never reached the disk. A flush alone would then succeed without
-/// writing them.
+/// Waits until no process uses sled's file, rewrites it with the same bytes, and flushes it. After a failed
+/// flush, the operating system may treat pages as written that never reached the disk. A flush alone would
+/// then succeed without writing them.
 fn settle(sled_dir: &Path) -> io::Result<()> {
     let file = db::data_file(sled_dir)?;
     db::wait_until_closed(&file, &thread::sleep)?;

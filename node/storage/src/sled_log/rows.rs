@@ -6,9 +6,9 @@
 //! tree "entries"   index, n   the nth piece of an entry's payload; before the first: its term, leader and length
 //! ```
 //!
-//! Each row begins with a CRC-32C over its key and the rest of the row. From the second piece of an entry on, it also
-//! covers the entry's term and leader. So pieces that are left of a longer entry, which was replaced, don't pass as
-//! pieces of the new one.
+//! Each row begins with a CRC-32C over its key and the rest of the row. From the second piece of an entry on,
+//! it also covers the entry's term and leader. So pieces that are left of a longer entry, which was replaced,
+//! don't pass as pieces of the new one.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -20,8 +20,8 @@ use crate::log::{
 /// Format that this code writes, and the newest one that it reads.
 pub(super) const FORMAT: u32 = 1;
 
-/// Maximum bytes of an entry's payload in one row. sled keeps up to 16 rows in a page, and a page must be far shorter
-/// than a quarter of its segment.
+/// Maximum bytes of an entry's payload in one row. sled keeps up to 16 rows in a page, and a page must be far
+/// shorter than a quarter of its segment.
 pub(super) const PIECE_BYTES: usize = 60 * 1024;
 
 pub(super) const IDENTITY_KEY: &[u8] = &[0];
@@ -111,8 +111,8 @@ pub(super) fn encode_entry(entry: &LogEntry) -> impl Iterator<Item = SledRow> + 
     })
 }
 
-/// Decodes the entry at `index`. `next` returns its rows in the order of their keys. `None` if they don't form a valid
-/// entry.
+/// Decodes the entry at `index`. `next` returns its rows in the order of their keys. `None` if they don't
+/// form a valid entry.
 pub(super) fn decode_entry<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     index: u64,
     mut next: impl FnMut() -> Option<(K, V)>,
@@ -148,8 +148,8 @@ pub(super) fn decode_entry<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     Some(LogEntry { position, payload: payload.into() })
 }
 
-/// Returns the data that the checksum of a piece covers besides its key and content. The first piece contains term and
-/// leader itself. The others are bound to them by the checksum.
+/// Returns the data that the checksum of a piece covers besides its key and content. The first piece contains
+/// term and leader itself. The others are bound to them by the checksum.
 fn owner(number: usize, position: Position) -> Vec<u8> {
     let mut owner = Vec::new();
     if number > 0 {

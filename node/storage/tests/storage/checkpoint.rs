@@ -304,8 +304,8 @@ fn writing_keeps_the_rate() {
     let began = std::time::Instant::now();
     engine.write(&header(1), &mut { chunks }, &mut accept).unwrap();
     let written = u64::try_from(began.elapsed().as_millis()).unwrap();
-    // 20 MiB at 1 MiB/s. There is no pause for the last part, which is below 4 MiB. The time spent on writing shortens the
-    // pauses.
+    // 20 MiB at 1 MiB/s. There is no pause for the last part, which is below 4 MiB. The time spent on writing
+    // shortens the pauses.
     let paused = paused.load(Ordering::Relaxed);
     assert!(paused + written >= 16_000 && paused < 22_000, "{paused} ms asked for, {written} ms spent");
 }

@@ -81,8 +81,8 @@ impl HeldLog {
         Self { log, disk, gate, unlocked }
     }
 
-    /// Closes the log on its own thread while a purge is queued, and calls `after_purge` there once the purge is
-    /// flushed. Returns the disk when the log's threads have ended.
+    /// Closes the log on its own thread while a purge is queued, and calls `after_purge` there once the purge
+    /// is flushed. Returns the disk when the log's threads have ended.
     fn close_in_callback(self, after_purge: fn()) -> SimDisk {
         let Self { log, disk, gate, unlocked } = self;
         let same_log = Arc::clone(&log);

@@ -1,7 +1,7 @@
 //! Power cuts at every step of the log, on a disk that loses, tears and reorders unflushed writes.
 //!
-//! A simple model follows the submitted and the acknowledged changes. After each crash, the log must open. Its content must
-//! be that after a prefix of the submitted changes which includes all acknowledged ones.
+//! A simple model follows the submitted and the acknowledged changes. After each crash, the log must open.
+//! Its content must be that after a prefix of the submitted changes which includes all acknowledged ones.
 
 #![allow(clippy::unwrap_used)]
 
@@ -303,7 +303,8 @@ enum Stop {
     Kill(u64),
 }
 
-/// Runs the workload until it is stopped, starts the log again, and compares it with the model; once for each stop.
+/// Runs the workload until it is stopped, starts the log again, and compares it with the model; once for each
+/// stop.
 fn run(seed: u64, faults: Faults, stops: &[Stop]) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let mut disk = SimDisk::new();
@@ -346,8 +347,8 @@ fn assert_runs(seed: u64, stops: &[Stop]) {
     }
 }
 
-/// Power cuts at every operation of a workload that appends, truncates, purges, and begins and recycles segments; then at
-/// every operation of the next start.
+/// Power cuts at every operation of a workload that appends, truncates, purges, and begins and recycles
+/// segments; then at every operation of the next start.
 #[test]
 fn a_power_cut_at_each_step_loses_nothing_acknowledged() {
     const OPERATIONS: u64 = 600;
@@ -381,11 +382,12 @@ fn many_power_cuts_and_kills_in_a_row_lose_nothing_acknowledged() {
     }
 }
 
-/// Groups of the same size are torn one after another, at the same offset. The remains of the first one must not be read as a
-/// part of the second, although all its records are where the second one's would be.
+/// Groups of the same size are torn one after another, at the same offset. The remains of the first one must
+/// not be read as a part of the second, although all its records are where the second one's would be.
 #[test]
 fn remains_of_a_torn_group_never_complete_another() {
-    // Records of half a block have the same offsets after each start, although each start writes one more block before them.
+    // Records of half a block have the same offsets after each start, although each start writes one more
+    // block before them.
     const LENGTH: u64 = 2048 - 36 - 8;
     for seed in 0..2000 {
         let mut rng = Rng::new(seed);
@@ -409,7 +411,8 @@ fn remains_of_a_torn_group_never_complete_another() {
     }
 }
 
-/// Checks that the same test finds losses on a disk that doesn't flush. A test that can't fail proves nothing.
+/// Checks that the same test finds losses on a disk that doesn't flush. A test that can't fail proves
+/// nothing.
 #[test]
 fn without_flushes_the_test_reports_loss() {
     let faults = Faults { skip_sync: true, ..Faults::default() };

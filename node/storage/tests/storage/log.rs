@@ -1,4 +1,5 @@
-//! Guarantees of a log, tested with both engines, on the machine's disk and, where possible, on the simulated one.
+//! Guarantees of a log, tested with both engines, on the machine's disk and, where possible, on the simulated
+//! one.
 
 #![allow(clippy::unwrap_used)]
 

@@ -130,7 +130,8 @@ impl Cluster {
         self.open(at, self.credentials.as_ref().and_then(|credentials| credentials.token(user))).await
     }
 
-    /// Opens a client's connection to each of these servers, and uses it once. A range spreads them over all servers.
+    /// Opens a client's connection to each of these servers, and uses it once. A range spreads them over all
+    /// servers.
     pub(super) async fn channels(&self, servers: impl Iterator<Item = usize>) -> BenchResult<Vec<Channel>> {
         let channels = stream::iter(servers).map(async |at| {
             let channel = self.channel(at, User::Client).await?;
@@ -180,10 +181,12 @@ impl Cluster {
         let etcd_credentials = self.credentials.as_ref().filter(|_| self.is_etcd);
         let read = async || {
             let channel = self.channel(at, User::Client).await?;
-            // A read that arrives before the server knows its leader may wait for seconds. Another one needn't.
+            // A read that arrives before the server knows its leader may wait for seconds. Another one
+            // needn't.
             let patience = Duration::from_millis(100).max(began.elapsed() / 10);
             match within(patience, "a read", channel.get(READY, 0, false)).await {
-                // etcd checks the token after it has the read index. The time for a new token isn't held against it.
+                // etcd checks the token after it has the read index. The time for a new token isn't held
+                // against it.
                 Err(error)
                     if etcd_credentials.is_some() && error.to_string().contains("invalid auth token") =>
                 {

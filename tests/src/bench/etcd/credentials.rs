@@ -1,4 +1,5 @@
-//! Certificates and tokens of the production column. On both sides, the clients may only read and write `bench/`.
+//! Certificates and tokens of the production column. On both sides, the clients may only read and write
+//! `bench/`.
 
 use std::{
     cell::RefCell,

@@ -1,5 +1,5 @@
-//! Server with Spine's HTTP stack that reads each request and sends a prepared response. Its rate is the limit that the
-//! machine, the HTTP libraries and the load generator set.
+//! Server with Spine's HTTP stack that reads each request and sends a prepared response. Its rate is the
+//! limit that the machine, the HTTP libraries and the load generator set.
 
 use std::{
     process::Command,

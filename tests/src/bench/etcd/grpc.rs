@@ -1,4 +1,5 @@
-//! Minimal gRPC client, directly on HTTP/2. It uses little processor time, because it shares the cores with the servers.
+//! Minimal gRPC client, directly on HTTP/2. It uses little processor time, because it shares the cores with
+//! the servers.
 
 use std::{
     io,
@@ -182,7 +183,8 @@ pub(super) fn encode(messages: &[impl Message]) -> Bytes {
     bytes.into()
 }
 
-/// Writer that offers no vectored writes. With them, h2 makes a system call for each message of 256 bytes or more.
+/// Writer that offers no vectored writes. With them, h2 makes a system call for each message of 256 bytes or
+/// more.
 struct Unvectored<W>(W);
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for Unvectored<W> {

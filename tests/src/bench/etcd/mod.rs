@@ -1,9 +1,9 @@
-//! `cargo x bench --etcd`: Spine and etcd side by side, under one load generator. `docs/benchmark.md` has the method and the
-//! options.
+//! `cargo x bench --etcd`: Spine and etcd side by side, under one load generator. `docs/benchmark.md` has the
+//! method and the options.
 //!
-//! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: etcd, rnacos, or a do-nothing server.
-//! A *step* is a [part](parts) in one column, or a single pair of a part that needs new clusters for each. The figures are
-//! saved after each step, so that a run can be resumed.
+//! A *turn* measures one side. A *pair* is a turn of Spine and a turn of its *peer*: etcd, rnacos, or a
+//! do-nothing server. A *step* is a [part](parts) in one column, or a single pair of a part that needs new
+//! clusters for each. The figures are saved after each step, so that a run can be resumed.
 
 mod calls;
 mod cluster;
@@ -49,7 +49,8 @@ pub(crate) fn measure<'a>(arguments: impl Iterator<Item = &'a str>) -> BenchResu
             biased;
             _ = tokio::signal::ctrl_c() => Err("interrupted; continue with --resume".into()),
             _ = terminated.recv() => Err("terminated; continue with --resume".into()),
-            // All clients are futures of this task. With tokio's budget for a task, most of their polls would be in vain.
+            // All clients are futures of this task. With tokio's budget for a task, most of their polls would
+            // be in vain.
             outcome = tokio::task::unconstrained(Box::pin(run_steps(&options, &mut report))) => outcome,
         }
     });

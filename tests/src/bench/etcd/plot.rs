@@ -1,4 +1,5 @@
-//! Plots of latency against throughput, in SVG. Each point is the median of the turns with one number of clients.
+//! Plots of latency against throughput, in SVG. Each point is the median of the turns with one number of
+//! clients.
 
 use std::{fmt::Write, fs, path::Path};
 

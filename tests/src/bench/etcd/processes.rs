@@ -19,8 +19,8 @@ use crate::{BenchResult, server::Usage};
 
 /// Time limit for a start or a stop, also with a million keys.
 const READY_WITHIN: Duration = Duration::from_mins(2);
-/// Servers are idle if together they use less than a tenth of a core for this time. It is longer than the 100 ms after which
-/// etcd commits to its database.
+/// Servers are idle if together they use less than a tenth of a core for this time. It is longer than the 100
+/// ms after which etcd commits to its database.
 const IDLE_FOR: Duration = Duration::from_millis(110);
 /// Time limit for the work that follows a turn, such as a checkpoint.
 const IDLE_WITHIN: Duration = Duration::from_secs(20);
@@ -135,9 +135,11 @@ impl Processes {
         Ok(self.ids().try_for_each(|id| fs::write(format!("/proc/{id}/clear_refs"), "5"))?)
     }
 
-    /// Bytes that any process has written to the servers' disk. NaN if their directory isn't on a block device.
+    /// Bytes that any process has written to the servers' disk. NaN if their directory isn't on a block
+    /// device.
     ///
-    /// `write_bytes` in `/proc` is too high: it counts a large folio of the page cache whole, even if one block is written.
+    /// `write_bytes` in `/proc` is too high: it counts a large folio of the page cache whole, even if one
+    /// block is written.
     pub(super) fn written_bytes(&self) -> BenchResult<f64> {
         let directory = fs::File::open(self.directory())?;
         if self.is_measured {
@@ -159,7 +161,8 @@ impl Processes {
         Ok(float(blocks.try_into()?) * 512.0)
     }
 
-    /// Waits until the servers have finished the work that a turn left, so that it doesn't fall into the other side's turn.
+    /// Waits until the servers have finished the work that a turn left, so that it doesn't fall into the
+    /// other side's turn.
     pub(super) async fn await_idle(&self) {
         if !self.is_measured {
             return;
@@ -177,7 +180,8 @@ impl Processes {
         }
     }
 
-    /// Processor time of the threads that exist now. Unlike that of a process, it isn't rounded to clock ticks.
+    /// Processor time of the threads that exist now. Unlike that of a process, it isn't rounded to clock
+    /// ticks.
     fn thread_time(&self) -> Duration {
         let processes = self.ids().filter_map(|id| fs::read_dir(format!("/proc/{id}/task")).ok());
         let times = processes.flatten().filter_map(|thread| {

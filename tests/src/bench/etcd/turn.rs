@@ -82,8 +82,8 @@ impl<'a> Meter<'a> {
         })
     }
 
-    /// Waits until the servers are idle, and returns the figures of the turn. `operations` includes the warm-up, as the
-    /// processor time does.
+    /// Waits until the servers are idle, and returns the figures of the turn. `operations` includes the
+    /// warm-up, as the processor time does.
     pub(super) async fn finish(
         self,
         calls: &Calls,
@@ -145,7 +145,8 @@ impl<'a, C> Clients<'a, C> {
                     }
                 }
             };
-            // Each client's rate is taken over whole calls. Responses come in bursts, which a fixed window would cut.
+            // Each client's rate is taken over whole calls. Responses come in bursts, which a fixed window
+            // would cut.
             shared_rate.set(shared_rate.get() + count / (sent - first_sent).as_secs_f64());
             Ok(())
         }))
@@ -174,8 +175,8 @@ pub(super) async fn each_once(
     Ok(calls.take())
 }
 
-/// Starts a put at a steady interval while `work` runs, whether or not earlier ones are answered. So a stall shows in every put
-/// that it delays.
+/// Starts a put at a steady interval while `work` runs, whether or not earlier ones are answered. So a stall
+/// shows in every put that it delays.
 pub(super) async fn puts_during<T>(
     channel: &Channel,
     work: impl Future<Output = BenchResult<T>>,

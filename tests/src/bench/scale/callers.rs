@@ -1,5 +1,5 @@
-//! Clients that make one call after another, as fast as possible or at a steady rate, for a number of calls or until they are
-//! stopped.
+//! Clients that make one call after another, as fast as possible or at a steady rate, for a number of calls
+//! or until they are stopped.
 
 use std::{
     net::SocketAddr,
@@ -27,8 +27,8 @@ const PATIENCE: Duration = Duration::from_mins(1);
 pub(super) enum CallRate {
     /// Each client makes its next call when the last one is answered.
     FlatOut,
-    /// Number of calls a second. A call is made when it is due, even if earlier ones have no response yet, as long as a
-    /// client is free.
+    /// Number of calls a second. A call is made when it is due, even if earlier ones have no response yet, as
+    /// long as a client is free.
     PerSecond(u32),
 }
 
@@ -198,8 +198,8 @@ impl Caller {
         Ok(made)
     }
 
-    /// Waits until this call is due, and returns the time that its latency counts from. For a late call this is the time when
-    /// it was due, so that a stall shows in everything that it delayed.
+    /// Waits until this call is due, and returns the time that its latency counts from. For a late call this
+    /// is the time when it was due, so that a stall shows in everything that it delayed.
     async fn turn(&self, number: usize) -> Instant {
         let now = Instant::now();
         let CallRate::PerSecond(rate) = self.pace else {

@@ -1,6 +1,6 @@
-//! Load of ten thousand instances that renew their checks, ten thousand watch streams, and a thousand blocking queries on one
-//! service. The figures are the cost without changes, the time until each client receives a change, and the number of missed
-//! changes.
+//! Load of ten thousand instances that renew their checks, ten thousand watch streams, and a thousand
+//! blocking queries on one service. The figures are the cost without changes, the time until each client
+//! receives a change, and the number of missed changes.
 
 use std::{
     sync::{
@@ -31,7 +31,8 @@ use crate::{BenchResult, server::Usage};
 const CLIENTS: usize = 64;
 /// TTL of a check in heartbeat periods. A check survives two lost renewals.
 const TTL_PERIODS: u32 = 3;
-/// Time limit for a change to reach all its clients. Clients that don't have it by then are counted as missed.
+/// Time limit for a change to reach all its clients. Clients that don't have it by then are counted as
+/// missed.
 const NOTIFIED_WITHIN: Duration = Duration::from_secs(20);
 
 pub(super) fn measure(context: &mut BenchContext<'_>) -> BenchResult {
@@ -61,8 +62,8 @@ pub(super) fn measure(context: &mut BenchContext<'_>) -> BenchResult {
     Ok(())
 }
 
-/// Registers all instances. The instances of one service are on different nodes; there are as many nodes as instances of a
-/// service.
+/// Registers all instances. The instances of one service are on different nodes; there are as many nodes as
+/// instances of a service.
 fn register(context: &mut BenchContext<'_>) -> BenchResult {
     let plan = context.plan;
     let (services, instances) = (plan.services, plan.instances);
@@ -100,8 +101,8 @@ fn host(name: String) -> RegisterRequest {
     }
 }
 
-/// Instance of a service on a node, with a check that passes as long as it is renewed. `turn` makes its registration differ
-/// from earlier ones.
+/// Instance of a service on a node, with a check that passes as long as it is renewed. `turn` makes its
+/// registration differ from earlier ones.
 fn instance(service_number: usize, on: usize, turn: usize, ttl: Duration) -> Registration {
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     Registration::new(&service(service_number), "10.0.0.1", 8080)
@@ -261,7 +262,8 @@ fn change(context: &mut BenchContext<'_>, waiters: &mut Waiters) -> BenchResult 
     Ok(())
 }
 
-/// Times in ms from the acknowledgement of a change to its receipt by each client; 0 if the client received it earlier.
+/// Times in ms from the acknowledgement of a change to its receipt by each client; 0 if the client received
+/// it earlier.
 fn wakes<'a>(change: &'a Change, told: &'a [Notification]) -> impl Iterator<Item = f64> + 'a {
     let of_it = told.iter().filter(|told| told.kind == change.kind && told.index == change.index);
     of_it.map(|told| told.at.saturating_duration_since(change.acknowledged).as_secs_f64() * 1e3)
@@ -291,8 +293,8 @@ async fn make_changes(client: &Client, plan: &super::Plan) -> Result<Vec<Change>
     Ok(changes)
 }
 
-/// Deregisters a node that has as many instances as all services together. That is one log entry, and other clients' puts
-/// wait behind it.
+/// Deregisters a node that has as many instances as all services together. That is one log entry, and other
+/// clients' puts wait behind it.
 fn deregister(context: &mut BenchContext<'_>) -> BenchResult {
     const RACK: &str = "rack";
     let ttl = context.plan.heartbeat * TTL_PERIODS;

@@ -1,5 +1,5 @@
-//! A million keys: written as fast as possible, with the checkpoints that this causes; a checkpoint of all keys under a
-//! steady load; restarts; and one log entry that deletes all keys.
+//! A million keys: written as fast as possible, with the checkpoints that this causes; a checkpoint of all
+//! keys under a steady load; restarts; and one log entry that deletes all keys.
 
 use std::time::{Duration, Instant};
 
@@ -158,7 +158,8 @@ fn delete(context: &mut BenchContext<'_>) -> BenchResult {
     Ok(())
 }
 
-/// Runs `work` while other clients put keys, and adds the longest latency of their puts. Returns the duration of `work`.
+/// Runs `work` while other clients put keys, and adds the longest latency of their puts. Returns the duration
+/// of `work`.
 pub(super) fn beside_probes(
     context: &mut BenchContext<'_>,
     what: &str,

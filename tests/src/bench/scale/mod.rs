@@ -1,8 +1,8 @@
-//! Limits of a cluster of three servers: a million keys with history, a snapshot of them under load, and ten thousand
-//! instances with as many watching clients.
+//! Limits of a cluster of three servers: a million keys with history, a snapshot of them under load, and ten
+//! thousand instances with as many watching clients.
 //!
-//! Each part has a cluster of its own, and can be measured alone. The load generator runs on the servers' machine and uses a
-//! part of the processor time.
+//! Each part has a cluster of its own, and can be measured alone. The load generator runs on the servers'
+//! machine and uses a part of the processor time.
 
 mod callers;
 mod fanout;
@@ -41,8 +41,8 @@ pub(crate) struct Plan {
     writers: usize,
     /// Puts a second of a load that leaves the servers spare capacity.
     steady_rate: u32,
-    /// Value size of the puts under which each server must write a checkpoint. 0 means that no checkpoint is awaited; then a
-    /// server that joins may find everything in the log.
+    /// Value size of the puts under which each server must write a checkpoint. 0 means that no checkpoint is
+    /// awaited; then a server that joins may find everything in the log.
     checkpoint_bytes: usize,
     /// Duration of the load before and after the measured event.
     phase: Duration,
@@ -208,8 +208,8 @@ pub(crate) fn measure(plan: &Plan, parts: &[Part]) -> BenchResult {
     Ok(())
 }
 
-/// Cluster, plan and results of one part. The measuring functions aren't async: they block until servers and calls are done,
-/// while the calls run on `runtime`.
+/// Cluster, plan and results of one part. The measuring functions aren't async: they block until servers and
+/// calls are done, while the calls run on `runtime`.
 struct BenchContext<'a> {
     plan: &'a Plan,
     cluster: Cluster,

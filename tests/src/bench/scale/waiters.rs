@@ -1,5 +1,5 @@
-//! Clients that wait for changes: watch streams over the native API, and blocking queries over HTTP. Each records when it
-//! received which change.
+//! Clients that wait for changes: watch streams over the native API, and blocking queries over HTTP. Each
+//! records when it received which change.
 
 use std::{
     error::Error,

@@ -1,4 +1,5 @@
-//! Client workload: reads and writes of a few keys that all clients share, and additions to a set that only grows.
+//! Client workload: reads and writes of a few keys that all clients share, and additions to a set that only
+//! grows.
 
 use spine_proto::v1::{self, kv_client::KvClient};
 
@@ -88,7 +89,8 @@ impl Client {
             Guard::Absent => Some(v1::guard::Condition::Absent(v1::Absent {})),
             Guard::Index(index) => Some(v1::guard::Condition::ModifyIndex(index)),
         };
-        // Without this, a put that is applied twice would change nothing the second time, and the audit would miss it.
+        // Without this, a put that is applied twice would change nothing the second time, and the audit would
+        // miss it.
         let write_unchanged = self.rng.one_in(2);
         let value = self.value(id);
         let request = self.request(v1::PutRequest {

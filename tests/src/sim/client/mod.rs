@@ -1,5 +1,5 @@
-//! Clients as simulated hosts. Each sends `spine.v1` requests to one server at a time, changes to another server after a
-//! failure, and records its operations and their results.
+//! Clients as simulated hosts. Each sends `spine.v1` requests to one server at a time, changes to another
+//! server after a failure, and records its operations and their results.
 
 mod keys;
 mod team;
@@ -127,7 +127,8 @@ impl Client {
         self.setting.history.invoke(self.number, self.node, action)
     }
 
-    /// Records the result of an operation. Changes to another server after a failure, and now and then without one.
+    /// Records the result of an operation. Changes to another server after a failure, and now and then
+    /// without one.
     fn finish(&mut self, id: OpId, outcome: Outcome) {
         let failed = matches!(outcome, Outcome::Failed | Outcome::Unknown);
         self.setting.history.finish(id, outcome);
@@ -138,7 +139,8 @@ impl Client {
 
     fn turn_to_another(&mut self) {
         self.node = self.setting.book.choose(&mut self.rng);
-        // A connection that lost a segment never recovers in this network, so a new one is made even to the same server.
+        // A connection that lost a segment never recovers in this network, so a new one is made even to the
+        // same server.
         self.channel = channel(self.node);
     }
 

@@ -1,9 +1,9 @@
-//! Life of a cluster during faults: servers join, become voters, change their addresses, lose their disks and are removed;
-//! leadership is transferred; members that are behind install snapshots.
+//! Life of a cluster during faults: servers join, become voters, change their addresses, lose their disks and
+//! are removed; leadership is transferred; members that are behind install snapshots.
 //!
-//! The code does what an operator does. It makes one membership change after another, and follows each to its end, however
-//! long the faults delay it. No server is lost for good while another one is. It knows the wanted members, and compares them
-//! with the real ones at the end.
+//! The code does what an operator does. It makes one membership change after another, and follows each to its
+//! end, however long the faults delay it. No server is lost for good while another one is. It knows the
+//! wanted members, and compares them with the real ones at the end.
 
 mod count;
 mod plan;
@@ -299,7 +299,8 @@ impl Life {
         if self.rng.one_in(4) {
             return Some(Task::Remove(Removal::new(&going, RemovalMethod::Leaves, now)));
         }
-        // A member that is to stay goes down, just before the removal or long before it. The removal must not rely on it.
+        // A member that is to stay goes down, just before the removal or long before it. The removal must not
+        // rely on it.
         let stays = |subject: &Rc<SimServer>| {
             let leads = leader.as_ref().is_some_and(|leader| leader.number == subject.number);
             subject.number != going.number && !leads

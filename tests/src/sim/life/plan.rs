@@ -27,7 +27,8 @@ pub(crate) struct LifePlan {
 }
 
 impl LifePlan {
-    /// Draws the plan of `seed`. It has a random generator of its own, so nothing else that the seed decides depends on it.
+    /// Draws the plan of `seed`. It has a random generator of its own, so nothing else that the seed decides
+    /// depends on it.
     pub(crate) fn draw(seed: u64, nodes: Option<usize>) -> Self {
         let mut rng = Rng::new(seed ^ 0x6c69_6665);
         let ms = |rng: &mut Rng, from: u64, to: u64| Duration::from_millis(from + rng.below(to - from));

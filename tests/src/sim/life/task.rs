@@ -169,8 +169,8 @@ impl Removal {
         self.asked = Some(PendingRequest { number: asked.number, run: asked.starts(), at: now, answer });
     }
 
-    /// Checks that a removal without force begins only if enough of the remaining members were up when it was requested.
-    /// Otherwise nothing could be committed any more, the removal included.
+    /// Checks that a removal without force begins only if enough of the remaining members were up when it was
+    /// requested. Otherwise nothing could be committed any more, the removal included.
     pub(super) fn look(
         &mut self,
         fleet: &Fleet,

@@ -8,11 +8,13 @@ use crate::{
     leaderless::Leaderless,
 };
 
-/// Delay that is allowed beyond the TTL and the time without a leader: two election timeouts and half a second.
+/// Delay that is allowed beyond the TTL and the time without a leader: two election timeouts and half a
+/// second.
 const LATE_MAX: Duration = Duration::from_millis(2 * 600 + 500);
 /// Longest time that a slow disk takes for the entry that makes the check critical.
 const SLOW_DISK: Duration = Duration::from_millis(800);
-/// Longest delay that a change of leader causes: a new leader may know no newer time stamp than the last one in its log.
+/// Longest delay that a change of leader causes: a new leader may know no newer time stamp than the last one
+/// in its log.
 const STAMP_EVERY: Duration = Duration::from_secs(5);
 
 /// Checks the instance of every client.
@@ -26,11 +28,12 @@ pub(super) fn judge(ops: &[Op], leaderless: &Leaderless) -> Result<(), String> {
     by_client.values().try_for_each(|ops| judge_instance(ops, leaderless))
 }
 
-/// Time after which an operation without a response can no longer take effect. It is longer than any partition, in which a
-/// former leader may hold the operation back.
+/// Time after which an operation without a response can no longer take effect. It is longer than any
+/// partition, in which a former leader may hold the operation back.
 const UNKNOWN_MAX: Duration = Duration::from_secs(15);
 
-/// Checks the operations of one client. They follow each other, so each read is compared with the last renewal before it.
+/// Checks the operations of one client. They follow each other, so each read is compared with the last
+/// renewal before it.
 fn judge_instance(ops: &[&Op], leaderless: &Leaderless) -> Result<(), String> {
     let mut renewed: Option<&Op> = None;
     let mut renewed_last = Duration::ZERO;

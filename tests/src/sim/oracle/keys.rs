@@ -1,4 +1,5 @@
-//! Checks of key operations: each write is applied exactly once, and each read matches the state at its index.
+//! Checks of key operations: each write is applied exactly once, and each read matches the state at its
+//! index.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,8 +8,8 @@ use crate::{
     history::{Action, Guard, Op, OpId, Outcome, Row},
 };
 
-/// Checks that every acknowledged write was applied at its index, that no write was applied twice, and that no write was
-/// applied that failed or was never sent.
+/// Checks that every acknowledged write was applied at its index, that no write was applied twice, and that
+/// no write was applied that failed or was never sent.
 pub(super) fn effects(ops: &[Op], truth: &KeyHistory) -> Result<(), String> {
     let op = |id: OpId| usize::try_from(id).ok().and_then(|at| ops.get(at));
     let mut written: BTreeMap<OpId, u64> = BTreeMap::new();

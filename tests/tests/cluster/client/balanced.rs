@@ -1,5 +1,5 @@
-//! Channels and tower services that follow the instances of a service. The backends are registries themselves, each with its
-//! own name under a key.
+//! Channels and tower services that follow the instances of a service. The backends are registries
+//! themselves, each with its own name under a key.
 
 use std::{collections::BTreeSet, time::Duration};
 

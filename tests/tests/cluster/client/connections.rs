@@ -1,4 +1,5 @@
-//! Many streams of one client. Each connection has a limited number of them, so that there is always room for calls.
+//! Many streams of one client. Each connection has a limited number of them, so that there is always room for
+//! calls.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The static binary.
 //!
-//! It is linked with glibc, so it needs no second Rust target and no C compiler for musl, and has the C library that all
-//! tests use. Only the last link has to know that the program is static.
+//! It is linked with glibc, so it needs no second Rust target and no C compiler for musl, and has the C
+//! library that all tests use. Only the last link has to know that the program is static.
 
 use std::{
     io,

@@ -1,4 +1,5 @@
-//! The headers, the body and the URL's password of a check reach only those who may write it, on every way to read it.
+//! The headers, the body and the URL's password of a check reach only those who may write it, on every way to
+//! read it.
 
 use axum::body::Body;
 use http::{Request, StatusCode};
@@ -64,7 +65,8 @@ async fn answers(governed: &Governed, token: &str) -> Vec<(&'static str, String)
     answers
 }
 
-/// Registry with the check `c` of the service `b`: one that the agent of `web7` runs, or one of an external monitor.
+/// Registry with the check `c` of the service `b`: one that the agent of `web7` runs, or one of an external
+/// monitor.
 async fn with_check(is_external: bool) -> Governed {
     let governed = Governed::start(Mode::Open, false).await;
     let key = (Access::Write, Resource::Key, "k");

@@ -1,4 +1,5 @@
-//! Work that a server doesn't do: for requests that it refuses, and for waiting clients whose rights stay the same.
+//! Work that a server doesn't do: for requests that it refuses, and for waiting clients whose rights stay the
+//! same.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -1,5 +1,5 @@
-//! Every shape of a request for keys is judged like the plain call: inside of a transaction, with a lease, and over an open
-//! range.
+//! Every shape of a request for keys is judged like the plain call: inside of a transaction, with a lease,
+//! and over an open range.
 
 use spine_api::{
     Registry,
@@ -124,7 +124,8 @@ async fn write_to(routes: &Routes, folder: &str, lease: LeaseId) -> Results {
     results
 }
 
-/// Starts a registry in which the token `writer` may write the keys below `app/photo/`, and everything needs a credential.
+/// Starts a registry in which the token `writer` may write the keys below `app/photo/`, and everything needs
+/// a credential.
 async fn start() -> (Governed, Routes) {
     let governed = Governed::start(Mode::All, false).await;
     let names = NamePattern::Prefix("app/photo/".into());

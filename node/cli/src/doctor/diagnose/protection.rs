@@ -57,7 +57,8 @@ pub(super) fn peer_tls(facts: &ClusterFacts) -> Vec<Finding> {
 }
 
 impl ClusterFacts {
-    /// Returns true if the servers reach each other over the loopback interface, so that no network is between them.
+    /// Returns true if the servers reach each other over the loopback interface, so that no network is
+    /// between them.
     fn are_on_one_machine(&self) -> bool {
         let mut addresses = self.servers.iter().map(|server| &server.member.peer_address);
         addresses.all(|address| address.parse().is_ok_and(|address: HostPort| address.is_loopback()))

@@ -19,8 +19,8 @@ impl Governance {
     /// Principal of a login.
     ///
     /// # Errors
-    /// [`Reason::Revoked`] if the user or its password was replaced since, and [`Reason::NoRule`] for the certificate of
-    /// an unknown user.
+    /// [`Reason::Revoked`] if the user or its password was replaced since, and [`Reason::NoRule`] for the
+    /// certificate of an unknown user.
     pub fn login(&self, login: &UserLogin) -> Result<Principal, Reason> {
         self.check_login(login)?;
         self.user(&login.user)

@@ -33,8 +33,8 @@ impl Governance {
     /// Registers an authority, or changes its key, ceiling and longest lifetime.
     ///
     /// # Errors
-    /// A limit is exceeded, the authority would be wider than the one above it, one of the chain is revoked, there is
-    /// another root, or another authority has the key.
+    /// A limit is exceeded, the authority would be wider than the one above it, one of the chain is revoked,
+    /// there is another root, or another authority has the key.
     pub fn set_authority(&mut self, index: Index, authority: Authority) -> Result<(), Rejection> {
         check_name("authority name", &authority.name)?;
         if authority.key.len() != PUBLIC_KEY_BYTES {
@@ -58,8 +58,8 @@ impl Governance {
         Ok(())
     }
 
-    /// Revokes an authority, with all its grants and everything below it. Its row stays, so that its name can't be used
-    /// again. Returns false if it doesn't exist.
+    /// Revokes an authority, with all its grants and everything below it. Its row stays, so that its name
+    /// can't be used again. Returns false if it doesn't exist.
     pub fn revoke_authority(&mut self, index: Index, name: &Arc<str>) -> bool {
         let Some(row) = self.authorities.get(name) else {
             return false;
@@ -73,7 +73,8 @@ impl Governance {
         true
     }
 
-    /// Revokes a grant by the revocation id of one of its blocks, with all grants that were narrowed from this block.
+    /// Revokes a grant by the revocation id of one of its blocks, with all grants that were narrowed from
+    /// this block.
     ///
     /// # Errors
     /// The id is too long, or there are too many revocations.
@@ -124,8 +125,8 @@ impl Governance {
         }
     }
 
-    /// Checks that no other authority has the key, revoked ones included. Otherwise a revocation could be undone by another
-    /// name, and it wouldn't be clear whose limits hold for a grant.
+    /// Checks that no other authority has the key, revoked ones included. Otherwise a revocation could be
+    /// undone by another name, and it wouldn't be clear whose limits hold for a grant.
     fn check_key(&self, authority: &Authority) -> Result<(), Rejection> {
         let mut others = self.authorities.iter().filter(|(name, _)| **name != authority.name);
         match others.find(|(_, row)| row.content.key == authority.key) {

@@ -39,8 +39,8 @@ impl Governance {
         Ok(())
     }
 
-    /// Removes an auth method with its binding rules. The tokens of its logins aren't valid any more, and are dropped by
-    /// later entries. Returns false if it doesn't exist.
+    /// Removes an auth method with its binding rules. The tokens of its logins aren't valid any more, and are
+    /// dropped by later entries. Returns false if it doesn't exist.
     pub fn remove_auth_method(&mut self, index: Index, name: &Arc<str>) -> bool {
         let Some(row) = self.auth_methods.remove(name) else {
             return false;
@@ -78,16 +78,17 @@ impl Governance {
         self.record_link_removal(index, found)
     }
 
-    /// Index of the last change of what decides about the logins of an auth method: the method and all binding rules.
-    /// `None` if the method doesn't exist.
+    /// Index of the last change of what decides about the logins of an auth method: the method and all
+    /// binding rules. `None` if the method doesn't exist.
     pub fn method_changed(&self, method: &Arc<str>) -> Option<Index> {
         let method = self.auth_methods.get(method)?.modify_index;
         let rules = self.binding_rules.newest(..).unwrap_or_default();
         Some(method.max(rules).max(self.link_removed))
     }
 
-    /// Gives the subject of a login a further secret. The first login of a subject with these rights creates a token. Each
-    /// later one is like a renewal: it changes neither the governance revision nor the token's index.
+    /// Gives the subject of a login a further secret. The first login of a subject with these rights creates
+    /// a token. Each later one is like a renewal: it changes neither the governance revision nor the token's
+    /// index.
     ///
     /// # Errors
     /// A limit is exceeded, another token has the secret or the accessor id, or a linked row doesn't exist.
@@ -124,7 +125,8 @@ impl Governance {
         Ok(GovernanceDone::Stored)
     }
 
-    /// Adds the secret of a login to the token of its subject. If there are too many, the one that expires first ends.
+    /// Adds the secret of a login to the token of its subject. If there are too many, the one that expires
+    /// first ends.
     fn add_login(
         &mut self,
         index: Index,
@@ -159,7 +161,8 @@ impl Governance {
         Ok(())
     }
 
-    /// Ends the login with this secret. Its token ends with its last login. Returns false if no login has the secret.
+    /// Ends the login with this secret. Its token ends with its last login. Returns false if no login has the
+    /// secret.
     pub(super) fn log_out(&mut self, index: Index, secret: &SecretHash) -> bool {
         let token = self.token_with_secret(secret);
         let Some(accessor) = token.filter(|token| token.origin.is_some()).map(|token| &token.accessor) else {

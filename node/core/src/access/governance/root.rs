@@ -12,8 +12,8 @@ impl Governance {
         authorities.find(|row| row.content.parent.is_none() && !row.content.is_revoked)
     }
 
-    /// Root authority with another public key. It keeps its name, its ceiling and the authorities below it. If there is no
-    /// root, or it is revoked, this is a new one, which may grant everything.
+    /// Root authority with another public key. It keeps its name, its ceiling and the authorities below it.
+    /// If there is no root, or it is revoked, this is a new one, which may grant everything.
     pub fn root_with_key(&self, key: [u8; 32]) -> Authority {
         let new = Authority::root(key);
         if let Some(row) = self.root_authority() {

@@ -59,7 +59,8 @@ impl Governance {
         self.policies.put(id, row);
     }
 
-    /// Removes a policy. Tokens and roles that are linked to it lose its rules. Returns false if it doesn't exist.
+    /// Removes a policy. Tokens and roles that are linked to it lose its rules. Returns false if it doesn't
+    /// exist.
     pub fn remove_policy(&mut self, index: Index, id: &Arc<str>) -> bool {
         let row = self.policies.remove(id);
         rename(&mut self.policy_names, row.as_ref().map(|row| &row.content.name), None);

@@ -14,8 +14,8 @@ impl Governance {
     /// Executes an update. Returns the changed rows.
     ///
     /// # Errors
-    /// A limit is exceeded, or a row refers to one that doesn't exist. The tables may be changed in part then, so the
-    /// caller must drop them.
+    /// A limit is exceeded, or a row refers to one that doesn't exist. The tables may be changed in part
+    /// then, so the caller must drop them.
     pub fn update(
         &mut self,
         index: Index,

@@ -68,8 +68,8 @@ impl Governance {
         Ok(())
     }
 
-    /// Removes a role, also from its users. Otherwise they would have a later role of the same name. Returns false if it
-    /// doesn't exist.
+    /// Removes a role, also from its users. Otherwise they would have a later role of the same name. Returns
+    /// false if it doesn't exist.
     pub fn remove_user_role(&mut self, index: Index, name: &Arc<str>) -> bool {
         let found = self.user_roles.remove(name).is_some();
         if !self.record_link_removal(index, found) {

@@ -1,4 +1,5 @@
-//! Needs of commands on the catalog: rows of nodes need the node, rows of instances and their checks need the service.
+//! Needs of commands on the catalog: rows of nodes need the node, rows of instances and their checks need the
+//! service.
 
 use std::sync::Arc;
 
@@ -14,8 +15,9 @@ use crate::{
 };
 
 impl Needs<'_> {
-    /// Adds the needs of a registration. The node's row needs the right only if it changes, because many clients repeat
-    /// it with each service. Replaced instances and checks need the right to their present owners, too.
+    /// Adds the needs of a registration. The node's row needs the right only if it changes, because many
+    /// clients repeat it with each service. Replaced instances and checks need the right to their present
+    /// owners, too.
     pub(super) fn add_registration(&mut self, register: &Register, details: &NodeDetails) {
         let state = self.state;
         let row = state.catalog().node_called(&register.node);
@@ -46,8 +48,8 @@ impl Needs<'_> {
         }
     }
 
-    /// Adds the needs for the rows that calls by id reach now, and would miss once a new check has this id. A report
-    /// names a check, or an instance whose check `service:ID` it means.
+    /// Adds the needs for the rows that calls by id reach now, and would miss once a new check has this id. A
+    /// report names a check, or an instance whose check `service:ID` it means.
     fn add_rows_hidden_by(&mut self, check: &CheckKey, is_node_check: bool) {
         let id = check.id.as_str();
         for node in self.state.nodes_sharing_ids(&check.node) {
@@ -72,7 +74,8 @@ impl Needs<'_> {
         }
     }
 
-    /// Adds the needs of a registration with details. A proxy gets the traffic of the service that it stands for.
+    /// Adds the needs of a registration with details. A proxy gets the traffic of the service that it stands
+    /// for.
     pub(super) fn add_detailed_registration(&mut self, registration: &Registration) {
         self.add_registration(&registration.register, &registration.node);
         if let Some(proxy) = &registration.service.proxy {
@@ -108,7 +111,8 @@ impl Needs<'_> {
         }
     }
 
-    /// Adds the needs of a deregistration. If the row doesn't exist, or several nodes have it, nothing is removed.
+    /// Adds the needs of a deregistration. If the row doesn't exist, or several nodes have it, nothing is
+    /// removed.
     pub(super) fn add_deregistration(&mut self, deregister: &Deregister) {
         let Deregister { node, target, scope } = deregister;
         let node = &self.resolved(node);
@@ -127,8 +131,8 @@ impl Needs<'_> {
         }
     }
 
-    /// Adds the needs of a check's report. The id may be that of an instance, whose check is then meant. The agent of a host
-    /// reports for every service there, so it needs the node.
+    /// Adds the needs of a check's report. The id may be that of an instance, whose check is then meant. The
+    /// agent of a host reports for every service there, so it needs the node.
     pub(super) fn add_report(&mut self, update: &CheckUpdate) {
         let CheckUpdate { node, check, source, scope, .. } = update;
         if let UpdateSource::Probe(_) = source {

@@ -48,7 +48,8 @@ impl Needs<'_> {
         }
     }
 
-    /// Adds the needs for ending or renewing a lease. Consul's sessions release their locks without a right to the keys.
+    /// Adds the needs for ending or renewing a lease. Consul's sessions release their locks without a right
+    /// to the keys.
     pub(super) fn add_lease(&mut self, id: LeaseId) {
         let kv = self.state.kv();
         let leases = self.state.leases();

@@ -1,5 +1,6 @@
-//! Alias checks: they copy the health of an instance or a node, as Consul's do. They are updated in the entry that changes that
-//! health. Alias checks don't count towards it, so two of them can't keep each other critical.
+//! Alias checks: they copy the health of an instance or a node, as Consul's do. They are updated in the entry
+//! that changes that health. Alias checks don't count towards it, so two of them can't keep each other
+//! critical.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,8 +20,8 @@ type Place = (NodeName, Option<InstanceId>);
 type WorstChecks = BTreeMap<Place, Option<Arc<Check>>>;
 
 impl State {
-    /// Updates the alias checks of an instance, or else those of a node and all its instances. Each sidecar has one, and
-    /// the node of a server may have thousands of sidecars.
+    /// Updates the alias checks of an instance, or else those of a node and all its instances. Each sidecar
+    /// has one, and the node of a server may have thousands of sidecars.
     pub(in crate::state) fn update_aliases(
         &mut self,
         w: &mut Writer,
@@ -30,8 +31,9 @@ impl State {
         if self.health.aliases_of(node, instance).next().is_none() {
             return;
         }
-        // The aliases at the place of a changed alias are updated before the next one. The order of the events is
-        // replicated. Each place has one list of those that are left, so none is looked at again and again.
+        // The aliases at the place of a changed alias are updated before the next one. The order of the
+        // events is replicated. Each place has one list of those that are left, so none is looked at again
+        // and again.
         let mut left = BTreeMap::new();
         let mut worst = WorstChecks::new();
         let mut open: Vec<Place> = vec![(node.clone(), instance.cloned())];
@@ -68,8 +70,8 @@ impl State {
         check.with_report(w, status, &output)
     }
 
-    /// True if the needs of an alias check have included the right to read another check. They haven't for an instance
-    /// that was registered later, nor for the alias's own node.
+    /// True if the needs of an alias check have included the right to read another check. They haven't for an
+    /// instance that was registered later, nor for the alias's own node.
     fn may_copy_texts(&self, alias: &Check, check: &Check) -> bool {
         if !self.has(Feature::AliasesCopyReadableTexts) {
             return true;

@@ -1,6 +1,6 @@
-//! Leases of host agents. An agent on the host of services keeps a TTL check on its node passing. If the agent or its host
-//! stops, the check becomes critical, and with it every instance on the node. They stay registered, and pass again once
-//! the agent is back. Only after a long time is the node removed.
+//! Leases of host agents. An agent on the host of services keeps a TTL check on its node passing. If the
+//! agent or its host stops, the check becomes critical, and with it every instance on the node. They stay
+//! registered, and pass again once the agent is back. Only after a long time is the node removed.
 
 use crate::{
     command::{Registration, Status},
@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl State {
-    /// Rejects the lease of an agent whose node belongs to a server, or to another agent that is alive. Two hosts of the
-    /// same name would replace each other's instances.
+    /// Rejects the lease of an agent whose node belongs to a server, or to another agent that is alive. Two
+    /// hosts of the same name would replace each other's instances.
     pub(super) fn check_host_lease(&self, registration: &Registration) -> Result<(), Rejection> {
         if !registration.checks.values().any(|details| details.host_lease) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Work of operations on keys. Both lists of a transaction count, because the conditions aren't evaluated yet.
+//! Work of operations on keys. Both lists of a transaction count, because the conditions aren't evaluated
+//! yet.
 
 use bytes::Bytes;
 
@@ -104,7 +105,8 @@ impl WorkCounter<'_> {
         }
         let limit = read.limit.filter(|_| !read.visits_all());
         self.visit(keys.min(limit.unwrap_or(u64::MAX)))?;
-        // A read at a revision that can't be read fails at once. Nothing was counted for a scan, so none may follow here.
+        // A read at a revision that can't be read fails at once. Nothing was counted for a scan, so none may
+        // follow here.
         let at = read.revision.unwrap_or(kv.revision());
         let is_readable = (kv.compacted()..=kv.revision()).contains(&at);
         if read.order.by != SortField::Value || !is_readable || read.range.single_key().is_some() {

@@ -1,5 +1,6 @@
-//! Random commands, as regular expressions over the language of the scripts. The names of the tenants `a` and `b` collide
-//! in every way that the core resolves: by case, by id, by the id `service:ID`, and across the nodes of servers.
+//! Random commands, as regular expressions over the language of the scripts. The names of the tenants `a` and
+//! `b` collide in every way that the core resolves: by case, by id, by the id `service:ID`, and across the
+//! nodes of servers.
 
 use proptest::{
     prelude::*,

@@ -36,8 +36,8 @@ pub(super) struct Effect<'a> {
     pub(super) new: &'a State,
 }
 
-/// True for the tables that only record the changes of other tables: counters, history, events, the audit trail, and
-/// failures of checks.
+/// True for the tables that only record the changes of other tables: counters, history, events, the audit
+/// trail, and failures of checks.
 pub(super) fn is_bookkeeping(table: u8) -> bool {
     matches!(table, 0 | 2..=4 | 14..=16 | 23..=25 | 34 | 35 | 47)
 }

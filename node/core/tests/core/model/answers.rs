@@ -23,8 +23,8 @@ pub(crate) struct RecordedAnswer {
     interest: Interest,
 }
 
-/// Checks five promises on the answers to each query before and after a batch of events. The events led from the index
-/// `since` to `state`.
+/// Checks five promises on the answers to each query before and after a batch of events. The events led from
+/// the index `since` to `state`.
 pub(crate) fn compare(
     before: &[RecordedAnswer],
     after: &[RecordedAnswer],
@@ -165,8 +165,8 @@ impl AnswerRecorder<'_> {
         }
     }
 
-    /// Checks the index of a service's answers: the newest index of the service and of the nodes in the answer, as in
-    /// all releases.
+    /// Checks the index of a service's answers: the newest index of the service and of the nodes in the
+    /// answer, as in all releases.
     fn compare_with_every_node(&self, service: &ServiceName) {
         let newest = |nodes: Vec<&NodeName>| {
             let topics = nodes.into_iter().map(|node| Topic::Node(node.clone()));

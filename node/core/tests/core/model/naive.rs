@@ -1,5 +1,6 @@
-//! Naive model of the registry: plain maps, complete copies of the keys for each revision, and deadlines as fields of
-//! the rows that they end. It implements the contract and shares only commands and outcomes with the core.
+//! Naive model of the registry: plain maps, complete copies of the keys for each revision, and deadlines as
+//! fields of the rows that they end. It implements the contract and shares only commands and outcomes with
+//! the core.
 
 mod catalog;
 mod catalog_txn;
@@ -52,8 +53,8 @@ pub(crate) struct Model {
     pub(crate) members: BTreeMap<NodeName, Server>,
     /// Removed servers on whose nodes something is still registered.
     pub(crate) gone: BTreeMap<NodeName, Server>,
-    /// Assignment of each probed check: the member that probes it, the index of the definition, and the number of the
-    /// assignment.
+    /// Assignment of each probed check: the member that probes it, the index of the definition, and the
+    /// number of the assignment.
     pub(crate) assignments: BTreeMap<RowKey, (NodeName, Index, u64)>,
     assignments_begun: u64,
     rooted: bool,

@@ -31,15 +31,16 @@ pub(crate) enum Step {
 /// Request whose numbers are relative to the state in which it is applied.
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedRequest {
-    /// Request session, as its position among the sessions opened so far, with sequence number and acknowledgement.
+    /// Request session, as its position among the sessions opened so far, with sequence number and
+    /// acknowledgement.
     pub(crate) session: Option<(usize, u64, u64)>,
     pub(crate) command: PlannedCommand,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum PlannedCommand {
-    /// Apply the command. A guard of `ModifyIndex(0)` or `ModRevision(0)` is replaced by the row's present number, and
-    /// a probe's assignment since 0 by the check's present one.
+    /// Apply the command. A guard of `ModifyIndex(0)` or `ModRevision(0)` is replaced by the row's present
+    /// number, and a probe's assignment since 0 by the check's present one.
     Do(Command),
     /// Compact at this number of revisions before the present one, or with `None` at the next one.
     Compact(Option<u64>),

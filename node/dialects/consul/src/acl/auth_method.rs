@@ -150,7 +150,8 @@ fn method(call: &Call, body: AuthMethodBody) -> Result<AuthMethod, Failure> {
     Ok(method)
 }
 
-/// Configuration as the client sent it. Its maps have keys that mustn't be changed as the names of fields are.
+/// Configuration as the client sent it. Its maps have keys that mustn't be changed as the names of fields
+/// are.
 fn config(body: &[u8]) -> Value {
     let fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
     let mut fields = fields.into_iter();

@@ -1,5 +1,5 @@
-//! Rows that every cluster has: the policies `global-management` and `builtin/global-read-only`, and the anonymous token.
-//! The tables don't contain the policies, and the token only after a change.
+//! Rows that every cluster has: the policies `global-management` and `builtin/global-read-only`, and the
+//! anonymous token. The tables don't contain the policies, and the token only after a change.
 
 use std::sync::{Arc, LazyLock};
 

@@ -1,7 +1,7 @@
 //! `/v1/acl/`: tokens, policies, roles, and logins.
 //!
-//! Clients link policies and roles by id or by name, and send no secret when they change a token. So a write first reads
-//! the governance tables, and then sets the whole row if it hasn't changed since: see [`change`].
+//! Clients link policies and roles by id or by name, and send no secret when they change a token. So a write
+//! first reads the governance tables, and then sets the whole row if it hasn't changed since: see [`change`].
 //!
 //! Errors have the status 500 where Consul's servers, not its HTTP layer, refuse a request.
 
@@ -56,7 +56,8 @@ async fn check_enabled(call: &Call) -> Result<(), Failure> {
     }
 }
 
-/// Fails unless the sender may change the governance tables. Nothing of a change is decoded before this check.
+/// Fails unless the sender may change the governance tables. Nothing of a change is decoded before this
+/// check.
 async fn check_writer(call: &Call) -> Result<(), Failure> {
     check_enabled(call).await?;
     let need = Need::unnamed(Access::Write, Resource::Governance);
@@ -69,8 +70,9 @@ async fn read_tables(call: &Call) -> Result<QueryResult<Governance>, Failure> {
     call.query(&GovernanceTables).await
 }
 
-/// Changes a row. `make` gets the newest tables and returns the change. It is called again if somebody else has changed
-/// the row in the meantime. Returns the tables after the change, and false if the row to remove didn't exist.
+/// Changes a row. `make` gets the newest tables and returns the change. It is called again if somebody else
+/// has changed the row in the meantime. Returns the tables after the change, and false if the row to remove
+/// didn't exist.
 async fn change<M>(call: &Call, make: M) -> Result<(Governance, bool), Failure>
 where
     M: Fn(&Governance) -> Result<GovernanceChange, Failure> + Send + Sync,

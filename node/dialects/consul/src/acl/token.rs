@@ -1,7 +1,7 @@
 //! `/v1/acl/token`, `/v1/acl/tokens` and `/v1/acl/bootstrap`.
 //!
-//! A secret is in the response to the request that created it. Later the cluster knows only its hash, so a secret is
-//! shown to nobody but its holder.
+//! A secret is in the response to the request that created it. Later the cluster knows only its hash, so a
+//! secret is shown to nobody but its holder.
 
 use std::sync::Arc;
 
@@ -53,7 +53,8 @@ pub(crate) async fn bootstrap(call: Call) -> HandlerResult {
     )
 }
 
-/// Lists the tokens, with parameters those of an auth method, or that are linked to a policy, a role or a service.
+/// Lists the tokens, with parameters those of an auth method, or that are linked to a policy, a role or a
+/// service.
 pub(crate) async fn list(call: Call) -> HandlerResult {
     let found = read_tables(&call).await?;
     let now = call.settings().host.wall();

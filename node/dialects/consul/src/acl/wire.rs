@@ -120,7 +120,8 @@ pub(super) struct TokenWire<'a> {
 }
 
 impl<'a> TokenWire<'a> {
-    /// Converts a token. Only the hash of its secret is stored, so the secret is shown if it is the given one.
+    /// Converts a token. Only the hash of its secret is stored, so the secret is shown if it is the given
+    /// one.
     pub(super) fn of(view: &'a TokenWithLinks, secret: &'a str) -> Self {
         let TokenWithLinks { token: row, roles, .. } = view;
         let token = &row.content;

@@ -1,7 +1,7 @@
 //! `/v1/agent/`: data about this server's machine, and control of the server.
 //!
-//! The server process does these things, and [`Process`] is its interface. Members join and leave through the registry, as
-//! with every other API.
+//! The server process does these things, and [`Process`] is its interface. Members join and leave through the
+//! registry, as with every other API.
 
 use std::sync::Arc;
 
@@ -190,7 +190,8 @@ async fn leave(call: Call) -> HandlerResult {
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Accepts the address of a server that is a member already, this one included. Other servers join by themselves.
+/// Accepts the address of a server that is a member already, this one included. Other servers join by
+/// themselves.
 async fn join(call: Call) -> HandlerResult {
     call.require_agent_write()?;
     let address = call.name_or(Failure::bad_request("Missing address to join"))?;

@@ -1,5 +1,5 @@
-//! `/v1/spine/host`: calls of a host agent. It registers its node, keeps the lease of that node, learns which checks it has to
-//! run, and reports their results.
+//! `/v1/spine/host`: calls of a host agent. It registers its node, keeps the lease of that node, learns which
+//! checks it has to run, and reports their results.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -59,8 +59,8 @@ struct ReportBody {
     output: String,
 }
 
-/// Node whose agent sends the request. Each call here authorizes the request's own credential for that node, so the header
-/// needs no other proof.
+/// Node whose agent sends the request. Each call here authorizes the request's own credential for that node,
+/// so the header needs no other proof.
 fn agents_node(call: &Call) -> Result<NodeName, Failure> {
     call.named_host()?
         .ok_or_else(|| Failure::bad_request("Missing header X-Spine-Host: only host agents use this call"))
@@ -123,7 +123,8 @@ fn lease_check(lease: Ttl, proof: AgentProof) -> Result<CheckDefinition, Failure
 }
 
 /// Renews the lease of a host. If the host isn't registered any more, the error is that of an unknown check.
-/// Agents of every release register their host again at once after that error. So it also serves to store another proof.
+/// Agents of every release register their host again at once after that error. So it also serves to store
+/// another proof.
 pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     let update = CheckUpdate {
@@ -141,8 +142,8 @@ pub(crate) async fn renew(call: Call) -> HandlerResult {
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Lists the checks that the agent of a host has to run, as rows of the core. Their form is that of the stored state, which
-/// never changes.
+/// Lists the checks that the agent of a host has to run, as rows of the core. Their form is that of the
+/// stored state, which never changes.
 pub(crate) async fn checks(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
     call.require(agents_need(&node))?;
@@ -171,8 +172,9 @@ pub(crate) async fn report(call: Call) -> HandlerResult {
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Succeeds if the sender may control the agent of a host. The agent asks this before it takes a token from a client, or
-/// reloads its files. It needs no valid token of its own for that, so that an operator can give it one.
+/// Succeeds if the sender may control the agent of a host. The agent asks this before it takes a token from a
+/// client, or reloads its files. It needs no valid token of its own for that, so that an operator can give it
+/// one.
 pub(crate) async fn control(call: Call) -> HandlerResult {
     call.require(Need::named(Access::Write, Resource::Agent, agents_node(&call)?.as_str()))?;
     Ok(Reply::empty(StatusCode::OK))

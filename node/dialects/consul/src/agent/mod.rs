@@ -5,8 +5,9 @@
 //! Calls by ID search this server's node first and then the nodes of the other servers; the core selects the
 //! instance. Reads use the state of this server, leader or not, like those of a Consul agent.
 //!
-//! A host agent of Spine sends its clients' calls with the header [`HOST`](sender::HOST). They act on the node of that
-//! host alone. `sender` decides whether the header counts, and `host` has the calls of the agent itself.
+//! A host agent of Spine sends its clients' calls with the header [`HOST`](sender::HOST). They act on the
+//! node of that host alone. `sender` decides whether the header counts, and `host` has the calls of the agent
+//! itself.
 
 pub(super) mod check;
 pub(super) mod control;

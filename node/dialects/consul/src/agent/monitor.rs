@@ -1,7 +1,7 @@
 //! `/v1/agent/monitor`: the lines of this server's log.
 //!
-//! Following the log needs the right to read the agent in the mode `writes` too. The log tells about all clients, only a few
-//! clients can follow it, and a verbose level slows the server down.
+//! Following the log needs the right to read the agent in the mode `writes` too. The log tells about all
+//! clients, only a few clients can follow it, and a verbose level slows the server down.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ use crate::{
     reply::Reply,
 };
 
-/// Interval at which the right to follow a silent log is checked. No event announces the expiry of a credential.
+/// Interval at which the right to follow a silent log is checked. No event announces the expiry of a
+/// credential.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the lines of the log, until the client leaves or loses the right, or the server stops.
@@ -50,8 +51,8 @@ type Lines = BoxStream<'static, Bytes>;
 /// Client that follows the log.
 struct LogClient {
     call: Call,
-    /// Governance revision at which it was accepted without the right: in the mode `open`, or in a dry run. A dry run logs its
-    /// refusals, so a check for each line would make lines for ever.
+    /// Governance revision at which it was accepted without the right: in the mode `open`, or in a dry run. A
+    /// dry run logs its refusals, so a check for each line would make lines for ever.
     waived_at: Option<Index>,
 }
 

@@ -1,7 +1,8 @@
 //! Host for which a request speaks.
 //!
-//! The agent of a host runs the checks that are registered for that host, and they may call its loopback interface. So only
-//! that agent may name the host. While writes need credentials, the header [`HOST`] counts in these cases:
+//! The agent of a host runs the checks that are registered for that host, and they may call its loopback
+//! interface. So only that agent may name the host. While writes need credentials, the header [`HOST`] counts
+//! in these cases:
 //! - [`AGENT_TOKEN`] has a credential that may write the node.
 //! - The request's own credential may write the node.
 //! - The agent is of release 0.4.0, and the request comes from the address that last renewed its lease.
@@ -21,10 +22,11 @@ use spine_registry::{
 
 use crate::{call::Call, error::Failure};
 
-/// Request header: node of the host whose agent sent the request. The calls of `/v1/agent/` then act on that node.
+/// Request header: node of the host whose agent sent the request. The calls of `/v1/agent/` then act on that
+/// node.
 pub const HOST: HeaderName = HeaderName::from_static("x-spine-host");
-/// Request header: credential of the agent that sent the request, or empty if it has none. It proves [`HOST`], and gives the
-/// request no other right.
+/// Request header: credential of the agent that sent the request, or empty if it has none. It proves
+/// [`HOST`], and gives the request no other right.
 pub const AGENT_TOKEN: HeaderName = HeaderName::from_static("x-spine-agent-token");
 /// Request header that every HTTP probe sends. The definition of a check can't remove it.
 pub const PROBE: HeaderName = HeaderName::from_static(spine_registry::PROBE_HEADER);
@@ -82,7 +84,8 @@ impl Call {
         }
     }
 
-    /// Proof that is stored for the agent of a host. The sender needs no right to read it, because it doesn't see it.
+    /// Proof that is stored for the agent of a host. The sender needs no right to read it, because it doesn't
+    /// see it.
     pub(super) fn stored_proof(&self, host: &NodeName) -> Option<AgentProof> {
         let view = self.registry().newest_view(&Context::new(Dialect::Internal));
         view.ask(&HostAgent(host.clone())).ok()?.value

@@ -1,4 +1,5 @@
-//! Bodies with config entries, and the checks of their content. The registry checks what discovery chains depend on.
+//! Bodies with config entries, and the checks of their content. The registry checks what discovery chains
+//! depend on.
 
 mod intentions;
 mod route;

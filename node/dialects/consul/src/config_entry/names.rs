@@ -2,7 +2,8 @@
 
 use crate::field_names::FieldNames;
 
-/// Names of Consul's client library, which are those of its replies. The last three are Spine's, for gateways.
+/// Names of Consul's client library, which are those of its replies. The last three are Spine's, for
+/// gateways.
 pub(super) const NAMES: FieldNames = FieldNames {
     names: "ACL AccessLogs Action Add Addresses AllowEnablingPermissiveMutualTLS Arguments Audiences AutoConfig \
         BalanceInboundConnections BalanceOutboundConnections BaseEjectionTime BaseInterval CAFile \

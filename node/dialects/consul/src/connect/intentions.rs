@@ -1,4 +1,5 @@
-//! `/v1/connect/intentions`: single intentions. Each is a source in the config entry `service-intentions` of its destination.
+//! `/v1/connect/intentions`: single intentions. Each is a source in the config entry `service-intentions` of
+//! its destination.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -138,7 +139,8 @@ pub(super) async fn check(call: Call) -> HandlerResult {
     call.respond(query, |call, allowed| call.json(&json!({"Allowed": allowed}))).await
 }
 
-/// Says whether the holder of a certificate may call a service. It is for services without a proxy, and needs no leader.
+/// Says whether the holder of a certificate may call a service. It is for services without a proxy, and needs
+/// no leader.
 pub(super) async fn authorize(call: Call) -> HandlerResult {
     let AuthorizeBody { target, clientcerturi: uri } = body::decode(&call.body)?;
     if target.is_empty() {
@@ -191,7 +193,8 @@ pub(super) async fn delete(call: Call) -> HandlerResult {
     replace_source(&call, None).await
 }
 
-/// Replaces one source in the entry of a destination. If others write the entry in between, it tries again until the deadline.
+/// Replaces one source in the entry of a destination. If others write the entry in between, it tries again
+/// until the deadline.
 async fn replace_source(call: &Call, replacement: Option<&Value>) -> HandlerResult {
     let source = service(call, "source")?;
     let destination = service(call, "destination")?;

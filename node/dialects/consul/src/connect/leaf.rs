@@ -52,8 +52,8 @@ pub(super) async fn get(call: Call) -> HandlerResult {
     Ok(reply.with_all(RequestedView { view, source }.headers(index, &registry.status())))
 }
 
-/// Number that changes with the certificate, and is the same on every server. A renewal writes nothing, so no index of the state
-/// would do.
+/// Number that changes with the certificate, and is the same on every server. A renewal writes nothing, so no
+/// index of the state would do.
 fn index(view: &View, leaf: &Leaf) -> Result<Index, Error> {
     Ok(Index(view.head(&MeshCa)?.index.0 + leaf.term.since.0))
 }

@@ -1,5 +1,5 @@
-//! `/v1/connect/ca/roots`: root certificates of the service mesh CA. The test server of Consul's Go client reads
-//! them first.
+//! `/v1/connect/ca/roots`: root certificates of the service mesh CA. The test server of Consul's Go client
+//! reads them first.
 
 use bytes::Bytes;
 use http::StatusCode;

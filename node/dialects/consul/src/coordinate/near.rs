@@ -15,8 +15,8 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// Node that `?near` names: by its name or id, `_agent` for this server's, or `_ip` for the one with the client's
-    /// address. `None` without the parameter, or without such a node; then the order isn't changed.
+    /// Node that `?near` names: by its name or id, `_agent` for this server's, or `_ip` for the one with the
+    /// client's address. `None` without the parameter, or without such a node; then the order isn't changed.
     pub(crate) async fn of(call: &Call) -> Result<Option<Self>, Failure> {
         let Some(near) = call.params.text("near") else {
             return Ok(None);
@@ -40,7 +40,8 @@ impl Origin {
         Self { node: node.name.clone(), region: (**region).into(), zone: (**zone).into() }
     }
 
-    /// Distance of a node or an instance on it: 0 on the same node, 1 in the same zone, 2 in the same region, 3 elsewhere.
+    /// Distance of a node or an instance on it: 0 on the same node, 1 in the same zone, 2 in the same region,
+    /// 3 elsewhere.
     fn distance(&self, node: &Node, instance: Option<&Instance>) -> u8 {
         if node.name == self.node {
             return 0;

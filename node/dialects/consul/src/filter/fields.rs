@@ -110,7 +110,8 @@ pub(crate) static ENDPOINT: [(&str, Field); 3] = [
     ("Checks", Field::StructList(&CHECK)),
 ];
 
-/// Holder of a JWT, for the selectors of binding rules. The names are those of the auth method's claim mappings.
+/// Holder of a JWT, for the selectors of binding rules. The names are those of the auth method's claim
+/// mappings.
 pub(crate) static JWT_IDENTITY: [(&str, Field); 2] =
     [("value", Field::TextMap), ("list", Field::TextListMap)];
 

@@ -5,8 +5,9 @@
 //! an error even if the list is empty. The tree is then evaluated on the JSON form of each element. This is
 //! the form that the client receives, so the two can't differ.
 //!
-//! Regular expressions are the costly part. They are compiled before the tree is made (`patterns`), for a request after a
-//! check of its credential and on another thread (`request`). The evaluation counts its steps.
+//! Regular expressions are the costly part. They are compiled before the tree is made (`patterns`), for a
+//! request after a check of its credential and on another thread (`request`). The evaluation counts its
+//! steps.
 
 mod claims;
 mod eval;
@@ -34,7 +35,8 @@ use crate::limits;
 #[derive(Debug)]
 pub(crate) struct Filter {
     expr: Expr,
-    /// Steps for all further elements of a request. `None` for a stored filter, whose result is never an error.
+    /// Steps for all further elements of a request. `None` for a stored filter, whose result is never an
+    /// error.
     steps_left: Option<Arc<AtomicUsize>>,
 }
 
@@ -44,14 +46,15 @@ pub(crate) struct Filter {
 pub(crate) struct FilterError(pub String);
 
 impl Filter {
-    /// Compiles a client's expression for elements with these fields. It may take some tenths of a second, so the caller
-    /// checks the client's rights first, and uses another thread.
+    /// Compiles a client's expression for elements with these fields. It may take some tenths of a second, so
+    /// the caller checks the client's rights first, and uses another thread.
     pub(crate) fn compile(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
         let (tokens, texts) = tokens_of(text)?;
         Ok(Self { expr: parse::parse(&tokens, &patterns::compile(&texts)?, fields)?, steps_left: None })
     }
 
-    /// Compiles an expression that is stored in the state. Its regular expressions are kept for the next call.
+    /// Compiles an expression that is stored in the state. Its regular expressions are kept for the next
+    /// call.
     pub(crate) fn compile_stored(text: &str, fields: &'static Fields) -> Result<Self, FilterError> {
         let (tokens, texts) = tokens_of(text)?;
         Ok(Self {

@@ -140,7 +140,8 @@ impl Size {
     }
 }
 
-/// True for one word or a choice of words, as in `^(web|api)$`. These are found in one pass, however many there are.
+/// True for one word or a choice of words, as in `^(web|api)$`. These are found in one pass, however many
+/// there are.
 fn is_words(tree: &Ast) -> bool {
     let is_letter = |tree: &Ast| matches!(tree, Ast::Literal(_) | Ast::Assertion(_) | Ast::Empty(_));
     match tree {
@@ -165,7 +166,8 @@ fn copies(repetition: &RepetitionKind) -> usize {
     }
 }
 
-/// Compiled expressions in two generations. A full young one replaces the old one, which drops what wasn't used since.
+/// Compiled expressions in two generations. A full young one replaces the old one, which drops what wasn't
+/// used since.
 struct Cache {
     young: Patterns,
     old: Patterns,

@@ -16,7 +16,8 @@ use super::{
 };
 use crate::{call::Call, error::Failure, limits};
 
-/// Number of tokens up to which a filter without regular expressions costs about as much as encoding an element.
+/// Number of tokens up to which a filter without regular expressions costs about as much as encoding an
+/// element.
 const CHEAP_TOKENS: usize = 64;
 
 /// `?filter` with its regular expressions compiled, before the fields of the listed elements are known.
@@ -69,7 +70,8 @@ impl RequestFilter {
         compiled.is_ok_and(|(tokens, patterns)| tokens.len() > CHEAP_TOKENS || !patterns.is_empty())
     }
 
-    /// Checks that the steps were enough for all elements. Otherwise the response is incomplete, and must not be sent.
+    /// Checks that the steps were enough for all elements. Otherwise the response is incomplete, and must not
+    /// be sent.
     pub(crate) fn check_completed(&self) -> Result<(), Failure> {
         if self.steps_left.load(Ordering::Relaxed) > 0 {
             return Ok(());

@@ -35,8 +35,8 @@ pub(super) async fn read(mut body: Body, bytes_max: u64) -> Result<LoadedSnapsho
         if size > bytes_max {
             break Err(Failure::BodyTooLarge { size, limit: bytes_max });
         }
-        // The reader ends early if the file is invalid. The rest is read and dropped, because a client that is still sending
-        // would not read the error.
+        // The reader ends early if the file is invalid. The rest is read and dropped, because a client that
+        // is still sending would not read the error.
         let _ = pieces.send(data).await;
     };
     drop(pieces);

@@ -1,5 +1,5 @@
-//! Tests of the limits of the HTTP APIs, of waits and of watches, from a client's view. Requests within a limit
-//! succeed, and others get the specified error. `native/bounds.rs` tests the limits of the native API.
+//! Tests of the limits of the HTTP APIs, of waits and of watches, from a client's view. Requests within a
+//! limit succeed, and others get the specified error. `native/bounds.rs` tests the limits of the native API.
 //!
 //! Time is paused and advances to the next timer when all tasks wait, so a wait of ten minutes takes no time.
 
@@ -113,7 +113,8 @@ fn key(name: String) -> Command {
     })
 }
 
-/// Creates a body without a known length, in pieces of `piece` bytes, and a counter of the bytes that were read.
+/// Creates a body without a known length, in pieces of `piece` bytes, and a counter of the bytes that were
+/// read.
 fn streamed(bytes: usize, piece: usize) -> (Body, Arc<AtomicUsize>) {
     let taken = Arc::new(AtomicUsize::new(0));
     let counter = taken.clone();

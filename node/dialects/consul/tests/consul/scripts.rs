@@ -1,7 +1,7 @@
 //! Golden scripts of Consul's HTTP API, with requests as input and responses as output.
 //!
-//! Each script starts with a registry in memory that has one server, `n1`. Time only passes when the script says so.
-//! `UPDATE_GOLDENFILES=1` rewrites the output; review it afterwards.
+//! Each script starts with a registry in memory that has one server, `n1`. Time only passes when the script
+//! says so. `UPDATE_GOLDENFILES=1` rewrites the output; review it afterwards.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +25,12 @@ use spine_core::{
 };
 use spine_fixtures::{
     consul::{seal_keys, settings},
+    echo::Echo,
     issuer::{Issuer, TestLoginHost},
 };
 use spine_registry::{Context as Call, Registry, local::Local, login::Identities};
 use tokio::{runtime::Runtime, task::JoinHandle};
 use tower::ServiceExt;
-
-use spine_fixtures::echo::Echo;
 
 fn scripts(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("a directory of scripts") {

@@ -1,5 +1,5 @@
-//! Random requests to Consul's HTTP API. Each one must get a response: nothing panics, and the only server errors are
-//! the specified ones.
+//! Random requests to Consul's HTTP API. Each one must get a response: nothing panics, and the only server
+//! errors are the specified ones.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -77,7 +77,8 @@ impl Server {
         server
     }
 
-    /// Starts a server with access control that refuses nothing, so that requests reach it without a credential.
+    /// Starts a server with access control that refuses nothing, so that requests reach it without a
+    /// credential.
     fn governed() -> Self {
         let server = Self::start();
         server.change(Command::RulesRaise(4));

@@ -31,7 +31,8 @@ impl Hasher {
         Ok(hash.await?.expect("salt and password have valid lengths").to_string().into())
     }
 
-    /// True if the hash is that of the password. Without a hash it takes as long, so that nobody learns which users exist.
+    /// True if the hash is that of the password. Without a hash it takes as long, so that nobody learns which
+    /// users exist.
     pub(super) async fn verify(&self, password: String, hash: Option<Arc<str>>) -> Result<bool> {
         let Some(hash) = hash.and_then(|hash| PasswordHash::new(&hash).ok()) else {
             return self.hash(password, 0).await.map(|_| false);

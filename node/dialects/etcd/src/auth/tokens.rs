@@ -1,7 +1,7 @@
 //! Tokens of users.
 //!
-//! A *simple* token is random. Its hash is replicated, so every server accepts it, and its use extends it. A JWT leaves
-//! nothing in the cluster, and is void after any change of users or roles.
+//! A *simple* token is random. Its hash is replicated, so every server accepts it, and its use extends it. A
+//! JWT leaves nothing in the cluster, and is void after any change of users or roles.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -44,8 +44,8 @@ impl Default for TokenSettings {
 }
 
 impl TokenSettings {
-    /// Parses the form of etcd's option: `simple` or `jwt,priv-key=FILE,sign-method=RS256`, each with an optional `ttl=5m`.
-    /// `read_key` returns the content of a file. `pub-key` is accepted and not needed.
+    /// Parses the form of etcd's option: `simple` or `jwt,priv-key=FILE,sign-method=RS256`, each with an
+    /// optional `ttl=5m`. `read_key` returns the content of a file. `pub-key` is accepted and not needed.
     ///
     /// # Errors
     /// A text that says what is wrong. It never contains a key.
@@ -106,7 +106,8 @@ pub(super) async fn issue(call: &Call, login: UserLogin) -> Result<String> {
     Ok(token)
 }
 
-/// Stores a simple token for one and a half lifetimes, so that its use costs a log entry only after half of one.
+/// Stores a simple token for one and a half lifetimes, so that its use costs a log entry only after half of
+/// one.
 async fn keep(api: &Api, secret: SecretHash, login: UserLogin) -> Result<()> {
     let ttl = Ttl(api.settings.tokens.ttl.0 * 3 / 2);
     let command = Command::Etcd(EtcdUpdate::KeepToken { secret, login, ttl });
@@ -146,7 +147,8 @@ async fn simple_login(call: &Call, secret: SecretHash) -> Result<Option<UserLogi
     if is_due && api.logins.extensions.0.lock().insert(secret) {
         let api = api.clone();
         let login = login.clone();
-        // One task for each token, which ends at the deadline of its request. After a failure the next use tries again.
+        // One task for each token, which ends at the deadline of its request. After a failure the next use
+        // tries again.
         tokio::spawn(async move {
             let _ = keep(&api, secret, login).await;
             api.logins.extensions.0.lock().remove(&secret);

@@ -1,8 +1,10 @@
-//! Golden scripts: requests through the gateway, and their responses. `UPDATE_GOLDENFILES=1` rewrites the output.
+//! Golden scripts: requests through the gateway, and their responses. `UPDATE_GOLDENFILES=1` rewrites the
+//! output.
 //!
-//! A command is a path with fields, as in `kv/txn success.0.request_put.key=a`. Bytes are written and shown as text, and `x*9`
-//! is nine letters. `as=USER` sends the user's last token. `on=NAME` keeps the call open under this name, and sends further
-//! requests to it. Open calls print their responses after the command that caused them.
+//! A command is a path with fields, as in `kv/txn success.0.request_put.key=a`. Bytes are written and shown
+//! as text, and `x*9` is nine letters. `as=USER` sends the user's last token. `on=NAME` keeps the call open
+//! under this name, and sends further requests to it. Open calls print their responses after the command that
+//! caused them.
 
 use std::{collections::BTreeMap, convert::Infallible, error::Error, fmt::Write, fs, sync::atomic::Ordering};
 
@@ -17,11 +19,11 @@ use goldenscript::{Argument, Command, Context, Runner};
 use http::Request;
 use serde_json::{Value, json};
 use spine_core::Ttl;
+use spine_fixtures::echo::Echo;
 use spine_registry::Registry;
 use tower::ServiceExt;
 
 use crate::server::{TestServer, paused_runtime, settled, text};
-use spine_fixtures::echo::Echo;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

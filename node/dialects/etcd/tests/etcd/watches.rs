@@ -146,16 +146,16 @@ async fn play(steps: Vec<Step>) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// A client resumes after the revision of a notice, so it would miss an event that the notice overtook. etcd had
-    /// both defects (its issues 15220 and 17529).
+    /// A client resumes after the revision of a notice, so it would miss an event that the notice overtook.
+    /// etcd had both defects (its issues 15220 and 17529).
     #[test]
     fn a_slow_client_loses_no_event_and_no_notice_overtakes_one(steps in prop::collection::vec(step(), 1..40)) {
         paused_runtime().block_on(play(steps));
     }
 }
 
-/// In etcd, an installed snapshot made watchers go back in time, and two in a row made them miss events (its issues
-/// 15271 and 18055).
+/// In etcd, an installed snapshot made watchers go back in time, and two in a row made them miss events (its
+/// issues 15271 and 18055).
 #[tokio::test(start_paused = true)]
 async fn a_watcher_continues_in_installed_snapshots_or_learns_of_the_gap() {
     let (leader, follower) = (TestServer::new().await, TestServer::new().await);

@@ -14,7 +14,8 @@ use super::Api;
 const ATTEMPTS_MAX: usize = 5;
 
 impl Api {
-    /// Changes the settings as they are now. If somebody else changes them at the same time, both changes count.
+    /// Changes the settings as they are now. If somebody else changes them at the same time, both changes
+    /// count.
     pub(super) async fn change_settings(
         &self,
         cx: &Context,

@@ -1,5 +1,5 @@
-//! Tests of features that all calls share: rejection of empty messages, deadlines, credentials; and of readiness,
-//! reflection and members.
+//! Tests of features that all calls share: rejection of empty messages, deadlines, credentials; and of
+//! readiness, reflection and members.
 
 use std::time::Duration;
 

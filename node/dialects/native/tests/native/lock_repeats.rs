@@ -1,5 +1,5 @@
-//! Tests of repeated calls for a lock while earlier ones are still ending. No call may release a place that another one
-//! has reported.
+//! Tests of repeated calls for a lock while earlier ones are still ending. No call may release a place that
+//! another one has reported.
 
 use std::time::Duration;
 

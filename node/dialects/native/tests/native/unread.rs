@@ -1,4 +1,5 @@
-//! Tests of calls that reach no handler: the message doesn't arrive or can't be decoded, or the method is unknown.
+//! Tests of calls that reach no handler: the message doesn't arrive or can't be decoded, or the method is
+//! unknown.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -151,7 +152,8 @@ async fn a_stream_of_requests_can_be_idle() {
     }
 }
 
-/// The gRPC library decodes messages and also converts errors for the client. Both must preserve the metadata.
+/// The gRPC library decodes messages and also converts errors for the client. Both must preserve the
+/// metadata.
 #[tokio::test]
 async fn the_client_receives_the_metadata() {
     let (_registry, routes) = served_here().await;

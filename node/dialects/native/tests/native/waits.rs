@@ -1,5 +1,5 @@
-//! Tests of waits at a server that is cut off from its cluster: they must fail instead of waiting for changes that
-//! can't arrive.
+//! Tests of waits at a server that is cut off from its cluster: they must fail instead of waiting for changes
+//! that can't arrive.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

@@ -52,7 +52,8 @@ async fn a_watch_sends_its_start_index_events_and_progress() {
             break;
         }
     }
-    // A new stream from an old index repeats the events. Without `with_before`, they only contain the new rows.
+    // A new stream from an old index repeats the events. Without `with_before`, they only contain the new
+    // rows.
     let mut again = served.watch().watch(watch_of(app(), Some(before))).await.unwrap().into_inner();
     assert_eq!(again.message().await.unwrap().unwrap().index, before);
     let message = again.message().await.unwrap().unwrap();
@@ -84,8 +85,8 @@ async fn events_of_one_request_can_be_split_into_several_messages() {
         let message = told.message().await.unwrap().unwrap();
         seen.push((message.index, message.events.iter().map(|event| event.index).collect::<Vec<_>>()));
     }
-    // First the put of "d" and the first part of the deletion, then the rest. The index only increases when all events
-    // of a request are sent.
+    // First the put of "d" and the first part of the deletion, then the rest. The index only increases when
+    // all events of a request are sent.
     let d = deleted;
     assert_eq!(seen, [(d - 1, vec![d - 1, d]), (d - 1, vec![d, d]), (d, vec![d])]);
 }

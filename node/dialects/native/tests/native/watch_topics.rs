@@ -1,5 +1,5 @@
-//! Tests of the topics of a watch. Each topic reports its own changes and no others, can continue from an index, and
-//! reports progress.
+//! Tests of the topics of a watch. Each topic reports its own changes and no others, can continue from an
+//! index, and reports progress.
 
 use spine_core::{Command, Dialect, Member, MemberReport, MemberStatus, NodeName};
 use spine_proto::v1::{self, event::Change, topic::Topic};
@@ -37,8 +37,8 @@ async fn up_to(told: &mut EventStream, index: u64) -> Vec<v1::Event> {
     }
 }
 
-/// Watches a topic during an unrelated change and a change of the topic, which `elsewhere` and `change` return as indexes.
-/// Then continues from before and from after the second change. Returns the events.
+/// Watches a topic during an unrelated change and a change of the topic, which `elsewhere` and `change`
+/// return as indexes. Then continues from before and from after the second change. Returns the events.
 async fn followed(
     served: &TestServer,
     topic: Topic,

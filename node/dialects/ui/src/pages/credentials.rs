@@ -1,4 +1,5 @@
-//! Forms that take a credential: the login, and the question "may X write Y?". No page repeats the credential.
+//! Forms that take a credential: the login, and the question "may X write Y?". No page repeats the
+//! credential.
 
 use spine_core::{
     GovernanceTables, Status,
@@ -73,7 +74,8 @@ pub(crate) fn decision(visit: &Visit) -> Page {
     page
 }
 
-/// Decision for the token with this accessor ID. `None` if there is none, or the visitor may not read the tokens.
+/// Decision for the token with this accessor ID. `None` if there is none, or the visitor may not read the
+/// tokens.
 fn of_accessor(visit: &Visit, accessor: &str, need: &Need) -> Option<Decision> {
     let tables = visit.ask(&GovernanceTables).ok()?;
     let token = &tables.tokens().get(&accessor.into())?.content;

@@ -1,4 +1,5 @@
-//! Page of the newest changes: from the audit trail with their authors, or from the change log with those of health.
+//! Page of the newest changes: from the audit trail with their authors, or from the change log with those of
+//! health.
 
 use spine_core::{
     Change, Delta, Event, GovernanceStatus, Index, NewestAuditRecords, NewestEvents, NewestRows,

@@ -81,7 +81,8 @@ pub(crate) fn version(visit: &Visit, key: &Key, revision: u64) -> Result<Arc<KvR
     })
 }
 
-/// Value of a sent form. Browsers send each line end as CR LF, which stays only if the present value has such line ends.
+/// Value of a sent form. Browsers send each line end as CR LF, which stays only if the present value has such
+/// line ends.
 pub(crate) fn typed_value(visit: &Visit, present: Option<&KvRow>) -> Bytes {
     let line_end = if present.is_some_and(|row| row.value.contains(&b'\r')) { "\r\n" } else { "\n" };
     visit.field("value").replace("\r\n", line_end).into()

@@ -45,7 +45,8 @@ pub(super) fn folder(visit: &Visit, prefix: &Key) -> PageResult {
     Ok(page)
 }
 
-/// Children of a prefix that lead to a key that the visitor may read. A right to `app/photo/` doesn't show `app/` by itself.
+/// Children of a prefix that lead to a key that the visitor may read. A right to `app/photo/` doesn't show
+/// `app/` by itself.
 fn readable_children(visit: &Visit, prefix: &Key) -> Result<Vec<Key>, spine_registry::Error> {
     let mut names = visit.ask(&KeyNames { prefix: prefix.clone(), separator: None })?;
     for name in &mut names {

@@ -38,8 +38,8 @@ pub(super) fn for_envoy(name: &str, settings: &UpstreamSettings, protocol: &str,
     }
 }
 
-/// Cluster of a gRPC client. It can't count consecutive failures, so it ejects an instance that fails nearly all calls of an
-/// interval.
+/// Cluster of a gRPC client. It can't count consecutive failures, so it ejects an instance that fails nearly
+/// all calls of an interval.
 pub(super) fn for_grpc(name: &str, settings: &UpstreamSettings) -> Cluster {
     Cluster {
         outlier_detection: Some(OutlierDetection {

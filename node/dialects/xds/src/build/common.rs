@@ -12,10 +12,12 @@ use crate::envoy::{
     HeaderValue, HeaderValueOption, RegexMatcher, SocketAddress, StringMatcher,
 };
 
-/// Characters that are escaped in names. Among them is the dot, at which Envoy splits the names of its metrics.
+/// Characters that are escaped in names. Among them is the dot, at which Envoy splits the names of its
+/// metrics.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 
-/// Name of a cluster or of routes: `SERVICE[~SUBSET][@PORT]`. Names that begin with `@` are left for a proxy's own resources.
+/// Name of a cluster or of routes: `SERVICE[~SUBSET][@PORT]`. Names that begin with `@` are left for a
+/// proxy's own resources.
 pub(super) fn resource_name(service: &str, subset: &str, port: &str) -> String {
     let service = escaped(&service.to_ascii_lowercase());
     with_part(&with_part(&service, '~', subset), '@', port)
@@ -85,8 +87,8 @@ pub(super) fn header_matching(name: &str, regex: String) -> HeaderMatcher {
     HeaderMatcher { name: name.into(), string_match: Some(matcher), ..Default::default() }
 }
 
-/// Header that a proxy adds. The value is literal: in Envoy's `%…%` the author of a route could read the environment of
-/// each caller's proxy, and so its credential.
+/// Header that a proxy adds. The value is literal: in Envoy's `%…%` the author of a route could read the
+/// environment of each caller's proxy, and so its credential.
 pub(super) fn added_header(name: &str, value: &str, action: HeaderAppendAction) -> HeaderValueOption {
     HeaderValueOption {
         header: Some(HeaderValue { key: name.into(), value: value.replace('%', "%%") }),

@@ -1,6 +1,7 @@
 //! Listeners of a gateway.
 //!
-//! Invariant: what can't be built as it is configured is closed. Such a route answers 503, and such a listener is left out.
+//! Invariant: what can't be built as it is configured is closed. Such a route answers 503, and such a
+//! listener is left out.
 
 mod guards;
 mod mount;
@@ -96,7 +97,8 @@ impl GatewayConfig<'_> {
                 hosts.entry(host).or_default().extend_from_slice(&built);
             }
         }
-        // A replaced listener keeps its filters while it drains. It must not get routes that rely on other filters.
+        // A replaced listener keeps its filters while it drains. It must not get routes that rely on other
+        // filters.
         let name = format!("{name}-{}", guards.version());
         let hosts = hosts.into_iter().map(|(host, routes)| route::virtual_host(&host, routes));
         snapshot.add(route::resource(&RouteConfiguration {

@@ -14,8 +14,8 @@ use crate::{
     resource::{Name, Resource},
 };
 
-/// Listener whose filters name these clusters. Its name is its address, so another use of a port replaces the listener, and
-/// doesn't collide with it.
+/// Listener whose filters name these clusters. Its name is its address, so another use of a port replaces the
+/// listener, and doesn't collide with it.
 pub(super) fn resource(
     bind: SocketAddr,
     filter_chains: Vec<FilterChain>,
@@ -27,7 +27,8 @@ pub(super) fn resource(
     let listener = Listener {
         name: bind.to_string(),
         address: Some(address(&bind.ip(), bind.port())),
-        // Otherwise two proxies on one machine could share a port unnoticed, and call under each other's identity.
+        // Otherwise two proxies on one machine could share a port unnoticed, and call under each other's
+        // identity.
         enable_reuse_port: Some(false),
         listener_filters: inspector.into_iter().collect(),
         filter_chains,
@@ -54,7 +55,8 @@ pub(super) fn tcp(stat_prefix: &str, cluster: &str) -> Filter {
     filter("tcp", &proxy)
 }
 
-/// Configuration of a filter that passes requests through `http_filters`, and then along the routes with this name.
+/// Configuration of a filter that passes requests through `http_filters`, and then along the routes with this
+/// name.
 pub(super) fn http(
     stat_prefix: &str,
     routes: &str,

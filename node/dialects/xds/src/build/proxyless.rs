@@ -1,4 +1,5 @@
-//! Listeners of a gRPC client without a proxy. It has one for each target that it calls, such as `xds:///api`.
+//! Listeners of a gRPC client without a proxy. It has one for each target that it calls, such as
+//! `xds:///api`.
 
 use super::{listener, upstream::Upstream};
 use crate::{

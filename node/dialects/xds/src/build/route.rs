@@ -15,8 +15,8 @@ use crate::{
     resource::Resource,
 };
 
-/// Header with which a sidecar reports that it couldn't connect to its instance. The caller's proxy then tries another one.
-/// A 503 without it isn't retried: the instance may have acted on the request.
+/// Header with which a sidecar reports that it couldn't connect to its instance. The caller's proxy then
+/// tries another one. A 503 without it isn't retried: the instance may have acted on the request.
 pub(super) const NOT_DELIVERED: &str = "x-spine-not-delivered";
 /// Default number of retries.
 pub(super) const RETRIES: u32 = 2;

@@ -1,4 +1,5 @@
-//! Listeners of a sidecar: one for the calls to its instance, and one for each service that the instance calls.
+//! Listeners of a sidecar: one for the calls to its instance, and one for each service that the instance
+//! calls.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -121,9 +122,11 @@ impl Inbound<'_> {
         filters
     }
 
-    /// Routes with the intentions. Open connections use new routes at once, but keep the filters of their listener.
+    /// Routes with the intentions. Open connections use new routes at once, but keep the filters of their
+    /// listener.
     fn routes(&self, name: &str, intentions: HttpRbac) -> Resource {
-        // An instance may close an idle connection just as a request is sent on it. HTTP clients repeat these methods too.
+        // An instance may close an idle connection just as a request is sent on it. HTTP clients repeat these
+        // methods too.
         let retries = RetryPolicy {
             retry_on: "reset".into(),
             num_retries: Some(route::RETRIES),

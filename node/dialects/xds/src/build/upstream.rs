@@ -1,4 +1,5 @@
-//! Resources for calling one service: a cluster with endpoints for each resolver of its discovery chain, and routes to them.
+//! Resources for calling one service: a cluster with endpoints for each resolver of its discovery chain, and
+//! routes to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +46,8 @@ pub(crate) struct UpstreamConfig {
     /// Routers, splitters and resolvers of the chain.
     pub entries: BTreeMap<ConfigKey, Arc<StoredRow<ConfigEntry>>>,
     pub domain: TrustDomain,
-    /// Topics of all entries that were read or looked for. Two equal chains may have come through different redirects.
+    /// Topics of all entries that were read or looked for. Two equal chains may have come through different
+    /// redirects.
     pub interest: Interest,
 }
 
@@ -151,8 +153,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Addresses of a target's healthy instances. A critical one is left out, and not marked: a proxy then forgets that it had
-    /// ejected it, and uses it as soon as it passes.
+    /// Addresses of a target's healthy instances. A critical one is left out, and not marked: a proxy then
+    /// forgets that it had ejected it, and uses it as soon as it passes.
     fn weights(&mut self, target: &'a ChainTarget) -> BTreeMap<SocketAddr, u16> {
         let service = &target.target.to.service;
         let place = self.remote_place(target);
@@ -232,7 +234,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Shares of a splitter. The share of a subset without healthy instances goes to the others that have a share.
+    /// Shares of a splitter. The share of a subset without healthy instances goes to the others that have a
+    /// share.
     fn shares(&mut self, service: &str, splits: &[ChainSplit]) -> WeightedCluster {
         let mut definitions =
             self.settings(ConfigKind::ServiceSplitter, service, settings::Splitter::of).splits;
@@ -267,7 +270,8 @@ impl<'a> Builder<'a> {
         WeightedCluster { clusters }
     }
 
-    /// Clusters and their endpoints. Envoy also gets those that no route uses now, so that a shift is one step.
+    /// Clusters and their endpoints. Envoy also gets those that no route uses now, so that a shift is one
+    /// step.
     fn into_clusters(mut self, used: &BTreeSet<Name>) -> Snapshot {
         for destination in self.destinations.values() {
             let name = destination.cluster.as_str();

@@ -36,7 +36,8 @@ use crate::{
     stream::ClientKind,
 };
 
-/// Number of config entries above which a stream waits for any entry. Each wait adds all of its topics to the hub.
+/// Number of config entries above which a stream waits for any entry. Each wait adds all of its topics to the
+/// hub.
 const WATCHED_ENTRIES: usize = 512;
 
 /// Resources of one client, and the upstreams that they were built for.

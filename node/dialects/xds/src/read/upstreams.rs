@@ -1,5 +1,5 @@
-//! Cache of the resources of called services. After a change, the first stream that needs a service builds it, and the others
-//! send the same bytes. A service is kept as long as a stream calls it.
+//! Cache of the resources of called services. After a change, the first stream that needs a service builds
+//! it, and the others send the same bytes. A service is kept as long as a stream calls it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -67,7 +67,8 @@ impl Drop for SharedUpstream {
 }
 
 impl SharedUpstream {
-    /// Resources that are at least as new as the view, or the reason why the service's discovery chain doesn't compile.
+    /// Resources that are at least as new as the view, or the reason why the service's discovery chain
+    /// doesn't compile.
     pub(super) fn read(
         &self,
         source: &Source,

@@ -1,4 +1,5 @@
-//! One open stream: waits for requests, for changes of the registry and for deadlines, and passes them to the state machine.
+//! One open stream: waits for requests, for changes of the registry and for deadlines, and passes them to the
+//! state machine.
 
 use std::{sync::Arc, time::Duration};
 
@@ -97,7 +98,8 @@ impl<R: WireRequest> Connection<R> {
 
     async fn wait(&mut self, deadline: Option<Duration>) -> Result<Event<R>, Status> {
         let mut ticket = self.source.registry.hub().enroll(&self.interest)?;
-        // The ticket only sees what is published from now on. The time comes first, so that no stream is too busy for it.
+        // The ticket only sees what is published from now on. The time comes first, so that no stream is too
+        // busy for it.
         if self.recheck <= Instant::now() {
             return Ok(Event::Recheck);
         }
@@ -142,7 +144,8 @@ impl<R: WireRequest> Connection<R> {
     /// Checks what changes without an event: the expiry of the credential, and the contact with the cluster.
     fn check_again(&mut self) -> Result<(), Status> {
         if !*self.source.registry.ready().borrow() {
-            // Another server may know more. If none does, the client loses nothing: each accepts its next stream.
+            // Another server may know more. If none does, the client loses nothing: each accepts its next
+            // stream.
             return Err(Status::unavailable("this server has no contact with a leader; try another one"));
         }
         self.recheck = Instant::now() + limits::XDS_RECHECK_INTERVAL;

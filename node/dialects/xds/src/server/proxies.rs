@@ -53,8 +53,9 @@ impl ConnectedProxies {
 
     /// Lists streams. `configured` is the index of the last change of a config entry.
     ///
-    /// A stream sleeps through entries that don't concern it, but `spine split --wait` waits until all have passed the index of
-    /// one. So the listed streams that are behind it are woken, and the next list shows their new index.
+    /// A stream sleeps through entries that don't concern it, but `spine split --wait` waits until all have
+    /// passed the index of one. So the listed streams that are behind it are woken, and the next list shows
+    /// their new index.
     pub(super) fn page(&self, from: u64, configured: Index) -> ListProxiesResponse {
         let rows = self.rows.lock();
         let mut listed = rows

@@ -46,7 +46,8 @@ enum Scope {
 struct Delivery {
     sent: Version,
     acknowledged: Option<Version>,
-    /// True if it was rejected together with others. A rejection doesn't say which one is wrong, so each is sent again alone.
+    /// True if it was rejected together with others. A rejection doesn't say which one is wrong, so each is
+    /// sent again alone.
     is_suspect: bool,
 }
 
@@ -58,8 +59,8 @@ struct InFlight {
 }
 
 impl Subscription {
-    /// Changes the subscription by a request of the delta protocol. Each added name is answered, also one that was sent
-    /// before: the client may have dropped it.
+    /// Changes the subscription by a request of the delta protocol. Each added name is answered, also one
+    /// that was sent before: the client may have dropped it.
     pub(super) fn change(&mut self, kind: ResourceType, added: &[String], removed: &[String]) {
         self.open(kind, added);
         for name in removed {
@@ -130,7 +131,8 @@ impl Subscription {
         self.forget_unwanted();
     }
 
-    /// Records that the client has all that it wants of `resources`, if that set has this version. Returns true then.
+    /// Records that the client has all that it wants of `resources`, if that set has this version. Returns
+    /// true then.
     pub(super) fn resume_set(&mut self, version: Version, resources: &Resources) -> bool {
         let wanted: Vec<_> = resources.values().filter(|resource| self.wants(&resource.name)).collect();
         let is_current = Version::of_set(wanted.iter().map(|resource| resource.version)) == version;
@@ -182,8 +184,8 @@ impl Subscription {
         Some(response.since)
     }
 
-    /// Records a rejection in the same way. A resource that was rejected alone isn't sent again until it changes, and neither
-    /// are those of a complete response.
+    /// Records a rejection in the same way. A resource that was rejected alone isn't sent again until it
+    /// changes, and neither are those of a complete response.
     pub(super) fn reject(&mut self, nonce: u64, is_complete: bool) -> Option<Duration> {
         let response = self.in_flight.take_if(|response| response.nonce == nonce)?;
         for name in &response.names {

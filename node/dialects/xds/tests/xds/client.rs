@@ -1,7 +1,7 @@
 //! Fake client that subscribes and acknowledges as Envoy or gRPC do.
 //!
-//! As Envoy, it can't use a new or changed cluster before its endpoints arrive, and says nothing about clusters until then.
-//! It panics if it ever has a route to a cluster that it can't use.
+//! As Envoy, it can't use a new or changed cluster before its endpoints arrive, and says nothing about
+//! clusters until then. It panics if it ever has a route to a cluster that it can't use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,10 +25,11 @@ pub(crate) struct FakeClient {
     types: BTreeMap<ResourceType, TypeState>,
     /// Clusters that wait for endpoints.
     warming: BTreeSet<String>,
-    /// Those of them that waited when the stream broke. The next server may not know them, and then Envoy gives up.
+    /// Those of them that waited when the stream broke. The next server may not know them, and then Envoy
+    /// gives up.
     orphans: BTreeSet<String>,
-    /// True from a reconnect with state of the world until the client has caught up. The new server doesn't know the old
-    /// clusters, so its first list removes them.
+    /// True from a reconnect with state of the world until the client has caught up. The new server doesn't
+    /// know the old clusters, so its first list removes them.
     may_lack_clusters: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the xDS server on a registry in memory.
 //!
-//! A stream has no task of its own, so these tests have none either: the server runs while a client polls it, and time
-//! passes only when a test says so.
+//! A stream has no task of its own, so these tests have none either: the server runs while a client polls it,
+//! and time passes only when a test says so.
 
 #![cfg(test)]
 

@@ -1,5 +1,6 @@
-//! Property: after any changes and reconnects, at any moment of the exchange, clients of both protocols have what a new client
-//! gets from a new server. On the way, the fake client checks that no route leads to a missing cluster.
+//! Property: after any changes and reconnects, at any moment of the exchange, clients of both protocols have
+//! what a new client gets from a new server. On the way, the fake client checks that no route leads to a
+//! missing cluster.
 
 use std::time::Duration;
 
@@ -170,7 +171,8 @@ fn compare(server: &mut TestServer, clients: &mut [FakeClient]) {
     }
 }
 
-/// A sidecar drops its only routes and needs the same ones again. Its stream breaks after each possible number of responses.
+/// A sidecar drops its only routes and needs the same ones again. Its stream breaks after each possible
+/// number of responses.
 #[test]
 fn the_version_of_dropped_routes_does_not_count() {
     let protocol =
@@ -184,7 +186,8 @@ fn the_version_of_dropped_routes_does_not_count() {
     }
 }
 
-/// A stream breaks while a changed cluster waits for its endpoints, and the next server doesn't have that cluster any more.
+/// A stream breaks while a changed cluster waits for its endpoints, and the next server doesn't have that
+/// cluster any more.
 #[test]
 fn endpoints_in_use_are_not_removed() {
     let timeout = json!({"Kind": "service-resolver", "Name": "api", "ConnectTimeout": "1s"});
@@ -196,7 +199,8 @@ fn endpoints_in_use_are_not_removed() {
     ]);
 }
 
-/// The chain of `api` stays the same when it begins to pass `cache`, but depends on that service from then on.
+/// The chain of `api` stays the same when it begins to pass `cache`, but depends on that service from then
+/// on.
 #[test]
 fn a_service_between_two_redirects_is_watched() {
     let redirects = [("hop", "db"), ("cache", "db"), ("api", "hop"), ("hop", "cache"), ("cache", "other")];

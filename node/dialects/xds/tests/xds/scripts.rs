@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, error::Error, fmt::Write, fs, time::Duration};
 use goldenscript::{Command, Context, Runner};
 use serde_json::{Value, json};
 use spine_core::access::Mode;
+use spine_fixtures::echo::Echo;
 use spine_xds::{
     Identity, ResourceType,
     bootstrap::{AdminAddress, EnvoyBootstrap, ServerAddress, ServerTls, Servers},
@@ -17,7 +18,6 @@ use crate::{
     json::{find, print},
     server::{TestServer, gateway, sidecar_of},
 };
-use spine_fixtures::echo::Echo;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

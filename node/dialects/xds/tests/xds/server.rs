@@ -132,7 +132,8 @@ impl TestServer {
         self.http("PUT", "/v1/config", &entry.to_string())
     }
 
-    /// Registers the instance `SERVICE-N` of version `vN` at 10.0.0.N, with a passing check, and a sidecar that is as healthy.
+    /// Registers the instance `SERVICE-N` of version `vN` at 10.0.0.N, with a passing check, and a sidecar
+    /// that is as healthy.
     pub(crate) fn register(&self, id: &str, upstreams: &[&str]) {
         let (service, number) = id.rsplit_once('-').unwrap();
         let upstreams = upstreams.iter().zip(9001..).map(|(name, port)| {

@@ -16,7 +16,8 @@ use crate::{
 const COMPARISONS_MAX: usize = 5;
 
 impl KeyCopier<'_> {
-    /// Completes a cutover. After an error it is given up, so that clients can write again, unless it is forced.
+    /// Completes a cutover. After an error it is given up, so that clients can write again, unless it is
+    /// forced.
     pub(super) async fn cut_over(&mut self, cutover: &Cutover, is_forced: bool) -> Result<()> {
         let mut notes = Vec::new();
         let prepared = self.prepare_cutover(cutover, &mut notes).await;
@@ -97,7 +98,8 @@ impl KeyCopier<'_> {
         Err(Error::Conflict(obstacles.join("; ")))
     }
 
-    /// Sets the old registry's access rules for a prefix and for those within it. Returns true if the prefix itself has one.
+    /// Sets the old registry's access rules for a prefix and for those within it. Returns true if the prefix
+    /// itself has one.
     pub(super) async fn set_access_rules(&mut self, prefix: &Key) -> Result<bool> {
         // The rules of another cluster must stay as they are.
         self.inspect(Age::Recent).await?;

@@ -1,7 +1,9 @@
-//! Random histories of the real copier between two registries in memory, of which the old one gives wrong answers.
+//! Random histories of the real copier between two registries in memory, of which the old one gives wrong
+//! answers.
 //!
 //! After each step:
-//! - No key has vanished from both sides, unless a client has deleted it or an operator has confirmed its deletion.
+//! - No key has vanished from both sides, unless a client has deleted it or an operator has confirmed its
+//!   deletion.
 //! - No copy was deleted because of a wrong answer that can be recognized.
 //! - The old registry's keys weren't changed without an export, and those of another cluster not at all.
 //!

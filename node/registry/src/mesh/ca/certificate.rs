@@ -85,7 +85,8 @@ impl Signer {
     }
 }
 
-/// Makes the first root of a cluster. `seal` gets the id of the root and its private key, and returns the sealed form.
+/// Makes the first root of a cluster. `seal` gets the id of the root and its private key, and returns the
+/// sealed form.
 pub fn first_root(
     cluster_id: &str,
     now: WallTime,
@@ -151,8 +152,8 @@ fn params(uri: &str, key: &KeyPair, now: WallTime) -> Result<CertificateParams, 
     Ok(params)
 }
 
-/// Serial number of the certificate for a new key. It is positive as a signed 64-bit number, because Consul's clients parse it as
-/// one.
+/// Serial number of the certificate for a new key. It is positive as a signed 64-bit number, because Consul's
+/// clients parse it as one.
 fn serial(key: &KeyPair) -> u64 {
     xxhash_rust::xxh3::xxh3_64(key.public_key_raw()) >> 1
 }

@@ -41,10 +41,12 @@ impl fmt::Debug for Leaf {
     }
 }
 
-/// Period in which a service keeps its certificate: two thirds of a certificate's lifetime, unless the CA changes earlier.
+/// Period in which a service keeps its certificate: two thirds of a certificate's lifetime, unless the CA
+/// changes earlier.
 ///
-/// All servers compute the same terms. So a proxy that moves to another server keeps its certificate, and nothing is stored about
-/// it. The terms of each service are shifted by a hash of its name, so that renewals are spread evenly.
+/// All servers compute the same terms. So a proxy that moves to another server keeps its certificate, and
+/// nothing is stored about it. The terms of each service are shifted by a hash of its name, so that renewals
+/// are spread evenly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeafTerm {
     /// Identity of the term. A certificate is replaced when it changes.

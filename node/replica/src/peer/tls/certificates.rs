@@ -81,8 +81,8 @@ impl Certificates {
         })
     }
 
-    /// Checks that the other side of an accepted connection is a server. Its certificate is signed by a CA of the peers,
-    /// but clients may have such a certificate, too.
+    /// Checks that the other side of an accepted connection is a server. Its certificate is signed by a CA of
+    /// the peers, but clients may have such a certificate, too.
     pub(super) fn check_is_server(&self, stream: &TlsStream<Box<dyn Stream>>) -> Result<(), Error> {
         let chain = stream.get_ref().1.peer_certificates();
         let certificate = chain.and_then(<[_]>::first).ok_or(Error::NoCertificatesPresented)?;
@@ -90,8 +90,8 @@ impl Certificates {
     }
 }
 
-/// Checks this server's certificate as the other servers will do. Returns the cause and the remedy if they would refuse
-/// it for ever. A wrong time is only logged, because a clock may still be corrected.
+/// Checks this server's certificate as the other servers will do. Returns the cause and the remedy if they
+/// would refuse it for ever. A wrong time is only logged, because a clock may still be corrected.
 fn check_own(
     chain: &[CertificateDer<'static>],
     servers: &WebPkiServerVerifier,

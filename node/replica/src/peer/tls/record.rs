@@ -19,10 +19,11 @@ impl RequiredRecord {
         Self(AtomicFile::new(files, directory, FILE))
     }
 
-    /// Decides at a start whether `tls` refuses plain text. `is_new` is true if the directory belongs to no cluster yet.
-    /// Then there is no member that might still need plain text. Blocks on the disk.
+    /// Decides at a start whether `tls` refuses plain text. `is_new` is true if the directory belongs to no
+    /// cluster yet. Then there is no member that might still need plain text. Blocks on the disk.
     ///
-    /// A start in another mode removes the record: servers without TLS may join before plain text is refused again.
+    /// A start in another mode removes the record: servers without TLS may join before plain text is refused
+    /// again.
     pub(crate) fn settle(&self, tls: Option<&PeerTls>, is_new: bool) -> io::Result<()> {
         match tls.map(|tls| (tls, tls.mode())) {
             Some((_, TlsMode::Require)) if is_new => self.write(),

@@ -1,5 +1,5 @@
-//! Decides whether a cluster may be recovered from a survivor, and what may be lost. The only input are descriptions of
-//! the survivors' directories.
+//! Decides whether a cluster may be recovered from a survivor, and what may be lost. The only input are
+//! descriptions of the survivors' directories.
 
 use std::fmt;
 
@@ -176,7 +176,8 @@ fn check_is_current(me: &Survivor, last: LogEnd, other: &Survivor) -> Result<(),
     Err(UnsafeRecovery::OldCopy { server: me.server.clone(), other: other.server.clone(), what })
 }
 
-/// Returns the voter that reported the greatest commit index, and the number of its entries that are missing here.
+/// Returns the voter that reported the greatest commit index, and the number of its entries that are missing
+/// here.
 fn missing(me: &Survivor, last: LogEnd) -> Option<(String, u64)> {
     let said = me.other_voters().filter_map(|voter| Some((voter, voter.said?.committed?)));
     let (voter, committed) = said.max_by_key(|(_, committed)| *committed)?;

@@ -1,15 +1,16 @@
-//! Replaces the data of a server in its directory. The old data is moved to a subdirectory, and the prepared data takes
-//! its place. The directory itself may be a mount point, so it can't be renamed.
+//! Replaces the data of a server in its directory. The old data is moved to a subdirectory, and the prepared
+//! data takes its place. The directory itself may be a mount point, so it can't be renamed.
 //!
 //! ```text
 //!  DIR/log, checkpoint, …        ──1──►  DIR/before-recovery-…/
 //!  DIR/recovering/log, checkpoint ──2──►  DIR/
 //! ```
 //!
-//! One small file commits the switch. It is written atomically once `recovering` is durable. Before that, nothing has
-//! changed. After that, the next process that opens the directory completes the switch ([`finish`]). The file tells
-//! which of the two steps is in progress. A part that is missing at its source was moved before a crash. All parts of
-//! the first step are moved before the second one begins, so old parts are never mistaken for new ones.
+//! One small file commits the switch. It is written atomically once `recovering` is durable. Before that,
+//! nothing has changed. After that, the next process that opens the directory completes the switch
+//! ([`finish`]). The file tells which of the two steps is in progress. A part that is missing at its source
+//! was moved before a crash. All parts of the first step are moved before the second one begins, so old parts
+//! are never mistaken for new ones.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -35,7 +36,8 @@ struct Switch {
     is_aside: bool,
 }
 
-/// Commits the switch and performs it. The old data is moved to `aside`. All of [`DRAFT`] must be durable before.
+/// Commits the switch and performs it. The old data is moved to `aside`. All of [`DRAFT`] must be durable
+/// before.
 ///
 /// # Errors
 /// Errors of the disk. The switch may be committed or not. The next [`finish`] completes it if it is.

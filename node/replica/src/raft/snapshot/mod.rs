@@ -1,9 +1,10 @@
-//! Snapshots: transfer of the state to a follower, if the leader has already purged the log entries that it needs next.
+//! Snapshots: transfer of the state to a follower, if the leader has already purged the log entries that it
+//! needs next.
 //!
-//! The data is the state itself, an immutable value. So taking a snapshot costs nothing and blocks nothing. openraft's
-//! snapshot builder builds nothing here: [`super::checkpoint`] writes checkpoints independently, and openraft learns of
-//! the newest one so that it agrees to purge the log before it. A follower gets the state that is applied when the
-//! transfer begins.
+//! The data is the state itself, an immutable value. So taking a snapshot costs nothing and blocks nothing.
+//! openraft's snapshot builder builds nothing here: [`super::checkpoint`] writes checkpoints independently,
+//! and openraft learns of the newest one so that it agrees to purge the log before it. A follower gets the
+//! state that is applied when the transfer begins.
 //!
 //! ```text
 //! leader                                             follower
@@ -19,10 +20,10 @@
 //!
 //! Two guarantees:
 //!
-//! - An interrupted transfer is resumed. When openraft asks for the snapshot again, [`SnapshotOffers`] returns the same state
-//!   as long as it is in use, and the follower has kept the chunks that it received.
-//! - A snapshot is never outdated on arrival, which would cause the next one. As long as a state is offered, the log
-//!   after it is kept ([`SnapshotOffers::held`]).
+//! - An interrupted transfer is resumed. When openraft asks for the snapshot again, [`SnapshotOffers`]
+//!   returns the same state as long as it is in use, and the follower has kept the chunks that it received.
+//! - A snapshot is never outdated on arrival, which would cause the next one. As long as a state is offered,
+//!   the log after it is kept ([`SnapshotOffers::held`]).
 
 mod receive;
 mod send;
@@ -40,7 +41,8 @@ use super::{
     types::{SnapshotMeta, Types},
 };
 
-/// Time after which an unused state is no longer offered. A follower resumes an interrupted transfer within seconds.
+/// Time after which an unused state is no longer offered. A follower resumes an interrupted transfer within
+/// seconds.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Content of a snapshot.
@@ -86,8 +88,8 @@ impl fmt::Debug for SnapshotOffers {
 }
 
 impl SnapshotOffers {
-    /// Returns the state to send to a follower. That is the offered one if the log, which begins after `purged`,
-    /// continues it. Otherwise `newest` is offered from now on.
+    /// Returns the state to send to a follower. That is the offered one if the log, which begins after
+    /// `purged`, continues it. Otherwise `newest` is offered from now on.
     pub(super) fn offer(&self, newest: &Applied, purged: Option<u64>) -> Applied {
         let mut offer = self.0.lock();
         let goes_on = |offer: &OfferedState| {

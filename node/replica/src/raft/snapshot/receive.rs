@@ -1,5 +1,5 @@
-//! Receives a snapshot from a leader. It is decoded and built on the node's main runtime, so Raft's thread only
-//! forwards its bytes.
+//! Receives a snapshot from a leader. It is decoded and built on the node's main runtime, so Raft's thread
+//! only forwards its bytes.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -34,8 +34,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Receiver of snapshots. Keeps a partly received one, and has a complete one written as a checkpoint.
 pub(in crate::raft) struct SnapshotReceiver {
-    /// Locked during a transfer, so that only one runs at a time. A second sender waits until the first has finished or
-    /// is silent.
+    /// Locked during a transfer, so that only one runs at a time. A second sender waits until the first has
+    /// finished or is silent.
     partial: Mutex<Option<PartialSnapshot>>,
     /// Queue of states to be written as checkpoints.
     writer: mpsc::Sender<ReceivedState>,
@@ -181,10 +181,10 @@ impl Announced {
     }
 }
 
-/// Passes an empty append request at the snapshot's position to openraft, before the transfer. This makes the leader's
-/// vote durable, and removes entries that conflict with the leader's log at that position. So a crash after the
-/// checkpoint is written leaves no contradiction. Returns a vote if the snapshot isn't needed, because the sender isn't
-/// the leader any more, or because the log already reaches that position.
+/// Passes an empty append request at the snapshot's position to openraft, before the transfer. This makes the
+/// leader's vote durable, and removes entries that conflict with the leader's log at that position. So a
+/// crash after the checkpoint is written leaves no contradiction. Returns a vote if the snapshot isn't
+/// needed, because the sender isn't the leader any more, or because the log already reaches that position.
 async fn prepare(server: &RaftHandler, announced: &Announced) -> Result<Option<proto::Vote>, Status> {
     use openraft::raft::AppendEntriesResponse as R;
     let request = AppendEntriesRequest::<Types> {
@@ -201,8 +201,8 @@ async fn prepare(server: &RaftHandler, announced: &Announced) -> Result<Option<p
     })
 }
 
-/// Receives the chunks. Resumes a partly received snapshot if it is the same one. Returns the state, and the bytes of
-/// its chunks.
+/// Receives the chunks. Resumes a partly received snapshot if it is the same one. Returns the state, and the
+/// bytes of its chunks.
 async fn collect(
     partial: &mut MutexGuard<'_, Option<PartialSnapshot>>,
     announced: &Announced,

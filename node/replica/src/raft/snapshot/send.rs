@@ -1,5 +1,5 @@
-//! Sends a snapshot to a follower. It is encoded and compressed on the node's main runtime, so Raft's thread only
-//! waits.
+//! Sends a snapshot to a follower. It is encoded and compressed on the node's main runtime, so Raft's thread
+//! only waits.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -112,7 +112,8 @@ async fn send_chunks(state: &State, begin: u64, mut parts: Parts) {
         let chunk = if number > begin {
             chunk
         } else if said.elapsed() >= PROGRESS_CHECK_INTERVAL {
-            // Skipping the chunks that the follower has takes time as well. Without empty parts it would time out.
+            // Skipping the chunks that the follower has takes time as well. Without empty parts it would time
+            // out.
             Vec::new()
         } else {
             tokio::task::yield_now().await;

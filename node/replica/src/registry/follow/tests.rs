@@ -280,7 +280,8 @@ async fn a_request_that_was_not_proposed_has_no_unknown_outcome() {
     let _ = refused.answer.send(Err(CallError::NotSent("refused".into())));
     node.leader_sender.send_replace(None);
     assert_eq!(asked.answer().await, Err(Error::NoLeader));
-    // Refusals of the leader's queue are returned as they are, unless an earlier attempt may have been proposed.
+    // Refusals of the leader's queue are returned as they are, unless an earlier attempt may have been
+    // proposed.
     node.leader_sender.send_replace(Some(leader(1)));
     let overloaded = || Answered::Overloaded(proto::Overloaded { what: "requests".into(), limit: 1 });
     let asked = node.ask(WITHIN, false);

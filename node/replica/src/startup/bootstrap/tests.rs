@@ -134,7 +134,8 @@ fn a_wiped_founder_is_refused_even_the_one_who_decided() {
 
 #[test]
 fn all_wiped_but_one_never_found_a_second_cluster() {
-    // Only b still knows the cluster. a and c restart with empty directories and reach each other before they reach b.
+    // Only b still knows the cluster. a and c restart with empty directories and reach each other before they
+    // reach b.
     let c = server("c", 98);
     let a = server("a", 99);
     assert!(matches!(round(&a, std::slice::from_ref(&c)), BootstrapStep::WaitForServers(_)));
@@ -187,8 +188,8 @@ fn copies_of_a_directory_are_refused() {
     assert!(matches!(refused, StartRefusal::Renamed { .. }));
 }
 
-/// Three servers start, respond, crash and lose their disks in random order. Each must take only one identity, all in
-/// one cluster, and only on the directory that the node id was created for.
+/// Three servers start, respond, crash and lose their disks in random order. Each must take only one
+/// identity, all in one cluster, and only on the directory that the node id was created for.
 #[test]
 fn random_crashes_and_lost_disks_never_create_two_clusters() {
     for seed in 0..2_000 {
@@ -239,7 +240,8 @@ impl BootstrapSimulation {
         }
     }
 
-    /// Runs one round of a server. Some servers don't respond, and a response may be older than the disk is now.
+    /// Runs one round of a server. Some servers don't respond, and a response may be older than the disk is
+    /// now.
     fn round(&mut self, who: usize) {
         let me = self.disks[who].clone();
         let mut answers = BTreeMap::new();

@@ -102,11 +102,12 @@ impl EmptyDirectory {
         self.record.record_bootstrap(bootstrap).map_err(StartError::io("recording the founding"))
     }
 
-    /// Takes the identity and creates the log. From then on, the directory belongs to a member of the cluster.
+    /// Takes the identity and creates the log. From then on, the directory belongs to a member of the
+    /// cluster.
     ///
     /// # Panics
-    /// Neither [`record_bootstrap`](Self::record_bootstrap) nor [`record_join`](Self::record_join) has stored a cluster
-    /// with this node.
+    /// Neither [`record_bootstrap`](Self::record_bootstrap) nor [`record_join`](Self::record_join) has stored
+    /// a cluster with this node.
     pub fn create_log(mut self) -> Result<OpenedNode, StartError> {
         let identity = self.record.identity().expect("the stored cluster has this node");
         // A checkpoint that was left by a crash may belong to an earlier attempt.

@@ -27,8 +27,8 @@ pub(crate) struct StoppedServer {
     pub(crate) lock: Arc<dyn DirLock>,
     /// Cluster id and node id.
     pub(crate) identity: Identity,
-    /// Members of its cluster at the time when it was founded or joined. `None` if the server created the cluster
-    /// alone.
+    /// Members of its cluster at the time when it was founded or joined. `None` if the server created the
+    /// cluster alone.
     pub(crate) base: Option<Roster>,
     /// Raft log. The caller must close it.
     pub(crate) log: Arc<dyn LogStore>,
@@ -38,8 +38,8 @@ pub(crate) struct StoppedServer {
     pub(crate) loaded: Loaded,
 }
 
-/// Opens the data of a stopped server in `directory`. This doesn't count as a start, and no other server is contacted.
-/// It only changes what every open repairs. `None` if no server has used the directory.
+/// Opens the data of a stopped server in `directory`. This doesn't count as a start, and no other server is
+/// contacted. It only changes what every open repairs. `None` if no server has used the directory.
 pub(crate) fn open_stopped(
     world: &World,
     directory: &Path,

@@ -57,8 +57,8 @@ impl BackupStore for Bucket {
             match filled {
                 Ok(()) => upload.out.shutdown().await,
                 Err(error) => {
-                    // Parts that were sent stay invisible. If the abort fails too, they remain in the bucket and cost
-                    // money.
+                    // Parts that were sent stay invisible. If the abort fails too, they remain in the bucket
+                    // and cost money.
                     let _ = upload.out.abort().await;
                     Err(error)
                 }

@@ -1,4 +1,5 @@
-//! Backups in a directory. All servers need access to the same one, so that a new leader finds the existing backups.
+//! Backups in a directory. All servers need access to the same one, so that a new leader finds the existing
+//! backups.
 
 #![expect(clippy::disallowed_methods, reason = "these are the user's files, not the node's")]
 

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use super::counted_address;
 use crate::server::listen::ClientAddress;
 
-/// Open connections by network address, on all ports together. There are no more addresses than connections, which the
-/// ports limit.
+/// Open connections by network address, on all ports together. There are no more addresses than connections,
+/// which the ports limit.
 #[derive(Clone, Debug)]
 pub(in crate::server) struct ClientConnections {
     /// Most connections of one address. `None`: no limit.
@@ -29,8 +29,8 @@ impl ClientConnections {
         Self { limit, open: Arc::default() }
     }
 
-    /// Counts a new connection. `None` if the client has reached its limit. Clients of the Unix socket have none, because
-    /// nothing tells them apart.
+    /// Counts a new connection. `None` if the client has reached its limit. Clients of the Unix socket have
+    /// none, because nothing tells them apart.
     pub(in crate::server) fn open(&self, client: ClientAddress) -> Option<ClientConnection> {
         let address = match (self.limit, client) {
             (Some(limit), ClientAddress::Address(address)) => {

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{config::ClientLimits, server::ops::ServerHandles};
 
-/// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as heartbeats, renewals
-/// of leases and sessions, and what monitoring asks.
+/// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as
+/// heartbeats, renewals of leases and sessions, and what monitoring asks.
 const EXEMPT: [&str; 16] = [
     "/v1/agent/service/register",
     "/v1/agent/check/pass/",

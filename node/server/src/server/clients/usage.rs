@@ -25,8 +25,8 @@ pub(super) enum Client {
 
 /// Use that the clients make of this server.
 ///
-/// Each request moves the time at which its client is free again by the interval between two requests. A client may be
-/// ahead of that time by one second, so it can send all its requests of a second at once.
+/// Each request moves the time at which its client is free again by the interval between two requests. A
+/// client may be ahead of that time by one second, so it can send all its requests of a second at once.
 #[derive(Debug)]
 pub(super) struct ClientUsage {
     limits: ClientLimits,

@@ -13,7 +13,8 @@ use spine_consul::WholeBody;
 
 use super::{Backlog, ledger::Transfer};
 
-/// Largest piece. On some connections hyper copies a piece into a buffer of its own, where it no longer counts.
+/// Largest piece. On some connections hyper copies a piece into a buffer of its own, where it no longer
+/// counts.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Body of a response whose bytes count in the backlog of its connection.

@@ -1,7 +1,7 @@
 //! Unsent responses of all connections, and the choice of the connection to close when they are too large.
 //!
-//! A new response never waits for room: clients that don't read would then keep all others from their answers. The client that
-//! has the most unsent bytes loses its slowest connection instead.
+//! A new response never waits for room: clients that don't read would then keep all others from their
+//! answers. The client that has the most unsent bytes loses its slowest connection instead.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -126,8 +126,8 @@ impl Ledger {
         self.all.bytes - self.all.transfers.keys().next_back().map_or(0, |longest| longest.bytes)
     }
 
-    /// Bytes of a client's buffers, without the longest of the ledger. A shared buffer is divided among its transfers,
-    /// because closing one of them frees nothing.
+    /// Bytes of a client's buffers, without the longest of the ledger. A shared buffer is divided among its
+    /// transfers, because closing one of them frees nothing.
     fn share(&self, client: &Buffers) -> usize {
         let longest = self.all.transfers.keys().next_back();
         let counted = client.transfers.iter().filter(|(id, _)| Some(*id) != longest);

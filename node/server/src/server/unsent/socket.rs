@@ -1,4 +1,5 @@
-//! Sockets that tell their backlog when they are full. Heads of responses and the buffer of TLS wait there without a piece.
+//! Sockets that tell their backlog when they are full. Heads of responses and the buffer of TLS wait there
+//! without a piece.
 
 use std::{
     io::{self, IoSlice},

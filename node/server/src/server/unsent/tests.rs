@@ -70,7 +70,8 @@ fn server() -> Arc<UnsentResponses> {
     Arc::new(UnsentResponses::new(UNSENT_BYTES_MAX))
 }
 
-/// Reason for which the server closes a connection, with the whole seconds until then. `None` if it stays open.
+/// Reason for which the server closes a connection, with the whole seconds until then. `None` if it stays
+/// open.
 async fn end(served: &mut Served) -> Option<(CutOff, u64)> {
     let began = Instant::now();
     let reason = timeout(10 * UNREAD_TIME_MAX, served).await.ok()?;

@@ -68,7 +68,8 @@ impl EtcdMetrics {
 }
 
 impl Metrics {
-    /// Adds the metrics of Raft, the disk, the network and the process. The library appends `_total` to counters.
+    /// Adds the metrics of Raft, the disk, the network and the process. The library appends `_total` to
+    /// counters.
     #[rustfmt::skip]
     pub(crate) fn register_for_etcd(&self, registry: &mut Registry) {
         let EtcdMetrics { round_trip, apply, counters } = &self.etcd;

@@ -11,8 +11,8 @@ use prometheus_client::{
 /// Name and value of a label.
 pub(super) type Label = (&'static str, &'static str);
 
-/// One metric for each combination of `N` labels that has occurred. Clones share them. Unlike the library's `Family`,
-/// it can list them.
+/// One metric for each combination of `N` labels that has occurred. Clones share them. Unlike the library's
+/// `Family`, it can list them.
 #[derive(Debug)]
 pub(super) struct Labelled<M, const N: usize> {
     metrics: Arc<RwLock<BTreeMap<[Label; N], M>>>,

@@ -1,4 +1,5 @@
-//! Registration of the metrics under the names of the table, for the text format and for reading their values.
+//! Registration of the metrics under the names of the table, for the text format and for reading their
+//! values.
 
 use std::{collections::BTreeMap, fmt::Debug, sync::atomic::AtomicU64};
 

@@ -69,11 +69,11 @@ async fn hand_over(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     Ok(vec![gap.target(Target::Own(20.0))])
 }
 
-/// Measures the longest time without an acknowledged put, from the start of `event` until a put that was sent after its end is
-/// acknowledged.
+/// Measures the longest time without an acknowledged put, from the start of `event` until a put that was sent
+/// after its end is acknowledged.
 ///
-/// Puts start at an interval, whether or not earlier ones are answered. etcd drops puts on their way to a former leader, and
-/// a client that waited for those would measure its own timeout.
+/// Puts start at an interval, whether or not earlier ones are answered. etcd drops puts on their way to a
+/// former leader, and a client that waited for those would measure its own timeout.
 async fn write_gap(
     writer: &Channel,
     interval: Duration,

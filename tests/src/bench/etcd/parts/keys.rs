@@ -75,7 +75,8 @@ async fn load(cluster: &Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     ])
 }
 
-/// Keeps the puts that overlap a checkpoint of any server. etcd writes its database all the time, so all its puts count.
+/// Keeps the puts that overlap a checkpoint of any server. etcd writes its database all the time, so all its
+/// puts count.
 fn during_checkpoints(cluster: &Cluster, mut puts: Calls) -> Calls {
     if !cluster.is_etcd {
         let checkpoints = checkpoint_times(&cluster.processes.output());

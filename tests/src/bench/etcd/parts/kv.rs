@@ -50,7 +50,8 @@ pub(super) struct Client<'a> {
 }
 
 impl Load {
-    /// Load in which each client has a connection of its own. They are spread over all servers, beginning with the leader.
+    /// Load in which each client has a connection of its own. They are spread over all servers, beginning
+    /// with the leader.
     pub(super) fn new(operation: &str, clients: usize, targets: Targets) -> Self {
         Self {
             name: load_name(operation, clients),

@@ -98,7 +98,8 @@ pub(super) async fn instances(cluster: &mut Cluster, plan: &Plan) -> BenchResult
     owners.renew_during(work).await
 }
 
-/// Keeps more leases alive than a side may be able to. So a refused or late grant is a figure here, and not an error.
+/// Keeps more leases alive than a side may be able to. So a refused or late grant is a figure here, and not
+/// an error.
 pub(super) async fn many(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let owners = Owners::connect(cluster, plan).await?;
     let work = async {
@@ -238,7 +239,8 @@ fn take_due(schedule: &Schedule, now: Instant) -> Vec<LeaseKeepAliveRequest> {
     due
 }
 
-/// Lets leases with a key each expire in the same second. TTLs are whole seconds, so the deadlines can't be closer.
+/// Lets leases with a key each expire in the same second. TTLs are whole seconds, so the deadlines can't be
+/// closer.
 pub(super) async fn expiry(cluster: &mut Cluster, plan: &Plan) -> BenchResult<Vec<Figure>> {
     let (count, clients) = (plan.expiring_leases, plan.clients(CONNECTIONS));
     let channels = cluster.channels(0..clients).await?;

@@ -203,8 +203,8 @@ async fn register_queried(spine: &Processes, number: usize, version: u64) -> Ben
     send(spine.address(0), "PUT", "/v1/catalog/register", &body.to_string()).await
 }
 
-/// Lets blocking queries wait, and measures the time from the start of a change to the last response. `change` gets the index
-/// at which they wait.
+/// Lets blocking queries wait, and measures the time from the start of a change to the last response.
+/// `change` gets the index at which they wait.
 async fn wake(
     processes: &Processes,
     plan: &Plan,

@@ -1,5 +1,5 @@
-//! Delivery of events to watchers, and the memory of idle watchers. Each connection has one stream for all its watchers, as
-//! with etcd's own client.
+//! Delivery of events to watchers, and the memory of idle watchers. Each connection has one stream for all
+//! its watchers, as with etcd's own client.
 
 use std::{
     cell::{Cell, RefCell},
@@ -85,7 +85,8 @@ impl<'a> Side<'a> {
         Ok(Self { cluster, writers, streams, _channels: channels })
     }
 
-    /// Makes the puts, and waits until each watcher has all its events. A latency lasts from a put's start to an event.
+    /// Makes the puts, and waits until each watcher has all its events. A latency lasts from a put's start to
+    /// an event.
     async fn turn(&mut self, load: Load) -> BenchResult<Vec<Figure>> {
         let meter = Meter::start(&self.cluster.processes)?;
         let sent = vec![Cell::new(Instant::now()); load.keys * load.rounds];

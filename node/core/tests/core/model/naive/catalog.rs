@@ -312,8 +312,8 @@ impl Model {
         self.find(node, id.as_str(), scope, |key| self.instances.contains_key(key))
     }
 
-    /// Looks on the named node. If `scope` allows, it then looks on the nodes of the other servers, where only one may
-    /// have the id.
+    /// Looks on the named node. If `scope` allows, it then looks on the nodes of the other servers, where
+    /// only one may have the id.
     pub(super) fn find(
         &self,
         node: &NodeName,

@@ -37,8 +37,8 @@ impl Check {
         }
     }
 
-    /// Converts the row to that of the core. Name and notes of implicit checks are empty, because the contract doesn't
-    /// define them.
+    /// Converts the row to that of the core. Name and notes of implicit checks are empty, because the
+    /// contract doesn't define them.
     pub(super) fn to_core(&self, node: &NodeName) -> spine_core::Check {
         let mut definition = self.definition.clone();
         if self.implicit {

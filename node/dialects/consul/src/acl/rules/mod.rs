@@ -5,11 +5,12 @@
 //! key_prefix "app/" { policy = "write" }              "key_prefix": {"app/": {"policy": "write"}}}
 //! ```
 //!
-//! Both have the same grammar here: braces around all rules, colons and commas are allowed in each. It describes these
-//! rules and nothing else, so it has no recursion, and the text of a policy can't nest deeper than a rule does.
+//! Both have the same grammar here: braces around all rules, colons and commas are allowed in each. It
+//! describes these rules and nothing else, so it has no recursion, and the text of a policy can't nest deeper
+//! than a rule does.
 //!
-//! Consul ignores what it doesn't know. Here it is an error, because a misspelt rule that refuses something would
-//! otherwise allow it.
+//! Consul ignores what it doesn't know. Here it is an error, because a misspelt rule that refuses something
+//! would otherwise allow it.
 
 #[cfg(test)]
 mod tests;

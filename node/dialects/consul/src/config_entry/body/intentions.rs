@@ -5,8 +5,8 @@ use spine_core::mesh::Intention;
 
 use crate::{body::says_nothing, error::Failure, unsupported};
 
-/// Decodes the sources, and adds to each the fields that Consul computes. Conditions that proxies don't enforce are refused,
-/// because an intention without them would allow more than its author wants.
+/// Decodes the sources, and adds to each the fields that Consul computes. Conditions that proxies don't
+/// enforce are refused, because an intention without them would allow more than its author wants.
 pub(super) fn decode(destination: &str, fields: &mut Map<String, Value>) -> Result<Vec<Intention>, Failure> {
     if fields.get("JWT").is_some_and(|jwt| !says_nothing(jwt)) {
         return Err(unsupported::error("intentions with JWT"));

@@ -1,4 +1,5 @@
-//! Checks of the settings for proxies. A mistake is reported to the author of an entry, before a proxy rejects it.
+//! Checks of the settings for proxies. A mistake is reported to the author of an entry, before a proxy
+//! rejects it.
 
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};

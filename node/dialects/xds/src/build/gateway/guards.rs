@@ -1,7 +1,7 @@
 //! Guards of a gateway's routes: rate limits, JWTs and external authorization.
 //!
-//! Each guard is a filter of the listener that is disabled, and the routes that need it enable it. So a rate limit has one
-//! bucket, however many routes its service has, and a change of the routes doesn't refill it.
+//! Each guard is a filter of the listener that is disabled, and the routes that need it enable it. So a rate
+//! limit has one bucket, however many routes its service has, and a change of the routes doesn't refill it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,8 @@
 //! Routes of a service below a path of a gateway.
 //!
-//! Envoy routes a request once. So the conditions of a `service-router`, which are about the path that the service sees,
-//! are translated into conditions about the path that the caller sends. With `/shop` rewritten to `/`:
+//! Envoy routes a request once. So the conditions of a `service-router`, which are about the path that the
+//! service sees, are translated into conditions about the path that the caller sends. With `/shop` rewritten
+//! to `/`:
 //!
 //! ```text
 //!  route of the service    routes of the gateway
