@@ -33,7 +33,7 @@ pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
         match history.operations.iter().filter(is_due).filter_map(split_number).max() {
             None => findings.undecided("no split was stored"),
             Some(due) if split < Some(due) => {
-                findings.violation("old split", format!("{}; split {due} was due", request.describe()))
+                findings.violation("old split", format!("{}; split {due} was due", request.describe()));
             }
             Some(_) => {}
         }

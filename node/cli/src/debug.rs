@@ -127,7 +127,7 @@ fn parts(
         match response {
             Ok(response) => server_files(&directory, response, &mut parts)?,
             Err(error) => {
-                parts.push(BundleFile::new(format!("{directory}/not-asked.txt"), format!("{error}\n")))
+                parts.push(BundleFile::new(format!("{directory}/not-asked.txt"), format!("{error}\n")));
             }
         }
     }

@@ -200,10 +200,10 @@ async fn cut_over(
     }
     match outcome.owner {
         Some(Side::Spine) => {
-            writeln!(streams.out, "Spine owns {prefix:?} now, and the old registry gets copies")?
+            writeln!(streams.out, "Spine owns {prefix:?} now, and the old registry gets copies")?;
         }
         Some(Side::Old) => {
-            writeln!(streams.out, "the old registry owns {prefix:?} now, and Spine gets copies")?
+            writeln!(streams.out, "the old registry owns {prefix:?} now, and Spine gets copies")?;
         }
         None => {
             return Err(Failure::GuardFailed(format!("{prefix:?} keeps its owner: see above")));

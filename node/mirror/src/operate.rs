@@ -185,7 +185,7 @@ impl Comparison {
                     Verdict::Equal => {}
                     Verdict::Held => self.not_copied.push(finding("not copied: locked or leased".into())),
                     Verdict::Outdated(side, content) => {
-                        self.differences.push(finding(difference(side, content.is_some())))
+                        self.differences.push(finding(difference(side, content.is_some())));
                     }
                 }
             }

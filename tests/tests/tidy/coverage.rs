@@ -40,10 +40,10 @@ pub(crate) fn rejections(
         let shows = |script: &String| script.lines().any(|line| format!("{line} ").contains(&shown));
         match (scripts.iter().any(shows), elsewhere.contains(&variant.as_str())) {
             (false, false) => {
-                found.push(format!("no golden script shows Rejection::{variant} (refused {code})"))
+                found.push(format!("no golden script shows Rejection::{variant} (refused {code})"));
             }
             (true, true) => {
-                found.push(format!("a script shows Rejection::{variant} now: remove it from the list"))
+                found.push(format!("a script shows Rejection::{variant} now: remove it from the list"));
             }
             _ => {}
         }

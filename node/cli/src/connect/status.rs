@@ -93,7 +93,7 @@ impl Survey {
         for (member, list) in members.into_iter().zip(lists) {
             match list {
                 Ok(list) => {
-                    survey.proxies.extend(list.into_iter().map(|proxy| ProxyRow::new(&member.name, proxy)))
+                    survey.proxies.extend(list.into_iter().map(|proxy| ProxyRow::new(&member.name, proxy)));
                 }
                 Err(error @ Error::Refused(_)) => return Err(error.into()),
                 Err(_) => survey.silent.push(member),

@@ -93,9 +93,8 @@ impl Governance {
     /// [`Reason::TooManyRules`].
     pub fn identity(&self, identity: &BoundIdentity, datacenter: &str) -> Result<Principal, Reason> {
         let origin = &identity.origin;
-        let mut token = Token::default();
-        token.links = identity.links.clone();
-        token.roles = identity.roles.clone();
+        let token =
+            Token { links: identity.links.clone(), roles: identity.roles.clone(), ..Token::default() };
         Ok(Principal {
             id: format!("{}/{}", origin.method, origin.subject).into(),
             credentials: vec![CredentialId::Identity {

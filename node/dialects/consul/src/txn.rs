@@ -216,7 +216,7 @@ fn compile(body: &Bytes) -> Result<Compiled, Failure> {
             Err(InvalidOp::Body(error)) => return Err(parse(error)),
             Err(InvalidOp::Operation(failure @ Failure::Unsupported(_))) => return Err(failure),
             Err(InvalidOp::Operation(failure)) => {
-                errors.push(ErrorWire { op_index, what: failure.to_string() })
+                errors.push(ErrorWire { op_index, what: failure.to_string() });
             }
         }
     }

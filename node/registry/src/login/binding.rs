@@ -37,10 +37,10 @@ pub(super) fn bind(
         };
         match rule.kind {
             BindingKind::Service => {
-                add(&mut links.services, ServiceIdentity { service: name.into(), datacenters: Vec::new() })
+                add(&mut links.services, ServiceIdentity { service: name.into(), datacenters: Vec::new() });
             }
             BindingKind::Node => {
-                add(&mut links.nodes, NodeIdentity { node: name.into(), datacenter: datacenter.into() })
+                add(&mut links.nodes, NodeIdentity { node: name.into(), datacenter: datacenter.into() });
             }
             // As in Consul, a rule for a missing role or policy gives nothing.
             BindingKind::Role => {

@@ -126,7 +126,7 @@ pub fn next_step(own: &EmptyServer, answers: &FounderAnswers) -> BootstrapStep {
         let unanswered = || Err("not asked yet".to_owned());
         match answers.get(&peer.name).cloned().unwrap_or_else(unanswered) {
             Ok(other) if other.name != peer.name => {
-                missing.push(MissingServer { reason: format!("the server there is {}", other.name), peer })
+                missing.push(MissingServer { reason: format!("the server there is {}", other.name), peer });
             }
             Ok(other) => present.push(other),
             Err(reason) => missing.push(MissingServer { peer, reason }),

@@ -361,10 +361,8 @@ async fn a_server_that_loses_its_route_to_the_services_takes_none_out_and_a_dead
     }
 
     // One of its services stops. The server can notice that only with the help of another server.
-    let died = Instant::now();
     drop(services.remove(0));
     until_true("it is critical", PATIENCE, async || !critical().is_empty()).await;
-    let took = died.elapsed();
     let critical = critical();
     assert_eq!(critical.len(), 1);
     assert_eq!(critical[0].definition.id.as_str(), "c0");

@@ -265,7 +265,7 @@ fn answer(
             match etcd {
                 Some(connection) => drop(extensions.insert(connection)),
                 None => {
-                    drop(extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: Some(address) }))
+                    extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: Some(address) });
                 }
             }
         }

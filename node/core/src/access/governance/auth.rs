@@ -80,7 +80,7 @@ impl Governance {
         match change {
             UserChange::Add(password) => {
                 user.name = name.clone();
-                user.password = password.clone();
+                user.password.clone_from(password);
                 user.password_since = self.auth_revision() + 1;
             }
             UserChange::SetPassword(password) => {

@@ -178,7 +178,7 @@ impl<'a> Builder<'a> {
             match socket_address(endpoint, &self.key.port) {
                 Ok(address) => _ = weights.insert(address, endpoint.weight()),
                 Err(problem) => {
-                    self.output.warn(format!("{} gets no traffic: {problem}", endpoint.instance.service.id))
+                    self.output.warn(format!("{} gets no traffic: {problem}", endpoint.instance.service.id));
                 }
             }
         }

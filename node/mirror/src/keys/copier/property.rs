@@ -357,7 +357,7 @@ fn play(shared: &Mutex<World>, steps: &[Step], is_first: bool) {
         world.now += 1_000;
         match *step {
             Step::Create { prefix, count, kind, is_late } => {
-                (0..count).for_each(|_| world.create(prefix, kind, is_late))
+                (0..count).for_each(|_| world.create(prefix, kind, is_late));
             }
             Step::Delete { prefix, count } => world.delete(prefix, count),
             Step::ReleaseLocks => world.release_locks(),
