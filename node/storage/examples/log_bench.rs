@@ -1,4 +1,4 @@
-//! Measures the log alone: `cargo run --release -p spine-node --example log_bench -- [DIR] [SECONDS]`.
+//! Measures the log alone: `cargo run --release --example log_bench -- [DIR] [SECONDS]`.
 //!
 //! Entries of 300 bytes, 64 to a flush: 64 are submitted, and the next 64 when all are acknowledged. Then as
 //! many as the queue takes. Prints entries a second, and how long a flush took.

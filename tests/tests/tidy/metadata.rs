@@ -35,7 +35,7 @@ impl Metadata {
     /// The output is limited to the production platform, so that crates for other platforms needn't be there.
     pub(crate) fn read() -> Self {
         let output = Command::new(env!("CARGO"))
-            .args(["metadata", "--format-version=1", "--offline", "--locked"])
+            .args(["metadata", "--format-version=1", "--locked"])
             .args(["--filter-platform", "x86_64-unknown-linux-gnu"])
             .current_dir(tree::root())
             .output()
