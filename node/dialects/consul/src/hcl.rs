@@ -48,8 +48,7 @@ pub struct SyntaxError {
 /// Splits a text into tokens and counts its lines.
 pub struct Lexer<'a> {
     rest: &'a str,
-    /// Number of the line on which the last token ends, from 1.
-    pub(crate) line: usize,
+    line: usize,
     has_interpolations: bool,
 }
 
@@ -60,25 +59,30 @@ impl<'a> Lexer<'a> {
     }
 
     /// Creates a lexer for which `${` is ordinary text, as in JSON.
-    pub(crate) fn without_interpolations(text: &'a str) -> Self {
+    pub fn without_interpolations(text: &'a str) -> Self {
         Self { has_interpolations: false, ..Self::new(text) }
     }
 
     /// Reads the next token.
     pub fn read(&mut self) -> Result<Token, SyntaxError> {
         self.skip_blanks()?;
-        let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
+        let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '+');
         Ok(match self.rest.chars().next() {
             None => Token::End,
             Some('"') => Token::Text(self.quoted()?),
             Some('<') if self.take("<<") => Token::Text(self.heredoc()?),
             Some(c) if c.is_alphabetic() || c == '_' => Token::Word(self.take_while(is_word).into()),
-            Some(c) if is_word(c) => Token::Number(self.take_while(|c| is_word(c) || c == '+').into()),
+            Some(c) if is_word(c) => Token::Number(self.take_while(is_word).into()),
             Some(sign) => {
                 self.advance(sign.len_utf8());
                 Token::Sign(sign)
             }
         })
+    }
+
+    /// Number of the line on which the last token ends, from 1.
+    pub fn line(&self) -> usize {
+        self.line
     }
 
     /// Creates an error about the last token.

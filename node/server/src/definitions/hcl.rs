@@ -14,9 +14,13 @@ use spine_consul::hcl::{Lexer, SyntaxError, Token};
 /// Nesting of values. A service with a check and its headers has five levels.
 const DEPTH_MAX: usize = 32;
 
-/// Parses a file.
+/// Keys that take a list of objects. Under any other key, `key = { … }` replaces the earlier object.
+const LISTS: &[&str] = &["service", "services", "check", "checks", "upstreams", "paths", "ports"];
+
+/// Parses a file. One that is invalid only because of a `${` in a text is accepted, as by release 0.4.0.
 pub(super) fn parse(text: &str) -> Result<Value, SyntaxError> {
-    object(&mut Lexer::new(text), &Token::End, 0)
+    let read = |mut lexer| object(&mut lexer, &Token::End, 0);
+    read(Lexer::new(text)).or_else(|error| read(Lexer::without_interpolations(text)).map_err(|_| error))
 }
 
 /// Reads the members of an object up to its end: a brace, or the end of the file.
@@ -29,12 +33,17 @@ fn object(lexer: &mut Lexer<'_>, end: &Token, depth: usize) -> Result<Value, Syn
             Token::Sign(_) => return Err(lexer.error("expected a name")),
             Token::End => return Err(lexer.error("a '{' isn't closed")),
         };
+        let line = lexer.line();
         let member = match lexer.read()? {
             Token::Sign('=' | ':') => {
                 let first = lexer.read()?;
-                value(lexer, first, depth + 1)?
+                let value = value(lexer, first, depth + 1)?;
+                if value.is_object() && !LISTS.contains(&key.to_ascii_lowercase().as_str()) {
+                    members.remove(&key);
+                }
+                value
             }
-            first => block(lexer, first, depth + 1)?,
+            first => block(lexer, first, line, depth + 1)?,
         };
         add(&mut members, key, member);
         next = lexer.read()?;
@@ -46,15 +55,17 @@ fn object(lexer: &mut Lexer<'_>, end: &Token, depth: usize) -> Result<Value, Syn
 }
 
 /// Reads a block after its name. Each label adds a level: `a "b" { … }` is `a { b { … } }`.
-fn block(lexer: &mut Lexer<'_>, first: Token, depth: usize) -> Result<Value, SyntaxError> {
+///
+/// Labels must be on the `line` of the name. Otherwise a forgotten `=` would swallow the next block.
+fn block(lexer: &mut Lexer<'_>, first: Token, line: usize, depth: usize) -> Result<Value, SyntaxError> {
     check_depth(lexer, depth)?;
     match first {
         Token::Sign('{') => object(lexer, &Token::Sign('}'), depth),
-        Token::Word(label) | Token::Text(label) => {
+        Token::Word(label) | Token::Text(label) if lexer.line() == line => {
             let next = lexer.read()?;
-            Ok(Value::Object(Map::from_iter([(label, block(lexer, next, depth + 1)?)])))
+            Ok(Value::Object(Map::from_iter([(label, block(lexer, next, line, depth + 1)?)])))
         }
-        Token::Number(_) | Token::Sign(_) | Token::End => {
+        Token::Word(_) | Token::Text(_) | Token::Number(_) | Token::Sign(_) | Token::End => {
             Err(lexer.error("expected '=' or '{' after a name"))
         }
     }
@@ -167,8 +178,6 @@ mod tests {
     #[test]
     fn values_are_those_of_hcl_1() {
         let cases = [
-            ("a = { n = 1 }\na = { n = 2 }", json!([{"n": 1}, {"n": 2}])),
-            ("a { n = 1 }\na = { n = 2 }\na { n = 3 }", json!([{"n": 1}, {"n": 2}, {"n": 3}])),
             ("a = [{ n = 1 }]\na = [{ n = 2 }]", json!([{"n": 1}, {"n": 2}])),
             ("a = [1]\na = [2]", json!([1, 2])),
             ("a = 1\na = 2", json!(2)),
@@ -192,6 +201,21 @@ mod tests {
     }
 
     #[test]
+    fn repeated_services_and_checks_are_collected() {
+        let services = parse("service = { n = 1 }\nservice = { n = 2 }");
+        assert_eq!(services, Ok(json!({"service": [{"n": 1}, {"n": 2}]})));
+        let checks = parse("Check { n = 1 }\nCheck = { n = 2 }\nCheck { n = 3 }");
+        assert_eq!(checks, Ok(json!({"Check": [{"n": 1}, {"n": 2}, {"n": 3}]})));
+    }
+
+    #[test]
+    fn files_of_0_4_0_keep_their_meaning() {
+        assert_eq!(parse("meta = { a = 1 }\nmeta = { b = 2 }"), Ok(json!({"meta": {"b": 2}})));
+        assert_eq!(parse("service { token = \"a${b\" }"), Ok(json!({"service": {"token": "a${b"}})));
+        assert_eq!(parse("X+Y = 1"), Ok(json!({"X+Y": 1})));
+    }
+
+    #[test]
     fn errors_name_the_line() {
         let cases = [
             ("a = 1\nservice {", "line 2: a '{' isn't closed"),
@@ -200,7 +224,8 @@ mod tests {
             ("a = 089", "line 1: expected a value; texts need quotes"),
             ("a = 0x-5", "line 1: expected a value; texts need quotes"),
             ("a = <<E\nx\nE\nb = \"${\n}\"\nc = $", "line 6: expected a value"),
-            ("a = \"${x\"", "line 1: a '${' in a text isn't closed"),
+            ("a = \"${x", "line 1: a '${' in a text isn't closed"),
+            ("datacenter \"dc1\"\nservice { name = \"web\" }", "line 2: expected '=' or '{' after a name"),
             ("a = \"x", "line 1: a quote isn't closed"),
             ("a = [1 2]", "line 1: expected ',' or ']' in a list"),
             ("a = <<END\nx", "line 1: the text that begins here has no end"),

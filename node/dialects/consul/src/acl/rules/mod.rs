@@ -303,7 +303,7 @@ impl Parser<'_> {
     }
 
     fn error(&self, text: String) -> RulesError {
-        RulesError { line: self.lexer.line, text }
+        RulesError { line: self.lexer.line(), text }
     }
 
     /// Error about the next token.
