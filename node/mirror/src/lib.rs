@@ -76,7 +76,7 @@ impl OldRegistry {
     pub fn consul(url: &str, tls: &TlsPem, token: Option<String>) -> Result<Self> {
         let http = Http::new(url, 8500, tls)?;
         let origin = format!("consul {}", http.base());
-        let consul = Arc::new(Consul { http, token });
+        let consul = Arc::new(Consul { http, token, reduced: consul::ReducedCopies::default() });
         Ok(Self { origin, keys: consul.clone(), catalog: Some(consul), accepted: None, export_dir: None })
     }
 

@@ -64,7 +64,7 @@ impl Catalog for Consul {
     async fn instances(&self, service: &str) -> Result<Vec<Instance>> {
         let path = format!("/v1/health/service/{}?consistent", escaped(service.as_bytes()));
         let endpoints: Vec<EndpointWire> = self.read(&path).await?.value;
-        Ok(endpoints.into_iter().map(EndpointWire::decode).collect())
+        Ok(endpoints.into_iter().map(|endpoint| self.reduced.as_wanted(endpoint.decode())).collect())
     }
 
     async fn follow<'a>(&'a self) -> Result<BoxStream<'a, Result<Vec<Hint>>>> {
@@ -82,17 +82,18 @@ impl Catalog for Consul {
         Ok(stream::select_all([services.boxed(), nodes.await?, checks.await?]).boxed())
     }
 
-    async fn register(&self, instance: &Instance) -> Result<()> {
-        let mut instance = instance.clone();
+    async fn register(&self, wanted: &Instance) -> Result<()> {
+        let mut instance = wanted.clone();
         loop {
             match self.put("/v1/catalog/register", registration(&instance).to_string()).await {
                 Err(Error::Refused { ref text, .. }) if remove_refused_field(&mut instance, text) => {}
-                outcome => return outcome,
+                outcome => return outcome.map(|()| self.reduced.record(wanted, instance)),
             }
         }
     }
 
     async fn deregister(&self, node: &str, id: Option<&str>) -> Result<()> {
+        self.reduced.forget(node, id);
         let body = json!({"Node": node, "ServiceID": id.unwrap_or_default()});
         self.put("/v1/catalog/deregister", body.to_string()).await
     }

@@ -3,6 +3,7 @@
 mod catalog;
 mod keys;
 mod policy;
+mod reduced;
 mod rights;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
+pub(crate) use self::reduced::ReducedCopies;
 use crate::{
     Error, Result,
     http::{self, Http, WATCH_TIME},
@@ -28,6 +30,7 @@ const QUERY_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Consul {
     pub(crate) http: Http,
     pub(crate) token: Option<String>,
+    pub(crate) reduced: ReducedCopies,
 }
 
 /// Answer to a read.
