@@ -31,8 +31,8 @@ pub(crate) struct Dependency {
 }
 
 impl Metadata {
-    /// Runs `cargo metadata`. This needs no network, because everything that is built was downloaded before.
-    /// The output is limited to the production platform, so that crates for other platforms needn't be there.
+    /// Runs `cargo metadata`. The output is limited to x86-64 Linux. On such a machine all its crates were
+    /// downloaded for the build; on another one cargo fetches a few more.
     pub(crate) fn read() -> Self {
         let output = Command::new(env!("CARGO"))
             .args(["metadata", "--format-version=1", "--locked"])

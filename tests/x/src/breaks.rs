@@ -57,7 +57,8 @@ fn stage(workspace: &Workspace, patch: PathBuf) -> Stage {
         let tree = target.join("breaks/tree");
         copy(&root, &tree)?;
         apply(&patch, &tree)?;
-        version::stamp(&tree, concat!(env!("CARGO_PKG_VERSION"), "+broken")).map_err(|error| format!("{}: {error}", tree.display()))?;
+        version::stamp(&tree, concat!(env!("CARGO_PKG_VERSION"), "+broken"))
+            .map_err(|error| format!("{}: {error}", tree.display()))?;
         let mut build = cargo_into("breaks");
         build.args(["build", "--workspace", "--example", "sim"]).current_dir(&tree);
         must(&mut build)?;
