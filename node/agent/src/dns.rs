@@ -296,7 +296,7 @@ mod tests {
     use spine_replica::world::net::OsNet;
 
     use super::*;
-    use crate::limits::AGENT_DNS_QUESTIONS_MAX;
+    use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_DNS_QUESTIONS_MAX};
 
     fn message(id: u8, name: &str) -> Vec<u8> {
         let mut message = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
@@ -344,12 +344,13 @@ mod tests {
         let mut kept = KeptResponses::new();
         let key = |n: usize| (Transport::Udp, Box::from(n.to_be_bytes().as_slice()));
         let response = vec![0; 60_000];
-        for n in 0..20 {
+        let last = AGENT_DNS_KEPT_BYTES_MAX / response.len() + 1;
+        for n in 0..=last {
             kept.keep(key(n), &response);
             kept.keep(key(n), &response);
         }
         assert!(kept.0.is_within_limit());
-        assert!(kept.find(&key(0)).is_none() && kept.find(&key(19)).is_some());
+        assert!(kept.find(&key(0)).is_none() && kept.find(&key(last)).is_some());
     }
 
     #[test]

@@ -86,13 +86,15 @@ fn the_doctor_finds_a_healthy_cluster_well_and_names_the_server_that_is_down() {
 fn without_a_quorum_the_commands_say_what_is_known_and_what_to_do() {
     let place = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(place.path());
-    cluster.kill(1);
-    cluster.kill(2);
     let address = cluster.grpc(0).to_string();
     let said = |command: &[&str]| {
         let output = run(&[command, &["--addr", &address, "--timeout", "2s"]].concat());
         text(&[output.stdout, output.stderr].concat())
     };
+    // Servers are ready a moment before the state has all members and their votes.
+    wait::until_true("all members vote", PATIENCE, || said(&["members"]).matches(" votes ").count() == 3);
+    cluster.kill(1);
+    cluster.kill(2);
     let names_the_way_out = |said: &str| said.contains("spine recover") && said.contains("lost-quorum.md");
     wait::until_true("no member is called alive", PATIENCE, || {
         said(&["members", "--stale"]).matches(" unknown ").count() == 3

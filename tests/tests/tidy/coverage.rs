@@ -141,10 +141,7 @@ fn codes_in(table: &TokenStream) -> BTreeMap<String, String> {
                     variant = tokens.get(at + 3).map(ToString::to_string);
                 }
                 TokenTree::Group(group) => {
-                    let code = group.stream().into_iter().find_map(|token| match token {
-                        TokenTree::Literal(literal) => Some(literal.to_string().trim_matches('"').to_owned()),
-                        _ => None,
-                    });
+                    let code = first_literal(group.stream());
                     if let (Some(code), Some(variant)) = (code, &variant) {
                         codes.entry(variant.clone()).or_insert(code);
                     }
@@ -154,6 +151,15 @@ fn codes_in(table: &TokenStream) -> BTreeMap<String, String> {
         }
     });
     codes
+}
+
+/// First literal, also inside brackets: an arm's row may stand in a block.
+fn first_literal(tokens: TokenStream) -> Option<String> {
+    tokens.into_iter().find_map(|token| match token {
+        TokenTree::Literal(literal) => Some(literal.to_string().trim_matches('"').to_owned()),
+        TokenTree::Group(group) => first_literal(group.stream()),
+        TokenTree::Ident(_) | TokenTree::Punct(_) => None,
+    })
 }
 
 #[cfg(test)]

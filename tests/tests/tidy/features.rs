@@ -12,7 +12,7 @@ pub(crate) type Features = BTreeMap<String, String>;
 /// are left out, because they have features of their own.
 pub(crate) fn selected(kinds: &str) -> Features {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--workspace", "--offline", "--locked", "--no-dedupe"])
+        .args(["tree", "--workspace", "--offline", "--locked"])
         .args(["--prefix", "none", "--format", "{p}: {f}", "--edges"])
         .arg(format!("{kinds},no-proc-macro"))
         .current_dir(tree::root())
@@ -20,7 +20,8 @@ pub(crate) fn selected(kinds: &str) -> Features {
         .unwrap();
     assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
     let printed = String::from_utf8(output.stdout).unwrap();
-    let lines = printed.lines().filter_map(|line| line.split_once(": "));
+    // Cargo marks a crate that it has printed before.
+    let lines = printed.lines().filter_map(|line| line.trim_end_matches(" (*)").split_once(": "));
     lines.map(|(name, features)| (name.to_owned(), features.to_owned())).collect()
 }
 

@@ -19,7 +19,8 @@ const METHODS: &[(&str, &str)] = &[
 /// Places at which a dialect reads past the `View`.
 pub(crate) fn violations(source: &Source) -> Vec<String> {
     let is_dialect = source.path.starts_with("node/dialects/") && source.path.contains("/src/");
-    if !is_dialect {
+    // A stream of xDS waits in the hub by itself, and has methods of its own with these names.
+    if !is_dialect || source.path.starts_with("node/dialects/xds/") {
         return Vec::new();
     }
     let found = |line: usize, what: &str, instead: &str| {
