@@ -153,7 +153,14 @@ fn registration(instance: &Instance) -> Value {
 fn remove_refused_field(instance: &mut Instance, refusal: &str) -> bool {
     let refusal = refusal.to_ascii_lowercase();
     if refusal.contains("port") {
-        !std::mem::take(&mut instance.service.ports).is_empty()
+        let ports = std::mem::take(&mut instance.service.ports);
+        // Otherwise the clients of Consul would have no port at all.
+        if instance.service.port == 0
+            && let Some(default) = ports.iter().find(|port| port.is_default)
+        {
+            instance.service.port = default.port;
+        }
+        !ports.is_empty()
     } else if refusal.contains("locality") {
         instance.host.locality.take().or(instance.service.locality.take()).is_some()
     } else {
@@ -400,5 +407,20 @@ mod tests {
             assert_eq!(instance, left);
             assert!(!remove_refused_field(&mut instance, &refusal), "the same request isn't repeated");
         }
+    }
+
+    #[test]
+    fn a_copy_without_its_named_ports_gets_the_default_one() {
+        let named = |port, is_default| v1::ServicePort { name: format!("p{port}"), port, is_default };
+        let service =
+            v1::Service { ports: vec![named(80, false), named(90, true)], ..v1::Service::default() };
+        let mut instance = Instance {
+            node: "n".into(),
+            host: v1::NodeDefinition::default(),
+            service,
+            status: v1::Status::Passing,
+        };
+        assert!(remove_refused_field(&mut instance, r#"unknown field "Ports""#));
+        assert_eq!((instance.service.port, instance.service.ports), (90, vec![]));
     }
 }

@@ -23,7 +23,11 @@ impl ReducedCopies {
         if *wanted == stored {
             self.0.lock().remove(&key(wanted));
         } else {
-            self.0.lock().insert(key(wanted), ReducedCopy { wanted: wanted.clone(), stored });
+            let before = self.0.lock().insert(key(wanted), ReducedCopy { wanted: wanted.clone(), stored });
+            if before.is_none() {
+                let id = &wanted.service.id;
+                tracing::warn!(?id, "Consul refuses Ports or Locality, so this copy is made without them");
+            }
         }
     }
 
