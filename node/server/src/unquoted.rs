@@ -1,6 +1,9 @@
 //! Errors about files that may hold tokens. They reach the log and clients, so they name the place and quote
 //! no value.
 
+/// Length of a short token: 16 bytes in hexadecimal.
+const TOKEN_BYTES_MIN: usize = 32;
+
 /// Message of a parser with `...` in the place of the values that it quotes. Names of fields and expected
 /// words stay.
 pub fn without_values(message: &str) -> String {
@@ -18,7 +21,19 @@ pub fn without_values(message: &str) -> String {
             result.push_str("...\"");
         }
     }
-    // It puts other values in backticks, without escapes.
+    // Consul's messages put them in single quotes, without escapes. An apostrophe follows a letter.
+    if let (Some(at), Some(end)) = (result.find(" '"), result.rfind('\''))
+        && end > at + 1
+    {
+        result.replace_range(at + 2..end, "...");
+    }
+    // No field has a name as long as a token.
+    if let Some(start) = result.find("unknown field `").map(|at| at + "unknown field `".len())
+        && let Some(length) = result[start..].find('`').filter(|length| *length >= TOKEN_BYTES_MIN)
+    {
+        result.replace_range(start..start + length, "...");
+    }
+    // Serde puts other values in backticks, without escapes.
     for kind in ["unknown variant `", "integer `", "floating point `", "character `"] {
         if let Some(at) = result.find(kind) {
             let start = at + kind.len();
@@ -61,6 +76,12 @@ mod tests {
             (
                 "invalid type: integer `17`, expected a string",
                 "invalid type: integer `...`, expected a string",
+            ),
+            ("Invalid check status: 'a'b'", "Invalid check status: '...'"),
+            ("it isn't a list, and can't be", "it isn't a list, and can't be"),
+            (
+                "unknown field `5ec2e7aa-1111-2222-3333-444455556666`, expected `a`",
+                "unknown field `...`, expected `a`",
             ),
             ("unknown field `nmae`", "unknown field `nmae`"),
             (r#"a quote "without end"#, r#"a quote "...""#),

@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn ports_and_localities_are_sent_unless_consul_refuses_them() {
         let locality = json!({"Region": "eu", "Zone": "eu-a"});
-        let ports = json!([{"Name": "sql", "Port": 5432, "Default": true}]);
+        let ports = json!([{"Name": "sql", "Port": 5432, "Default": false}]);
         let mut instance = decoded(&locality, &ports);
         let body = registration(&instance);
         assert_eq!(body["Locality"], locality);
