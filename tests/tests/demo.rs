@@ -224,7 +224,7 @@ fn composed(text: &str) -> Vec<Composed<'_>> {
         let value = value.trim();
         match (indent, field, services.last_mut()) {
             (2, name, _) if value.is_empty() => {
-                services.push(Composed { name, command: Vec::new(), registry: None, healthcheck: None })
+                services.push(Composed { name, command: Vec::new(), registry: None, healthcheck: None });
             }
             (4, "command", Some(service)) => service.command = list(value),
             (4, "environment", Some(service)) => service.registry = value.split('"').nth(1),

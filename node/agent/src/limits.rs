@@ -11,7 +11,7 @@ pub const AGENT_IDLE_CONNECTIONS_MAX: usize = 16;
 /// Bytes of a server's response that a host agent passes on. Snapshots are passed on in pieces, so they may
 /// be larger.
 pub const AGENT_ANSWER_BYTES_MAX: usize = 64 << 20;
-/// The same as [`UNSENT_BYTES_MAX`] for the port of a host agent.
+/// The same as [`spine_server::limits::UNSENT_BYTES_MAX`] for the port of a host agent.
 pub const AGENT_UNSENT_BYTES_MAX: usize = 2 * AGENT_ANSWER_BYTES_MAX;
 /// Bytes of a request that a host agent reads completely, so that it can send it to another server. Larger
 /// ones are passed on in pieces.

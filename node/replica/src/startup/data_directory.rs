@@ -104,7 +104,7 @@ impl DirectoryContent {
 }
 
 /// File that exists in a directory while a snapshot is being restored into it
-/// ([`backup`](spine_server::backup)). Until it is removed, no server can start there.
+/// (`spine_server::backup`). Until it is removed, no server can start there.
 pub const RESTORING: &str = "restoring";
 
 /// Opens the node in `directory`, or performs its first start. Blocks on the disk.
