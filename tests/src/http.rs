@@ -2,12 +2,19 @@
 
 use std::{net::SocketAddr, sync::OnceLock, time::Duration};
 
-use reqwest::blocking::{Client, Response};
+use reqwest::blocking::{Client, ClientBuilder, Response};
 use serde_json::Value;
 
 /// Timeout of a request. It is longer than any deadline of a server, so that the test sees the server's
 /// response.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Builder of a client that uses no proxy.
+pub fn builder() -> ClientBuilder {
+    // Without a provider reqwest panics, even for plain HTTP. An error means that one is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    Client::builder().no_proxy()
+}
 
 /// Response to `GET url`; `None` if there is none.
 pub fn get(url: &str) -> Option<Response> {
@@ -50,12 +57,8 @@ pub fn metric(server: SocketAddr, name: &str) -> Option<f64> {
 fn client() -> &'static Client {
     static CLIENT: OnceLock<Client> = OnceLock::new();
     CLIENT.get_or_init(|| {
-        // The client requires a TLS provider even if no request is encrypted. A second installation has no
-        // effect.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        Client::builder()
+        builder()
             .timeout(TIMEOUT)
-            .no_proxy()
             // After a restart of the server, no connection to its last run may be used.
             .pool_max_idle_per_host(0)
             .build()

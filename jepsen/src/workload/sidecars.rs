@@ -45,6 +45,8 @@ impl Sidecars {
     /// Envoy is missing, or the mesh doesn't work in time.
     pub async fn start(endpoints: &Endpoints, directory: &Path) -> io::Result<Self> {
         let servers: Vec<_> = endpoints.nodes.iter().map(NodeClient::new).collect();
+        // Without a provider reqwest panics, even for plain HTTP.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder().no_proxy().timeout(ANSWERED_WITHIN).build();
         let mut sidecars = Self {
             callers: Vec::new(),

@@ -41,7 +41,7 @@ fn a_write_is_traced_through_forward_log_apply_and_watch() {
     let leader = cluster.leader();
     let follower = (leader + 1) % SERVERS;
 
-    let client = reqwest::blocking::Client::builder().no_proxy().build().unwrap();
+    let client = spine_tests::http::builder().build().unwrap();
     let put = client.put(format!("http://{}/v1/kv/private-name", cluster.http(follower)));
     let sent = SystemTime::UNIX_EPOCH.elapsed().unwrap();
     assert!(

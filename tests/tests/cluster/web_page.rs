@@ -15,7 +15,7 @@ fn a_follower_hands_leadership_to_the_chosen_server() {
     let (asked, chosen) = ((leader + 1) % SERVERS, (leader + 2) % SERVERS);
     let server = format!("http://{}", cluster.http(asked));
     let form = format!("/ui/dc1/cluster/transfer/{}", cluster.name(chosen));
-    let browser = reqwest::blocking::Client::builder().no_proxy().build().unwrap();
+    let browser = spine_tests::http::builder().build().unwrap();
     wait::until_true("the page offers the transfer", Duration::from_secs(30), || {
         browser.get(format!("{server}/ui/dc1/cluster")).send().unwrap().text().unwrap().contains(&form)
     });

@@ -115,7 +115,7 @@ impl Governed {
         let address = cluster.grpc(0).to_string();
         run(binary, &["governance", "mode", "writes", "--addr", &address, "--token", ROOT]);
         // No connection to an earlier run of the server may be used.
-        let http = HttpClient::builder().no_proxy().pool_max_idle_per_host(0);
+        let http = spine_tests::http::builder().pool_max_idle_per_host(0);
         let server = Self { cluster, http: http.build().unwrap(), runtime: Runtime::new().unwrap() };
         // Later releases refuse a new auth method without audiences. No test logs in with it.
         let method =
