@@ -14,8 +14,20 @@ use crate::{
 };
 
 /// Sources that may read a client's request, below `node/`.
-const READERS: [&str; 7] =
-    ["api/src", "etcd/src", "xds/src", "src/agent", "src/server", "src/server.rs", "src/telemetry"];
+const READERS: [&str; 12] = [
+    "registry/src",
+    "dialects/consul/src",
+    "dialects/dns/src",
+    "dialects/etcd/src",
+    "dialects/native/src",
+    "dialects/ui/src",
+    "dialects/xds/src",
+    "agent/src",
+    "server/src/server",
+    "server/src/server.rs",
+    "server/src/telemetry",
+    "server/src/telemetry.rs",
+];
 
 pub(crate) struct Route {
     /// Name in `requests.toml`. The agent's routes and those of etcd's gateway have the names of those that
@@ -39,12 +51,12 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let mut routes = Vec::new();
     for is_of_agent in [false, true] {
         let consul = spine_api::consul::routes().map(|(method, path)| Route::http(Port::Http, method, path));
-        let dns = found("api/src/dns/question.rs", r#"\("(\w+)", Kind::"#);
+        let dns = found("dialects/dns/src/question.rs", r#"\("(\w+)", Kind::"#);
         let dns = dns.into_iter().chain(["arpa".to_owned()]);
         let dns = dns.map(|kind| Route::new(format!("DNS {kind}"), Port::Dns, Form::Dns));
         routes.extend(consul.chain(dns).map(|route| Route { is_of_agent, ..route }));
     }
-    for path in found("src/agent/local.rs", r#""(/[a-z][a-z0-9/-]+)""#) {
+    for path in found("agent/src/local.rs", r#""(/[a-z][a-z0-9/-]+)""#) {
         let is_known = |route: &Route| route.name.trim_end_matches('/').ends_with(&format!(" {path}"));
         let method = if path.starts_with("/v1/") { "PUT" } else { "GET" };
         if !routes.iter().any(is_known) {
@@ -60,12 +72,12 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
 
 /// Routes of the web page, and those for monitoring.
 fn pages() -> Vec<Route> {
-    let plain =
-        ["api/src/ui/mod.rs", "src/server/ops.rs"].map(|file| found(file, r#"\.route\(\s*"([^"{]+)""#));
+    let plain = ["dialects/ui/src/lib.rs", "server/src/server/ops.rs"]
+        .map(|file| found(file, r#"\.route\(\s*"([^"{]+)""#));
     let plain = plain.iter().flatten();
     let mut routes: Vec<_> = plain.map(|path| Route::http(Port::Http, "GET", path)).collect();
-    let variants = found("api/src/ui/path.rs", r"(?s)enum PagePath \{(.*?)\n\}");
-    let with_form = found("api/src/ui/actions.rs", r"(?m)^ +PagePath::(\w+)(?:\(.*\))? =>");
+    let variants = found("dialects/ui/src/path.rs", r"(?s)enum PagePath \{(.*?)\n\}");
+    let with_form = found("dialects/ui/src/actions.rs", r"(?m)^ +PagePath::(\w+)(?:\(.*\))? =>");
     for page in matches(variants.first().unwrap(), r"(?m)^    ([A-Z]\w+)") {
         let has_form = with_form.contains(&page);
         for method in ["GET"].into_iter().chain(has_form.then_some("POST")) {
@@ -78,7 +90,7 @@ fn pages() -> Vec<Route> {
 
 fn etcd() -> Vec<Route> {
     let mut routes = Vec::new();
-    for row in found("etcd/src/methods.rs", r#"(?m)^    "/(.*\]);$"#) {
+    for row in found("dialects/etcd/src/methods.rs", r#"(?m)^    "/(.*\]);$"#) {
         let (path, rest) = row.split_once('"').unwrap();
         let method = messages::method(path);
         for gateway in matches(rest, r#""([^"]+)""#) {
@@ -86,7 +98,7 @@ fn etcd() -> Vec<Route> {
         }
         routes.push(Route::grpc(Port::Etcd, method));
     }
-    let probes = found("etcd/src/probes.rs", r#"\("(\w+)"(?: \| "\w+")*, [^)]*\) =>"#);
+    let probes = found("dialects/etcd/src/probes.rs", r#"\("(\w+)"(?: \| "\w+")*, [^)]*\) =>"#);
     routes.extend(probes.iter().map(|path| Route::http(Port::Etcd, "GET", &format!("/{path}"))));
     routes
 }
@@ -126,6 +138,7 @@ impl Route {
 /// Source of a file, or of all files in a directory, without their tests.
 fn source(path: impl AsRef<Path>) -> String {
     let full = Path::new("../node").join(&path);
+    assert!(full.exists(), "there is no {}", full.display());
     if let Ok(entries) = fs::read_dir(&full) {
         let inside = entries.map(|entry| source(path.as_ref().join(entry.unwrap().file_name())));
         return inside.collect();
