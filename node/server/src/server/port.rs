@@ -214,7 +214,12 @@ async fn connection(
     let service = service_fn(move |request: Request<Incoming>| {
         let router = refusal.clone().map_or_else(|| router.current(request.uri().path()), PortService::Left);
         let backlog = backlog.clone();
-        answer(router, request, peer, etcd.clone()).map_ok(|response| CountedBody::around(response, backlog))
+        // Clients of etcd's gateway, such as etcd3gw, take each chunk of a watch for one message.
+        let reads_chunks = etcd.is_some() && request.version() < Version::HTTP_2;
+        answer(router, request, peer, etcd.clone()).map_ok(move |response| {
+            let counted = CountedBody::around(response, backlog);
+            if reads_chunks { counted.map(CountedBody::with_whole_chunks) } else { counted }
+        })
     });
     let connection = watcher.watch(server.serve_connection(TokioIo::new(stream), service));
     let served = match corked {

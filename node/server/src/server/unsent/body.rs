@@ -25,6 +25,8 @@ pub struct CountedBody {
     whole: Option<Arc<Transfer>>,
     /// Rest of a frame that is longer than a piece.
     rest: Option<(Bytes, Arc<Transfer>)>,
+    /// Length above which a frame is sent in several pieces.
+    piece_bytes: usize,
 }
 
 /// Part of a response that hyper hasn't sent yet.
@@ -46,7 +48,13 @@ impl CountedBody {
     pub fn around(mut response: Response, backlog: Arc<Backlog>) -> Response<Self> {
         let whole = response.extensions_mut().remove();
         let whole = whole.map(|WholeBody(buffer)| Transfer::begin(&backlog, &buffer));
-        response.map(|body| Self { body, backlog, whole, rest: None })
+        response.map(|body| Self { body, backlog, whole, rest: None, piece_bytes: PIECE_BYTES })
+    }
+
+    /// Keeps each frame of a stream in one piece, which HTTP/1 sends as one chunk.
+    pub(crate) fn with_whole_chunks(self) -> Self {
+        let is_stream = self.body.size_hint().exact().is_none();
+        if is_stream { Self { piece_bytes: usize::MAX, ..self } } else { self }
     }
 
     /// First piece of some bytes. `transfer` is the one of which they are a part, if it has begun.
@@ -57,8 +65,8 @@ impl CountedBody {
             }
             transfer => {
                 let transfer = transfer.unwrap_or_else(|| Transfer::begin(&self.backlog, &bytes));
-                if bytes.len() > PIECE_BYTES {
-                    self.rest = Some((bytes.split_off(PIECE_BYTES), transfer.clone()));
+                if bytes.len() > self.piece_bytes {
+                    self.rest = Some((bytes.split_off(self.piece_bytes), transfer.clone()));
                 }
                 Counted::PartOf(transfer)
             }
