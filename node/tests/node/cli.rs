@@ -523,6 +523,8 @@ impl Script {
             let _ = write!(shown, "\nexit {} {exit:?}", exit.code());
         }
         let files = self.files.path().display().to_string();
+        // Without a network the system has other words for a name that it can't resolve.
+        let shown = shown.replace("Temporary failure in name resolution", "Name or service not known");
         masked(&shown.replace(&files, "TMP"))
     }
 }
