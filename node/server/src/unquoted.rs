@@ -21,12 +21,6 @@ pub fn without_values(message: &str) -> String {
             result.push_str("...\"");
         }
     }
-    // Consul's messages put them in single quotes, without escapes. An apostrophe follows a letter.
-    if let (Some(at), Some(end)) = (result.find(" '"), result.rfind('\''))
-        && end > at + 1
-    {
-        result.replace_range(at + 2..end, "...");
-    }
     // No field has a name as long as a token.
     if let Some(start) = result.find("unknown field `").map(|at| at + "unknown field `".len())
         && let Some(length) = result[start..].find('`').filter(|length| *length >= TOKEN_BYTES_MIN)
@@ -41,6 +35,18 @@ pub fn without_values(message: &str) -> String {
             let end = end.filter(|end| *end >= start).unwrap_or(result.len());
             result.replace_range(start..end, "...");
         }
+    }
+    result
+}
+
+/// The same for a response of Consul's API, which also puts values in single quotes, without escapes.
+pub(crate) fn response_without_values(message: &str) -> String {
+    let mut result = without_values(message);
+    // An apostrophe follows a letter.
+    if let (Some(at), Some(end)) = (result.find(" '"), result.rfind('\''))
+        && end > at + 1
+    {
+        result.replace_range(at + 2..end, "...");
     }
     result
 }
@@ -77,8 +83,7 @@ mod tests {
                 "invalid type: integer `17`, expected a string",
                 "invalid type: integer `...`, expected a string",
             ),
-            ("Invalid check status: 'a'b'", "Invalid check status: '...'"),
-            ("it isn't a list, and can't be", "it isn't a list, and can't be"),
+            ("is not a-z, '-' and '_'", "is not a-z, '-' and '_'"),
             (
                 "unknown field `5ec2e7aa-1111-2222-3333-444455556666`, expected `a`",
                 "unknown field `...`, expected `a`",
@@ -87,6 +92,16 @@ mod tests {
             (r#"a quote "without end"#, r#"a quote "...""#),
         ] {
             assert_eq!(without_values(message), expected);
+        }
+    }
+
+    #[test]
+    fn a_response_loses_its_values_in_single_quotes() {
+        for (message, expected) in [
+            ("Invalid check status: 'a'b'", "Invalid check status: '...'"),
+            ("it isn't a list, and can't be", "it isn't a list, and can't be"),
+        ] {
+            assert_eq!(response_without_values(message), expected);
         }
     }
 }

@@ -8,7 +8,7 @@ use tokio::{sync::watch, time::sleep};
 use url::Url;
 
 use super::{Definition, DefinitionError, DefinitionKey, Definitions, read};
-use crate::unquoted::without_values;
+use crate::unquoted::response_without_values;
 
 /// Pause before a call that no server answered is sent again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -84,7 +84,8 @@ async fn send(
             Some((status, _)) if status.is_success() => return true,
             Some((status, reason)) if !matches!(status.as_u16(), 429 | 500 | 502..) => {
                 // A missing right is named with its service. Other reasons may quote any value of the file.
-                let reason = if status == StatusCode::FORBIDDEN { reason } else { without_values(&reason) };
+                let reason =
+                    if status == StatusCode::FORBIDDEN { reason } else { response_without_values(&reason) };
                 tracing::error!(file = %definition.file.display(), path, reason, "a definition was refused");
                 return false;
             }
