@@ -156,7 +156,7 @@ fn remove_refused_field(instance: &mut Instance, refusal: &str) -> bool {
         let ports = std::mem::take(&mut instance.service.ports);
         // Otherwise the clients of Consul would have no port at all.
         if instance.service.port == 0
-            && let Some(default) = ports.iter().find(|port| port.is_default)
+            && let Some(default) = ports.iter().find(|port| port.is_default).or(ports.first())
         {
             instance.service.port = default.port;
         }
@@ -399,9 +399,9 @@ mod tests {
         assert_eq!(body["Service"]["Ports"], ports);
 
         assert!(!remove_refused_field(&mut instance, "Permission denied"));
-        for (field, left) in
-            [("Ports", decoded(&locality, &Value::Null)), ("Locality", decoded(&Value::Null, &Value::Null))]
-        {
+        for (field, locality_left) in [("Ports", &locality), ("Locality", &Value::Null)] {
+            let mut left = decoded(locality_left, &Value::Null);
+            left.service.port = 5432;
             let refusal = format!("Request decode failed: json: unknown field {field:?}");
             assert!(remove_refused_field(&mut instance, &refusal));
             assert_eq!(instance, left);
@@ -410,17 +410,13 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_without_its_named_ports_gets_the_default_one() {
-        let named = |port, is_default| v1::ServicePort { name: format!("p{port}"), port, is_default };
-        let service =
-            v1::Service { ports: vec![named(80, false), named(90, true)], ..v1::Service::default() };
-        let mut instance = Instance {
-            node: "n".into(),
-            host: v1::NodeDefinition::default(),
-            service,
-            status: v1::Status::Passing,
-        };
-        assert!(remove_refused_field(&mut instance, r#"unknown field "Ports""#));
-        assert_eq!((instance.service.port, instance.service.ports), (90, vec![]));
+    fn a_copy_without_its_named_ports_gets_the_default_one_or_else_the_first() {
+        for (has_default, port) in [(true, 90), (false, 80)] {
+            let ports =
+                json!([{"Name": "web", "Port": 80}, {"Name": "admin", "Port": 90, "Default": has_default}]);
+            let mut instance = decoded(&Value::Null, &ports);
+            assert!(remove_refused_field(&mut instance, r#"unknown field "Ports""#));
+            assert_eq!((instance.service.port, instance.service.ports), (port, vec![]));
+        }
     }
 }
