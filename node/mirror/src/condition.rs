@@ -30,6 +30,8 @@ struct Progress {
     is_synced: bool,
     /// Number of errors since the copies were last up to date.
     failures: u32,
+    /// Last of these errors. The next attempt may meet it again only at the end of a long comparison.
+    last_error: Option<String>,
     notes: Vec<String>,
     /// Time at which the copier last told its condition.
     updated: Instant,
@@ -42,6 +44,7 @@ impl Condition {
             progress: Mutex::new(Progress {
                 is_synced: false,
                 failures: 0,
+                last_error: None,
                 notes: vec![COMPARING.to_owned()],
                 updated: Instant::now(),
             }),
@@ -54,23 +57,28 @@ impl Condition {
         if !progress.is_synced {
             tracing::info!("{}: the copies are up to date", self.subject);
         }
-        *progress = Progress { is_synced: true, failures: 0, notes, updated: Instant::now() };
+        *progress =
+            Progress { is_synced: true, failures: 0, last_error: None, notes, updated: Instant::now() };
     }
 
     /// Records that the copies are up to date, apart from held deletions and what the notes say.
     pub(crate) fn holding(&self, notes: Vec<String>) {
-        *self.progress.lock() = Progress { is_synced: false, failures: 0, notes, updated: Instant::now() };
+        *self.progress.lock() =
+            Progress { is_synced: false, failures: 0, last_error: None, notes, updated: Instant::now() };
     }
 
-    /// Records that a comparison goes on, and that earlier problems are over.
+    /// Records that a comparison goes on. Earlier problems are over, apart from the error that ended the last
+    /// attempt.
     pub(crate) fn comparing(&self) {
-        self.progress.lock().set_behind(COMPARING.to_owned());
+        let mut progress = self.progress.lock();
+        let note = progress.with_last_error(COMPARING);
+        progress.set_behind(note);
     }
 
     /// Records that copies are outdated. A repeated problem is logged once.
     pub(crate) fn behind(&self, problem: String) {
         let mut progress = self.progress.lock();
-        if !progress.notes.contains(&problem) {
+        if !progress.notes.contains(&problem) && progress.last_error.as_ref() != Some(&problem) {
             tracing::warn!("{}: {problem}; trying again", self.subject);
         }
         progress.set_behind(problem);
@@ -78,14 +86,28 @@ impl Condition {
 
     /// Records an error, and waits until the next attempt is due.
     pub(crate) async fn failed(&self, error: Error) {
-        self.behind(error.to_string());
-        let factor = 2_u32.saturating_pow(self.progress.lock().failures);
-        self.progress.lock().failures += 1;
-        sleep(RETRY_FIRST.saturating_mul(factor).min(RETRY_MAX)).await;
+        sleep(self.record_error(error.to_string())).await;
+    }
+
+    /// Returns the pause before the next attempt.
+    fn record_error(&self, error: String) -> Duration {
+        self.behind(error.clone());
+        let mut progress = self.progress.lock();
+        let factor = 2_u32.saturating_pow(progress.failures);
+        progress.failures += 1;
+        progress.last_error = Some(error);
+        RETRY_FIRST.saturating_mul(factor).min(RETRY_MAX)
     }
 }
 
 impl Progress {
+    fn with_last_error(&self, note: &str) -> String {
+        match &self.last_error {
+            Some(error) => format!("{note}; the last attempt failed: {error}"),
+            None => note.to_owned(),
+        }
+    }
+
     fn set_behind(&mut self, note: String) {
         self.is_synced = false;
         self.notes = vec![note];
@@ -99,7 +121,7 @@ pub(crate) fn are_updated_since(conditions: &[&Condition], time: Instant) -> boo
 }
 
 /// Report on all copiers. A silent one is behind, and its notes are left out, because they may not hold any
-/// more.
+/// more. The error that ended its last attempt stays.
 pub(crate) fn report(conditions: &[&Condition], now: Instant) -> v1::MirrorReport {
     let mut synced = true;
     let mut notes = Vec::new();
@@ -107,9 +129,9 @@ pub(crate) fn report(conditions: &[&Condition], now: Instant) -> v1::MirrorRepor
         let progress = progress.lock();
         if now > progress.updated + SILENCE_MAX {
             synced = false;
-            notes.push(format!(
+            notes.push(progress.with_last_error(&format!(
                 "{subject}: not confirmed for more than {SILENCE_MAX:?}: the old registry doesn't answer, or a large copy is under way"
-            ));
+            )));
         } else {
             synced &= progress.is_synced;
             notes.extend(progress.notes.iter().map(|note| format!("{subject}: {note}")));
@@ -151,6 +173,23 @@ mod tests {
                 "services: not confirmed for more than 5s: the old registry doesn't answer, or a large copy is under way"
             ]
         );
+    }
+
+    #[test]
+    fn an_error_is_shown_during_the_next_comparison_until_one_succeeds() {
+        let services = Condition::new("services".into());
+        let notes_after = |silence| report(&[&services], Instant::now() + silence).notes.concat();
+        services.record_error("refused".into());
+        services.comparing();
+        assert_eq!(
+            notes_after(Duration::ZERO),
+            "services: the comparison isn't finished; the last attempt failed: refused"
+        );
+        assert!(notes_after(2 * SILENCE_MAX).ends_with("under way; the last attempt failed: refused"));
+
+        services.synced(Vec::new());
+        services.comparing();
+        assert_eq!(notes_after(Duration::ZERO), "services: the comparison isn't finished");
     }
 
     #[test]
