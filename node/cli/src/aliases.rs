@@ -11,6 +11,8 @@ const COMMANDS: &[(&[&str], &[&str])] = &[
     (&["rm"], &["kv", "delete"]),
     (&["export"], &["kv", "export"]),
     (&["import"], &["kv", "import"]),
+    (&["services", "register"], &["service", "register"]),
+    (&["services", "deregister"], &["service", "deregister"]),
     (&["services"], &["service", "list"]),
     (&["catalog", "services"], &["service", "list"]),
     (&["catalog", "nodes"], &["nodes"]),
@@ -36,6 +38,29 @@ const HINTS: &[(&str, &str)] = &[
     ),
     ("connect", "`spine connect` runs Envoy as a sidecar of the service mesh"),
     ("elect", "elections are in the client library; `spine lock` runs a command under a lock"),
+    ("user", "`spine grant` issues credentials; `etcdctl user` works with Spine, too"),
+    ("role", "a grant carries its own rights: see `spine grant issue`; `etcdctl role` works with Spine, too"),
+    ("intention", "intentions are config entries of the kind service-intentions: see `spine config`"),
+    ("reload", "send SIGHUP to a server or an agent to make it read its files again"),
+    ("maint", "`consul maint` works with Spine: it puts a node or a service into maintenance"),
+    ("monitor", "`consul monitor` works with Spine, too; `spine watch` prints changes of the data"),
+    ("info", "`spine members` shows the state of the servers, and `spine doctor` checks them"),
+    (
+        "operator",
+        "`spine members` lists and removes servers, and transfers leadership; `spine doctor` checks them",
+    ),
+    ("force-leave", "`spine members remove` removes a server permanently"),
+    ("catalog", "`spine service` lists services and their instances, and `spine nodes` lists nodes"),
+    ("keygen", "Spine has no gossip key: TLS protects the traffic between servers; see `spine tls init`"),
+    ("keyring", "Spine has no gossip key: TLS protects the traffic between servers; see `spine tls init`"),
+    ("troubleshoot", "`spine doctor` checks the cluster, and `spine connect` lists the proxies"),
+    ("member", "add a server with `spine join`, and remove one with `spine members remove`"),
+    ("move-leader", "`spine members transfer` transfers leadership to another server"),
+    ("endpoint", "`spine members` shows the state of the servers, and `spine doctor` checks them"),
+    ("alarm", "`spine doctor` checks the cluster; `etcdctl alarm` works with Spine, too"),
+    ("compaction", "servers trim their history by themselves: see the --history options of `spine serve`"),
+    ("defrag", "Spine needs no defragmentation: servers give disk space back by themselves"),
+    ("make-mirror", "`spine mirror etcd` copies the keys of etcd while both run"),
 ];
 
 /// Options that may stand before the command. The flag is true if the option has a value.
@@ -150,9 +175,25 @@ mod tests {
     }
 
     #[test]
+    fn hints_name_commands_that_exist() {
+        assert!(hint("intention").unwrap().contains("`spine config`"));
+        // The program adds the commands that run a server or an agent.
+        let program =
+            Program::command().subcommands(["dev", "serve", "join", "agent"].map(clap::Command::new));
+        for (_, hint) in HINTS {
+            for line in hint.split('`').filter_map(|quoted| quoted.strip_prefix("spine ")) {
+                let found = line.split(' ').try_fold(&program, |command, word| command.find_subcommand(word));
+                assert!(found.is_some(), "{hint}");
+            }
+        }
+    }
+
+    #[test]
     fn command_lines_of_consul_and_etcdctl_are_converted() {
         for (typed, spine) in [
             ("catalog services", "service list"),
+            ("services register web", "service register web"),
+            ("services -o json", "service list -o json"),
             ("catalog nodes -o json", "nodes -o json"),
             ("--endpoints=a:1 get key", "kv get --endpoints=a:1 key"),
             ("--addr a:1 --stale members", "members --addr a:1 --stale"),
