@@ -29,6 +29,8 @@ use super::{
 const PART_BYTES_MAX: usize = 4 << 20;
 /// Limit of servers in a bundle. No cluster has more.
 const SERVERS_MAX: usize = 64;
+/// Start of the only line that a server sends in place of its log, if the caller may not read that.
+const LOG_LEFT_OUT: &str = "The log is left out.";
 
 /// Collect data for a bug report in a file: the members, the findings of `spine doctor`, and for each server
 /// its metrics, configuration, newest log lines, threads and the number of rows in its tables. It contains no
@@ -71,6 +73,15 @@ impl Debug {
             responses.len(),
             bytes.len()
         )?;
+        let without_log = responses.iter().flatten().filter(|response| lacks_log(response));
+        let names: Vec<_> = without_log.map(|response| folder(&response.name)).collect();
+        if !names.is_empty() {
+            writeln!(
+                streams.err,
+                "warning: the log of {} is left out; to include it, use a credential that may read `operator`",
+                names.join(", ")
+            )?;
+        }
         Ok(())
     }
 
@@ -79,6 +90,10 @@ impl Debug {
         server.answer.as_ref().map_err(Clone::clone)?;
         self.connection.client_for(&server.member.grpc_address)?.admin.debug().await
     }
+}
+
+fn lacks_log(response: &v1::DebugResponse) -> bool {
+    matches!(&response.log[..], [line] if line.starts_with(LOG_LEFT_OUT))
 }
 
 /// A file in the bundle.
