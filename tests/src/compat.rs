@@ -1,16 +1,16 @@
 //! Third-party programs, installed by name from their registries, outside of the source tree.
 //!
-//! Each installation is in `$SPINE_CACHE` (or `~/.cache/spine`). Its name has a digest of its lock files and
-//! of the tool's version. So it is made once, and a changed lock file makes a new one. An interrupted
-//! installation is not used.
+//! Each installation is in the [`cache`]. Its name has a digest of its lock files and of the tool's version.
+//! So it is made once, and a changed lock file makes a new one.
 
 use std::{
-    fs::{self, File},
+    fs,
     path::{Path, PathBuf},
     process::{Command, Output},
 };
 
 use sha2::{Digest, Sha256};
+use spine_x::cache;
 
 /// Folder with the lock files of a client, and with the program that tests it.
 pub fn client_folder(client: &str) -> PathBuf {
@@ -102,12 +102,7 @@ pub fn java_class_path(name: &str, client: &Path) -> PathBuf {
 
 /// Program of a package from conda-forge, in one version.
 pub fn conda_program(name: &str, version: &str) -> PathBuf {
-    let directory = installed(name, &[], version, |directory| {
-        let mut create = Command::new("micromamba");
-        create.args(["create", "--yes", "--channel", "conda-forge", "--prefix"]);
-        must(create.arg(directory.join("environment")).arg(format!("{name}={version}")));
-    });
-    directory.join("environment/bin").join(name)
+    cache::conda_program(name, version).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Command that builds `source` (a package or a file) into `program`, with the installed Go toolchain.
@@ -149,30 +144,9 @@ pub fn installed(name: &str, made_from: &[&Path], tool: &str, fill: impl FnOnce(
         digest.update(fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display())));
     }
     let key = &format!("{:x}", digest.finalize())[..16];
-    let cache = cache();
-    fs::create_dir_all(&cache).unwrap_or_else(|error| panic!("{}: {error}", cache.display()));
-    let directory = cache.join(format!("{name}-{key}"));
-
-    // Test programs that start together fill it only once. The lock ends with the file handle, also after a
-    // panic.
-    let lock = File::create(cache.join(format!("{name}-{key}.lock"))).expect("the cache can be written");
-    lock.lock().expect("a fresh lock file can be locked");
-    let complete = directory.join(".complete");
-    if !complete.exists() {
-        if directory.exists() {
-            fs::remove_dir_all(&directory).expect("what was broken off can be removed");
-        }
-        fs::create_dir_all(&directory).expect("the cache can be written");
-        fill(&directory);
-        File::create(&complete).expect("the cache can be written");
-    }
-    directory
-}
-
-fn cache() -> PathBuf {
-    if let Some(directory) = std::env::var_os("SPINE_CACHE") {
-        return PathBuf::from(directory);
-    }
-    let home = std::env::var_os("HOME").expect("HOME or SPINE_CACHE says where installations go");
-    Path::new(&home).join(".cache/spine")
+    let directory = cache::installed(&format!("{name}-{key}"), |directory| {
+        fill(directory);
+        Ok(())
+    });
+    directory.unwrap_or_else(|error| panic!("{name} can't be installed: {error}"))
 }

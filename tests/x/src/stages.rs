@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use spine_x::cargo::cargo;
+use spine_x::{cache, cargo::cargo};
 
 use crate::{debian, install, programs::Suite, run::Stage, workspace::Workspace};
 
@@ -33,10 +33,10 @@ pub(crate) fn check(workspace: &Workspace) -> Vec<Stage> {
 /// Licences, sources and bans of third-party crates. Advisories are left out: they need a database from the
 /// internet.
 pub(crate) fn dependencies(workspace: &Workspace) -> Stage {
-    let environment = workspace.target.join("x/deny");
     let root = workspace.root.clone();
     Stage::prepared("cargo deny", move || {
-        let mut deny = Command::new(install::from_conda_forge(&environment, "cargo-deny")?);
+        let program = cache::conda_program("cargo-deny", "0.19.0").map_err(|error| error.to_string())?;
+        let mut deny = Command::new(program);
         deny.args(["--locked", "check", "licenses", "sources", "bans"]).current_dir(root);
         Ok(deny)
     })
