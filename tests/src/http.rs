@@ -11,9 +11,14 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builder of a client that uses no proxy.
 pub fn builder() -> ClientBuilder {
-    // Without a provider reqwest panics, even for plain HTTP. An error means that one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    install_tls_provider();
     Client::builder().no_proxy()
+}
+
+/// Installs the TLS provider of this process. Without one reqwest panics, even for plain HTTP.
+pub fn install_tls_provider() {
+    // An error means that one is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
 /// Response to `GET url`; `None` if there is none.

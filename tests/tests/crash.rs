@@ -28,6 +28,7 @@ use spine_testbed::ext4::Ext4;
 use spine_tests::{
     crash::{WriterProgress, WrongNumber, key},
     disk::Rng,
+    http,
     namespace::sealed,
     rounds::rounds,
     server::Server,
@@ -476,11 +477,8 @@ impl ServerRun {
         let mut server = Server::new(data.ancestors().nth(2).unwrap(), "n1");
         server.set_data_dir(data);
         server.start(&["serve", "--log-engine", engine]);
-        // The client requires a TLS provider even if nothing is encrypted. A second installation has no
-        // effect.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         // Each run has a client of its own, because the client's connections end with the server.
-        let client = Client::builder().timeout(PATIENCE).no_proxy().build().unwrap();
+        let client = http::builder().timeout(PATIENCE).build().unwrap();
         Self { server, client, flushes, strace: None }
     }
 

@@ -11,7 +11,7 @@ use reqwest::{
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Failure, member_key, members};
+use super::{Failure, http_builder, member_key, members};
 use crate::history::{Call, Response, Row};
 
 /// Time for a blocking query beyond its wait: for the random part of the wait, up to a sixteenth, and for the
@@ -28,18 +28,11 @@ pub struct Consul {
 
 impl Consul {
     pub(crate) fn new(address: SocketAddr, deadline: Duration, secret: Option<&str>) -> Self {
-        // The library needs a crypto provider even if no request is encrypted. A second installation changes
-        // nothing.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let secret = secret.map(|secret| HeaderValue::from_str(secret).expect("credentials are ASCII"));
         let headers = secret.map(|secret| (HeaderName::from_static("x-consul-token"), secret));
-        let http = Client::builder()
+        let http = http_builder()
             .default_headers(headers.into_iter().collect())
             .connect_timeout(Duration::from_secs(1))
-            .no_proxy()
-            // A run creates hundreds of clients. Each would read all certificates of the system, and delay
-            // the faults.
-            .tls_certs_only([])
             .build()
             .expect("a client without special settings can be built");
         Self { http, base: format!("http://{address}/v1"), deadline }

@@ -146,6 +146,15 @@ impl Call {
     }
 }
 
+/// Returns the builder of a client for plain HTTP that uses no proxy.
+pub(crate) fn http_builder() -> reqwest::ClientBuilder {
+    // Without a provider reqwest panics, even for plain HTTP. An error means that one is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    // A run creates hundreds of clients. Each would read all certificates of the system, and delay the
+    // faults.
+    reqwest::Client::builder().no_proxy().tls_certs_only([])
+}
+
 /// Returns the key that stores a member of a set.
 fn member_key(set: &str, member: u64) -> String {
     format!("{set}{member:08}")

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::instance::Instance;
 use crate::{
-    client::{Failure, NodeClient},
+    client::{Failure, NodeClient, http_builder},
     db,
     endpoint::Endpoints,
     history::Response,
@@ -45,9 +45,7 @@ impl Sidecars {
     /// Envoy is missing, or the mesh doesn't work in time.
     pub async fn start(endpoints: &Endpoints, directory: &Path) -> io::Result<Self> {
         let servers: Vec<_> = endpoints.nodes.iter().map(NodeClient::new).collect();
-        // Without a provider reqwest panics, even for plain HTTP.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let http = reqwest::Client::builder().no_proxy().timeout(ANSWERED_WITHIN).build();
+        let http = http_builder().timeout(ANSWERED_WITHIN).build();
         let mut sidecars = Self {
             callers: Vec::new(),
             instances: Vec::new(),

@@ -9,7 +9,7 @@ use std::{
 
 use reqwest::blocking::{Client, ClientBuilder};
 use serde_json::Value;
-use spine_tests::wait::until_true;
+use spine_tests::{http, wait::until_true};
 
 use crate::mesh::WITHIN;
 
@@ -26,8 +26,7 @@ pub(crate) struct Caller {
 }
 
 pub(crate) fn client() -> ClientBuilder {
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    Client::builder().no_proxy().http1_only().timeout(WITHIN)
+    http::builder().http1_only().timeout(WITHIN)
 }
 
 impl Caller {
