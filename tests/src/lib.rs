@@ -1,6 +1,6 @@
 //! Code that several tests share.
 //!
-//! - [`spine_process`] runs the binary `spine`, [`server`] one server with any arguments, [`cluster`] the
+//! - [`spine_process`] runs `spine dev`, [`server`] one server with any arguments, [`cluster`] the
 //!   servers of one cluster. All of them are built on [`spine_testbed`], which also has disks whose power can
 //!   be cut.
 //! - [`writers`] write to a cluster, and check afterwards that nothing is lost.

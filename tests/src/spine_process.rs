@@ -1,7 +1,6 @@
 //! The binary `spine` as a process under test. It uses free ports, and is stopped by its process id.
 
 use std::{
-    ffi::OsStr,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     ops::Range,
     path::{Path, PathBuf},
@@ -10,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use spine_testbed::process::Process;
+use spine_testbed::{process::Process, server};
 use tempfile::TempDir;
 
 use crate::http;
@@ -18,11 +17,15 @@ use crate::http;
 /// Time limit for a start on a loaded machine.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// A running `spine`. Dropping it kills the process.
+/// A running `spine dev`. Dropping it kills the process.
+///
+/// Unlike a [`crate::server::Server`], it gets no name, data directory or governance unless the test passes
+/// them, so that clients meet the defaults of a development server.
 #[derive(Debug)]
 pub struct SpineProcess {
     _process: Process,
     http: SocketAddr,
+    grpc: SocketAddr,
     _place: TempDir,
 }
 
@@ -40,38 +43,37 @@ impl SpineProcess {
 
     /// The same, with further command-line options.
     pub fn dev_with(options: &[&str]) -> Self {
-        let http = free_address();
-        let (http_address, grpc) = (http.to_string(), free_address().to_string());
-        let listeners = ["--http-addr", &http_address, "--grpc-addr", &grpc];
-        let arguments = ["dev"].iter().chain(&listeners).chain(options);
-        Self::start(arguments, http)
-    }
-
-    /// Starts `spine` with any arguments that make it serve Consul's HTTP API on `http`, and waits until it
-    /// is ready.
-    pub fn start<A: AsRef<OsStr>>(arguments: impl IntoIterator<Item = A>, http: SocketAddr) -> Self {
-        Self::start_in([], arguments, http)
+        Self::dev_in(&[], options)
     }
 
     /// The same, with additional environment variables.
-    pub fn start_in<A: AsRef<OsStr>>(
-        environment: impl IntoIterator<Item = (&'static str, String)>,
-        arguments: impl IntoIterator<Item = A>,
-        http: SocketAddr,
-    ) -> Self {
+    pub fn dev_in(environment: &[(&str, String)], options: &[&str]) -> Self {
+        let [http, grpc] = [free_address(), free_address()];
+        let mut command = Command::new(binary());
+        command.args(["dev", "--http-addr", &http.to_string(), "--grpc-addr", &grpc.to_string()]);
+        Self::start(command.args(options).envs(environment.iter().cloned()), http, grpc)
+    }
+
+    /// Starts `spine dev` without any option. It takes the default ports, so the test needs a network
+    /// namespace of its own.
+    pub fn dev_on_default_ports() -> Self {
+        let [http, grpc] = [8500, 8502].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        Self::start(Command::new(binary()).arg("dev"), http, grpc)
+    }
+
+    fn start(command: &mut Command, http: SocketAddr, grpc: SocketAddr) -> Self {
         let place = tempfile::tempdir().expect("a temporary directory for a process under test");
         let mut process = Process::new("spine", place.path().join("spine.log"));
-        let mut command = Command::new(binary());
-        command.args(arguments).envs(environment).current_dir(place.path());
-        process.start(&mut command).expect("the binary under test starts");
-        let leader = format!("http://{http}/v1/status/leader");
-        let has_leader = || {
-            http::get_json(&leader).is_some_and(|leader| leader.as_str().is_some_and(|name| !name.is_empty()))
-        };
-        if let Err(error) = process.await_ready(READY_WITHIN, has_leader) {
+        process.start(command.current_dir(place.path())).expect("the binary under test starts");
+        if let Err(error) = process.await_ready(READY_WITHIN, || server::is_ready(http, http::TIMEOUT)) {
             panic!("{error}");
         }
-        Self { _process: process, http, _place: place }
+        Self { _process: process, http, grpc, _place: place }
+    }
+
+    /// Address of the native API.
+    pub fn grpc_addr(&self) -> SocketAddr {
+        self.grpc
     }
 
     /// Address of Consul's HTTP API.

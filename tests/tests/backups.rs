@@ -58,10 +58,6 @@ fn a_server_writes_its_backups_to_a_bucket() {
     let made = http::put(&moto.url("backups"), "").expect("moto answers");
     assert!(made.status().is_success(), "{made:?}");
 
-    let address = free_address();
-    let (own_http, own_grpc) = (address.to_string(), free_address().to_string());
-    let arguments = ["dev", "--http-addr", &own_http, "--grpc-addr", &own_grpc];
-    let arguments = arguments.into_iter().chain(["--backup-to", "s3://backups/of/spine/"]);
     let environment = [
         ("AWS_ENDPOINT_URL", moto.url("")),
         ("AWS_ALLOW_HTTP", "true".to_owned()),
@@ -69,9 +65,9 @@ fn a_server_writes_its_backups_to_a_bucket() {
         ("AWS_ACCESS_KEY_ID", "nobody".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "nothing".to_owned()),
     ];
-    let _spine = SpineProcess::start_in(environment, arguments, address);
+    let spine = SpineProcess::dev_in(&environment, &["--backup-to", "s3://backups/of/spine/"]);
     wait::until_true("a backup was written and read back", PATIENCE, || {
-        http::metric(address, "spine_backup_age_seconds").is_some_and(f64::is_finite)
+        http::metric(spine.http_addr(), "spine_backup_age_seconds").is_some_and(f64::is_finite)
     });
     let listed = moto.get("backups?list-type=2&prefix=of/spine/spine-");
     let listed = String::from_utf8(listed.expect("moto answers")).expect("XML is text");

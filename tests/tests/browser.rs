@@ -6,17 +6,14 @@ use std::{path::Path, process::Command};
 
 use spine_tests::{
     compat,
-    spine_process::{SpineProcess, binary, free_address},
+    spine_process::{SpineProcess, binary},
 };
 
 #[test]
 fn an_operator_uses_every_page() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/browser");
-    let (http, grpc, files) = (free_address(), free_address(), tempfile::tempdir().unwrap());
-    let server = SpineProcess::start(
-        format!("dev --name n1 --http-addr {http} --grpc-addr {grpc} --dns-addr off").split(' '),
-        http,
-    );
+    let files = tempfile::tempdir().unwrap();
+    let server = SpineProcess::dev_with(&["--name", "n1", "--dns-addr", "off"]);
     compat::must(
         Command::new("node")
             .arg(source.join("page.test.js"))
@@ -24,7 +21,7 @@ fn an_operator_uses_every_page() {
             .env("NODE_PATH", compat::node_modules("browser", &source))
             .env("SPINE_BIN", binary())
             .env("SPINE_URL", server.url(""))
-            .env("SPINE_GRPC", grpc.to_string())
+            .env("SPINE_GRPC", server.grpc_addr().to_string())
             .env("SCREENSHOTS", Path::new(env!("CARGO_TARGET_TMPDIR")).join("screenshots")),
     );
 }

@@ -291,11 +291,9 @@ fn haproxy_follows_places() {
 #[test]
 fn nginx_follows_addresses() {
     namespace::sealed("nginx_follows_addresses", || {
-        let (http, address) = (free_address(), free_address());
-        let (own_http, own_grpc) = (http.to_string(), free_address().to_string());
+        let address = free_address();
         // nginx takes 512 bytes in a datagram. It is told to ask for the rest over TCP.
-        let arguments = ["dev", "--http-addr", &own_http, "--grpc-addr", &own_grpc, "--dns-truncate"];
-        let server = SpineProcess::start(arguments, http);
+        let server = SpineProcess::dev_with(&["--dns-truncate"]);
         let place = tempfile::tempdir().expect("a temporary directory");
         let configuration = format!(
             "daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}\n\

@@ -440,7 +440,7 @@ fn within_three_sigma(step: &Value) {
 /// instead of a container, the binary under test runs without further arguments.
 fn registry(session: &ReaderSession) -> SpineProcess {
     namespace::hosts(&["sys"], session.place());
-    SpineProcess::start(["dev"], SocketAddr::from((Ipv4Addr::LOCALHOST, 8500)))
+    SpineProcess::dev_on_default_ports()
 }
 
 fn is_listed(registry: &SpineProcess, service: &str) -> bool {

@@ -7,53 +7,64 @@
 )]
 
 use std::{
-    fs,
-    io::{BufRead, BufReader, Read, Write},
-    net::TcpStream,
-    os::unix::net::UnixDatagram,
-    path::Path,
-    process::{Child, Command, Stdio},
+    fs, io::Write, net::TcpStream, os::unix::net::UnixDatagram, path::Path, process::Command, time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use spine_testbed::{
+    process::{Process, Signal},
+    wait,
+};
 
-/// Server process, which is killed if the test ends first.
-struct Server(Child);
+/// Time limit for a line of output or an orderly stop, on a loaded machine.
+const PATIENCE: Duration = Duration::from_mins(2);
+
+/// Server with the command line of the test, on ports that the system chooses. Its output is read in order.
+struct Server {
+    process: Process,
+    /// Number of lines of the standard output that were read.
+    out_read: usize,
+    /// The same for the standard error.
+    err_read: usize,
+}
 
 impl Server {
     fn start(directory: &Path, words: &[&str], variables: &[(&str, &str)]) -> Self {
-        let child = Command::new(env!("CARGO_BIN_EXE_spine"))
+        let mut process = Process::new("a", directory.join("out.log"));
+        process.keep_errors_apart(directory.join("err.log"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
+        command
             .args(words)
             .args(["--name", "a", "--http-addr", "127.0.0.1:0", "--grpc-addr", "127.0.0.1:0"])
             .current_dir(directory)
-            .envs(variables.iter().copied())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn();
-        Self(child.unwrap())
+            .envs(variables.iter().copied());
+        process.start(&mut command).unwrap();
+        Self { process, out_read: 0, err_read: 0 }
     }
 
     fn signal(&self, signal: Signal) {
-        let id = i32::try_from(self.0.id()).unwrap();
-        kill_process(Pid::from_raw(id).unwrap(), signal).unwrap();
+        self.process.signal(signal).unwrap();
+    }
+
+    /// Waits for the next line of the standard output that contains `wanted`.
+    fn out_line(&mut self, wanted: &str) -> String {
+        next_line(|| self.process.output(), &mut self.out_read, wanted)
+    }
+
+    /// The same for the standard error.
+    fn err_line(&mut self, wanted: &str) -> String {
+        next_line(|| self.process.error_output(), &mut self.err_read, wanted)
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Reads until a line contains `wanted`, and returns it. Panics if the stream ends before.
-fn line_with(stream: &mut impl BufRead, wanted: &str) -> String {
-    let mut line = String::new();
-    while !line.contains(wanted) {
-        line.clear();
-        assert!(stream.read_line(&mut line).unwrap() > 0, "{wanted:?} is not said");
-    }
-    line
+fn next_line(output: impl Fn() -> String, read: &mut usize, wanted: &str) -> String {
+    let found = wait::until(PATIENCE, || {
+        let output = output();
+        let mut lines = output.split_inclusive('\n').enumerate().skip(*read);
+        let (at, line) = lines.find(|(_, line)| line.ends_with('\n') && line.contains(wanted))?;
+        *read = at + 1;
+        Some(line.to_owned())
+    });
+    found.unwrap_or_else(|| panic!("{wanted:?} is not said"))
 }
 
 #[test]
@@ -67,34 +78,29 @@ fn a_hangup_reads_the_settings_again_and_ends_nothing() {
         // Compose files pass variables that aren't set as empty ones.
         &[("SPINE_JOIN", ""), ("SPINE_REPLACE", " "), ("RUST_LOG", "")],
     );
-    let mut out = BufReader::new(server.0.stdout.take().unwrap());
-    let mut err = BufReader::new(server.0.stderr.take().unwrap());
-    let http = line_with(&mut out, "Consul HTTP API");
+    let http = server.out_line("Consul HTTP API");
     let address = http.split("http://").nth(1).unwrap().split('/').next().unwrap();
 
     fs::write(&file, "log-level = \"debug\"\n").unwrap();
     server.signal(Signal::HUP);
-    line_with(&mut err, "were read again");
+    server.err_line("were read again");
     let mut stranger = TcpStream::connect(address).unwrap();
     stranger.write_all(b"no request\r\n\r\n").unwrap();
-    line_with(&mut err, "a connection ended");
+    server.err_line("a connection ended");
 
     fs::write(&file, "log-level = \"loud\"\n").unwrap();
     server.signal(Signal::HUP);
-    assert!(line_with(&mut err, "what was there stays").contains("spine.toml"));
+    assert!(server.err_line("what was there stays").contains("spine.toml"));
     server.signal(Signal::TERM);
-    let mut rest = String::new();
-    err.read_to_string(&mut rest).unwrap();
-    assert!(rest.contains("stopping"), "{rest}");
-    assert!(server.0.wait().unwrap().success());
+    server.err_line("stopping");
+    assert!(server.process.await_end(PATIENCE).unwrap().unwrap().success());
 }
 
 #[test]
 fn the_ca_of_a_development_server_works_without_options() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = Server::start(directory.path(), &["dev"], &[]);
-    let mut out = BufReader::new(server.0.stdout.take().unwrap());
-    let grpc = line_with(&mut out, "gRPC");
+    let grpc = server.out_line("gRPC");
     let address = grpc.split_whitespace().find(|word| word.contains("127.0.0.1:")).unwrap();
     let ca = |words: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
@@ -155,10 +161,8 @@ fn data_in_a_directory_named_tilde_is_gone_on_with() {
     fs::create_dir_all(directory.path().join("~/data")).unwrap();
     let words = ["serve", "--governance", "open", "--data-dir", "~/data"];
     let mut server = Server::start(directory.path(), &words, &[]);
-    let mut err = BufReader::new(server.0.stderr.take().unwrap());
-    assert!(line_with(&mut err, "--data-dir").contains("home directory"));
-    let mut out = BufReader::new(server.0.stdout.take().unwrap());
-    line_with(&mut out, "ready");
+    assert!(server.err_line("--data-dir").contains("home directory"));
+    server.out_line("ready");
     assert!(directory.path().join("~/data/checkpoint").exists());
 }
 
@@ -166,8 +170,7 @@ fn data_in_a_directory_named_tilde_is_gone_on_with() {
 fn bash_completes_commands_and_the_names_of_the_running_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = Server::start(directory.path(), &["dev"], &[]);
-    let mut out = BufReader::new(server.0.stdout.take().unwrap());
-    let grpc = line_with(&mut out, "native gRPC");
+    let grpc = server.out_line("native gRPC");
     let address = grpc.split_whitespace().last().unwrap();
     let script = r#"
         source <(spine completion bash)

@@ -107,7 +107,7 @@ fn registrations(
     add("requests/s, a server that only reads them", most.rate());
 
     let place = tempfile::tempdir()?;
-    let server = runtime.block_on(Server::start(binary, place.path()))?;
+    let server = Server::start(binary, place.path())?;
     let before = server.usage()?.cpu_seconds;
     let registered = runtime.block_on(register(server.http, connections, plan))?;
     let spent = server.usage()?.cpu_seconds - before;
@@ -116,7 +116,7 @@ fn registrations(
     add("registration p50, ms", registered.percentile_ms(50));
     add("registration p99, ms", registered.percentile_ms(99));
     add("server CPU per registration, us", spent * 1e6 / registered.count());
-    runtime.block_on(server.terminate())
+    server.terminate()
 }
 
 /// Registers new instances. Each connection sends the next registration when the last one is answered.

@@ -125,8 +125,7 @@ fn main() -> BenchResult {
             other => return Err(format!("{other:?} is not understood; usage: bench {USAGE}").into()),
         }
     }
-    let provider = rustls::crypto::ring::default_provider();
-    provider.install_default().map_err(|_| "a TLS provider is already installed")?;
+    spine_tests::http::install_tls_provider();
     match what {
         Some("--puts") => {
             use puts::PutsPlan;
@@ -192,7 +191,7 @@ async fn measure_all(plan: &Plan) -> BenchResult {
 /// One run on a new data directory.
 async fn measure(plan: &Plan, binary: &std::path::Path, table: &mut Table) -> BenchResult {
     let place = tempfile::tempdir()?;
-    let mut server = Server::start(binary, place.path()).await?;
+    let mut server = Server::start(binary, place.path())?;
     table.add("first start to ready, ms", server.ready_ms());
 
     let keys = Keys { count: plan.keys, value_bytes: plan.value_bytes, writers: plan.writers };
@@ -222,16 +221,16 @@ async fn measure(plan: &Plan, binary: &std::path::Path, table: &mut Table) -> Be
         (after.cpu_seconds - before.cpu_seconds) * 100.0 / beats.seconds,
     );
 
-    server.terminate().await?;
-    server = Server::start(binary, place.path()).await?;
+    server.terminate()?;
+    server = Server::start(binary, place.path())?;
     table.add("restart after SIGTERM to ready, ms", server.ready_ms());
     table.add("memory after restart, MiB", server.usage()?.rss_mib);
-    server.kill().await?;
-    server = Server::start(binary, place.path()).await?;
+    server.kill()?;
+    server = Server::start(binary, place.path())?;
     table.add("restart after kill -9 to ready, ms", server.ready_ms());
     let found = keys.count(&server.grpc).await?;
     if found != plan.keys as u64 {
         return Err(format!("{found} keys of {} after the restarts", plan.keys).into());
     }
-    server.terminate().await
+    server.terminate()
 }

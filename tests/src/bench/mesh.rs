@@ -86,7 +86,7 @@ async fn run(plan: &Plan, binary: &Path, table: &mut Table) -> BenchResult {
     let (place, mut key) = (tempfile::tempdir()?, tempfile::NamedTempFile::new()?);
     key.write_all(&[7; 32])?;
     let sealing = ["--seal-key".as_ref(), key.path().as_os_str()];
-    let server = Server::start_with(binary, place.path(), &sealing).await?;
+    let server = Server::start_with(binary, place.path(), &sealing)?;
     fill_catalog(plan, &server).await?;
     // The allocator returns what the registrations have used.
     sleep(plan.idle / 2).await;
@@ -119,7 +119,7 @@ async fn run(plan: &Plan, binary: &Path, table: &mut Table) -> BenchResult {
         change_endpoint(plan, service, &server, &mut proxies, table).await?;
     }
     drop(proxies);
-    server.terminate().await
+    server.terminate()
 }
 
 async fn fill_catalog(plan: &Plan, server: &Server) -> BenchResult {

@@ -4,16 +4,19 @@ use std::{
     ffi::OsStr,
     net::SocketAddr,
     path::Path,
-    process::Stdio,
+    process::Command,
     time::{Duration, Instant},
 };
 
-use spine_testbed::server::ServerSettings;
+use spine_testbed::{
+    process::Signal,
+    server::{self, ServerSettings},
+};
 use spine_tests::{
     cluster::{Cluster, SERVERS},
     spine_process::free_address,
 };
-use tokio::process::{Child, Command};
+use tempfile::TempDir;
 
 use crate::BenchResult;
 
@@ -21,12 +24,14 @@ const READY_WITHIN: Duration = Duration::from_mins(1);
 const STOPPED_WITHIN: Duration = Duration::from_mins(1);
 
 pub(crate) struct Server {
-    child: Child,
+    inner: server::Server,
     /// Address of the native API.
     pub(crate) grpc: String,
     /// Address of Consul's API.
     pub(crate) http: SocketAddr,
     ready: Duration,
+    /// Directory of its output, which stays out of the data directory.
+    _logs: TempDir,
 }
 
 /// Processor time and memory that a process has used so far.
@@ -39,40 +44,20 @@ pub(crate) struct Usage {
 
 impl Server {
     /// Starts a server on a data directory, and waits until it is ready.
-    pub(crate) async fn start(binary: &Path, data: &Path) -> BenchResult<Self> {
-        Self::start_with(binary, data, &[]).await
+    pub(crate) fn start(binary: &Path, data: &Path) -> BenchResult<Self> {
+        Self::start_with(binary, data, &[])
     }
 
     /// The same, with further arguments.
-    pub(crate) async fn start_with(binary: &Path, data: &Path, arguments: &[&OsStr]) -> BenchResult<Self> {
+    pub(crate) fn start_with(binary: &Path, data: &Path, arguments: &[&OsStr]) -> BenchResult<Self> {
         let [http, grpc] = [free_address(), free_address()];
+        let logs = TempDir::new()?;
+        let settings = ServerSettings::new("bench", data, http, grpc);
+        let mut inner = server::Server::new(settings, logs.path().join("bench.log"));
         let began = Instant::now();
-        let child = Command::new(binary)
-            .arg("serve")
-            .args(ServerSettings::new("bench", data, http, grpc).arguments())
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()?;
-        let mut server = Self { child, grpc: grpc.to_string(), http, ready: Duration::ZERO };
-        server.await_ready(&format!("http://{http}/readyz"), began).await?;
-        Ok(server)
-    }
-
-    async fn await_ready(&mut self, url: &str, began: Instant) -> BenchResult {
-        let client = reqwest::Client::new();
-        while began.elapsed() < READY_WITHIN {
-            if let Some(status) = self.child.try_wait()? {
-                return Err(format!("the node ended with {status}").into());
-            }
-            if client.get(url).send().await.is_ok_and(|answer| answer.status().is_success()) {
-                self.ready = began.elapsed();
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        Err(format!("not ready within {READY_WITHIN:?}").into())
+        inner.start(Command::new(binary).arg("serve").args(arguments))?;
+        inner.await_ready(READY_WITHIN, READY_WITHIN)?;
+        Ok(Self { inner, grpc: grpc.to_string(), http, ready: began.elapsed(), _logs: logs })
     }
 
     /// Time from the start of the process to its first successful response from `/readyz`.
@@ -82,24 +67,23 @@ impl Server {
 
     /// Processor time and memory that it has used so far.
     pub(crate) fn usage(&self) -> BenchResult<Usage> {
-        Usage::of(self.child.id().ok_or("the node has ended")?)
+        Usage::of(self.inner.process.id().ok_or("the node has ended")?)
     }
 
     /// Sends SIGTERM, and waits for the end of the process.
-    pub(crate) async fn terminate(self) -> BenchResult {
-        self.end(rustix::process::Signal::TERM).await
+    pub(crate) fn terminate(self) -> BenchResult {
+        self.end(Signal::TERM)
     }
 
     /// Sends SIGKILL, and waits for the end of the process.
-    pub(crate) async fn kill(self) -> BenchResult {
-        self.end(rustix::process::Signal::KILL).await
+    pub(crate) fn kill(self) -> BenchResult {
+        self.end(Signal::KILL)
     }
 
-    async fn end(mut self, signal: rustix::process::Signal) -> BenchResult {
-        let id = self.child.id().ok_or("the node has ended")?;
-        let id = rustix::process::Pid::from_raw(i32::try_from(id)?).ok_or("no process id")?;
-        rustix::process::kill_process(id, signal)?;
-        tokio::time::timeout(STOPPED_WITHIN, self.child.wait()).await??;
+    fn end(mut self, signal: Signal) -> BenchResult {
+        self.inner.process.signal(signal)?;
+        let ended = self.inner.process.await_end(STOPPED_WITHIN)?;
+        ended.ok_or_else(|| format!("the node doesn't end within {STOPPED_WITHIN:?}"))?;
         Ok(())
     }
 }

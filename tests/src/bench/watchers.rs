@@ -67,7 +67,7 @@ impl Plan {
 pub(crate) fn measure(plan: &Plan, binary: &Path) -> BenchResult {
     raise_open_files();
     let (place, runtime) = (tempfile::tempdir()?, Runtime::new()?);
-    let server = runtime.block_on(Server::start(binary, place.path()))?;
+    let server = Server::start(binary, place.path())?;
     let mut table = Table::default();
     fill(plan, &runtime, server.http)?;
 
@@ -102,7 +102,7 @@ pub(crate) fn measure(plan: &Plan, binary: &Path) -> BenchResult {
         plan.instances, plan.nodes, plan.clients, plan.change_every
     );
     drop(watchers);
-    runtime.block_on(server.terminate())
+    server.terminate()
 }
 
 fn add(table: &mut Table, name: &str, registrations: &Figures) {

@@ -25,6 +25,8 @@ const LAST_LINES: usize = 60;
 pub struct Process {
     name: String,
     log: PathBuf,
+    /// File for the standard error, if that is kept apart from `log`.
+    error_log: Option<PathBuf>,
     child: Option<Child>,
 }
 
@@ -32,7 +34,12 @@ impl Process {
     /// Creates a program without starting it. `name` appears in messages, and `log` is the file for its
     /// output.
     pub fn new(name: &str, log: PathBuf) -> Self {
-        Self { name: name.to_owned(), log, child: None }
+        Self { name: name.to_owned(), log, error_log: None, child: None }
+    }
+
+    /// Sends the standard error of the following runs to a file of its own, for [`Self::error_output`].
+    pub fn keep_errors_apart(&mut self, error_log: PathBuf) {
+        self.error_log = Some(error_log);
     }
 
     /// Starts the program with this command.
@@ -43,9 +50,11 @@ impl Process {
         if self.child.is_some() {
             return Err(io::Error::other(format!("{} runs already", self.name)));
         }
-        let mut log = File::options().create(true).append(true).open(&self.log)?;
+        let append = |path: &Path| File::options().create(true).append(true).open(path);
+        let mut log = append(&self.log)?;
         writeln!(log, "--- {} is started", self.name)?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let errors = self.error_log.as_deref().map_or_else(|| log.try_clone(), append)?;
+        command.stdin(Stdio::null()).stdout(log).stderr(errors);
         self.child = Some(command.spawn()?);
         Ok(())
     }
@@ -65,7 +74,7 @@ impl Process {
         mut is_ready: impl FnMut() -> bool,
     ) -> io::Result<Duration> {
         let start = Instant::now();
-        let ready = wait::until(within, || match self.await_end(Duration::ZERO) {
+        let ready = wait::until_precisely(within, || match self.await_end(Duration::ZERO) {
             Ok(None) => is_ready().then(|| Ok(start.elapsed())),
             Ok(Some(status)) => Some(Err(format!("ended with {status}"))),
             Err(error) => Some(Err(error.to_string())),
@@ -139,13 +148,17 @@ impl Process {
 
     /// Output of all runs.
     pub fn output(&self) -> String {
-        let output = fs::read(&self.log).unwrap_or_default();
-        String::from_utf8_lossy(&output).into_owned()
+        text_of(&self.log)
+    }
+
+    /// Standard error of all runs. It is empty unless it is [kept apart](Self::keep_errors_apart).
+    pub fn error_output(&self) -> String {
+        self.error_log.as_deref().map(text_of).unwrap_or_default()
     }
 
     /// Last lines of the output.
     pub fn last_output(&self) -> String {
-        let output = self.output();
+        let output = self.output() + &self.error_output();
         let lines: Vec<&str> = output.lines().collect();
         lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
     }
@@ -158,6 +171,10 @@ impl Drop for Process {
             let _ = writeln!(io::stderr(), "---- {} ----\n{}", self.name, self.last_output());
         }
     }
+}
+
+fn text_of(log: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()
 }
 
 /// Command for a program whose flushes do nothing, because strace answers them in place of the kernel: a

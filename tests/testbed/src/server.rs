@@ -75,8 +75,7 @@ impl Server {
     /// The errors of [`Process::await_ready`].
     pub fn await_ready(&mut self, within: Duration, timeout: Duration) -> io::Result<Duration> {
         let address = self.settings.http;
-        let is_ready = || http::get(address, "/readyz", timeout).is_ok_and(|answer| answer.is_success());
-        self.process.await_ready(within, is_ready)
+        self.process.await_ready(within, || is_ready(address, timeout))
     }
 
     /// Removes the data of a stopped server.
@@ -129,6 +128,11 @@ impl ServerSettings {
         }
         options.into_iter().flat_map(|(flag, value)| [flag.into(), value]).collect()
     }
+}
+
+/// Returns whether `/readyz` of the server at `address` succeeds within `timeout`.
+pub fn is_ready(address: SocketAddr, timeout: Duration) -> bool {
+    http::get(address, "/readyz", timeout).is_ok_and(|answer| answer.is_success())
 }
 
 /// List for `--initial-cluster`, from the name and the peer address of each server.

@@ -5,19 +5,28 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Pause between two checks of the condition.
+/// Longest pause between two checks of the condition.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Calls `condition` until it returns a value. Returns `None` if `within` has passed. The condition is
 /// checked at least once.
-pub fn until<T>(within: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn until<T>(within: Duration, condition: impl FnMut() -> Option<T>) -> Option<T> {
+    poll(within, PAUSE, condition)
+}
+
+/// Like [`until`], for a wait whose duration is measured. The pauses add at most 2 ms or 2 % to it.
+pub(crate) fn until_precisely<T>(within: Duration, condition: impl FnMut() -> Option<T>) -> Option<T> {
+    poll(within, Duration::from_millis(2), condition)
+}
+
+fn poll<T>(within: Duration, first_pause: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
         let value = condition();
         if value.is_some() || start.elapsed() >= within {
             return value;
         }
-        thread::sleep(PAUSE);
+        thread::sleep((start.elapsed() / 50).clamp(first_pause, PAUSE));
     }
 }
 

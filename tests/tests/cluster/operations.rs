@@ -137,33 +137,15 @@ fn a_bundle_holds_what_a_report_needs_and_no_secret() {
     let seal = data.join("seal");
     fs::write(&seal, "seal-19bb-0123456789-0123456789!").unwrap();
     fs::set_permissions(&seal, fs::Permissions::from_mode(0o600)).unwrap();
-    let [http, grpc, peer] = std::array::from_fn(|_| spine_process::free_address());
-    let seal = seal.to_str().unwrap().to_owned();
-    let dir = data.join("data").to_str().unwrap().to_owned();
-    let arguments = [
-        "serve",
-        "--governance",
-        "open",
-        "--name",
-        "n1",
-        "--http-addr",
-        &http.to_string(),
-        "--grpc-addr",
-        &grpc.to_string(),
-        "--peer-addr",
-        &peer.to_string(),
-        "--data-dir",
-        &dir,
-        "--ca-seal-key",
-        &seal,
-    ]
-    .map(str::to_owned);
-    let _server = spine_process::SpineProcess::start(arguments, http);
+    let mut server = Server::new(&data, "n1");
+    let peer = server.peer;
+    server.start(&["serve", "--peer-addr", &peer.to_string(), "--ca-seal-key", seal.to_str().unwrap()]);
+    server.await_ready();
     // The log of a server that joins is in the bundle as well.
     let mut other = Server::new(&data, "n2");
     other.join(peer, &[]);
     other.await_ready();
-    let address = grpc.to_string();
+    let address = server.grpc.to_string();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let client = Client::builder(&address).token("token-4d1f").build().unwrap();
@@ -177,6 +159,7 @@ fn a_bundle_holds_what_a_report_needs_and_no_secret() {
     let made =
         spine(&["debug", "--addr", &address, "-f", file]).env("SPINE_TOKEN", "token-4d1f").output().unwrap();
     assert!(made.status.success(), "{}", text(&made.stderr));
+    assert!(!text(&made.stderr).contains("left out"), "{}", text(&made.stderr));
     let again = run(&["debug", "--addr", &address, "-f", file]);
     assert_eq!(again.status.code(), Some(1), "what is there is not written over");
 
@@ -209,6 +192,17 @@ fn a_bundle_holds_what_a_report_needs_and_no_secret() {
     }
 }
 
+#[test]
+fn a_bundle_without_the_log_says_so_on_standard_error() {
+    let place = tempfile::tempdir().unwrap();
+    let server = spine_process::SpineProcess::dev_with(&["--name", "n1", "--governance", "writes"]);
+    let bundle = place.path().join("bundle.tar.gz");
+    let made = run(&["debug", "--addr", &server.grpc_addr().to_string(), "-f", bundle.to_str().unwrap()]);
+    let said = text(&made.stderr);
+    assert!(made.status.success(), "{said}");
+    assert!(said.contains("warning: the log of n1 is left out") && said.contains("`operator`"), "{said}");
+}
+
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
@@ -217,12 +211,8 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 #[test]
 fn a_command_under_a_lock_gets_signals_and_is_ended_when_the_lock_is_lost() {
     let place = tempfile::tempdir().unwrap();
-    let server = spine_process::free_address();
-    let http = spine_process::free_address();
-    let arguments =
-        ["dev", "--http-addr", &http.to_string(), "--grpc-addr", &server.to_string()].map(str::to_owned);
-    let registry = spine_process::SpineProcess::start(arguments, http);
-    let address = server.to_string();
+    let registry = spine_process::SpineProcess::dev_with(&[]);
+    let address = registry.grpc_addr().to_string();
 
     // The script logs the signals that it gets, and ends with an exit code of its own. It also starts a
     // child, which must end with it.

@@ -105,7 +105,18 @@ fn host_suite(checks: usize, mut client: Command) -> UnusedCalls {
     let (join, own) = (server.http_addr().to_string(), address.to_string());
     let arguments =
         ["agent", "--name=host", "--data-dir=data", "--dns-addr=off", "--join", &join, "--http-addr", &own];
-    let _agent = SpineProcess::start_in([("SPINE_TOKEN", token.to_owned())], arguments, address);
+    let place = tempfile::tempdir().expect("a temporary directory");
+    let mut agent = spine_testbed::process::Process::new("agent", place.path().join("agent.log"));
+    let mut command = Command::new(spine_process::binary());
+    command.args(arguments).env("SPINE_TOKEN", token).current_dir(place.path());
+    agent.start(&mut command).expect("the binary under test starts");
+    // An agent is of use once it passes requests on to a server.
+    let knows_leader = || {
+        let leader = spine_tests::http::get_json(&format!("http://{address}/v1/status/leader"));
+        leader.is_some_and(|leader| leader.as_str().is_some_and(|name| !name.is_empty()))
+    };
+    let ready = agent.await_ready(std::time::Duration::from_secs(30), knows_leader);
+    ready.unwrap_or_else(|error| panic!("{error}"));
     passes(checks, client.args([&own, "host", token]))
 }
 

@@ -40,7 +40,7 @@ impl Mesh {
     /// Starts one server whose gRPC port requires TLS with a client certificate, and whose writes require a
     /// token.
     pub(crate) fn secured() -> (Self, SpineProcess) {
-        let (mut mesh, grpc) = (Self::new(), free_address());
+        let mut mesh = Self::new();
         mesh.spine("tls init --dir .").unwrap();
         let token = mesh.write("token", TOKEN);
         let file = |name| mesh.file(name).display().to_string();
@@ -52,13 +52,12 @@ impl Mesh {
             ("SPINE_TLS_CLIENT_AUTH", "require".into()),
             ("SPINE_TLS_CLIENT_CA", file("ca.pem")),
         ];
-        let arguments = format!(
-            "dev --governance writes --http-addr {} --grpc-addr {grpc} --dns-addr off --initial-management-token-file",
-            mesh.http
-        );
-        let server = SpineProcess::start_in(for_server, arguments.split(' ').chain([&*token]), mesh.http);
+        let options =
+            ["--governance", "writes", "--dns-addr", "off", "--initial-management-token-file", &token];
+        let server = SpineProcess::dev_in(&for_server, &options);
+        mesh.http = server.http_addr();
         mesh.environment = vec![
-            ("SPINE_ADDR", grpc.to_string()),
+            ("SPINE_ADDR", server.grpc_addr().to_string()),
             ("SPINE_TOKEN_FILE", token),
             ("SPINE_CA_FILE", "ca.pem".into()),
             ("SPINE_CLIENT_CERT", "client.pem".into()),

@@ -144,12 +144,11 @@ fn rows_that_a_stand_in_hides_are_not_deleted() {
 #[test]
 fn the_credential_for_spine_must_read_everything_too() {
     let place = tempfile::tempdir().unwrap();
-    let (old, [http, grpc]) = (server(place.path(), "old"), [(); 2].map(|()| free_address()));
-    let words =
-        format!("dev --governance all --http-addr {http} --grpc-addr {grpc} --dns-addr off --etcd-addr off");
-    let _new = SpineProcess::start(words.split(' '), http);
-    let token = Token::new(http, "");
-    let operator = Operator { spine: grpc, old: format!("consul {} SPINE_TOKEN={}", old.http, token.secret) };
+    let old = server(place.path(), "old");
+    let new = SpineProcess::dev_with(&["--governance", "all", "--dns-addr", "off", "--etcd-addr", "off"]);
+    let token = Token::new(new.http_addr(), "");
+    let operator =
+        Operator { spine: new.grpc_addr(), old: format!("consul {} SPINE_TOKEN={}", old.http, token.secret) };
     for resource in ["key", "service", "node"] {
         token.set_rules(&format!(
             r#"operator = "write" {ALL_RIGHTS} {resource} "hidden" {{ policy = "deny" }}"#

@@ -14,17 +14,12 @@ use std::{
 };
 
 use spine_fixtures::cluster::own_host;
-use spine_testbed::{
-    server::{Peers, Server, ServerSettings, founders},
-    wait,
-};
+use spine_testbed::server::{Peers, Server, ServerSettings, founders};
 
 /// Time limit for an answer while a leader is elected.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time limit for a start or an orderly stop, on a loaded machine.
 const START_OR_STOP: Duration = Duration::from_mins(2);
-/// End of the line that a server prints when it serves.
-const READY: &str = "· ready";
 /// Names of the servers.
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -59,8 +54,6 @@ pub fn write_key(path: &Path, key: [u8; 32]) {
 /// Server process, which is killed if the test ends first.
 pub struct ServerProcess {
     server: Server,
-    /// Number of earlier runs in its log that became ready.
-    earlier_runs: usize,
 }
 
 impl ServerProcess {
@@ -81,11 +74,10 @@ impl ServerProcess {
             ..ServerSettings::new(name, &Path::new("data").join(name), address(8500), address(8502))
         };
         let mut server = Server::new(settings, directory.join(format!("data/{name}.log")));
-        let earlier_runs = server.process.output().matches(READY).count();
         let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
         command.arg("serve").args(options).envs(variables.iter().copied()).current_dir(directory);
         server.start(&mut command).unwrap();
-        Self { server, earlier_runs }
+        Self { server }
     }
 
     /// Stops the server in order.
@@ -95,12 +87,7 @@ impl ServerProcess {
 
     /// Waits until the server serves.
     pub fn until_ready(&mut self) {
-        let process = &mut self.server.process;
-        let is_ready = wait::until_true(START_OR_STOP, || {
-            assert_eq!(process.await_end(Duration::ZERO).unwrap(), None, "the server ended");
-            process.output().matches(READY).count() > self.earlier_runs
-        });
-        assert!(is_ready, "the server isn't ready within {START_OR_STOP:?}");
+        self.server.await_ready(START_OR_STOP, PATIENCE).unwrap();
     }
 
     /// Sends a request over HTTP, again while there is no leader. Returns the status and the body.

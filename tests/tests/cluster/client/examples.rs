@@ -71,11 +71,9 @@ struct Served {
 
 impl Served {
     fn start() -> Self {
-        let (http, grpc) = (free_address(), free_address());
+        let server = tokio::task::block_in_place(|| SpineProcess::dev_with(&["--name", "n1"]));
+        let grpc = server.grpc_addr();
         let address = grpc.to_string();
-        let http_address = http.to_string();
-        let arguments = ["dev", "--name", "n1", "--http-addr", &http_address, "--grpc-addr", &address];
-        let server = tokio::task::block_in_place(|| SpineProcess::start(arguments, http));
         Self { _server: server, grpc, client: Client::connect(&address).unwrap(), address }
     }
 
