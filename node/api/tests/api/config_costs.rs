@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "all of this is tests")]
 
-use std::sync::Arc;
+use std::{sync::Arc, task::Poll};
 
 use axum::body::Body;
 use http::{Request, StatusCode};
@@ -116,6 +116,47 @@ fn a_limited_number_of_costly_filters_wait() {
         assert_eq!(text, "too many requests with costly filters: at most 1024 at once");
         drop((waiting, release));
         assert_eq!(get().await.0, StatusCode::OK);
+    });
+}
+
+#[test]
+fn only_a_request_that_a_change_has_woken_passes_a_full_queue_of_filters() {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();
+    runtime.block_on(async {
+        let server = Governed::start(Mode::Open, false).await;
+        let register = async |name: &str| {
+            send(&server, "PUT", "/v1/catalog/register", &json!({"Node": name, "Address": "10.0.0.1"})).await
+        };
+        register("first").await;
+        register("second").await;
+        // These are costly without a regular expression. Each is another request, so none shares a response.
+        let comparisons = vec!["Node+!%3D+x"; 30].join("+and+");
+        let get = async |name: usize, options: &str| {
+            let path = format!("/v1/catalog/nodes?filter=Node+!%3D+n{name}+and+{comparisons}{options}");
+            server.get(&path, None).await.0
+        };
+        let current = format!("&index={}", server.local.hub().newest().index().0);
+        let mut woken = Box::pin(get(0, &current));
+        assert!(futures::poll!(&mut woken).is_pending());
+
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        let mut waiting = Vec::new();
+        for name in 1..=limits::COSTLY_REQUESTS_MAX {
+            let mut request = Box::pin(get(name, ""));
+            assert!(futures::poll!(&mut request).is_pending());
+            waiting.push(request);
+            tokio::task::yield_now().await;
+        }
+        for options in ["&index=0", "&index=1"] {
+            let answer = futures::poll!(Box::pin(get(usize::MAX, options)));
+            assert_eq!(answer, Poll::Ready(StatusCode::TOO_MANY_REQUESTS), "{options}");
+        }
+        register("third").await;
+        assert!(futures::poll!(&mut woken).is_pending());
+        drop((waiting, release));
+        assert_eq!(woken.await, StatusCode::OK);
     });
 }
 

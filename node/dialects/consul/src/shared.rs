@@ -12,7 +12,7 @@ use std::{
     borrow::Cow,
     collections::HashMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -126,7 +126,7 @@ pub(super) struct SharedResponses {
     making: Arc<Semaphore>,
     /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
     filtering: WorkQueue,
-    /// Queue of blocking queries for the same threads. One change may wake all of them at once.
+    /// Queue for the same threads, of blocking queries that a change has woken. It may wake all at once.
     filtering_woken: WorkQueue,
 }
 
@@ -281,8 +281,15 @@ impl Call {
         let key = ResponseKey::of(&self, near);
         let answers = &dialect.answers;
         let find = |view: &View| answers.find(&key, &query, view, newest);
-        let requested = self.requested_view(&|view| Ok(find(view)?.1)).await?;
+        let first_index = OnceLock::new();
+        let head = |view: &View| {
+            let (_, head) = find(view)?;
+            first_index.get_or_init(|| head.index);
+            Ok(head)
+        };
+        let requested = self.requested_view(&head).await?;
         let (shared, head) = find(&requested.view)?;
+        let was_woken = first_index.get().is_some_and(|first| *first < head.index);
         let headers = requested.headers(head.index, &self.registry().status());
         let made = shared.reply.get_or_try_init(async || {
             let view = requested.view;
@@ -299,7 +306,7 @@ impl Call {
                 Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
             };
             let reply = if has_costly_filter {
-                let queue = if newest { &answers.filtering } else { &answers.filtering_woken };
+                let queue = if was_woken { &answers.filtering_woken } else { &answers.filtering };
                 queue.run(make).await??
             } else if is_large {
                 answers.make(Box::new(make)).await?
