@@ -118,18 +118,24 @@ impl Buf for Piece {
     }
 
     fn advance(&mut self, bytes: usize) {
+        let pieces_before = self.bytes.len().div_ceil(PIECE_BYTES);
         self.bytes.advance(bytes);
         if bytes > 0 {
             self.backlog.moved();
+        }
+        // A whole chunk moves as often as it would in pieces.
+        if let Counted::PartOf(transfer) = &self.counted
+            && self.bytes.len().div_ceil(PIECE_BYTES) < pieces_before
+        {
+            transfer.moved();
         }
     }
 }
 
 impl Drop for Piece {
     fn drop(&mut self) {
-        match &self.counted {
-            Counted::Own(bytes) => _ = self.backlog.own_bytes.fetch_sub(*bytes, Ordering::Relaxed),
-            Counted::PartOf(transfer) => transfer.moved(),
+        if let Counted::Own(bytes) = &self.counted {
+            self.backlog.own_bytes.fetch_sub(*bytes, Ordering::Relaxed);
         }
         self.backlog.end_wait();
     }

@@ -26,6 +26,10 @@ const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: spine\r\n\r\n";
 /// Task of a connection. It gives the reason if the server has closed it.
 type Served = JoinHandle<Option<CutOff>>;
 
+/// Marks a response that is sent as on etcd's gateway.
+#[derive(Clone)]
+struct WholeChunks;
+
 /// Connection on which each request gets such a response.
 fn connect(
     server: &Arc<UnsentResponses>,
@@ -43,7 +47,11 @@ fn connect_from(
     let serving = Backlog::watch(server.clone(), client, |backlog| async move {
         let socket = WatchedSocket::new(Box::new(near), backlog.clone());
         let service = service_fn(move |_| {
-            std::future::ready(Ok::<_, Infallible>(CountedBody::around(respond(), backlog.clone())))
+            let mut response = CountedBody::around(respond(), backlog.clone());
+            if response.extensions().get::<WholeChunks>().is_some() {
+                response = response.map(CountedBody::with_whole_chunks);
+            }
+            std::future::ready(Ok::<_, Infallible>(response))
         });
         let server = auto::Builder::new(TokioExecutor::new());
         let _ = server.serve_connection(TokioIo::new(socket), service).await;
@@ -151,6 +159,24 @@ async fn beyond_the_limit_of_bytes_the_slowest_reader_goes() {
     ] {
         client.read_exact(&mut vec![0; bytes]).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_chunk_stays_one_and_its_reader_is_not_the_slowest() {
+    let server = Arc::new(UnsentResponses::new(2 * MIB));
+    let (mut reader, _served) = ask(&server, || {
+        let message = stream::iter([Ok::<_, Infallible>(vec![1; 8 * MIB])]);
+        Response::builder().extension(WholeChunks).body(Body::from_stream(message)).unwrap()
+    })
+    .await;
+    let mut stalled = [ask(&server, of_size(MIB)).await, ask(&server, of_size(MIB)).await];
+    let mut start = vec![0; MIB];
+    reader.read_exact(&mut start).await.unwrap();
+    assert!(String::from_utf8_lossy(&start).contains("\r\n\r\n800000\r\n"), "one chunk of 8 MiB");
+
+    let _newest = ask(&server, of_size(MIB)).await;
+    assert_eq!(end(&mut stalled[0].1).await, Some((CutOff::NoRoom, 0)));
+    reader.read_exact(&mut vec![0; 7 * MIB]).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
