@@ -52,6 +52,7 @@ pub use self::{
     newest::{NewestAuditRecords, NewestEvents, NewestRows},
     prepared_queries::{
         AllPreparedQueries, ExecutePreparedQuery, Execution, OnePreparedQuery, ResolvePreparedQuery,
+        UncompiledTemplate,
     },
     queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},

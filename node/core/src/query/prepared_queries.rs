@@ -80,12 +80,30 @@ impl Query for ResolvePreparedQuery {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        state.stored().queries.needs_compiling(&self.0)
+        state.stored().queries.uncompiled(&self.0).is_some()
     }
 
     fn restrict(&self, found: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         require_name(found.as_ref().map(|row| &row.content), reader)?;
         Ok(found)
+    }
+}
+
+/// Name of the template that answers to an id or a name, if its regular expression isn't compiled yet.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct UncompiledTemplate(pub Arc<str>);
+
+impl Query for UncompiledTemplate {
+    type Value = Option<Arc<str>>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let template = state.stored().queries.uncompiled(&self.0);
+        AllPreparedQueries.head(state).with(template.map(|template| template.name.clone()))
+    }
+
+    fn restrict(&self, name: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        Ok(name.filter(|name| reader.sees(reader.may_read(Resource::Query, name.as_bytes()))))
     }
 }
 
@@ -169,7 +187,7 @@ impl Query for ExecutePreparedQuery {
     }
 
     fn is_large(&self, state: &State) -> bool {
-        state.stored().queries.needs_compiling(&self.name)
+        state.stored().queries.uncompiled(&self.name).is_some()
     }
 
     fn head(&self, state: &State) -> Answer<()> {

@@ -236,10 +236,10 @@ impl PreparedQueries {
         None
     }
 
-    /// True if the query that answers to a name has a regular expression that isn't compiled yet.
-    pub(crate) fn needs_compiling(&self, asked: &str) -> bool {
-        let template = self.find(asked).and_then(|row| row.content.template.as_ref());
-        template.is_some_and(|template| !self.regexes.has(&template.regex))
+    /// Query that answers to a name, if it has a regular expression that isn't compiled yet.
+    pub(crate) fn uncompiled(&self, asked: &str) -> Option<&PreparedQuery> {
+        let query = &self.find(asked)?.content;
+        (!self.regexes.has(&query.template.as_ref()?.regex)).then_some(query)
     }
 
     fn named(&self, folded: &str) -> Option<&Arc<StoredRow<PreparedQuery>>> {
@@ -344,9 +344,9 @@ mod tests {
         assert_eq!(query.check_regex(), Ok(()));
         let mut queries = PreparedQueries::default();
         queries.put(&query, Index(1));
-        assert!(queries.needs_compiling("x-web"));
+        assert!(queries.uncompiled("x-web").is_some());
         assert_eq!(&*query.resolved_with("x-web", &queries.clone().regexes).target.service, "web");
-        assert!(!queries.needs_compiling("x-db"));
+        assert!(queries.uncompiled("x-db").is_none());
 
         // An expression that an earlier release has stored works beyond the limits on its text.
         query.template.as_mut().unwrap().regex = r"(?i)x-(\p{Any}\p{Any})".into();

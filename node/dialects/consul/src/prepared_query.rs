@@ -9,6 +9,7 @@ use serde::Serialize;
 use spine_core::{
     AllPreparedQueries, Command, Dialect, ExecutePreparedQuery, GovernanceStatus, OnePreparedQuery, Outcome,
     PreparedQuery, PreparedQueryUpdate, Query, Rejection, ResolvePreparedQuery, StoredDone, TokenBySecret,
+    UncompiledTemplate,
     access::{Access, Mode, Need, Resource},
     limits::QUERY_NAME_BYTES_MAX,
 };
@@ -113,7 +114,9 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
         query: PreparedQueryWire,
     }
     // The query itself checks the right only after it has compiled the template.
-    if let Some(template) = uncompiled_template(call, name)? {
+    let own = Context::new(Dialect::Internal);
+    let uncompiled = call.registry().newest_view(&own).ask(&UncompiledTemplate(name.into()))?;
+    if let Some(template) = uncompiled.value {
         let need = Need::named(Access::Read, Resource::Query, &template);
         call.precheck(&Demand::Right(need)).await?;
     }
@@ -123,24 +126,6 @@ async fn explain(call: &Call, name: &str) -> HandlerResult {
     };
     let explanation = ExplanationWire { query: PreparedQueryWire::from(&row) };
     Ok(call.json(&explanation).with_all(found.headers))
-}
-
-/// Name of the template that answers to an id or a name, if its regular expression isn't compiled yet.
-fn uncompiled_template(call: &Call, asked: &str) -> Result<Option<Arc<str>>, Failure> {
-    let view = call.registry().newest_view(&Context::new(Dialect::Internal));
-    if !view.is_large(&ResolvePreparedQuery(asked.into())) {
-        return Ok(None);
-    }
-    if let Some(row) = view.ask(&OnePreparedQuery(asked.into()))?.value {
-        return Ok(Some(row.content.name.clone()));
-    }
-    let rows = view.ask(&AllPreparedQueries)?.value;
-    let templates = rows.iter().filter(|row| row.content.template.is_some());
-    let answering = templates.map(|row| &row.content.name).filter(|name| {
-        let start = asked.get(..name.len());
-        start.is_some_and(|start| start.eq_ignore_ascii_case(name))
-    });
-    Ok(answering.max_by_key(|name| name.len()).cloned())
 }
 
 fn check_name(name: &str) -> Result<(), Failure> {
