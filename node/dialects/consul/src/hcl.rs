@@ -41,7 +41,8 @@ impl fmt::Display for Token {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {text}")]
 pub struct SyntaxError {
-    pub(crate) line: usize,
+    /// Number of the line, from 1.
+    pub line: usize,
     pub(crate) text: &'static str,
 }
 

@@ -17,10 +17,26 @@ const DEPTH_MAX: usize = 32;
 /// Keys that take a list of objects. Under any other key, `key = { … }` replaces the earlier object.
 const LISTS: &[&str] = &["service", "services", "check", "checks", "upstreams", "paths", "ports"];
 
-/// Parses a file. One that is invalid only because of a `${` in a text is accepted, as by release 0.4.0.
+/// Parses a file. `${` is ordinary text, as in release 0.4.0, if it would otherwise make the file invalid or
+/// swallow the values after it. Of two errors, that of the reading which came further is returned.
 pub(super) fn parse(text: &str) -> Result<Value, SyntaxError> {
     let read = |mut lexer| object(&mut lexer, &Token::End, 0);
-    read(Lexer::new(text)).or_else(|error| read(Lexer::without_interpolations(text)).map_err(|_| error))
+    match (read(Lexer::new(text)), read(Lexer::without_interpolations(text))) {
+        (Ok(interpolated), Ok(plain)) if count(&plain) > count(&interpolated) => Ok(plain),
+        (Ok(value), _) | (_, Ok(value)) => Ok(value),
+        (Err(interpolated), Err(plain)) => {
+            Err(if plain.line > interpolated.line { plain } else { interpolated })
+        }
+    }
+}
+
+/// Number of the values in a value, with itself.
+fn count(value: &Value) -> usize {
+    1 + match value {
+        Value::Array(list) => list.iter().map(count).sum(),
+        Value::Object(members) => members.values().map(count).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
 }
 
 /// Reads the members of an object up to its end: a brace, or the end of the file.
@@ -212,6 +228,7 @@ mod tests {
     fn files_of_0_4_0_keep_their_meaning() {
         assert_eq!(parse("meta = { a = 1 }\nmeta = { b = 2 }"), Ok(json!({"meta": {"b": 2}})));
         assert_eq!(parse("service { token = \"a${b\" }"), Ok(json!({"service": {"token": "a${b"}})));
+        assert_eq!(parse("a = \"${x\"\nb = \"}\""), Ok(json!({"a": "${x", "b": "}"})));
         assert_eq!(parse("X+Y = 1"), Ok(json!({"X+Y": 1})));
     }
 
@@ -224,6 +241,7 @@ mod tests {
             ("a = 089", "line 1: expected a value; texts need quotes"),
             ("a = 0x-5", "line 1: expected a value; texts need quotes"),
             ("a = <<E\nx\nE\nb = \"${\n}\"\nc = $", "line 6: expected a value"),
+            ("a = \"${x\"\nb = $", "line 2: expected a value"),
             ("a = \"${x", "line 1: a '${' in a text isn't closed"),
             ("datacenter \"dc1\"\nservice { name = \"web\" }", "line 2: expected '=' or '{' after a name"),
             ("a = \"x", "line 1: a quote isn't closed"),
