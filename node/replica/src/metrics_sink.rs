@@ -56,6 +56,7 @@ pub trait NodeMetrics: Send + Sync + 'static {
 
 /// Event of Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RaftEvent {
     /// This node has learnt of a leader in a new term.
     NewLeader,

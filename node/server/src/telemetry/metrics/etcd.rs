@@ -62,6 +62,7 @@ impl EtcdMetrics {
             RaftEvent::ReadIndex(None) => (&counters.failed_reads, 1),
             RaftEvent::Sent(bytes) => (&counters.sent, bytes as u64),
             RaftEvent::Received(bytes) => (&counters.received, bytes as u64),
+            _ => return,
         };
         counter.inc_by(amount);
     }
