@@ -54,8 +54,7 @@ mod tests {
     use super::violations;
 
     const GOOD: &str = "// A file.\nsyntax = \"proto3\";\n\npackage a;\nimport \"b.proto\";\n\n// A service.\nservice A {\n  \
-                        // Does.\n //\n // Errors: none.\n rpc Do(B) returns (stream C);\n}\n//
-                        // Empty.\nmessage B {}\n\
+                        // Does.\n  //\n  // Errors: none.\n  rpc Do(B) returns (stream C);\n}\n// Empty.\nmessage B {}\n\
                         // Full.\nmessage C {\n  reserved 3;\n  // One of two.\n  oneof d {\n    // The first.\n    \
                         string e = 1;\n    // The second.\n    map<string, F> g = 2;\n  }\n}\n// Which.\nenum F {\n  // None.\n  \
                         F_NONE = 0;\n}\n";
