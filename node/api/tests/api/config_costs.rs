@@ -120,6 +120,35 @@ fn a_limited_number_of_costly_filters_wait() {
 }
 
 #[test]
+fn a_simple_filter_and_a_route_without_filters_do_not_wait_behind_costly_filters() {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();
+    runtime.block_on(async {
+        let server = Governed::start(Mode::Open, false).await;
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || released.recv());
+        let comparisons = vec!["Node+!%3D+x"; 30].join("+and+");
+        let get = async |path: String| server.get(&path, None).await.0;
+        let costly = |name| get(format!("/v1/catalog/nodes?filter=Node+!%3D+n{name}+and+{comparisons}"));
+        let mut waiting = Vec::new();
+        for name in 1..=limits::COSTLY_REQUESTS_MAX {
+            let mut request = Box::pin(costly(name));
+            assert!(futures::poll!(&mut request).is_pending());
+            waiting.push(request);
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(costly(0).await, StatusCode::TOO_MANY_REQUESTS);
+        let key = futures::poll!(Box::pin(get("/v1/kv/a?filter=Node+matches+never".to_owned())));
+        assert_eq!(key, Poll::Ready(StatusCode::NOT_FOUND));
+        let mut simple = Box::pin(get("/v1/catalog/nodes?filter=Node+matches+simple".to_owned()));
+        assert!(futures::poll!(&mut simple).is_pending());
+        drop(release);
+        // The others aren't polled, so they keep their places.
+        assert_eq!(simple.await, StatusCode::OK);
+    });
+}
+
+#[test]
 fn only_a_request_that_a_change_has_woken_passes_a_full_queue_of_filters() {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();

@@ -44,7 +44,7 @@ pub const FILTER_REGEXES_MAX: usize = 16;
 /// Large Unicode classes (`\w`, `\p`) in all regular expressions of a filter, with repetitions written out.
 /// Each takes about 50 KiB.
 pub const FILTER_CLASSES_MAX: usize = 128;
-/// Steps for evaluating the filter of one request on all elements. A step takes a few nanoseconds.
+/// Steps for evaluating the filter of one request on all elements. A step takes up to 25 nanoseconds.
 pub const FILTER_STEPS_MAX: usize = 1 << 28;
 /// Bytes of the names in the rules of a policy, each counted once for each rule with it.
 pub const POLICY_NAMES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;

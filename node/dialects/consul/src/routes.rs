@@ -22,7 +22,7 @@ use super::{
     catalog, config_entry, connect, coordinate,
     error::Failure,
     event,
-    filter::RequestFilter,
+    filter::{Cancellation, RequestFilter},
     forbidden, health, kv, metrics, operator,
     params::Params,
     prepared_query,
@@ -160,6 +160,8 @@ const ROUTE_SLASHES_MAX: usize = 6;
 
 /// Routes whose requests may only read although their method isn't `GET`.
 const READS_WITH_BODY: [&str; 3] = ["/v1/txn", "/v1/discovery-chain/", "/v1/agent/connect/authorize"];
+/// Beginnings of the routes whose shared responses have filters. No other route compiles one.
+const FILTERED_LISTS: [&str; 2] = ["/v1/catalog/", "/v1/health/"];
 /// Routes that filter a list themselves, and never wait. All other lists are filtered where shared responses
 /// are made.
 const UNSHARED_LISTS: [&str; 2] = ["/v1/agent/services", "/v1/agent/checks"];
@@ -246,11 +248,14 @@ async fn handle_costly(
         let demand = if may_be_read { Demand::AnyAccess } else { Demand::AnyWrite };
         call.precheck(&demand).await?;
     }
-    let Some(text) = call.params.text("filter") else {
+    let has_filters = UNSHARED_LISTS.contains(&route.path)
+        || (method == http::Method::GET && FILTERED_LISTS.iter().any(|lists| route.path.starts_with(lists)));
+    let Some(text) = call.params.text("filter").filter(|_| has_filters) else {
         return handler(call).await;
     };
     let filter = Arc::new(RequestFilter::prepare(&call, text).await?);
     call.params.filter = Some(filter.clone());
+    let _cancellation = Cancellation(filter.clone());
     let reply = if filter.is_costly() && UNSHARED_LISTS.contains(&route.path) {
         let dialect = call.dialect.clone();
         let runtime = tokio::runtime::Handle::current();

@@ -125,9 +125,18 @@ pub(super) struct SharedResponses {
     /// Limits how many long responses are created at the same time.
     making: Arc<Semaphore>,
     /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
-    filtering: WorkQueue,
-    /// Queue for the same threads, of blocking queries that a change has woken. It may wake all at once.
-    filtering_woken: WorkQueue,
+    filtering: FilterQueues,
+    /// The same for compiling filters, and for simple ones on short lists. These take milliseconds, and must
+    /// not wait for a filter that takes seconds.
+    quick_filtering: FilterQueues,
+}
+
+/// Two queues for the same threads.
+#[derive(Debug)]
+struct FilterQueues {
+    asked: WorkQueue,
+    /// Blocking queries that a change has woken. It may wake all of them at once.
+    woken: WorkQueue,
 }
 
 /// Responses in two generations. When the young generation is full it replaces the old one, which drops the
@@ -142,12 +151,15 @@ struct RecentResponses {
 
 impl Default for SharedResponses {
     fn default() -> Self {
-        let filtering = WorkQueue::new("requests with costly filters", half_of_the_processors());
+        let queues = || {
+            let asked = WorkQueue::new("requests with costly filters", half_of_the_processors());
+            FilterQueues { woken: asked.beside(limits::WAITERS_MAX), asked }
+        };
         Self {
             recent: Mutex::default(),
             making: Arc::new(Semaphore::new(half_of_the_processors())),
-            filtering_woken: filtering.beside(limits::WAITERS_MAX),
-            filtering,
+            filtering: queues(),
+            quick_filtering: queues(),
         }
     }
 }
@@ -196,12 +208,20 @@ impl SharedResponses {
         compiling::run_in_turn(self.making.clone().acquire_owned().await, response).await
     }
 
-    /// Compiles or evaluates a costly filter in the same way, unless too many others wait for that.
+    /// Evaluates a costly filter in the same way, unless too many others wait for that.
     pub(super) async fn filter<T: Send + 'static>(
         &self,
         work: Box<dyn FnOnce() -> T + Send>,
     ) -> Result<T, Error> {
-        self.filtering.run(work).await
+        self.filtering.asked.run(work).await
+    }
+
+    /// The same for compiling a filter.
+    pub(super) async fn compile_filter<T: Send + 'static>(
+        &self,
+        work: Box<dyn FnOnce() -> T + Send>,
+    ) -> Result<T, Error> {
+        self.quick_filtering.asked.run(work).await
     }
 }
 
@@ -295,6 +315,7 @@ impl Call {
             let view = requested.view;
             let is_large = view.is_large(&query);
             let has_costly_filter = self.params.has_costly_filter();
+            let is_quick = !is_large && self.params.filter.as_deref().is_some_and(RequestFilter::is_simple);
             let make = move || -> Result<Reply, Error> {
                 let answer = view.ask(&query)?;
                 let restriction = self.restriction(answer.is_restricted);
@@ -306,7 +327,8 @@ impl Call {
                 Ok(reply.packed(accepts_gzip(&self.headers)).with_all(restriction))
             };
             let reply = if has_costly_filter {
-                let queue = if was_woken { &answers.filtering_woken } else { &answers.filtering };
+                let queues = if is_quick { &answers.quick_filtering } else { &answers.filtering };
+                let queue = if was_woken { &queues.woken } else { &queues.asked };
                 queue.run(make).await??
             } else if is_large {
                 answers.make(Box::new(make)).await?

@@ -27,7 +27,7 @@ use serde::Serialize;
 use self::{eval::Evaluation, lex::Token, patterns::Pattern};
 pub(crate) use self::{
     fields::{CATALOG_SERVICE, CHECK, ENDPOINT, Fields, JWT_IDENTITY, KUBERNETES_IDENTITY, NODE, SERVICE},
-    request::RequestFilter,
+    request::{Cancellation, RequestFilter},
 };
 use crate::limits;
 
@@ -72,7 +72,8 @@ impl Filter {
         let holds = steps_left > 0
             && serde_json::to_value(element).is_ok_and(|element| evaluation.holds(&self.expr, &element));
         if let Some(shared) = shared {
-            shared.store(evaluation.steps_left, Ordering::Relaxed);
+            // The request may have been cancelled meanwhile.
+            shared.fetch_min(evaluation.steps_left, Ordering::Relaxed);
         }
         holds
     }

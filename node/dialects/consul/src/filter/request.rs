@@ -19,6 +19,8 @@ use crate::{call::Call, error::Failure, limits};
 /// Number of tokens up to which a filter without regular expressions costs about as much as encoding an
 /// element.
 const CHEAP_TOKENS: usize = 64;
+/// Steps for each byte, of all regular expressions together, up to which a filter is simple.
+const SIMPLE_STEPS_PER_BYTE: usize = 64;
 
 /// `?filter` with its regular expressions compiled, before the fields of the listed elements are known.
 #[derive(Debug)]
@@ -26,6 +28,15 @@ pub(crate) struct RequestFilter {
     /// An error counts only for the endpoints that have filters.
     compiled: Result<(Vec<Token>, Patterns), FilterError>,
     steps_left: Arc<AtomicUsize>,
+}
+
+/// Ends the evaluation of a filter when it is dropped. Its thread would go on after the client has left.
+pub(crate) struct Cancellation(pub(crate) Arc<RequestFilter>);
+
+impl Drop for Cancellation {
+    fn drop(&mut self) {
+        self.0.steps_left.store(0, Ordering::Relaxed);
+    }
 }
 
 impl RequestFilter {
@@ -41,7 +52,12 @@ impl RequestFilter {
                 }
                 let patterns = match patterns::cached(&texts) {
                     Some(patterns) => Ok(patterns),
-                    None => call.dialect.answers.filter(Box::new(move || patterns::compile(&texts))).await?,
+                    None => {
+                        call.dialect
+                            .answers
+                            .compile_filter(Box::new(move || patterns::compile(&texts)))
+                            .await?
+                    }
                 };
                 patterns.map(|patterns| (tokens, patterns))
             }
@@ -68,6 +84,14 @@ impl RequestFilter {
     pub(crate) fn is_costly(&self) -> bool {
         let compiled = self.compiled.as_ref();
         compiled.is_ok_and(|(tokens, patterns)| tokens.len() > CHEAP_TOKENS || !patterns.is_empty())
+    }
+
+    /// True if the filter is short, and its regular expressions are small.
+    pub(crate) fn is_simple(&self) -> bool {
+        self.compiled.as_ref().is_ok_and(|(tokens, patterns)| {
+            let steps = patterns.values().fold(0, |sum, pattern| pattern.steps_per_byte.saturating_add(sum));
+            tokens.len() <= CHEAP_TOKENS && steps <= SIMPLE_STEPS_PER_BYTE
+        })
     }
 
     /// Checks that the steps were enough for all elements. Otherwise the response is incomplete, and must not
