@@ -1,10 +1,13 @@
 //! Threads for requests that compile something: regular expressions, filters and long discovery chains. That
 //! may take a second, for which the threads that serve all clients must not wait.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    fmt,
+    sync::{Arc, LazyLock},
+};
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use spine_core::{
     ConfigKind,
     access::{Access, Need, Resource},
@@ -105,11 +108,33 @@ pub async fn config_entry<T: Send + 'static>(
     run(move || decode(&json)).await
 }
 
+/// Reads kind and name without building the rest of the entry, for which the sender may lack the right.
 fn config_key(json: &[u8]) -> Option<ConfigKey> {
-    let fields: Map<String, Value> = serde_json::from_slice(json).ok()?;
-    let text = |wanted| {
-        let mut named = fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
-        named.find_map(|(_, value)| value.as_str())
-    };
-    Some(ConfigKey::new(ConfigKind::parse(text("Kind")?)?, text("Name").unwrap_or_default()))
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    serde_json::Deserializer::from_slice(json).deserialize_map(KindAndName).ok()?
+}
+
+struct KindAndName;
+
+impl<'de> Visitor<'de> for KindAndName {
+    type Value = Option<ConfigKey>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a config entry")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
+        let (mut kind, mut name) = (None::<String>, None::<String>);
+        while let Some(field) = fields.next_key::<String>()? {
+            if field.eq_ignore_ascii_case("Kind") {
+                kind = kind.or(fields.next_value()?);
+            } else if field.eq_ignore_ascii_case("Name") {
+                name = name.or(fields.next_value()?);
+            } else {
+                fields.next_value::<IgnoredAny>()?;
+            }
+        }
+        let kind = kind.and_then(|kind| ConfigKind::parse(&kind));
+        Ok(kind.map(|kind| ConfigKey::new(kind, name.as_deref().unwrap_or_default())))
+    }
 }

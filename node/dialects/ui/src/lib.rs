@@ -107,9 +107,8 @@ async fn submit(State(site): State<Site>, request: Request) -> Response {
     let (request, body) = request.into_parts();
     let form = visit::read_form(&request.headers, body).await;
     let mut visit = Visit::new(site, &request);
-    match form {
-        Ok(fields) => visit.fields = fields,
-        Err(page) => return page.respond(&visit),
+    if let Err(page) = async { visit.take_form(&form?).await }.await {
+        return page.respond(&visit);
     }
     actions::run(&visit).await.unwrap_or_else(|error| Page::from(error).respond(&visit))
 }

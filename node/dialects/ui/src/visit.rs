@@ -5,11 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use spine_core::{Dialect, Query};
 use spine_registry::{
-    Consistency, Context, Error, NodeStatus, Read, View, client_address, registry::Credential,
+    Consistency, Context, Error, NodeStatus, Read, View,
+    access::{Demand, precheck},
+    client_address,
+    registry::Credential,
 };
 use tokio::time::timeout;
 use url::form_urlencoded;
@@ -52,6 +55,19 @@ impl Visit {
             status,
             site,
         }
+    }
+
+    /// Decodes a form. Only a change of a key needs a large one.
+    ///
+    /// # Errors
+    /// The page for a large form whose sender may write nothing.
+    pub(super) async fn take_form(&mut self, body: &[u8]) -> Result<(), Box<Page>> {
+        if body.len() > spine_registry::limits::UNCHECKED_BYTES_MAX {
+            let checked = precheck(&*self.site.registry, self.view.context(), &Demand::AnyWrite).await;
+            checked.map_err(Page::from)?;
+        }
+        self.fields = parse_fields(body);
+        Ok(())
     }
 
     pub(super) fn ask<Q: Query>(&self, query: &Q) -> Result<Q::Value, Error> {
@@ -114,11 +130,11 @@ fn credential(headers: &HeaderMap, status: &NodeStatus) -> Option<Credential> {
     Some(Credential(String::from_utf8(path::decode(value)).ok()?.into()))
 }
 
-/// Reads the fields of a form.
+/// Reads the body of a form.
 ///
 /// # Errors
 /// The page for a form that another site has sent, or that is too large.
-pub(super) async fn read_form(headers: &HeaderMap, body: Body) -> Result<Fields, Box<Page>> {
+pub(super) async fn read_form(headers: &HeaderMap, body: Body) -> Result<Bytes, Box<Page>> {
     if is_from_other_site(headers) {
         return Err(Page::problem(
             StatusCode::FORBIDDEN,
@@ -130,7 +146,7 @@ pub(super) async fn read_form(headers: &HeaderMap, body: Body) -> Result<Fields,
         let text = "The form is too large, or didn't arrive in time. A value has at most 512 KiB. Nothing was changed.";
         return Err(Page::problem(StatusCode::PAYLOAD_TOO_LARGE, text).into());
     };
-    Ok(parse_fields(&body))
+    Ok(body)
 }
 
 /// Any site can make a browser send a form here. The browser then says so in one of two headers.

@@ -117,6 +117,15 @@ async fn only_the_login_gives_rights_and_only_those_of_its_credential() {
 }
 
 #[tokio::test]
+async fn a_large_form_of_a_stranger_is_neither_decoded_nor_shown_again() {
+    let site = Governed::start(Mode::Writes, false).await;
+    let form = format!("key=a&value={}", "x".repeat(spine_registry::limits::UNCHECKED_BYTES_MAX));
+    let refused = send(&site, "dc1/kv/create", &[], Some(&form)).await;
+    assert_eq!(refused.status(), StatusCode::FORBIDDEN);
+    assert!(!text(refused).await.contains("xxx"));
+}
+
+#[tokio::test]
 async fn tables_and_forms_are_bounded() {
     let site = open().await;
     let shown = "o".repeat(spine_ui::limits::UI_OUTPUT_BYTES_MAX);
