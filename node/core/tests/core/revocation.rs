@@ -14,7 +14,7 @@ use spine_core::{
     RenewalRequest, Renewed, Repeat, Request, State, Time, Ttl, Txn, TxnOp, WallTime,
     access::{
         Access, AccessSettings, AuthMethod, Authority, Authorization, BindingRule, BoundIdentity, GrantBlock,
-        GrantClaims, Login, Mode, NamePattern, Need, Permission, PermissionKind, Policy, PolicyLinks,
+        GrantClaims, Login, Mode, NamePattern, Need, Needs, Permission, PermissionKind, Policy, PolicyLinks,
         Principal, Reason, Resource, Role, Rule, RuleSet, SecretHash, Token, TokenOrigin, User, UserRole,
         needs, renewal_needs,
     },
@@ -57,10 +57,14 @@ enum Action {
 }
 
 impl Action {
-    fn needs(&self, state: &State) -> Vec<Need> {
-        match self {
-            Self::Command(command) => needs(command, state),
-            Self::Renewal(renewal) => renewal_needs(renewal, state),
+    /// The creator of a lease needs less for it than others.
+    fn needs(&self, state: &State, holder: Holder) -> Vec<Need> {
+        let author = principal(state, holder).map(|principal| principal.author(Dialect::Native, None));
+        match (self, &author) {
+            (Self::Command(command), Ok(author)) => Needs::of(author, state).command(command),
+            (Self::Renewal(renewal), Ok(author)) => Needs::of(author, state).renewal(renewal),
+            (Self::Command(command), Err(_)) => needs(command, state),
+            (Self::Renewal(renewal), Err(_)) => renewal_needs(renewal, state),
         }
     }
 
@@ -256,7 +260,7 @@ fn principal(state: &State, holder: Holder) -> Result<Principal, Reason> {
 
 /// Authorizes a request as the leader does. `None` if it is refused.
 fn authorize(state: &State, holder: Holder, action: &Action) -> Option<Authorization> {
-    let (principal, needs) = (principal(state, holder), action.needs(state));
+    let (principal, needs) = (principal(state, holder), action.needs(state, holder));
     let authorizer = state.governance().authorizer(Ttl(0));
     let decision = authorizer.decide(principal.as_ref().map_err(|reason| *reason), &needs, WallTime(0));
     decision.allowed.then(|| {
@@ -294,6 +298,22 @@ fn change_tables(state: &mut State, mut change: GovernanceChange) {
     let _ = apply(state, Request::internal(Command::Governance(Box::new(update))));
 }
 
+#[test]
+fn the_creator_of_an_unused_lease_renews_it_without_a_right_to_keys() {
+    let mut state = State::new().with_newest_rules();
+    let settings = with(|settings: &mut AccessSettings| settings.mode = Mode::Writes);
+    change_tables(&mut state, GovernanceChange::SetSettings(settings));
+    for number in 0..2 {
+        change_tables(&mut state, GovernanceChange::SetToken(token(number, Vec::new(), Vec::new())));
+    }
+    let grant = Action::Command(Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl: Ttl::seconds(100) }));
+    let request = grant.request(authorize(&state, Holder::Token(0), &grant).unwrap());
+    apply(&mut state, request).result.unwrap();
+    let renewal = Action::Renewal(Renewal::Lease(LeaseId(1)));
+    let may_renew = |number| authorize(&state, Holder::Token(number), &renewal).is_some();
+    assert_eq!([0, 1].map(may_renew), [true, false]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -317,7 +337,7 @@ proptest! {
                 Step::Apply => for (holder, action, request) in proposed.drain(..) {
                     // A client without a credential may complete a request for which no right is needed any
                     // more.
-                    let needs_nothing = matches!(holder, Holder::Nobody) && action.needs(&state).is_empty();
+                    let needs_nothing = matches!(holder, Holder::Nobody) && action.needs(&state, holder).is_empty();
                     let is_allowed = needs_nothing || authorize(&state, holder, &action).is_some();
                     let applied = apply(&mut state, request.clone());
                     prop_assert!(is_allowed || is_stale(&applied), "{:?} {:?}", request, applied);
