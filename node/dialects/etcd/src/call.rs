@@ -6,6 +6,7 @@ use std::{
 };
 
 use http::HeaderMap;
+use prost::Message;
 use spine_core::{
     Command, Dialect, Members, Outcome, Query, Revision, StoreStatus, StoreStatusView,
     access::{Access, Need, Resource},
@@ -22,10 +23,13 @@ use tokio::sync::Semaphore;
 use crate::{
     ClientConnection, Host, Settings,
     auth::{Logins, token_of},
+    encoding::Encoding,
     limits,
+    messages::Responses,
     methods::MethodId,
     metrics::Counters,
     status::{self, CallError, Result},
+    workers::{Workers, return_to_task},
 };
 
 /// Interval between two checks of a condition that wakes no waiter.
@@ -38,6 +42,7 @@ pub(crate) struct Api {
     pub(crate) settings: Settings,
     pub(crate) counters: Counters,
     pub(crate) logins: Logins,
+    pub(crate) workers: Workers,
     /// Room for further watchers.
     pub(crate) watchers: Semaphore,
     /// Room for further snapshots in progress.
@@ -57,6 +62,7 @@ impl Api {
             settings,
             counters: Counters::default(),
             logins: Logins::default(),
+            workers: Workers::new(),
             watchers: Semaphore::new(limits::WATCHERS_MAX),
             snapshots: Semaphore::new(spine_registry::limits::SNAPSHOTS_SENT_MAX),
             cluster_id: xxhash_rust::xxh3::xxh3_64(status.cluster_id.as_bytes()).max(1),
@@ -69,6 +75,18 @@ impl Api {
     pub(crate) fn own<Q: Query>(&self, query: &Q) -> Q::Value {
         let view = self.registry.newest_view(&Context::new(Dialect::Internal));
         view.ask(query).expect("the server may read everything").value
+    }
+
+    /// Encodes the only response of a call, on another thread if it is long.
+    pub(crate) async fn respond(
+        &self,
+        encoding: Encoding,
+        message: impl Message + 'static,
+    ) -> Result<Responses> {
+        if !encoding.is_long(message.encoded_len()) {
+            return Responses::one(&encoding, &message);
+        }
+        Box::pin(self.workers.make(move || Responses::one(&encoding, &message))).await
     }
 
     pub(crate) fn store(&self) -> StoreStatusView {
@@ -100,6 +118,7 @@ pub(crate) struct Call {
     /// Token as the client sent it.
     pub(crate) token: Option<Credential>,
     pub(crate) method: MethodId,
+    pub(crate) encoding: Encoding,
     /// True if the client wants an error from a server without a leader.
     needs_leader: bool,
 }
@@ -111,6 +130,7 @@ impl Call {
         method: MethodId,
         headers: &HeaderMap,
         connection: &ClientConnection,
+        encoding: Encoding,
     ) -> Result<Self> {
         let version = headers.get("client-api-version");
         if version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
@@ -123,7 +143,7 @@ impl Call {
         }
         let mut cx = Context::new(Dialect::Etcd);
         cx.peer.clone_from(&connection.address);
-        Ok(Self { api, cx, token: token_of(headers), method, needs_leader })
+        Ok(Self { api, cx, token: token_of(headers), method, encoding, needs_leader })
     }
 
     /// Caller whose token isn't accepted as that of a user. The authorizer decides about it.
@@ -158,6 +178,7 @@ impl Call {
     }
 
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome> {
+        return_to_task().await;
         Ok(self.api.registry.propose(&self.cx, command).await?.result?)
     }
 
@@ -176,8 +197,7 @@ impl Call {
         let view = self.consistent_view().await?;
         let revision = view.revision();
         let answer = if view.is_large(&query) {
-            let asking = tokio::task::spawn_blocking(move || view.ask(&query));
-            asking.await.map_err(|_| Error::ShuttingDown)?
+            self.api.workers.make(move || view.ask(&query)).await
         } else {
             view.ask(&query)
         };

@@ -15,9 +15,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{StatusCode, header};
 use prost::Message;
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
-};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 use spine_core::etcd::EtcdRejection;
 use tonic::{Code, Status};
@@ -25,10 +23,12 @@ use tonic::{Code, Status};
 use crate::{
     ClientConnection,
     call::Api,
+    encoding::{Encoding, to_json},
     limits,
     messages::{Deframer, Requests},
     methods::{MethodId, Shape},
     status::{CallError, Result},
+    workers::in_task,
 };
 
 static DEFINITIONS: LazyLock<DescriptorPool> =
@@ -72,12 +72,19 @@ async fn call(api: Arc<Api>, id: MethodId, request: Request) -> Result<Body> {
     };
     // A browser shows its certificate for any page's request, so a certificate makes nobody a user here.
     let connection = ClientConnection { common_name: None, ..head.extensions.remove().unwrap_or_default() };
-    let responses = id.call(api, &head.headers, &connection, requests).await?;
-    let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX);
-    let texts = messages.map(move |message| to_json(&output, message?));
+    let encoding = Encoding::Json(output.clone());
+    let mut responses = id.call(api.clone(), &head.headers, &connection, requests, encoding).await?;
     if shape == Shape::Unary {
-        return Ok(texts.try_concat().await?.into());
+        if !responses.is_complete() {
+            return Ok(Body::from_stream(responses.map_err(|CallError(status)| status)));
+        }
+        let text = responses.try_next().await?.unwrap_or_default();
+        // The call counts as successful once its end is read.
+        responses.try_next().await?;
+        return Ok(text.into());
     }
+    let messages = Deframer::new(responses, limits::JSON_RESPONSE_BYTES_MAX);
+    let texts = messages.and_then(move |message| streamed_json(api.clone(), output.clone(), message)).boxed();
     let lines = stream::unfold(Some(texts), async |texts| {
         let mut texts = texts?;
         Some(match texts.next().await? {
@@ -104,13 +111,17 @@ impl JsonReader {
     /// Reads the next of several values.
     async fn next(mut self) -> Result<Option<(Value, Self)>> {
         loop {
-            let mut values = serde_json::Deserializer::from_slice(&self.buffer).into_iter();
+            // One piece of the body may be far longer than a value may be.
+            let allowed = &self.buffer[..self.buffer.len().min(limits::JSON_STREAMED_BYTES_MAX)];
+            let mut values = serde_json::Deserializer::from_slice(allowed).into_iter();
             let value = values.next();
             let length = values.byte_offset();
             self.buffer.drain(..length);
             let incomplete = match value {
                 Some(Ok(value)) => return Ok(Some((value, self))),
                 Some(Err(error)) if !error.is_eof() => return Err(malformed(error)),
+                // Without the white space, more of the buffer is allowed.
+                _ if length > 0 => continue,
                 Some(Err(error)) => Err(malformed(error)),
                 None => Ok(None),
             };
@@ -151,15 +162,12 @@ fn from_json(definition: &MessageDescriptor, value: Value) -> Result<Bytes> {
     Ok(message.map_err(malformed)?.encode_to_vec().into())
 }
 
-fn to_json(definition: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
-    // The response to a transaction that is nested very deeply may be too deep.
-    let message = DynamicMessage::decode(definition.clone(), message)
-        .map_err(|error| Status::internal(error.to_string()))?;
-    let mut serializer = serde_json::Serializer::new(Vec::new());
-    let written =
-        message.serialize_with_options(&mut serializer, &SerializeOptions::new().use_proto_field_name(true));
-    written.expect("a vector takes every message");
-    Ok(serializer.into_inner())
+/// Converts a message of a stream, on another thread if it is long.
+async fn streamed_json(api: Arc<Api>, definition: MessageDescriptor, message: Bytes) -> Result<Vec<u8>> {
+    if message.len() <= limits::INLINE_JSON_BYTES_MAX {
+        return to_json(&definition, message);
+    }
+    in_task(async move { api.workers.make(move || to_json(&definition, message)).await }).await?
 }
 
 /// Response with an error. Clients for etcd 3.5 and older read the field `error`.

@@ -16,6 +16,7 @@ use tonic::{Status, metadata::GRPC_CONTENT_TYPE};
 
 use crate::{
     call::Api,
+    encoding::Encoding,
     limits,
     messages::{Deframer, Requests},
     methods::{CountedResponses, MethodId},
@@ -40,7 +41,7 @@ pub(crate) async fn answer(api: Arc<Api>, request: Request) -> Response {
     });
     let requests = Requests::new(Deframer::new(bytes, limits::MESSAGE_BYTES_MAX).boxed());
     let connection = head.extensions.remove().unwrap_or_default();
-    match method.call(api, &head.headers, &connection, requests).await {
+    match method.call(api, &head.headers, &connection, requests, Encoding::Protobuf).await {
         Ok(responses) => {
             let mut response = Response::new(Body::new(GrpcBody(Some(responses))));
             response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);

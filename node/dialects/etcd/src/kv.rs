@@ -3,7 +3,7 @@
 use prost::Message;
 use spine_core::{
     Command, Guard, Outcome, Put, Repeat,
-    etcd::{KeyOp, KeyPut, LeaseChoice, NestedTxn, TxnResult},
+    etcd::{KeyOp, KeyOpResult, KeyPut, LeaseChoice, NestedTxn, TxnResult},
     kv::{RangeRead, Selection, SortOrder},
     limits::VALUE_BYTES_MAX,
 };
@@ -12,9 +12,10 @@ use spine_registry::Error;
 use tonic::Status;
 
 use crate::{
-    call::Call,
+    call::{Api, Call},
     decode, encode,
-    messages::{self, Outbox, Responses},
+    encoding::Encoding,
+    messages::{Outbox, Responses},
     status::Result,
 };
 
@@ -39,6 +40,16 @@ impl RangePieces {
         let call = call.serializable(is_local);
         let (selection, revision) = call.read(read).await?;
         Ok(Self { selection: selection?, header: call.header_at(revision) })
+    }
+
+    /// Reads and encodes the next piece on another thread. Returns it with the remaining ones.
+    pub(crate) async fn next_in_turn<T: Send + 'static>(
+        mut self,
+        api: &Api,
+        encode: impl FnOnce(pb::RangeResponse) -> T + Send + 'static,
+    ) -> Option<(T, Self)> {
+        self.header?;
+        api.workers.make(move || Some((encode(self.next()?), self))).await
     }
 }
 
@@ -67,23 +78,35 @@ impl Iterator for RangePieces {
 /// and once to be sent.
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Responses> {
     let is_local = decode::is_local(&request, || call.newest().revision());
+    let (api, encoding) = (call.api.clone(), call.encoding.clone());
     let mut pieces = RangePieces::read(call, is_local, decode::range(request)?).await?;
-    let first = pieces.next().expect("there is a piece with the header");
+    let mut first = pieces.next().expect("there is a piece with the header");
     if first.header.is_some() {
-        return Responses::one(&first);
+        return api.respond(encoding, first).await;
     }
-    let mut length = first.encoded_len();
-    for piece in pieces.clone() {
-        length += piece.encoded_len();
-        tokio::task::yield_now().await;
-    }
-    let prefix = messages::prefix(length)?;
+    // The header leads the message, as it does in a short one.
+    first.header = pieces.header;
+    let headless = |piece| pb::RangeResponse { header: None, ..piece };
+    let opening = {
+        let encoding = encoding.clone();
+        api.workers.make(move || -> Result<_> {
+            let rest: usize = pieces.clone().map(|piece| headless(piece).encoded_len()).sum();
+            let prefix = encoding.prefix(first.encoded_len() + rest)?;
+            Ok(([prefix, encoding.range_piece(&first)?].concat(), pieces))
+        })
+    };
+    let (opening, mut pieces) = opening.await?;
     Ok(Responses::written(move |mut out| async move {
-        out.send_piece_in_time(prefix.into()).await?;
-        for piece in std::iter::once(first).chain(pieces) {
-            out.send_piece_in_time(piece.encode_to_vec()).await?;
+        out.send_piece_in_time(opening).await?;
+        loop {
+            let encoding = encoding.clone();
+            let encode = move |piece| encoding.range_piece(&headless(piece));
+            let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await else {
+                return Ok(());
+            };
+            pieces = rest;
+            out.send_piece_in_time(bytes?).await?;
         }
-        Ok(())
     }))
 }
 
@@ -96,9 +119,15 @@ pub(crate) async fn range_stream(call: Call, request: pb::RangeRequest, mut out:
     if read.has_filters() {
         return Err(Status::unimplemented("RangeStream does not support revision filters").into());
     }
-    for piece in RangePieces::read(call, is_local, read).await? {
-        let range_response = Some(piece);
-        out.send_in_time(&pb::RangeStreamResponse { range_response }).await?;
+    let api = call.api.clone();
+    let mut pieces = RangePieces::read(call, is_local, read).await?;
+    let encode = |piece| Encoding::Protobuf.whole(&pb::RangeStreamResponse { range_response: Some(piece) });
+    // Most ranges have one piece, which doesn't wait for the long ones.
+    let first = encode(pieces.next().expect("there is a piece with the header"))?;
+    out.send_piece_in_time(first.into()).await?;
+    while let Some((bytes, rest)) = pieces.next_in_turn(&api, encode).await {
+        pieces = rest;
+        out.send_piece_in_time(bytes?.into()).await?;
     }
     Ok(())
 }
@@ -130,11 +159,42 @@ pub(crate) async fn delete(call: Call, request: pb::DeleteRangeRequest) -> Resul
     }
 }
 
-pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
+pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Responses> {
     let is_local = decode::has_only_local_reads(&request, || call.newest().revision());
     let call = call.serializable(is_local);
-    let result = execute(&call, decode::txn(request)?).await?;
-    Ok(encode::txn(call.header_at(result.revision), &result))
+    let txn = decode::txn(request)?;
+    let api = call.api.clone();
+    let result = if txn.is_read_only() {
+        let view = call.consistent_view().await?;
+        if view.is_large(&txn) {
+            // One turn for all steps, so that no rows wait between them.
+            return api.workers.make(move || txn_response(&call, &view.ask(&txn)?.value?)).await;
+        }
+        view.ask(&txn)?.value?
+    } else {
+        execute(&call, txn).await?
+    };
+    if call.encoding.is_long(result_bytes(&result)) {
+        return api.workers.make(move || txn_response(&call, &result)).await;
+    }
+    txn_response(&call, &result)
+}
+
+fn txn_response(call: &Call, result: &TxnResult) -> Result<Responses> {
+    Responses::one(&call.encoding, &encode::txn(call.header_at(result.revision), result))
+}
+
+/// Approximate size of the response to a transaction.
+fn result_bytes(result: &TxnResult) -> usize {
+    let op_bytes = |op: &KeyOpResult| {
+        let rows = match op {
+            KeyOpResult::Read { rows, .. } | KeyOpResult::Deleted { previous: rows, .. } => rows.as_slice(),
+            KeyOpResult::Put(previous) => previous.as_slice(),
+            KeyOpResult::Txn(inner) => return result_bytes(inner),
+        };
+        rows.iter().map(|(key, row)| ROW_BYTES + key.len() + row.value.len()).sum()
+    };
+    result.results.iter().map(|(_, op)| ROW_BYTES + op_bytes(op)).sum()
 }
 
 pub(crate) async fn compact(call: Call, request: pb::CompactionRequest) -> Result<pb::CompactionResponse> {

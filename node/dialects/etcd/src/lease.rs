@@ -11,7 +11,7 @@ use spine_registry::{Context, Error};
 use crate::{
     call::Call,
     decode, encode, limits,
-    messages::{Outbox, Requests},
+    messages::{Outbox, RequestStream},
     status::Result,
     stream_login::StreamLogin,
 };
@@ -51,7 +51,11 @@ pub(crate) async fn revoke(call: Call, request: pb::LeaseRevokeRequest) -> Resul
 
 /// Renews the leases of a stream side by side, so that they share log entries, and answers in the order of
 /// the requests.
-pub(crate) async fn keep_alive(call: Call, mut requests: Requests, mut out: Outbox) -> Result<()> {
+pub(crate) async fn keep_alive(
+    call: Call,
+    mut requests: RequestStream<pb::LeaseKeepAliveRequest>,
+    mut out: Outbox,
+) -> Result<()> {
     let mut pending = FuturesOrdered::new();
     let mut is_open = true;
     let mut login = StreamLogin::new(&call);

@@ -19,6 +19,7 @@ mod cluster;
 mod decode;
 mod election;
 mod encode;
+mod encoding;
 mod gateway;
 mod grpc;
 mod kv;
@@ -33,6 +34,7 @@ mod settings;
 mod status;
 mod stream_login;
 mod watch;
+mod workers;
 
 use std::{
     convert::Infallible,

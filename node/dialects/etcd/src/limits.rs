@@ -11,8 +11,13 @@ pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 pub const JSON_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Size of one of the requests of a stream in JSON, in bytes.
 pub const JSON_STREAMED_BYTES_MAX: usize = 16 << 10;
-/// Size of a response that the gateway converts to JSON, in bytes. It is in memory several times for that.
+/// Size of a response that the gateway converts to JSON, in bytes.
 pub const JSON_RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Size in protobuf of a response that a serving thread converts to JSON, in bytes. Longer ones wait for
+/// their turn on other threads.
+pub const INLINE_JSON_BYTES_MAX: usize = 32 << 10;
+/// The same for a response over gRPC, which is far cheaper to encode.
+pub const INLINE_PROTOBUF_BYTES_MAX: usize = 1 << 20;
 /// Time for the only request of a call to arrive.
 pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 /// Time for which a client may read nothing of a range or a snapshot. These keep old data in memory.

@@ -108,10 +108,13 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
         hash_revision: revision.0.cast_signed(),
         ..Default::default()
     };
-    for mut piece in RangePieces::read(call, true, read).await? {
-        response.header = piece.header.take();
-        response.hash = crc32c::crc32c_append(response.hash, &piece.encode_to_vec());
-        tokio::task::yield_now().await;
+    let api = call.api.clone();
+    let mut pieces = RangePieces::read(call, true, read).await?;
+    let encode = |mut piece: pb::RangeResponse| (piece.header.take(), piece.encode_to_vec());
+    while let Some(((header, bytes), rest)) = pieces.next_in_turn(&api, encode).await {
+        pieces = rest;
+        response.header = header;
+        response.hash = crc32c::crc32c_append(response.hash, &bytes);
     }
     Ok(response)
 }

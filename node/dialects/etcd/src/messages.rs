@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures::{FutureExt, Stream, StreamExt, stream::BoxStream};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use prost::Message;
 use spine_core::etcd::EtcdRejection;
 use spine_registry::limits::UNCHECKED_BYTES_MAX;
@@ -15,8 +15,10 @@ use tonic::Status;
 
 use crate::{
     call::Call,
+    encoding::Encoding,
     limits,
     status::{CallError, Result},
+    workers::in_task,
 };
 
 const PREFIX_BYTES: usize = 5;
@@ -31,7 +33,16 @@ pub(crate) fn prefix(length: usize) -> Result<[u8; PREFIX_BYTES]> {
     Ok([0, a, b, c, d])
 }
 
-fn append(message: &impl Message, fields: &[&[u8]], to: &mut Vec<u8>) -> Result<()> {
+/// Refuses a message that is longer than its receiver accepts.
+pub(crate) fn check_length(length: usize, bytes_max: usize) -> Result<()> {
+    if length > bytes_max {
+        let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
+        return Err(Status::resource_exhausted(text).into());
+    }
+    Ok(())
+}
+
+pub(crate) fn append(message: &impl Message, fields: &[&[u8]], to: &mut Vec<u8>) -> Result<()> {
     let length = message.encoded_len() + fields.iter().map(|field| field.len()).sum::<usize>();
     let prefix = prefix(length)?;
     to.reserve(PREFIX_BYTES + length);
@@ -64,10 +75,7 @@ impl<S> Deframer<S> {
         if flag != 0 {
             return Err(Status::unimplemented("compressed messages are not supported").into());
         }
-        if length > self.bytes_max {
-            let text = format!("grpc: received message larger than max ({length} vs. {})", self.bytes_max);
-            return Err(Status::resource_exhausted(text).into());
-        }
+        check_length(length, self.bytes_max)?;
         if self.buffer.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
@@ -118,13 +126,28 @@ impl Requests {
         Self { messages: message.into_stream().boxed(), convert: Some(Box::new(convert)) }
     }
 
-    /// Next request, or `None` after the last one. Dropping the future loses nothing.
-    pub(crate) async fn next<T: Message + Default>(&mut self) -> Result<Option<T>> {
-        self.messages.next().await.transpose()?.map(decode).transpose()
+    /// Decodes the requests of a stream.
+    pub(crate) fn stream<T: Message + Default + 'static>(self, call: Call) -> RequestStream<T> {
+        let decoded = self.messages.and_then(move |message| {
+            if message.len() <= UNCHECKED_BYTES_MAX {
+                return std::future::ready(decode(message)).left_future();
+            }
+            let decoding = handle_large(call.clone(), async move { decode(message) });
+            async move { in_task(decoding).await? }.boxed().right_future()
+        });
+        RequestStream(decoded.boxed())
     }
 
-    /// The only request of a call. A large one isn't decoded for a sender who may do nothing.
-    pub(crate) async fn only<T: Message + Default>(mut self, call: &Call) -> Result<T> {
+    /// Decodes the only request of a call, and passes it to `handle`.
+    pub(crate) async fn handle_only<T, F>(
+        mut self,
+        call: Call,
+        handle: impl FnOnce(Call, T) -> F + Send + 'static,
+    ) -> Result<Responses>
+    where
+        T: Message + Default + 'static,
+        F: Future<Output = Result<Responses>> + Send + 'static,
+    {
         let reading = async {
             let request = self.messages.next().await.transpose()?;
             // Without its end read, the stream would be reset after the response.
@@ -135,14 +158,40 @@ impl Requests {
         };
         let late = |_| Status::deadline_exceeded("the request did not arrive in time");
         let request = timeout(limits::REQUEST_TIME_MAX, reading).await.map_err(late)??;
-        if request.len() > UNCHECKED_BYTES_MAX {
-            Box::pin(call.precheck(&call.method.demand())).await?;
-        }
-        match self.convert {
-            Some(convert) => decode(convert(request)?),
-            None => decode(request),
+        let sender = (request.len() > UNCHECKED_BYTES_MAX).then(|| call.clone());
+        let convert = self.convert;
+        let handling = async move {
+            let request = match convert {
+                Some(convert) => convert(request)?,
+                None => request,
+            };
+            let request = decode(request)?;
+            handle(call, request).await
+        };
+        match sender {
+            Some(sender) => handle_large(sender, handling.boxed()).boxed().await,
+            None => handling.await,
         }
     }
+}
+
+/// Decoded requests of a stream.
+pub(crate) struct RequestStream<T>(BoxStream<'static, Result<T>>);
+
+impl<T> RequestStream<T> {
+    /// Next request, or `None` after the last one. Dropping the future loses nothing.
+    pub(crate) async fn next(&mut self) -> Result<Option<T>> {
+        self.0.next().await.transpose()
+    }
+}
+
+/// Handles a large message, unless its sender lacks what the method demands. It is decoded on another thread.
+async fn handle_large<T: Send + 'static>(
+    call: Call,
+    handling: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    call.precheck(&call.method.demand()).await?;
+    call.api.workers.begin(handling).await?
 }
 
 fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {
@@ -153,7 +202,8 @@ fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {
     Ok(T::decode(bytes).map_err(malformed)?)
 }
 
-/// Framed responses of a call, in pieces of any size.
+/// Responses of a call, in pieces of any size. Those of a stream are framed, and the only one of a call has
+/// the call's [`Encoding`].
 pub(crate) enum Responses {
     /// All bytes, until they are taken.
     Complete(Option<Bytes>),
@@ -162,10 +212,8 @@ pub(crate) enum Responses {
 }
 
 impl Responses {
-    pub(crate) fn one(message: &impl Message) -> Result<Self> {
-        let mut bytes = Vec::new();
-        append(message, &[], &mut bytes)?;
-        Ok(Self::Complete(Some(bytes.into())))
+    pub(crate) fn one(encoding: &Encoding, message: &impl Message) -> Result<Self> {
+        Ok(Self::Complete(Some(encoding.whole(message)?)))
     }
 
     /// Starts a task that writes the responses.

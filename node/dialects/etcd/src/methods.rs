@@ -9,13 +9,16 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt, future::BoxFuture};
 use http::HeaderMap;
+use spine_core::access::{Access, Need, Resource};
 use spine_registry::access::Demand;
 use tonic::Code;
 
 use crate::{
     ClientConnection, auth,
     call::{Api, Call},
-    cluster, election, kv, lease, maintenance,
+    cluster, election,
+    encoding::Encoding,
+    kv, lease, maintenance,
     messages::{Requests, Responses},
     probes,
     status::Result,
@@ -61,39 +64,34 @@ enum Served {
 macro_rules! handler {
     (unary $handle:path) => {
         (Shape::Unary, |call, requests: Requests| {
-            Box::pin(async {
-                let request = requests.only(&call).await?;
-                Responses::one(&$handle(call, request).await?)
-            })
+            Box::pin(requests.handle_only(call, |call: Call, request| async move {
+                let (api, encoding) = (call.api.clone(), call.encoding.clone());
+                let response = $handle(call, request).await?;
+                api.respond(encoding, response).await
+            }))
         })
     };
     (encoded $handle:path) => {
-        (Shape::Unary, |call, requests: Requests| {
-            Box::pin(async {
-                let request = requests.only(&call).await?;
-                $handle(call, request).await
-            })
-        })
+        (Shape::Unary, |call, requests: Requests| Box::pin(requests.handle_only(call, $handle)))
     };
     (lasting $handle:path) => {
         (Shape::ServerStream, |call, requests: Requests| {
-            Box::pin(async {
-                let request = requests.only(&call).await?;
+            Box::pin(requests.handle_only(call, |call, request| async move {
                 Ok(Responses::written(|out| $handle(call, request, out)))
-            })
+            }))
         })
     };
     (stream $handle:path) => {
-        (Shape::ServerStream, |call: Call, requests: Requests| {
-            Box::pin(async {
-                let request = requests.only(&call).await?;
+        (Shape::ServerStream, |call, requests: Requests| {
+            Box::pin(requests.handle_only(call, |call: Call, request| async move {
                 Ok(Responses::written(|out| interruptible(call.clone(), $handle(call, request, out))))
-            })
+            }))
         })
     };
     (duplex $handle:path) => {
-        (Shape::Bidirectional, |call: Call, requests| {
+        (Shape::Bidirectional, |call: Call, requests: Requests| {
             Box::pin(async {
+                let requests = requests.stream(call.clone());
                 Ok(Responses::written(|out| interruptible(call.clone(), $handle(call, requests, out))))
             })
         })
@@ -113,7 +111,7 @@ macro_rules! methods {
 pub(crate) static METHODS: &[Method] = methods! {
     "/etcdserverpb.KV/Range" encoded kv::range, Learners, ["kv/range"];
     "/etcdserverpb.KV/Put" unary kv::put, Voters, ["kv/put"];
-    "/etcdserverpb.KV/Txn" unary kv::txn, Voters, ["kv/txn"];
+    "/etcdserverpb.KV/Txn" encoded kv::txn, Voters, ["kv/txn"];
     "/etcdserverpb.KV/DeleteRange" unary kv::delete, Voters, ["kv/deleterange"];
     "/etcdserverpb.KV/RangeStream" stream kv::range_stream, Learners, [];
     "/etcdserverpb.KV/Compact" unary kv::compact, Voters, ["kv/compaction"];
@@ -187,8 +185,17 @@ impl MethodId {
 
     /// Least that the sender of a large request must be allowed.
     pub(crate) fn demand(self) -> Demand {
+        let right = |access, resource| Demand::Right(Need::unnamed(access, resource));
         match self.method().names() {
-            (_, "Range" | "RangeStream" | "Txn" | "Leader" | "Observe") => Demand::AnyAccess,
+            (_, "Range" | "RangeStream" | "Txn" | "Leader" | "Observe" | "Watch") => Demand::AnyAccess,
+            (_, "AuthStatus" | "Authenticate" | "MemberList" | "Status") => Demand::AnyWrite,
+            // Users need no right for their own rows, or to list alarms, but no such request is large.
+            (_, "UserGet" | "UserList" | "RoleGet" | "RoleList") => right(Access::Read, Resource::Governance),
+            ("etcdserverpb.Auth", _) | (_, "Snapshot") => right(Access::Write, Resource::Governance),
+            ("etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) | (_, "Compact") => {
+                right(Access::Write, Resource::Operator)
+            }
+            // The right depends on the keys or the lease in the message.
             _ => Demand::AnyWrite,
         }
     }
@@ -200,6 +207,7 @@ impl MethodId {
         headers: &HeaderMap,
         connection: &ClientConnection,
         requests: Requests,
+        encoding: Encoding,
     ) -> Result<CountedResponses> {
         api.counters.started(self);
         let mut counted = CountedResponses {
@@ -210,7 +218,7 @@ impl MethodId {
         };
         let Method { served, handle, shape, .. } = self.method();
         let responses = async {
-            let mut call = Call::new(api, self, headers, connection)?;
+            let mut call = Call::new(api, self, headers, connection, encoding)?;
             if *served == Served::Voters {
                 call.require_voter()?;
             }
@@ -243,6 +251,13 @@ pub(crate) struct CountedResponses {
     api: Arc<Api>,
     method: MethodId,
     code: Code,
+}
+
+impl CountedResponses {
+    /// True if all bytes exist already, in one piece.
+    pub(crate) fn is_complete(&self) -> bool {
+        matches!(self.responses, Responses::Complete(_))
+    }
 }
 
 impl Stream for CountedResponses {

@@ -30,7 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use self::watcher::{SharedEvent, Watcher};
 use crate::{
     call::Call,
-    messages::{Outbox, Requests},
+    messages::{Outbox, RequestStream},
     status::{self, CallError, Result},
     stream_login::StreamLogin,
 };
@@ -68,7 +68,11 @@ struct WatchStream<'a> {
     owes_progress: bool,
 }
 
-pub(crate) async fn watch(call: Call, mut requests: Requests, out: Outbox) -> Result<()> {
+pub(crate) async fn watch(
+    call: Call,
+    mut requests: RequestStream<pb::WatchRequest>,
+    out: Outbox,
+) -> Result<()> {
     // A server that has just restarted has no revision to start from yet.
     let call = call.serializable(true);
     call.consistent_view().await?;
@@ -130,7 +134,11 @@ impl<'a> WatchStream<'a> {
     }
 
     /// Handles a request and those that have arrived with it. Returns false after the last one.
-    async fn handle_all(&mut self, first: Option<pb::WatchRequest>, requests: &mut Requests) -> Result<bool> {
+    async fn handle_all(
+        &mut self,
+        first: Option<pb::WatchRequest>,
+        requests: &mut RequestStream<pb::WatchRequest>,
+    ) -> Result<bool> {
         let mut first = Some(Ok(first));
         for _ in 0..REQUESTS_PER_TURN {
             let Some(request) = first.take().or_else(|| requests.next().now_or_never()) else {

@@ -35,7 +35,7 @@ impl Audit for Api {
             from: Index(request.from_index),
             limit: page::limit(request.limit),
         };
-        let (page, header) = self.ask(&cx, &query).await?;
+        let (page, header) = self.answer(&cx, query, |page, header| (page, header)).await?;
         Ok(Response::new(v1::ListAuditRecordsResponse {
             header: Some(header),
             records: page.records.iter().map(record).collect(),

@@ -56,11 +56,13 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let (nodes, header) = self.ask(&cx, &Nodes).await?;
-        let start = nodes.partition_point(|node| node.name.as_str() <= request.after.as_str());
-        let (nodes, more) =
-            page::cut(nodes[start..].iter().map(|node| encode::node(node)), page::limit(request.limit));
-        Ok(Response::new(v1::ListNodesResponse { header: Some(header), nodes, more }))
+        let response = self.answer(&cx, Nodes, move |nodes, header| {
+            let start = nodes.partition_point(|node| node.name.as_str() <= request.after.as_str());
+            let (nodes, more) =
+                page::cut(nodes[start..].iter().map(|node| encode::node(node)), page::limit(request.limit));
+            Response::new(v1::ListNodesResponse { header: Some(header), nodes, more })
+        });
+        Ok(response.await?)
     }
 
     async fn list_services(
@@ -76,9 +78,11 @@ impl Catalog for Api {
         };
         // One row more than requested shows whether more follow.
         let query = ServicesAfter { after, limit: limit + 1 };
-        let (services, header) = self.ask(&cx, &query).await?;
-        let (services, more) = page::cut(services.iter().map(|service| summary(service)), limit);
-        Ok(Response::new(v1::ListServicesResponse { header: Some(header), services, more }))
+        let response = self.answer(&cx, query, move |services, header| {
+            let (services, more) = page::cut(services.iter().map(|service| summary(service)), limit);
+            Response::new(v1::ListServicesResponse { header: Some(header), services, more })
+        });
+        Ok(response.await?)
     }
 
     async fn service_instances(
@@ -87,22 +91,24 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ServiceInstancesResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let (endpoints, header) =
-            self.ask(&cx, &ServiceHealth(decode::service_name(&request.service)?)).await?;
-        let after = request.after.map(|after| (after.node, after.id));
-        let is_after = |endpoint: &Endpoint| {
-            let service = &endpoint.instance.service;
-            after.as_ref().is_none_or(|(node, id)| {
-                (endpoint.node.name.as_str(), service.id.as_str()) > (node.as_str(), id.as_str())
-            })
-        };
-        let wanted = endpoints.iter().filter(|endpoint| {
-            is_after(endpoint)
-                && matches(endpoint, &request.version, &request.tags)
-                && (!request.passing_only || endpoint.status() == Health::Passing)
+        let query = ServiceHealth(decode::service_name(&request.service)?);
+        let response = self.answer(&cx, query, move |endpoints, header| {
+            let after = request.after.map(|after| (after.node, after.id));
+            let is_after = |endpoint: &Endpoint| {
+                let service = &endpoint.instance.service;
+                after.as_ref().is_none_or(|(node, id)| {
+                    (endpoint.node.name.as_str(), service.id.as_str()) > (node.as_str(), id.as_str())
+                })
+            };
+            let wanted = endpoints.iter().filter(|endpoint| {
+                is_after(endpoint)
+                    && matches(endpoint, &request.version, &request.tags)
+                    && (!request.passing_only || endpoint.status() == Health::Passing)
+            });
+            let (endpoints, more) = page::cut(wanted.map(encode::endpoint), page::limit(request.limit));
+            Response::new(v1::ServiceInstancesResponse { header: Some(header), endpoints, more })
         });
-        let (endpoints, more) = page::cut(wanted.map(encode::endpoint), page::limit(request.limit));
-        Ok(Response::new(v1::ServiceInstancesResponse { header: Some(header), endpoints, more }))
+        Ok(response.await?)
     }
 
     async fn resolve(
@@ -111,15 +117,17 @@ impl Catalog for Api {
     ) -> Result<Response<v1::ResolveResponse>, Status> {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
-        let (mut endpoints, header) =
-            self.ask(&cx, &ServiceHealth(decode::service_name(&request.service)?)).await?;
-        endpoints.retain(|endpoint| matches(endpoint, &request.version, &request.tags));
-        let registered = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
-        let worst = if request.include_warning { Health::Warning } else { Health::Passing };
-        let targets = endpoints.iter().filter(|endpoint| endpoint.status() <= worst);
-        let (targets, more) =
-            page::cut_at(targets.map(encode::target), limits::TARGETS_MAX, limits::TARGETS_BYTES_MAX);
-        Ok(Response::new(v1::ResolveResponse { header: Some(header), targets, registered, more }))
+        let query = ServiceHealth(decode::service_name(&request.service)?);
+        let response = self.answer(&cx, query, move |mut endpoints, header| {
+            endpoints.retain(|endpoint| matches(endpoint, &request.version, &request.tags));
+            let registered = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
+            let worst = if request.include_warning { Health::Warning } else { Health::Passing };
+            let targets = endpoints.iter().filter(|endpoint| endpoint.status() <= worst);
+            let (targets, more) =
+                page::cut_at(targets.map(encode::target), limits::TARGETS_MAX, limits::TARGETS_BYTES_MAX);
+            Response::new(v1::ResolveResponse { header: Some(header), targets, registered, more })
+        });
+        Ok(response.await?)
     }
 }
 

@@ -30,25 +30,28 @@ impl Health for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let status = decode::status(request.status)?;
-        let (mut views, header) = match &request.of {
-            None => self.ask(&cx, &AllChecks { status }).await?,
-            Some(Of::Node(node)) => self.ask(&cx, &NodeChecks(decode::node_name(node)?)).await?,
-            Some(Of::Service(service)) => {
-                self.ask(&cx, &ServiceChecks(decode::service_name(service)?)).await?
-            }
-        };
-        views.sort_by_key(|view| view.check.key());
         let after = request.after.map(|after| (after.node, after.id));
-        let wanted = |view: &&CheckView| {
-            let check = &view.check;
-            status.is_none_or(|status| check.status == status)
-                && after.as_ref().is_none_or(|(node, id)| {
-                    (check.node.as_str(), check.definition.id.as_str()) > (node.as_str(), id.as_str())
-                })
+        let limit = page::limit(request.limit);
+        let respond = move |mut views: Vec<CheckView>, header| {
+            views.sort_by_key(|view| view.check.key());
+            let wanted = |view: &&CheckView| {
+                let check = &view.check;
+                status.is_none_or(|status| check.status == status)
+                    && after.as_ref().is_none_or(|(node, id)| {
+                        (check.node.as_str(), check.definition.id.as_str()) > (node.as_str(), id.as_str())
+                    })
+            };
+            let rows = views.iter().filter(wanted).map(|view| encode::check(&view.check));
+            let (checks, more) = page::cut(rows, limit);
+            Response::new(v1::ListChecksResponse { header: Some(header), checks, more })
         };
-        let rows = views.iter().filter(wanted).map(|view| encode::check(&view.check));
-        let (checks, more) = page::cut(rows, page::limit(request.limit));
-        Ok(Response::new(v1::ListChecksResponse { header: Some(header), checks, more }))
+        Ok(match &request.of {
+            None => self.answer(&cx, AllChecks { status }, respond).await?,
+            Some(Of::Node(node)) => self.answer(&cx, NodeChecks(decode::node_name(node)?), respond).await?,
+            Some(Of::Service(service)) => {
+                self.answer(&cx, ServiceChecks(decode::service_name(service)?), respond).await?
+            }
+        })
     }
 
     async fn get_hold(

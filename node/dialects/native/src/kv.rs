@@ -133,7 +133,8 @@ impl Kv for Api {
         cx.consistency = consistency(request.consistency);
         let txn = txn::decode(request)?;
         let (index, outcome) = if txn.is_read_only() {
-            let (outcome, header) = self.ask(&cx, &ReadTxn(txn)).await?;
+            let (outcome, header) =
+                self.answer(&cx, ReadTxn(txn), |outcome, header| (outcome, header)).await?;
             (header.applied_index, outcome.map_err(Error::from)?)
         } else {
             let (index, outcome) = self.propose(&cx, Command::Txn(txn)).await?;

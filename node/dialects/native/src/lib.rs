@@ -32,6 +32,7 @@ mod session;
 mod txn;
 mod unread;
 mod watch;
+mod workers;
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
@@ -51,6 +52,7 @@ use tokio::time::Instant;
 use tonic::{Request, Status, metadata::MetadataMap, service::Routes};
 
 pub use self::status::{client_limit, not_ready, tls_required};
+use self::workers::Workers;
 
 /// Functions of the server process that the native API needs: those that concern the process and its machine,
 /// not the registry.
@@ -100,7 +102,13 @@ impl Default for Settings {
 
 /// Builds all services of the native API, with the standard health service and reflection.
 pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
-    let api = Api { registry, settings: Arc::new(settings), draw: Arc::default(), leaves: Arc::default() };
+    let api = Api {
+        registry,
+        settings: Arc::new(settings),
+        draw: Arc::default(),
+        leaves: Arc::default(),
+        workers: Arc::new(Workers::new()),
+    };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
         ($server:path) => {
@@ -131,7 +139,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
     let compiled = "the definitions were compiled with this crate";
     let newer = reflection().build_v1().expect(compiled);
     let older = reflection().build_v1alpha().expect(compiled);
-    let routes = unread::guarded(single.routes(), api.registry.clone())
+    let routes = unread::guarded(single.routes(), api.clone())
         .add_service(newer.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX))
         .add_service(older.max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX));
     leader::name_leader(routes, api)
@@ -151,6 +159,7 @@ struct Api {
     settings: Arc<Settings>,
     draw: Arc<LeaseIdGenerator>,
     leaves: Arc<Leaves>,
+    workers: Arc<Workers>,
 }
 
 impl Api {
@@ -181,11 +190,27 @@ impl Api {
 
     /// Proposes a command. A rejection is returned as an error.
     async fn propose(&self, cx: &Context, command: Command) -> Result<(Index, Outcome), Error> {
+        workers::return_to_task().await;
         let Applied { index, result } = self.registry.propose(cx, command).await?;
         Ok((index, result?))
     }
 
-    /// Runs a query on one up-to-date state.
+    /// Runs a query that may visit many rows, and passes its result to `respond`. If the query is large, both
+    /// run on another thread.
+    async fn answer<Q: Query + 'static, T: Send + 'static>(
+        &self,
+        cx: &Context,
+        query: Q,
+        respond: impl FnOnce(Q::Value, v1::ReadHeader) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let view = self.registry.consistent_view(cx).await?;
+        let is_large = view.is_large(&query);
+        let api = self.clone();
+        let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, header));
+        if is_large { self.workers.make(work).await } else { work() }
+    }
+
+    /// Runs a query that visits at most a page of rows on one up-to-date state.
     async fn ask<Q: Query>(&self, cx: &Context, query: &Q) -> Result<(Q::Value, v1::ReadHeader), Error> {
         let view = self.registry.consistent_view(cx).await?;
         self.ask_view(&view, query)

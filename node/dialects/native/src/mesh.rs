@@ -77,10 +77,12 @@ impl Mesh for Api {
         let (mut cx, request) = self.open(request);
         cx.consistency = consistency(request.consistency);
         let after = ConfigKey::new(kind(&request.kind)?, &request.after);
-        let (rows, header) = self.ask(&cx, &ConfigEntriesOfKind(after.kind)).await?;
-        let rest = &rows[rows.partition_point(|row| row.content.key() <= after)..];
-        let (entries, more) = page::cut(rest.iter().map(|row| entry(row)), page::limit(request.limit));
-        Ok(Response::new(v1::ListConfigEntriesResponse { header: Some(header), entries, more }))
+        let response = self.answer(&cx, ConfigEntriesOfKind(after.kind), move |rows, header| {
+            let rest = &rows[rows.partition_point(|row| row.content.key() <= after)..];
+            let (entries, more) = page::cut(rest.iter().map(|row| entry(row)), page::limit(request.limit));
+            Response::new(v1::ListConfigEntriesResponse { header: Some(header), entries, more })
+        });
+        Ok(response.await?)
     }
 
     async fn delete_config_entry(

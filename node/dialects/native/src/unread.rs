@@ -16,7 +16,10 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use http_body_util::{BodyStream, StreamBody};
-use spine_core::{Dialect, RejectionRow};
+use spine_core::{
+    Dialect, RejectionRow,
+    access::{Access, Need, Resource},
+};
 use spine_registry::{
     access::{Demand, precheck},
     registry::{Context, Error, Registry},
@@ -25,7 +28,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status, metadata::MetadataMap, service::Routes, transport::server::TcpConnectInfo};
 
 use super::{
-    credential_of,
+    Api, credential_of,
     status::{NOT_APPLIED, add_metadata, has_metadata},
 };
 use crate::limits;
@@ -33,8 +36,8 @@ use crate::limits;
 /// Header of the status for a message whose compression the server doesn't support.
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
-/// Services whose large messages may be reads.
-const LARGE_READS: [&str; 2] = ["/spine.v1.KV/", "/spine.v1.Watch/"];
+/// Size of the flag and the length before a message.
+const PREFIX_BYTES: usize = 5;
 
 const TOO_LARGE: RejectionRow = RejectionRow {
     code: "message_too_large",
@@ -62,16 +65,24 @@ const UNKNOWN_METHOD: RejectionRow = RejectionRow {
 };
 
 /// Wraps the services with a time limit for receiving the request, a check of the credential before a large
-/// message, and error metadata for requests that can't be decoded.
+/// message, and error metadata for requests that can't be decoded. A large message is decoded on another
+/// thread.
 ///
 /// Each request must be a single message: in a stream of requests, the client may pause as long as it likes.
-pub(super) fn guarded(routes: Routes, registry: Arc<dyn Registry>) -> Routes {
-    Routes::from(routes.into_axum_router().layer(from_fn_with_state(registry, guard)))
+pub(super) fn guarded(routes: Routes, api: Api) -> Routes {
+    Routes::from(routes.into_axum_router().layer(from_fn_with_state(api, guard)))
 }
 
-async fn guard(State(registry): State<Arc<dyn Registry>>, request: Request, next: Next) -> Response {
-    let sender = UncheckedSender::of(&request, registry);
-    let mut response = next.run(request.map(|body| in_time(body, sender))).await;
+async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
+    let sender = UncheckedSender::of(&request, api.registry.clone());
+    let (head, body) = request.into_parts();
+    let (body, bytes) = read_ahead(in_time(body, sender)).await;
+    let handling = next.run(Request::from_parts(head, body));
+    let mut response = if bytes > limits::UNCHECKED_BYTES_MAX {
+        api.workers.begin(handling).await.unwrap_or_else(|full| Status::from(full).into_http())
+    } else {
+        handling.await
+    };
     if let Some(row) = unread(response.headers()) {
         let mut metadata = MetadataMap::new();
         add_metadata(&mut metadata, row, NOT_APPLIED);
@@ -80,10 +91,72 @@ async fn guard(State(registry): State<Arc<dyn Registry>>, request: Request, next
     response
 }
 
+/// Receives the message of a request, so that the library decodes it without waiting. Returns the body with
+/// the number of bytes that it has ready.
+async fn read_ahead(body: Body) -> (Body, usize) {
+    let mut rest = body.into_data_stream().fuse();
+    let mut received = Vec::new();
+    while received.len() < awaited_bytes(&received) {
+        match rest.next().await {
+            Some(Ok(piece)) => received.extend_from_slice(&piece),
+            Some(Err(error)) => return (Body::from_stream(stream::iter([Err::<Bytes, _>(error)])), 0),
+            None => break,
+        }
+    }
+    // The library would decode further messages, only to drop them.
+    let end = rest.map(|piece| match piece {
+        Ok(piece) if !piece.is_empty() => {
+            Err(axum::Error::new(Status::internal("the call takes one message")))
+        }
+        other => other,
+    });
+    let bytes = received.len();
+    (Body::from_stream(stream::iter([Ok(Bytes::from(received))]).chain(end)), bytes)
+}
+
+/// Number of bytes to receive of a body that begins like this.
+fn awaited_bytes(received: &[u8]) -> usize {
+    let Some([_flag, length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else {
+        return PREFIX_BYTES;
+    };
+    match u32::from_be_bytes(*length) as usize {
+        // The library refuses it by its prefix.
+        length if length > limits::GRPC_MESSAGE_BYTES_MAX => 0,
+        // One more, to reach the end of the body: the library waits for it before it calls the handler.
+        length if length > limits::UNCHECKED_BYTES_MAX => PREFIX_BYTES + length + 1,
+        length => PREFIX_BYTES + length,
+    }
+}
+
+/// Least that the sender of a large message to this path must be allowed.
+fn demand(path: &str) -> Demand {
+    let right = |access, resource| Demand::Right(Need::unnamed(access, resource));
+    match path.strip_prefix("/spine.v1.").and_then(|names| names.split_once('/')).unwrap_or_default() {
+        (
+            "Governance",
+            "SetGovernanceMode" | "SetAuthority" | "RevokeAuthority" | "RevokeGrants" | "RefuseGrantsBefore",
+        )
+        | ("Audit", "KeepAuditRecords")
+        | ("Admin", "SaveSnapshot") => right(Access::Write, Resource::Governance),
+        ("Governance", "ListAuthorities") | ("Audit", _) => right(Access::Read, Resource::Governance),
+        ("Members", "RemoveMember" | "Leave" | "TransferLeadership")
+        | ("Admin", "FinalizeUpgrade")
+        | ("Health", "ReleaseHold" | "SetHoldLimit")
+        | ("KV", "Compact")
+        | ("Mesh", "RotateCa" | "RetireCaRoots" | "ConfigureCa")
+        | ("Mirror", "UpdateMirror")
+        | ("Secrets", "RotateSeal") => right(Access::Write, Resource::Operator),
+        // Their large messages may be reads.
+        ("KV" | "Watch", _) => Demand::AnyAccess,
+        _ => Demand::AnyWrite,
+    }
+}
+
 /// Wraps a body so that it fails if it isn't complete in time. The connection's pings show whether the client
 /// is alive, but an incomplete call counts towards the limit of concurrent calls.
 ///
-/// It also fails when it becomes large and the sender may do nothing, because decoding it would take long.
+/// It also fails when it becomes large and the sender lacks what its method demands, because decoding it
+/// would take long.
 fn in_time(body: Body, sender: UncheckedSender) -> Body {
     let until = Instant::now() + limits::BODY_TIME_MAX;
     let frames = stream::unfold(Some((BodyStream::new(body), sender)), move |rest| async move {
@@ -116,14 +189,12 @@ struct UncheckedSender {
 
 impl UncheckedSender {
     fn of(request: &Request, registry: Arc<dyn Registry>) -> Self {
-        let path = request.uri().path();
-        let may_be_read = LARGE_READS.iter().any(|service| path.starts_with(service));
         let connection = request.extensions().get::<TcpConnectInfo>();
         Self {
             registry,
             authorization: request.headers().get(AUTHORIZATION).cloned(),
             peer: connection.and_then(TcpConnectInfo::remote_addr),
-            demand: if may_be_read { Demand::AnyAccess } else { Demand::AnyWrite },
+            demand: demand(request.uri().path()),
             received_bytes: 0,
         }
     }

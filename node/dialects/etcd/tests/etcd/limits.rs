@@ -63,6 +63,8 @@ async fn requests_have_a_limited_size() {
         let response = server.post(path, format!("\"{}", "x".repeat(bytes))).await;
         assert!(text(response).await.contains("request is too large"));
     }
+    let complete = format!(r#"{{"unknown": "{}"}} !"#, "x".repeat(limits::JSON_STREAMED_BYTES_MAX));
+    assert!(text(server.post("watch", complete).await).await.contains("request is too large"));
 }
 
 #[tokio::test]

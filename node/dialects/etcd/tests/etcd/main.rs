@@ -8,3 +8,4 @@ mod scripts;
 mod server;
 mod tokens;
 mod watches;
+mod workers;

@@ -116,3 +116,52 @@ async fn nothing_large_is_decoded_and_no_password_is_hashed_for_a_stranger() {
     }
     assert_eq!(server.host.random_bits() >> 65, drawn + 1);
 }
+
+#[tokio::test]
+async fn a_right_to_keys_has_no_large_request_of_an_administrator_decoded() {
+    const TENANT: &str = r#"{"name": "t", "password": "t", "user": "t", "role": "t",
+        "perm": {"permType": "READWRITE", "key": "YQ=="}}"#;
+    let server = TestServer::new().await;
+    for (body, paths) in [
+        (TENANT, &["auth/role/add", "auth/role/grant", "auth/user/add", "auth/user/grant"][..]),
+        (ROOT, &["auth/user/add", "auth/user/grant", "auth/enable"]),
+    ] {
+        for path in paths {
+            assert_eq!(server.post(path, body).await.status(), 200, "{path}");
+        }
+    }
+    let login: serde_json::Value =
+        text(server.post("auth/authenticate", TENANT).await).await.parse().unwrap();
+    let (tenant, root) = (login["token"].as_str().unwrap(), log_in(&server).await);
+    // It is malformed, so the status is 400 once it is decoded.
+    let large = "{".repeat(spine_registry::limits::UNCHECKED_BYTES_MAX + 1);
+    let status = async |path: &str, token: &str| {
+        let request = http::Request::post(format!("/v3/{path}")).header("authorization", token);
+        let request = request.body(axum::body::Body::from(large.clone())).unwrap();
+        tower::ServiceExt::oneshot(server.router.clone(), request).await.unwrap().status().as_u16()
+    };
+    assert_eq!(status("kv/put", tenant).await, 400);
+    for path in [
+        "auth/role/grant",
+        "auth/user/list",
+        "cluster/member/add",
+        "maintenance/hashkv",
+        "maintenance/snapshot",
+        "kv/compaction",
+    ] {
+        assert_eq!((status(path, tenant).await, status(path, &root).await), (403, 400), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn no_large_message_of_a_stream_is_decoded_for_a_stranger() {
+    use spine_etcd_proto::etcdserverpb::{
+        self as pb, watch_client::WatchClient, watch_request::RequestUnion,
+    };
+    let server = with_root(TokenSettings::default()).await;
+    let key = vec![1; spine_registry::limits::UNCHECKED_BYTES_MAX].into();
+    let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
+    let requests = futures::stream::iter([pb::WatchRequest { request_union: Some(create) }]);
+    let mut responses = WatchClient::new(server.router).watch(requests).await.unwrap().into_inner();
+    assert_eq!(responses.message().await.unwrap_err().message(), "etcdserver: user name is empty");
+}

@@ -20,3 +20,4 @@ mod unread;
 mod waits;
 mod watch;
 mod watch_topics;
+mod workers;

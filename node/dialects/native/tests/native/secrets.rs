@@ -229,6 +229,31 @@ async fn only_a_right_to_its_name_reads_or_writes_a_secret() {
 }
 
 #[tokio::test]
+async fn a_right_to_secrets_has_no_large_message_of_an_administrator_decoded() {
+    let (local, _) = start(keys(&[7])).await;
+    let mut settings = AccessSettings::default();
+    settings.mode = Mode::Writes;
+    let settings = GovernanceUpdate::always(GovernanceChange::SetSettings(settings));
+    apply(&local, Command::Governance(Box::new(settings))).await;
+    create_token(&local, "writer", Access::Write).await;
+    let router = services(local, Settings::default()).into_axum_router();
+    // It is malformed, so the code is `Internal` once it is decoded.
+    let large = super::unread::framed(&vec![0xff; limits::UNCHECKED_BYTES_MAX + 1]);
+    for (method, code) in [
+        ("Secrets/PutSecret", Code::Internal),
+        ("Governance/SetAuthority", Code::PermissionDenied),
+        ("Audit/ListAuditRecords", Code::PermissionDenied),
+        ("Members/RemoveMember", Code::PermissionDenied),
+        ("Mirror/UpdateMirror", Code::PermissionDenied),
+    ] {
+        let request = http::Request::post(format!("/spine.v1.{method}")).header("authorization", "writer");
+        let request = request.body(axum::body::Body::from(large.clone())).unwrap();
+        let response = tower::ServiceExt::oneshot(router.clone(), request).await.unwrap();
+        assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), code, "{method}");
+    }
+}
+
+#[tokio::test]
 async fn everything_is_sealed_again_once_every_server_has_the_new_key() {
     let (local, mut secrets) = start(keys(&[8, 7])).await;
     let ids = |keys: SealKeys| keys.ids().cloned().collect::<Vec<KeyId>>();

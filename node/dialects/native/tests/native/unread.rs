@@ -21,7 +21,7 @@ use super::{
 const PUT: &str = "/spine.v1.KV/Put";
 
 /// Encodes a message as a gRPC frame.
-fn framed(message: &[u8]) -> Bytes {
+pub(crate) fn framed(message: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
     frame.put_u32(message.len().try_into().unwrap());
