@@ -477,6 +477,10 @@ impl Query for ServicesAfter {
         Answer::new(state, interest, ())
     }
 
+    fn is_large(&self, state: &State) -> bool {
+        has_many_rows(state.catalog().instances())
+    }
+
     fn restrict(&self, services: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         reader.require(Need::all(Access::Read, Resource::Service))?;
         reader.require(Need::all(Access::Read, Resource::Node))?;
