@@ -17,6 +17,28 @@ use super::{
 /// Check definition with the details that exist since feature level 3.
 pub(crate) type DetailedCheck = (CheckDefinition, CheckDetails);
 
+/// Service from an agent's route, with its checks.
+pub(crate) struct RegisteredService {
+    pub(crate) service: Service,
+    pub(crate) details: ServiceDetails,
+    pub(crate) checks: Vec<DetailedCheck>,
+}
+
+/// Converts the body of `agent/service/register`. A sidecar must have been taken out before.
+pub(crate) fn registered(mut body: ServiceBody) -> Result<RegisteredService, Failure> {
+    // An empty `Check` counts as none, because clients without a check send one.
+    let check = body.check.take().filter(|check| *check != CheckBody::default());
+    let checks = check.into_iter().chain(std::mem::take(&mut body.checks)).collect();
+    let details = service_details(&body)?;
+    let mut service = service(body)?;
+    // The port of a sidecar may still have to be assigned.
+    if details.proxy.is_none() || service.port != 0 {
+        tag_address(&mut service);
+    }
+    let checks = service_checks(&service, checks)?;
+    Ok(RegisteredService { service, details, checks })
+}
+
 /// Converts a service.
 pub(crate) fn service(body: ServiceBody) -> Result<Service, Failure> {
     let id = if body.id.is_empty() { &body.name } else { &body.id };

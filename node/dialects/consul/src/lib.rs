@@ -30,10 +30,14 @@ mod forbidden;
 #[doc(hidden)]
 pub mod hcl;
 mod health;
+#[doc(hidden)]
+pub mod host;
 mod kv;
 pub mod limits;
 mod metrics;
 mod moment;
+#[doc(hidden)]
+pub mod offer;
 mod operator;
 mod params;
 mod prepared_query;

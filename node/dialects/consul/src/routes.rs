@@ -202,7 +202,7 @@ async fn handle(dialect: Arc<Dialect>, parts: Parts, body: Body) -> HandlerResul
         return Err(Failure::MethodNotAllowed { method: parts.method.clone(), allow: route.allow() });
     };
     let params = Params::parse(parts.uri.query().unwrap_or_default());
-    check_realm(&dialect, &params)?;
+    check_realm(&dialect.settings.datacenter, &params)?;
     let limit = match encoding {
         Encoding::Base64 => limits::BODY_BYTES_MAX,
         Encoding::Hex => limits::HEX_BODY_BYTES_MAX,
@@ -309,8 +309,10 @@ impl Route {
 }
 
 /// Checks datacenter, namespace and partition. There is one of each.
-fn check_realm(dialect: &Dialect, params: &Params) -> Result<(), Failure> {
-    dialect.check_datacenter(params.text("dc").unwrap_or_default())?;
+pub(crate) fn check_realm(datacenter: &str, params: &Params) -> Result<(), Failure> {
+    if params.text("dc").is_some_and(|named| named != datacenter) {
+        return Err(Failure::NoDatacenter);
+    }
     for (name, feature) in [("ns", "Namespaces"), ("partition", "Partitions")] {
         if params.text(name).is_some_and(|value| !value.eq_ignore_ascii_case("default")) {
             return Err(Failure::Enterprise { name, feature });

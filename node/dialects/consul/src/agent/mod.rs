@@ -36,6 +36,6 @@ fn is_clusters_check(id: &CheckId) -> bool {
 }
 
 /// Makes the agent on the check's host run its probe. A check without a probe stays as it is.
-fn run_on_host((check, details): &mut DetailedCheck) {
+pub(crate) fn run_on_host((check, details): &mut DetailedCheck) {
     details.on_host = check.kind.interval().is_some();
 }

@@ -16,11 +16,11 @@ use spine_registry::{
 };
 use tokio::time::Instant;
 
-use super::{is_clusters_service, run_on_host};
+use super::{is_clusters_service, maintenance, run_on_host};
 use crate::{
-    body::{self, CheckBody, ServiceBody},
+    body::{self, ServiceBody},
     call::{Call, HandlerResult},
-    definition,
+    definition::{self, RegisteredService},
     error::Failure,
     filter::SERVICE,
     proxy::{self, SidecarBody},
@@ -36,9 +36,13 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
         return Err(Failure::MissingServiceName);
     }
     let sidecar = proxy::take_sidecar(&mut body)?;
-    let registration = decode_registration(&call, body)?;
-    let service = registration.register.service.as_ref().expect("it was made from a service");
+    let mut registration = decode_registration(&call, body)?;
+    let Register { service, checks, .. } = &mut registration.register;
+    let service = service.as_ref().expect("it was made from a service");
     let id = service.id.clone();
+    if let Some(reason) = call.params.text(maintenance::PARAMETER) {
+        checks.push(maintenance::check(Some(id.clone()), Some(reason))?);
+    }
     let mut reply = Reply::empty(StatusCode::OK);
     if let Some(address) = call.healthy_elsewhere(service) {
         reply = reply.with(REPLACED, address);
@@ -86,21 +90,12 @@ async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -
     Ok(())
 }
 
-fn decode_registration(call: &Call, mut body: ServiceBody) -> Result<Registration, Failure> {
-    // An empty `Check` counts as none, because clients without a check send one.
-    let check = body.check.take().filter(|check| *check != CheckBody::default());
-    let checks = check.into_iter().chain(std::mem::take(&mut body.checks)).collect();
-    let details = definition::service_details(&body)?;
+fn decode_registration(call: &Call, body: ServiceBody) -> Result<Registration, Failure> {
+    let RegisteredService { service, details, mut checks } = definition::registered(body)?;
     for upstream in details.proxy.iter().flat_map(|proxy| &proxy.upstreams) {
         let elsewhere = |_| unsupported::error("upstreams in other data centres");
         call.dialect.check_datacenter(&upstream.datacenter).map_err(elsewhere)?;
     }
-    let mut service = definition::service(body)?;
-    // The port of a sidecar may still have to be assigned.
-    if details.proxy.is_none() || service.port != 0 {
-        definition::tag_address(&mut service);
-    }
-    let mut checks = definition::service_checks(&service, checks)?;
     if call.host()?.is_some() {
         checks.iter_mut().for_each(run_on_host);
     }
