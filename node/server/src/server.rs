@@ -53,7 +53,7 @@ use tokio::sync::{mpsc, watch};
 pub use self::socket::SocketError;
 use self::{
     clients::ClientConnections,
-    dns::{ConnectionLimits, ReadyDns},
+    dns::ConnectionLimits,
     listen::{ClientListener, Listeners},
     login::LoginClient,
     ops::ServerHandles,
@@ -247,9 +247,9 @@ impl Server {
         let https_tls = listeners.https.as_ref().and_then(ClientListener::acceptor);
         let grpc_tls = listeners.grpc.as_ref().and_then(ClientListener::acceptor);
         let etcd_tls = listeners.etcd.as_ref().and_then(ClientListener::acceptor);
-        let dns = ReadyDns::default();
+        let dns = Arc::new(dns::Parts::new(&config.dns.recursors, &world, &metrics));
         let ports = Ports { listeners, routers: &routers, dns: &dns };
-        let ports = ports.serve(&world, &wait_status, &config, &metrics, &stop);
+        let ports = ports.serve(&wait_status, &config, &metrics, &stop);
 
         let node = Node::start_waiting(settings, world.clone(), metrics.clone(), &wait_status).await?;
         node.condition().set_seal_keys(seal_keys);
@@ -267,7 +267,9 @@ impl Server {
 
         let clock = world.clock.clone();
         let process = ProcessControl::new(locations.data_dir.clone(), clock.clone());
+        dns.set_ready(&config.dns, &config.datacenter, registry.clone());
         let handles = ServerHandles {
+            dns,
             process: Arc::new(process),
             registry: registry.clone(),
             condition: node.condition(),
@@ -287,9 +289,6 @@ impl Server {
         }
         let (ready, http) = dialects::routers(&node, &config, &handles);
         routers.set_ready(ready);
-        let interface = dns::interface(&config.dns, &config.datacenter, registry);
-        let is_first = dns.set(interface).is_ok();
-        debug_assert!(is_first, "a server becomes ready once");
         Ok(Self {
             ports,
             node,
@@ -435,14 +434,13 @@ impl Server {
 struct Ports<'a> {
     listeners: Listeners,
     routers: &'a PortRouters,
-    dns: &'a ReadyDns,
+    dns: &'a Arc<dns::Parts>,
 }
 
 impl Ports<'_> {
     /// Starts to accept connections on all ports.
     fn serve(
         self,
-        world: &World,
         wait_status: &WaitStatus,
         config: &Config,
         metrics: &Arc<Metrics>,
@@ -476,8 +474,7 @@ impl Ports<'_> {
         let dns = listeners.dns.map(|listener| {
             let limits =
                 ConnectionLimits { connections_max: config.connections_max, clients: clients.clone() };
-            let parts = dns::Parts::new(dns.clone(), &config.dns.recursors, world, metrics);
-            dns::serve(listener, parts, limits, stop)
+            dns::serve(listener, dns.clone(), limits, stop)
         });
         ports.chain(dns).collect()
     }

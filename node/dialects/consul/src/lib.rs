@@ -32,6 +32,7 @@ pub mod hcl;
 mod health;
 #[doc(hidden)]
 pub mod host;
+mod host_dns;
 mod kv;
 pub mod limits;
 mod metrics;
@@ -76,6 +77,7 @@ pub use self::{
         sender::{AGENT_TOKEN, HOST, PROBE},
     },
     config_entry::decode_config_entry,
+    host_dns::HostQuestion,
     metrics::{Metric, MetricValue},
     reply::WholeBody,
     routes::routes,
@@ -128,6 +130,12 @@ pub trait Host: Send + Sync {
 
     /// Server process. `None` if the API is embedded in another program, which controls itself.
     fn process(&self) -> Option<Arc<dyn Process>> {
+        None
+    }
+
+    /// Answers a DNS question of a host. `None` if this process has no DNS. The future gives `None` if the
+    /// message is no question.
+    fn answer_dns(&self, _question: HostQuestion) -> Option<BoxFuture<'static, Option<Vec<u8>>>> {
         None
     }
 }

@@ -50,3 +50,5 @@ pub const FILTER_STEPS_MAX: usize = 1 << 28;
 pub const POLICY_NAMES_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 /// Length of the name in a binding rule, in bytes, before its variables are replaced.
 pub const BIND_NAME_BYTES_MAX: usize = 1 << 10;
+/// Size limit of a DNS question that a host agent passes on: that of any DNS message.
+pub const HOST_DNS_BYTES_MAX: usize = 65_535;

@@ -84,7 +84,7 @@ async fn execute(call: &Call, name: &str) -> HandlerResult {
         name: name.into(),
         near: call.params.text("near").unwrap_or_default().into(),
         only_passing: call.params.switch("passing")?.unwrap_or(false),
-        agent: call.settings().node.clone(),
+        agent: crate::coordinate::near::asking_node(call),
         client: client.unwrap_or_default().into(),
         seed: call.dialect.draw(),
         datacenter: call.settings().datacenter.clone(),

@@ -61,6 +61,7 @@ static TABLES: &[&[Route]] = &[
     connect::ROUTES,
     coordinate::ROUTES,
     event::ROUTES,
+    crate::host_dns::ROUTES,
     operator::ROUTES,
     prepared_query::ROUTES,
     snapshot::ROUTES,

@@ -39,7 +39,7 @@ use spine_core::{Dialect, NodeName, Rejection};
 use spine_registry::{
     compiling,
     read::Read,
-    registry::{Consistency, Context, Error, Registry},
+    registry::{Consistency, Context, Credential, Error, Registry},
 };
 
 pub use self::{
@@ -76,6 +76,25 @@ pub enum Transport {
     Tcp,
 }
 
+/// Host whose agent passes a question on.
+#[derive(Clone, Debug)]
+pub struct AskingHost {
+    /// Its node, for which `_agent` stands in a prepared query.
+    pub node: NodeName,
+    /// Credential with which the registry is read first. If it finds nothing, [`Settings::credential`] is
+    /// used.
+    pub credential: Option<Credential>,
+}
+
+/// Circumstances of a question that all of its lookups share.
+#[derive(Clone, Copy)]
+struct Inquiry<'a> {
+    host: Option<&'a AskingHost>,
+    wanted: RecordType,
+    limits: Limits,
+    may_compile: bool,
+}
+
 /// Reaction to a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -106,34 +125,63 @@ impl Dns {
     /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that
     /// serves other clients calls [`try_answer`](Self::try_answer) instead.
     pub fn answer(&self, message: &[u8], transport: Transport) -> Reply {
-        self.reply(message, transport, true).unwrap_or_else(|| unavailable(message))
+        self.reply(message, transport, None, true).unwrap_or_else(|| unavailable(message))
     }
 
     /// Answers a message unless that would compile a template. Then [`answer_in_turn`](Self::answer_in_turn)
     /// answers it.
     pub fn try_answer(&self, message: &[u8], transport: Transport) -> Option<Reply> {
-        self.reply(message, transport, false)
+        self.reply(message, transport, None, false)
     }
 
     /// Answers a message on one of the threads for compiling. If too many requests wait for them, the answer
     /// is `SERVFAIL`.
     pub async fn answer_in_turn(self: Arc<Self>, message: &[u8], transport: Transport) -> Reply {
+        self.reply_in_turn(message, transport, None).await
+    }
+
+    /// Answers a message that the agent of a host passes on. It waits only if a template must be compiled.
+    pub async fn answer_host(
+        self: Arc<Self>,
+        message: &[u8],
+        transport: Transport,
+        host: AskingHost,
+    ) -> Reply {
+        match self.reply(message, transport, Some(&host), false) {
+            Some(reply) => reply,
+            None => self.reply_in_turn(message, transport, Some(host)).await,
+        }
+    }
+
+    async fn reply_in_turn(
+        self: Arc<Self>,
+        message: &[u8],
+        transport: Transport,
+        host: Option<AskingHost>,
+    ) -> Reply {
         let copy = message.to_vec();
-        let reply = compiling::run(move || self.answer(&copy, transport)).await;
-        reply.unwrap_or_else(|_| unavailable(message))
+        let reply = compiling::run(move || self.reply(&copy, transport, host.as_ref(), true)).await;
+        reply.ok().flatten().unwrap_or_else(|| unavailable(message))
     }
 
     /// `None` if a template must be compiled, and this thread may not do that.
-    fn reply(&self, message: &[u8], transport: Transport, may_compile: bool) -> Option<Reply> {
+    fn reply(
+        &self,
+        message: &[u8],
+        transport: Transport,
+        host: Option<&AskingHost>,
+        may_compile: bool,
+    ) -> Option<Reply> {
         let (request, mut response) = match message::begin(message) {
             Ok(both) => both,
             Err(reply) => return Some(reply),
         };
         response.metadata.recursion_available = self.settings.has_recursors;
         let limits = Limits::of(&request, transport, self.settings.truncate);
+        let inquiry = |wanted| Inquiry { host, wanted, limits, may_compile };
         let code = match message::question(&request) {
             Err(code) => code,
-            Ok(query) => match self.find(query.name(), query.query_type(), limits, may_compile) {
+            Ok(query) => match self.find(query.name(), inquiry(query.query_type())) {
                 Some(Ok(found)) if found.needs_compiling => return None,
                 Some(Ok(found)) if !(found.is_foreign && self.settings.has_recursors) => {
                     return Some(match found.alias(query.query_type()) {
@@ -155,15 +203,10 @@ impl Dns {
 
     /// Finds the records of a name. If it is an alias of another name that is answered here, those of that
     /// one follow. `None` if the name isn't in a domain that is answered here.
-    fn find(
-        &self,
-        name: &Name,
-        wanted: RecordType,
-        limits: Limits,
-        may_compile: bool,
-    ) -> Option<Result<Found, Error>> {
+    fn find(&self, name: &Name, inquiry: Inquiry<'_>) -> Option<Result<Found, Error>> {
+        let wanted = inquiry.wanted;
         let question = Question::of(name, wanted, &self.settings)?;
-        let mut found = match self.look_up(question, wanted, limits, may_compile) {
+        let mut found = match self.look_up(&question, inquiry) {
             Ok(found) => found,
             Err(error) => return Some(Err(error)),
         };
@@ -172,7 +215,7 @@ impl Dns {
             let is_new = |target: &&Name| found.items.iter().all(|item| item.answer.name != **target);
             let target = found.alias(wanted).filter(is_new);
             let next = target.and_then(|target| Question::of(target, wanted, &self.settings));
-            match next.map(|question| self.look_up(question, wanted, limits, may_compile)) {
+            match next.map(|question| self.look_up(&question, inquiry)) {
                 Some(Ok(next)) if next.needs_compiling => return Some(Ok(next)),
                 Some(Ok(next)) if !next.items.is_empty() => found.items.extend(next.items),
                 // The alias itself is an answer, too.
@@ -182,15 +225,33 @@ impl Dns {
         Some(Ok(found))
     }
 
-    fn look_up(
+    /// Looks a name up with the credential of the asking host. If that finds nothing, the host gets what this
+    /// server's port for DNS would tell it.
+    fn look_up(&self, question: &Question, inquiry: Inquiry<'_>) -> Result<Found, Error> {
+        let with_own = || self.look_up_with(self.settings.credential.as_ref(), question, inquiry);
+        let credential = inquiry.host.and_then(|host| host.credential.as_ref());
+        // The names of addresses are shared between all who ask.
+        let credential = credential.filter(|_| !matches!(question.subject, question::Subject::Reverse(_)));
+        let Some(Ok(found)) = credential.map(|hosts| self.look_up_with(Some(hosts), question, inquiry))
+        else {
+            return with_own();
+        };
+        if found.needs_compiling || !found.items.is_empty() {
+            return Ok(found);
+        }
+        // A name without records of this type must go on existing, or resolvers drop its other records.
+        Ok(with_own().ok().filter(|own| own.exists).unwrap_or(found))
+    }
+
+    fn look_up_with(
         &self,
-        question: Question,
-        wanted: RecordType,
-        limits: Limits,
-        may_compile: bool,
+        credential: Option<&Credential>,
+        question: &Question,
+        inquiry: Inquiry<'_>,
     ) -> Result<Found, Error> {
+        let Inquiry { host, wanted, limits, may_compile } = inquiry;
         let cx = Context {
-            credential: self.settings.credential.clone(),
+            credential: credential.cloned(),
             consistency: Consistency::Stale,
             // Consul's tokens decide here, and refusals are counted with those of its HTTP API.
             ..Context::new(Dialect::Consul)
@@ -199,9 +260,9 @@ impl Dns {
             view: &self.registry.newest_view(&cx),
             settings: &self.settings,
             names: &self.names,
-            agent: &self.node,
-            domain: question.domain,
-            name: question.name,
+            agent: host.map_or(&self.node, |host| &host.node),
+            domain: question.domain.clone(),
+            name: question.name.clone(),
             wanted,
             items_max: limits.items,
             order: self.answered.fetch_add(1, Ordering::Relaxed),

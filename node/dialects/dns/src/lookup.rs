@@ -23,7 +23,7 @@ pub(super) struct Lookup<'a> {
     pub(super) view: &'a View,
     pub(super) settings: &'a Settings,
     pub(super) names: &'a AddressNames,
-    /// Node of this server.
+    /// Node of the asking host, or else of this server.
     pub(super) agent: &'a NodeName,
     /// Domain of the question, in which the names of the answer are.
     pub(super) domain: Name,

@@ -25,7 +25,7 @@ const TTL_MAX: Duration = Duration::from_hours(24);
 /// DNS as configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsConfig {
-    /// Address for datagrams and connections. `None`: no DNS.
+    /// Address for datagrams and connections. `None`: DNS is answered only through host agents.
     pub endpoint: Option<Endpoint>,
     /// True if nobody has asked for this address. If it is in use, the server starts without DNS.
     pub is_optional: bool,
@@ -55,9 +55,6 @@ impl DnsConfig {
         };
         let advertise = options.advertise_dns_addr.clone();
         let endpoint = endpoint(listen, advertise, defaults::DNS_PORT, "--advertise-dns-addr")?;
-        if endpoint.is_none() {
-            refuse_without_address(options)?;
-        }
         let domains = match &options.dns_domain {
             None => defaults::DNS_DOMAINS.map(str::to_owned).into(),
             Some(given) => given.clone(),
@@ -86,25 +83,6 @@ impl DnsConfig {
             truncate: options.dns_truncate.unwrap_or_default(),
             token: options.dns_token_file.as_deref().map(read_token).transpose()?,
         })
-    }
-}
-
-/// Refuses options of DNS if there is none.
-fn refuse_without_address(options: &Options) -> Result<(), ConfigError> {
-    let given = [
-        ("--dns-domain", options.dns_domain.is_some()),
-        ("--dns-recursors", options.dns_recursors.is_some()),
-        ("--dns-service-ttl", options.dns_service_ttl.is_some()),
-        ("--dns-node-ttl", options.dns_node_ttl.is_some()),
-        ("--dns-only-passing", options.dns_only_passing.is_some()),
-        ("--dns-truncate", options.dns_truncate.is_some()),
-        ("--dns-token-file", options.dns_token_file.is_some()),
-    ];
-    match given.iter().find(|(_, is_given)| *is_given) {
-        Some((option, _)) => {
-            Err(invalid(option, "DNS is off; give its address with --dns-addr, such as 127.0.0.1:8600"))
-        }
-        None => Ok(()),
     }
 }
 
@@ -205,7 +183,7 @@ mod tests {
         assert_eq!(config.domains[0].to_string(), "sd.example.com");
 
         let off = Options { dns_addr: Some(OrOff::Off), ..good };
-        assert!(dns(Mode::Dev, off).unwrap_err().contains("--dns-domain: DNS is off"));
+        assert_eq!(dns(Mode::Dev, off).unwrap().domains, config.domains, "host agents ask without the port");
         let long = Options { dns_node_ttl: Some("2d".parse().unwrap()), ..Options::default() };
         assert!(dns(Mode::Dev, long).unwrap_err().contains("--dns-node-ttl"));
         for wrong in ["dns.example.com", "10.0.0.2:x"] {

@@ -1,4 +1,4 @@
-//! Port for DNS: datagrams and connections.
+//! DNS of a server: datagrams and connections on its port, and the questions that host agents pass on.
 //!
 //! `spine_dns` answers the messages. This module carries them, and passes those about other names on to
 //! recursors.
@@ -14,7 +14,8 @@ use std::{
     time::Duration,
 };
 
-use spine_dns::{Allowance, Dns, Reply, Transport};
+use spine_consul::HostQuestion;
+use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport};
 use spine_registry::{Registry, registry::Credential};
 use spine_replica::{World, world::net::Listener};
 use tokio::{net::UdpSocket, sync::watch, time::Instant};
@@ -56,11 +57,8 @@ impl DnsListener {
     }
 }
 
-/// DNS interface of the registry, once the server is ready.
-pub(super) type ReadyDns = Arc<OnceLock<Arc<Dns>>>;
-
 /// Creates the DNS interface.
-pub(super) fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) -> Arc<Dns> {
+fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) -> Arc<Dns> {
     let settings = spine_dns::Settings {
         domains: config.domains.clone(),
         only_passing: config.only_passing,
@@ -74,9 +72,10 @@ pub(super) fn interface(config: &DnsConfig, datacenter: &str, registry: Arc<dyn 
     Arc::new(Dns::new(registry, settings))
 }
 
-/// Parts that all tasks of the port share.
+/// Parts that all who answer questions share.
 pub(super) struct Parts {
-    dns: ReadyDns,
+    /// DNS interface of the registry, once the server is ready.
+    dns: OnceLock<Arc<Dns>>,
     recursors: Recursors,
     allowance: Allowance,
     metrics: Arc<Metrics>,
@@ -91,11 +90,11 @@ pub(super) struct ConnectionLimits {
 /// Answers messages until the stop signal.
 pub(super) fn serve(
     listener: DnsListener,
-    parts: Parts,
+    port: Arc<Parts>,
     limits: ConnectionLimits,
     stop: &watch::Receiver<bool>,
 ) -> RunningPort {
-    let (port, DnsListener { udp, tcp }) = (Arc::new(parts), listener);
+    let DnsListener { udp, tcp } = listener;
     let udp = udp::serve(port.clone(), udp, stop.clone());
     let tcp = tcp::serve(port, tcp, limits, stop.clone());
     RunningPort(tokio::spawn(async {
@@ -104,18 +103,37 @@ pub(super) fn serve(
 }
 
 impl Parts {
-    pub(super) fn new(
-        dns: ReadyDns,
-        recursors: &[SocketAddr],
-        world: &World,
-        metrics: &Arc<Metrics>,
-    ) -> Self {
+    pub(super) fn new(recursors: &[SocketAddr], world: &World, metrics: &Arc<Metrics>) -> Self {
         Self {
-            dns,
+            dns: OnceLock::new(),
             recursors: Recursors::new(recursors, world),
             allowance: Allowance::new(world.rng.bits(), Instant::now()),
             metrics: metrics.clone(),
         }
+    }
+
+    /// Answers from the registry from now on. To be called once.
+    pub(super) fn set_ready(&self, config: &DnsConfig, datacenter: &str, registry: Arc<dyn Registry>) {
+        let is_first = self.dns.set(interface(config, datacenter, registry)).is_ok();
+        debug_assert!(is_first, "a server becomes ready once");
+    }
+
+    /// Answers a message that the agent of a host passes on. `None` if it is no question.
+    pub(super) async fn answer_host(self: Arc<Self>, question: HostQuestion) -> Option<Vec<u8>> {
+        let HostQuestion { host, credential, is_datagram, message } = question;
+        let transport = if is_datagram { Transport::Udp } else { Transport::Tcp };
+        let began = self.metrics.now();
+        let reply = match self.dns.get() {
+            Some(dns) => {
+                dns.clone().answer_host(&message, transport, AskingHost { node: host, credential }).await
+            }
+            None => spine_dns::unavailable(&message),
+        };
+        let Reply::Answer(answer) = self.complete(Some(reply), &message, transport).await else {
+            return None;
+        };
+        self.answered(&answer, began);
+        Some(answer)
     }
 
     /// Answers a message from the registry, or says that a recursor must. `None` if a template must be

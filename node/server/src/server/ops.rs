@@ -9,6 +9,8 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use futures::{FutureExt, future::BoxFuture};
+use spine_consul::HostQuestion;
 use spine_core::WallTime;
 use spine_registry::{NodeStatus, Registry};
 use spine_replica::{
@@ -16,6 +18,7 @@ use spine_replica::{
     world::{clock::Clock, rng::Rng},
 };
 
+use super::dns;
 use crate::{control::ProcessControl, machine::Disk, telemetry::metrics::Metrics};
 
 /// Handles to the parts of a running server, for its dialects and for the endpoints of this module.
@@ -28,6 +31,7 @@ pub(super) struct ServerHandles {
     pub(super) rng: Arc<dyn Rng>,
     pub(super) data_dir: PathBuf,
     pub(super) process: Arc<ProcessControl>,
+    pub(super) dns: Arc<dns::Parts>,
 }
 
 /// File in the data directory with the number that allows another first management token. Its name is that of
@@ -97,6 +101,10 @@ impl spine_consul::Host for ServerHandles {
 
     fn process(&self) -> Option<Arc<dyn spine_consul::Process>> {
         Some(self.process.clone())
+    }
+
+    fn answer_dns(&self, question: HostQuestion) -> Option<BoxFuture<'static, Option<Vec<u8>>>> {
+        Some(self.dns.clone().answer_host(question).boxed())
     }
 
     fn bootstrap_was_reset(&self) {

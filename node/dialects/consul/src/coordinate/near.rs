@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use spine_core::{Instance, Locality, Node, NodeName, NodeServices, Nodes};
 
-use crate::{call::Call, error::Failure};
+use crate::{HOST, call::Call, error::Failure};
 
 /// Node at which a sorted list begins.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -15,8 +15,9 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// Node that `?near` names: by its name or id, `_agent` for this server's, or `_ip` for the one with the
-    /// client's address. `None` without the parameter, or without such a node; then the order isn't changed.
+    /// Node that `?near` names: by its name or id, `_agent` for the [asking one](asking_node), or `_ip` for
+    /// the one with the client's address. `None` without the parameter, or without such a node; then the
+    /// order isn't changed.
     pub(crate) async fn of(call: &Call) -> Result<Option<Self>, Failure> {
         let Some(near) = call.params.text("near") else {
             return Ok(None);
@@ -29,8 +30,7 @@ impl Origin {
             let has_address = |node: &&std::sync::Arc<Node>| node.definition.address.parse() == Ok(client);
             return Ok(nodes.iter().find(has_address).map(|node| Self::at(node)));
         }
-        let own = call.settings().node.as_str();
-        let node = if near == "_agent" { own } else { near }.into();
+        let node = if near == "_agent" { asking_node(call).as_str().into() } else { near.into() };
         let found = call.query_local(&NodeServices { node }).await?;
         Ok(found.map(|found| Self::at(&found.node)))
     }
@@ -71,6 +71,13 @@ pub(crate) fn sort<T>(
             origin.distance(node, instance)
         });
     }
+}
+
+/// Node for which `_agent` stands: that of the host whose agent sent the request, or else this server's. The
+/// host needs no proof, because anybody may ask for the order from any node.
+pub(crate) fn asking_node(call: &Call) -> NodeName {
+    let host = call.headers.get(HOST).and_then(|name| NodeName::parse(name.to_str().ok()?).ok());
+    host.unwrap_or_else(|| call.settings().node.clone())
 }
 
 /// Network address of the client. `None` on a Unix socket.

@@ -1,0 +1,55 @@
+//! `/v1/spine/host/dns`: DNS questions that the agent of a host passes on. The bodies of request and response
+//! are DNS messages, which the server process answers.
+
+use bytes::Bytes;
+use http::StatusCode;
+use spine_core::NodeName;
+use spine_registry::registry::{Consistency, Credential};
+
+use crate::{
+    call::{Call, HandlerResult},
+    error::Failure,
+    limits::HOST_DNS_BYTES_MAX,
+    reply::Reply,
+    routes::{Route, route_table},
+    unsupported,
+};
+
+#[rustfmt::skip]
+pub(crate) static ROUTES: &[Route] = route_table! {
+    "/v1/spine/host/dns" POST answer;
+};
+
+/// DNS question from the proven agent of a host.
+#[derive(Clone, Debug)]
+pub struct HostQuestion {
+    /// Node of the host.
+    pub host: NodeName,
+    /// Credential with which the host's programs read.
+    pub credential: Option<Credential>,
+    /// True if the agent sends the answer in a datagram, which limits its size.
+    pub is_datagram: bool,
+    /// The message.
+    pub message: Bytes,
+}
+
+async fn answer(call: Call) -> HandlerResult {
+    // Without the proof, anybody could read with the servers' credential for DNS.
+    let missing = || Failure::bad_request("Missing header X-Spine-Host: only host agents use this call");
+    let host = call.host()?.ok_or_else(missing)?;
+    let is_datagram = match call.params.text("transport") {
+        Some("udp") => true,
+        Some("tcp") => false,
+        _ => return Err(Failure::bad_request("Invalid value for ?transport: give udp or tcp")),
+    };
+    if call.body.len() > HOST_DNS_BYTES_MAX {
+        let (size, limit) = (call.body.len() as u64, HOST_DNS_BYTES_MAX as u64);
+        return Err(Failure::BodyTooLarge { size, limit });
+    }
+    let credential = call.context(Consistency::Stale).credential;
+    let question = HostQuestion { host, credential, is_datagram, message: call.body.clone() };
+    let answer = call.settings().host.answer_dns(question);
+    let answer = answer.ok_or_else(|| unsupported::error("DNS in a program that embeds this API"))?;
+    let answer = answer.await.ok_or_else(|| Failure::bad_request("The body is not a DNS question"))?;
+    Ok(Reply::bytes(StatusCode::OK, "application/dns-message", answer.into()))
+}
