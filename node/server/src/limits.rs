@@ -38,6 +38,9 @@ pub const LOG_FOLLOWERS_MAX: usize = 16;
 pub const LOG_LINES_AHEAD_MAX: usize = 512;
 /// Clients whose requests are counted by themselves. Further ones are counted together.
 pub const CLIENTS_KNOWN_MAX: usize = 65_536;
+/// Connections that an address gets on the HTTP ports beyond its limit. They serve only the requests that are
+/// never refused, such as the renewal of a host's lease.
+pub const RESERVE_CONNECTIONS_MAX: u32 = 16;
 /// Bytes of such a response: the keys of an issuer, or a service account.
 pub const LOGIN_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Requests that a server traces in a second: this number without a `traceparent`, and as many with one.

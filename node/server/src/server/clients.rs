@@ -7,7 +7,7 @@
 //!
 //! Heartbeats, repeated registrations and renewals of leases are never refused: without them, a healthy
 //! service would be removed or a lock lost. Other servers use another port, so their requests aren't limited
-//! either.
+//! either. An address that has all its connections gets a few more on the HTTP ports, for these requests only.
 
 mod connections;
 mod requests;
@@ -22,7 +22,10 @@ use std::{
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
-pub(super) use self::{connections::ClientConnections, requests::ClientRequests};
+pub(super) use self::{
+    connections::{Admission, ClientConnection, ClientConnections},
+    requests::ClientRequests,
+};
 
 /// Length of the prefix that a provider gives to one customer with IPv6, in bits.
 const IPV6_PREFIX_BITS: u32 = 64;

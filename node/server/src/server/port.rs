@@ -3,8 +3,11 @@
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use axum::{body::Body, extract::ConnectInfo, response::Response};
-use futures::TryFutureExt;
-use http::{Request, Version};
+use futures::{
+    TryFutureExt,
+    future::{self, Either},
+};
+use http::{HeaderValue, Request, Version, header};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -24,7 +27,7 @@ use tower::Service;
 use tower_http::timeout::TimeoutBody;
 
 use super::{
-    clients::ClientConnections,
+    clients::{Admission, ClientConnection, ClientConnections},
     corked::Corked,
     listen::{AcceptedConnection, ClientAddress, ClientListener, ClientStream},
     router::{PortRouter, PortService, tls_required},
@@ -59,6 +62,13 @@ pub(super) struct BoundPort {
     pub(super) clients: ClientConnections,
     pub(super) unsent: Arc<UnsentResponses>,
     pub(super) metrics: Arc<Metrics>,
+}
+
+/// Parts that decide about the requests of one connection.
+struct Client {
+    router: PortRouter,
+    counted: ClientConnection,
+    metrics: Arc<Metrics>,
 }
 
 /// A port that accepts connections.
@@ -102,18 +112,22 @@ impl BoundPort {
                 self.metrics.connection_refused(self.name);
                 continue;
             }
-            let Some(counted) = self.clients.open(accepted.peer) else {
+            let counted = match protocol {
+                Protocol::Http1 => self.clients.open_with_reserve(accepted.peer),
+                Protocol::Http2 | Protocol::Etcd => self.clients.open(accepted.peer),
+            };
+            let Some(counted) = counted else {
                 self.metrics.client_refused("connections");
                 continue;
             };
-            let open = (self.metrics.connection(self.name), counted);
+            let open = self.metrics.connection(self.name);
             let peer = accepted.peer;
             let metrics = self.metrics.clone();
             let watcher = graceful.watcher();
             let server = server.clone();
-            let router = self.router.clone();
+            let client = Client { router: self.router.clone(), counted, metrics: metrics.clone() };
             let stop = stop.clone();
-            let serve = move |backlog| connection(server, protocol, router, accepted, stop, watcher, backlog);
+            let serve = move |backlog| connection(server, protocol, client, accepted, stop, watcher, backlog);
             let unsent = self.unsent.clone();
             connections.spawn(async move {
                 let _open = open;
@@ -173,12 +187,13 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
 async fn connection(
     server: Arc<auto::Builder<TokioExecutor>>,
     protocol: Protocol,
-    router: PortRouter,
+    client: Client,
     accepted: AcceptedConnection,
     mut stop: watch::Receiver<bool>,
     watcher: hyper_util::server::graceful::Watcher,
     backlog: Arc<Backlog>,
 ) {
+    let Client { router, counted, metrics } = client;
     let peer = accepted.peer;
     let stream = tokio::select! {
         biased;
@@ -216,7 +231,17 @@ async fn connection(
         let backlog = backlog.clone();
         // Clients of etcd's gateway, such as etcd3gw, take each chunk of a watch for one message.
         let reads_chunks = etcd.is_some() && request.version() < Version::HTTP_2;
-        answer(router, request, peer, etcd.clone()).map_ok(move |response| {
+        let admission = counted.admit(request.uri().path());
+        let response = if let Admission::Refuse(excess) = admission {
+            metrics.client_refused(excess.name);
+            Either::Left(future::ok(excess.http_response()))
+        } else {
+            Either::Right(answer(router, request, peer, etcd.clone()))
+        };
+        response.map_ok(move |mut response| {
+            if admission != Admission::Serve {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
             let counted = CountedBody::around(response, backlog);
             if reads_chunks { counted.map(CountedBody::with_whole_chunks) } else { counted }
         })

@@ -12,6 +12,7 @@ use spine_proto::v1::{
 use spine_replica::World;
 use spine_server::{
     config::{Config, HostPort, Mode, Options, OrOff},
+    limits::RESERVE_CONNECTIONS_MAX,
     server::Server,
 };
 use tokio::{
@@ -115,10 +116,53 @@ async fn a_blocking_query_counts_until_it_ends() {
 async fn an_address_has_a_limited_number_of_connections() {
     let server = start(Options { client_connections_max: Some(1), ..Options::default() }).await;
     let held = connect(GREEDY, &server).await;
+    let mut reserve = Vec::new();
+    for _ in 0..RESERVE_CONNECTIONS_MAX {
+        reserve.push(connect(GREEDY, &server).await);
+    }
     assert_eq!(ask(GREEDY, &server, "GET /livez").await, "", "closed without an answer");
     assert!(ask(MODEST, &server, "GET /livez").await.starts_with("HTTP/1.1 200"));
     drop(held);
-    until_status(GREEDY, &server, "GET /livez", "200").await;
+    until_status(GREEDY, &server, "GET /v1/catalog/services", "200").await;
+    drop(reserve);
+    server.stop().await.unwrap();
+}
+
+/// Sends a request of the host `web1` on an open connection. Returns the head of the response.
+async fn ask_as_host(stream: &mut TcpStream, request: &str, body: &str) -> String {
+    let length = body.len();
+    let headers = format!("host: spine\r\nx-spine-host: web1\r\ncontent-length: {length}");
+    stream.write_all(format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).await.unwrap();
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(timeout(PATIENCE, stream.read_u8()).await.unwrap().unwrap().into());
+    }
+    let length = head.split("content-length: ").nth(1).unwrap().lines().next().unwrap();
+    stream.read_exact(&mut vec![0; length.parse().unwrap()]).await.unwrap();
+    head
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_at_all_its_limits_renews_its_lease() {
+    let options = Options { client_rate: Some(1), client_connections_max: Some(1), ..Options::default() };
+    let server = start(options).await;
+    let mut held = connect(GREEDY, &server).await;
+    while !ask_as_host(&mut held, "GET /v1/kv/a", "").await.starts_with("HTTP/1.1 429") {}
+
+    let mut agent = connect(GREEDY, &server).await;
+    let registration = ("PUT /v1/spine/host", r#"{"Address":"127.0.0.1","Lease":"1h"}"#);
+    for (request, body) in [registration].into_iter().chain([("PUT /v1/spine/host/lease", ""); 5]) {
+        let head = ask_as_host(&mut agent, request, body).await;
+        assert!(head.starts_with("HTTP/1.1 200") && !head.contains("connection: close"), "{head}");
+    }
+
+    for (request, status) in [("PUT /v1/agent/check/pass/web", 404), ("GET /v1/catalog/services", 429)] {
+        let mut program = connect(GREEDY, &server).await;
+        let head = ask_as_host(&mut program, request, "").await;
+        assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{head}");
+        assert!(timeout(PATIENCE, program.read_u8()).await.unwrap().is_err(), "it can't hold the reserve");
+    }
+    drop((held, agent));
     server.stop().await.unwrap();
 }
 

@@ -1,11 +1,31 @@
 //! Open connections of each client.
 
-use std::{collections::HashMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
+use spine_registry::excess::Excess;
 
-use super::counted_address;
-use crate::server::listen::ClientAddress;
+use super::{counted_address, requests::is_exempt};
+use crate::{limits::RESERVE_CONNECTIONS_MAX, server::listen::ClientAddress};
+
+/// Paths after which a connection of the reserve stays open. Only a host's agent asks them, and on its own
+/// behalf, so the traffic of programs can't hold the reserve.
+const KEPT_OPEN: [&str; 6] = [
+    "/v1/spine/host",
+    "/v1/spine/host/lease",
+    "/v1/spine/host/servers",
+    "/v1/spine/host/state",
+    "/v1/spine/host/checks",
+    "/v1/spine/host/report",
+];
 
 /// Open connections by network address, on all ports together. There are no more addresses than connections,
 /// which the ports limit.
@@ -13,7 +33,14 @@ use crate::server::listen::ClientAddress;
 pub(in crate::server) struct ClientConnections {
     /// Most connections of one address. `None`: no limit.
     limit: Option<u32>,
-    open: Arc<Mutex<HashMap<IpAddr, u32>>>,
+    open: Arc<Mutex<HashMap<IpAddr, OpenConnections>>>,
+}
+
+/// Numbers of the connections of one address.
+#[derive(Debug, Default)]
+struct OpenConnections {
+    ordinary: u32,
+    reserve: u32,
 }
 
 /// Open connection of a client. It is counted until this is dropped.
@@ -22,6 +49,19 @@ pub(in crate::server) struct ClientConnection {
     connections: ClientConnections,
     /// `None` for a connection that isn't counted.
     address: Option<IpAddr>,
+    /// True while it belongs to the reserve. It changes only under the lock of the numbers.
+    is_reserve: AtomicBool,
+}
+
+/// Treatment of a request on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Admission {
+    /// It is answered.
+    Serve,
+    /// It is answered, and the connection is closed then.
+    ServeAndClose,
+    /// It is refused, and the connection is closed.
+    Refuse(Excess),
 }
 
 impl ClientConnections {
@@ -32,32 +72,85 @@ impl ClientConnections {
     /// Counts a new connection. `None` if the client has reached its limit. Clients of the Unix socket have
     /// none, because nothing tells them apart.
     pub(in crate::server) fn open(&self, client: ClientAddress) -> Option<ClientConnection> {
-        let address = match (self.limit, client) {
-            (Some(limit), ClientAddress::Address(address)) => {
-                let address = counted_address(address.ip());
-                let mut open = self.open.lock();
-                let count = open.entry(address).or_default();
-                if *count >= limit {
-                    return None;
-                }
-                *count += 1;
-                Some(address)
-            }
-            (None, _) | (_, ClientAddress::Unix) => None,
+        self.count(client, 0)
+    }
+
+    /// Like [`open`](Self::open), for a port that asks [`ClientConnection::admit`] about each request.
+    pub(in crate::server) fn open_with_reserve(&self, client: ClientAddress) -> Option<ClientConnection> {
+        self.count(client, RESERVE_CONNECTIONS_MAX)
+    }
+
+    fn count(&self, client: ClientAddress, reserve: u32) -> Option<ClientConnection> {
+        let connection = |address, is_reserve| ClientConnection {
+            connections: self.clone(),
+            address,
+            is_reserve: AtomicBool::new(is_reserve),
         };
-        Some(ClientConnection { connections: self.clone(), address })
+        let (Some(limit), ClientAddress::Address(address)) = (self.limit, client) else {
+            return Some(connection(None, false));
+        };
+        let address = counted_address(address.ip());
+        let mut all = self.open.lock();
+        let open = all.entry(address).or_default();
+        let is_reserve = open.ordinary >= limit;
+        if !is_reserve {
+            open.ordinary += 1;
+        } else if open.reserve < reserve {
+            open.reserve += 1;
+        } else {
+            return None;
+        }
+        Some(connection(Some(address), is_reserve))
+    }
+}
+
+impl ClientConnection {
+    /// Decides about a request to a path.
+    pub(in crate::server) fn admit(&self, path: &str) -> Admission {
+        match self.exceeded_limit() {
+            None => Admission::Serve,
+            Some(_) if KEPT_OPEN.contains(&path) => Admission::Serve,
+            Some(_) if is_exempt(path) => Admission::ServeAndClose,
+            Some(limit) => Admission::Refuse(Excess {
+                name: "connections",
+                what: "connections",
+                limit,
+                retry_after: Duration::from_secs(1),
+            }),
+        }
+    }
+
+    /// Limit beyond which this connection is. It leaves the reserve if its address has room again.
+    fn exceeded_limit(&self) -> Option<u32> {
+        if !self.is_reserve.load(Ordering::Relaxed) {
+            return None;
+        }
+        let limit = self.connections.limit?;
+        let mut all = self.connections.open.lock();
+        let open = all.get_mut(&self.address?)?;
+        if open.ordinary >= limit {
+            return Some(limit);
+        }
+        if self.is_reserve.swap(false, Ordering::Relaxed) {
+            open.reserve -= 1;
+            open.ordinary += 1;
+        }
+        None
     }
 }
 
 impl Drop for ClientConnection {
     fn drop(&mut self) {
         let Some(address) = self.address else { return };
-        let mut open = self.connections.open.lock();
-        if let Some(count) = open.get_mut(&address) {
-            *count -= 1;
-            if *count == 0 {
-                open.remove(&address);
-            }
+        let mut all = self.connections.open.lock();
+        let Some(open) = all.get_mut(&address) else { return };
+        if *self.is_reserve.get_mut() {
+            open.reserve -= 1;
+        } else {
+            open.ordinary -= 1;
+        }
+        if open.ordinary == 0 && open.reserve == 0 {
+            all.remove(&address);
         }
     }
 }

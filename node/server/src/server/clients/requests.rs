@@ -20,8 +20,9 @@ use super::{
 use crate::{config::ClientLimits, server::ops::ServerHandles};
 
 /// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as
-/// heartbeats, renewals of leases and sessions, and what monitoring asks.
-const EXEMPT: [&str; 16] = [
+/// heartbeats, renewals of leases and sessions, the calls of host agents, and what monitoring asks.
+const EXEMPT: [&str; 17] = [
+    "/v1/spine/host",
     "/v1/agent/service/register",
     "/v1/agent/check/pass/",
     "/v1/agent/check/warn/",
@@ -39,6 +40,11 @@ const EXEMPT: [&str; 16] = [
     "/readyz",
     "/metrics",
 ];
+
+/// True if no limit for clients refuses the requests to a path.
+pub(super) fn is_exempt(path: &str) -> bool {
+    EXEMPT.iter().any(|exempt| path.starts_with(exempt))
+}
 
 /// Limits for the requests of each client, in all dialects together.
 #[derive(Clone)]
@@ -89,8 +95,7 @@ impl ClientRequests {
 impl LimitedDialect {
     /// Counts a request. `None` if it is exempt.
     fn begin(&self, request: &Request) -> Result<Option<OpenRequest>, Excess> {
-        let path = request.uri().path();
-        if EXEMPT.iter().any(|exempt| path.starts_with(exempt)) {
+        if is_exempt(request.uri().path()) {
             return Ok(None);
         }
         let ClientRequests { usage, handles, .. } = &self.requests;
