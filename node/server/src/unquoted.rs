@@ -2,7 +2,7 @@
 //! no value.
 
 /// Length of a short token: 16 bytes in hexadecimal.
-const TOKEN_BYTES_MIN: usize = 32;
+pub(crate) const TOKEN_BYTES_MIN: usize = 32;
 
 /// Message of a parser with `...` in the place of the values that it quotes. Names of fields and expected
 /// words stay.
@@ -40,7 +40,7 @@ pub fn without_values(message: &str) -> String {
 }
 
 /// The same for a response of Consul's API, which also puts values in single quotes, without escapes.
-pub(crate) fn response_without_values(message: &str) -> String {
+pub fn response_without_values(message: &str) -> String {
     let mut result = without_values(message);
     // An apostrophe follows a letter.
     if let (Some(at), Some(end)) = (result.find(" '"), result.rfind('\''))

@@ -7,11 +7,46 @@ use http::StatusCode;
 use tokio::{sync::watch, time::sleep};
 use url::Url;
 
-use super::{Definition, DefinitionError, DefinitionKey, Definitions, read};
+use super::{DefinitionError, FileOptions};
 use crate::unquoted::response_without_values;
 
 /// Pause before a call that no server answered is sent again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Definition {
+    file: PathBuf,
+    body: String,
+    token: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum DefinitionKey {
+    Service(String),
+    Check(String),
+}
+
+type Definitions = std::collections::BTreeMap<DefinitionKey, Definition>;
+
+fn read(directory: &std::path::Path) -> Result<Definitions, DefinitionError> {
+    let (data_dir, directory) = (directory.to_owned(), Some(directory.to_owned()));
+    let options = FileOptions { directory, data_dir, is_from_0_4: false, is_strict: true, scripts: None };
+    let read = super::DefinitionFiles::new(options).read()?;
+    let mut all = Definitions::new();
+    for it in read.services {
+        let id = &it.offer.service.id;
+        let checks = read.checks.iter().map(|check| &check.offer);
+        let body = it.offer.registration(checks.filter(|it| it.definition.service.as_ref() == Some(id))).body;
+        let token = it.token.map(|token| token.expose().to_owned());
+        all.insert(DefinitionKey::Service(id.to_string()), Definition { file: it.file, body, token });
+    }
+    for it in read.checks {
+        let (body, token) = (it.offer.registration().body, it.token.map(|token| token.expose().to_owned()));
+        let key = DefinitionKey::Check(it.offer.definition.id.to_string());
+        all.insert(key, Definition { file: it.file, body, token });
+    }
+    Ok(all)
+}
 
 /// Consul's agent endpoints for the node to which the definitions belong.
 #[async_trait]
@@ -99,7 +134,7 @@ fn registration(key: &DefinitionKey, definition: &Definition) -> (String, String
         DefinitionKey::Service(_) => "/v1/agent/service/register?replace-existing-checks=true",
         DefinitionKey::Check(_) => "/v1/agent/check/register",
     };
-    (path.to_owned(), definition.body.to_string())
+    (path.to_owned(), definition.body.clone())
 }
 
 fn removal(key: &DefinitionKey) -> (String, String) {

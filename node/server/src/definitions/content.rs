@@ -1,0 +1,118 @@
+//! Content of one file, by either reading.
+
+use std::{collections::BTreeMap, path::Path};
+
+use serde_json::{Value, json};
+use spine_consul::offer::{CheckOffer, InvalidOffer, ServiceOffer};
+use spine_core::{CheckId, InstanceId};
+
+use super::{ClientSettings, Defined, Script};
+use crate::unquoted::response_without_values;
+
+/// Everything that could be read of a file.
+#[derive(Debug, Default)]
+pub(super) struct Content {
+    pub(super) services: Vec<Defined<ServiceOffer>>,
+    pub(super) checks: Vec<Defined<CheckOffer>>,
+    pub(super) scripts: BTreeMap<CheckId, Script>,
+    pub(super) settings: ClientSettings,
+    /// Names of the settings that have no effect.
+    pub(super) ignored: Vec<String>,
+    /// Errors, without the name of the file.
+    pub(super) errors: Vec<String>,
+    /// Warnings, without the name of the file.
+    pub(super) warnings: Vec<String>,
+}
+
+impl Content {
+    /// Gives a service a critical check in the place of one that may be missing.
+    pub(super) fn add_placeholder(&mut self, id: &InstanceId) {
+        let Some(service) = self.services.iter().find(|service| service.offer.service.id == *id) else {
+            return;
+        };
+        let notes = wrong_file_notes(&service.file);
+        // An id may be too long for a suffix, or even for the prefix.
+        let ids = [format!("service:{id}:definition"), id.to_string()];
+        let mut offers = ids.iter().map(|check| placeholder(check, "Definition file", id.as_str(), &notes));
+        if let Some(offer) = offers.find_map(Result::ok)
+            && self.check(&offer.definition.id).is_none()
+        {
+            self.checks.push(Defined { offer, token: service.token.clone(), file: service.file.clone() });
+        }
+    }
+
+    pub(super) fn service(&self, id: &InstanceId) -> Option<&Defined<ServiceOffer>> {
+        self.services.iter().find(|service| service.offer.service.id == *id)
+    }
+
+    pub(super) fn check(&self, id: &CheckId) -> Option<&Defined<CheckOffer>> {
+        self.checks.iter().find(|check| check.offer.definition.id == *id)
+    }
+
+    /// Changes that this strict reading makes to the reading of release 0.4.0. They name ids, which are values.
+    pub(super) fn changes_from(&self, old: &Self) -> Vec<String> {
+        let mut changes = Vec::new();
+        if !self.errors.is_empty() {
+            changes.push("the file is refused at a reload".to_owned());
+        }
+        for Defined { offer, .. } in &self.services {
+            let id = &offer.service.id;
+            match old.service(id).map(|old| &old.offer) {
+                None => changes.push(format!("service {id} is added")),
+                Some(old)
+                    if (&old.service, &old.details, &old.sidecar)
+                        != (&offer.service, &offer.details, &offer.sidecar) =>
+                {
+                    changes.push(format!("service {id} changes"));
+                }
+                Some(_) => {}
+            }
+        }
+        for Defined { offer, .. } in &self.checks {
+            let id = &offer.definition.id;
+            match old.check(id).map(|old| &old.offer) {
+                None => changes.push(format!("check {id} is added")),
+                Some(old) if (&old.definition, &old.details) != (&offer.definition, &offer.details) => {
+                    changes.push(format!("check {id} changes"));
+                }
+                Some(_) => {}
+            }
+        }
+        let services = old.services.iter().map(|old| &old.offer.service.id);
+        changes
+            .extend(services.filter(|id| self.service(id).is_none()).map(|id| format!("service {id} goes")));
+        let checks = old.checks.iter().map(|old| &old.offer.definition.id);
+        changes.extend(checks.filter(|id| self.check(id).is_none()).map(|id| format!("check {id} goes")));
+        changes.extend(self.settings.names().iter().map(|name| format!("{name} takes effect on an agent")));
+        changes
+    }
+}
+
+pub(super) fn defined<T>(offer: T, token: Option<&str>, file: &Path) -> Defined<T> {
+    let token = token.filter(|token| !token.is_empty()).and_then(|token| token.parse().ok());
+    Defined { offer, token, file: file.to_owned() }
+}
+
+/// Check that is critical and stays so: nobody reports to it, and it removes no service.
+pub(super) fn placeholder(id: &str, name: &str, service: &str, notes: &str) -> Result<CheckOffer, String> {
+    decode_check(&json!({"id": id, "name": name, "service_id": service, "notes": notes, "ttl": "1s"}))
+}
+
+pub(super) fn wrong_file_notes(file: &Path) -> String {
+    let name = file.file_name().unwrap_or_default().display();
+    format!(
+        "A check can't be read from {name}. Correct the file and reload; `spine validate` names the error."
+    )
+}
+
+pub(super) fn decode_service(body: &Value) -> Result<(ServiceOffer, Vec<CheckOffer>), String> {
+    ServiceOffer::decode(body.to_string().as_bytes()).map_err(|error| reason(&error))
+}
+
+pub(super) fn decode_check(body: &Value) -> Result<CheckOffer, String> {
+    CheckOffer::decode(body.to_string().as_bytes()).map_err(|error| reason(&error))
+}
+
+fn reason(error: &InvalidOffer) -> String {
+    response_without_values(error.text.strip_prefix("Request decode failed: ").unwrap_or(&error.text))
+}

@@ -1,0 +1,66 @@
+//! Last good texts of the definition files, in the data directory. They may hold tokens.
+
+use std::{
+    collections::BTreeMap,
+    fmt, fs,
+    io::{self, Write},
+    path::Path,
+};
+
+use serde::{Deserialize, Serialize};
+
+const FILE_NAME: &str = "definition-files.json";
+
+/// Last good texts by the names of their files.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Memory {
+    pub(super) files: BTreeMap<String, GoodText>,
+}
+
+/// Text of a file that was accepted.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct GoodText {
+    pub(super) text: String,
+    /// True if it is read as release 0.4.0 did.
+    pub(super) is_from_0_4: bool,
+}
+
+impl fmt::Debug for GoodText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GoodText").field("is_from_0_4", &self.is_from_0_4).finish_non_exhaustive()
+    }
+}
+
+impl Memory {
+    /// Reads the memory. `None` if there is none yet. The error is a warning for the operator.
+    pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, String> {
+        let path = data_dir.join(FILE_NAME);
+        let lost = |reason: &dyn fmt::Display| {
+            format!("can't read {}: {reason}; the last good definition files are lost", path.display())
+        };
+        match fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|_| lost(&"it is damaged")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(lost(&error)),
+        }
+    }
+
+    /// Replaces the stored memory in one step, unless it is the same.
+    pub(super) fn store(&self, data_dir: &Path) -> io::Result<()> {
+        if Self::load(data_dir).is_ok_and(|stored| stored.as_ref() == Some(self)) {
+            return Ok(());
+        }
+        write_private(data_dir, FILE_NAME, &serde_json::to_vec(self)?)
+    }
+}
+
+/// Replaces a file in one step and flushes it. Only its owner may read it.
+pub(crate) fn write_private(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    // A temporary file has the mode 0600.
+    let mut file = tempfile::NamedTempFile::with_prefix_in(name, directory)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(directory.join(name))?;
+    fs::File::open(directory)?.sync_all()
+}

@@ -1,0 +1,213 @@
+//! Choice of the reading of each file, and the sum of all files.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    DefinitionError, Definitions, FileOptions,
+    content::Content,
+    memory::{GoodText, Memory},
+    release_0_4,
+    settings::extend_unique,
+    strict,
+};
+
+/// File as it is now.
+pub(super) struct SourceFile {
+    pub(super) path: PathBuf,
+    pub(super) text: io::Result<String>,
+}
+
+impl SourceFile {
+    pub(super) fn read(path: PathBuf) -> Self {
+        Self { text: fs::read_to_string(&path), path }
+    }
+}
+
+/// Collects the content of files.
+pub(super) struct Merger<'a> {
+    options: &'a FileOptions,
+    remembered: Memory,
+    /// True at the first start after an upgrade from release 0.4.0.
+    is_upgrade: bool,
+    contents: BTreeMap<PathBuf, Content>,
+    errors: Vec<DefinitionError>,
+    result: Definitions,
+}
+
+/// Content of a text, with the reading that gave it.
+struct Reading {
+    content: Content,
+    text: GoodText,
+}
+
+impl<'a> Merger<'a> {
+    pub(super) fn new(options: &'a FileOptions, memory: Result<Option<Memory>, String>) -> Self {
+        let mut result = Definitions::default();
+        let is_upgrade = options.is_from_0_4 && matches!(memory, Ok(None));
+        let remembered =
+            memory.map_err(|warning| result.warnings.push(warning)).ok().flatten().unwrap_or_default();
+        Self { options, remembered, is_upgrade, contents: BTreeMap::new(), errors: Vec::new(), result }
+    }
+
+    pub(super) fn remembers_nothing(&self) -> bool {
+        self.remembered.files.is_empty()
+    }
+
+    pub(super) fn warn(&mut self, warning: String) {
+        self.result.warnings.push(warning);
+    }
+
+    /// Adds the files. Of two that define the same ID, an unchanged one keeps it, and then a correct one.
+    pub(super) fn add_all(&mut self, mut files: Vec<SourceFile>) {
+        files.sort_by_key(|file| {
+            !file.text.as_ref().is_ok_and(|text| self.unchanged(&file.path, text).is_some())
+        });
+        let mut wrong = Vec::new();
+        for SourceFile { path, text } in files {
+            let text = match text {
+                Ok(text) => text,
+                Err(source) => {
+                    wrong.push((
+                        path.clone(),
+                        Content::default(),
+                        DefinitionError::Unreadable { path, source },
+                    ));
+                    continue;
+                }
+            };
+            let is_from_0_4 =
+                self.is_upgrade || self.unchanged(&path, &text).is_some_and(|it| it.is_from_0_4);
+            let mut reading = self.read(&path, GoodText { text, is_from_0_4 });
+            let duplicates = self.duplicates(&reading);
+            reading.content.errors.extend(duplicates);
+            if reading.content.errors.is_empty() {
+                self.add_good(path, reading);
+            } else {
+                let problem = reading.content.errors.join("; ");
+                wrong.push((path.clone(), reading.content, DefinitionError::Invalid { path, problem }));
+            }
+        }
+        for (path, readable, error) in wrong {
+            if self.add_last_good(&path) {
+                self.warn(format!("{error}. The last good form of the file stays in use"));
+            } else {
+                self.warn(format!("{error}. The file is used as far as it can be read"));
+                self.add(path, readable);
+            }
+            self.errors.push(error);
+        }
+    }
+
+    /// Adds the remembered files of a directory that can't be read.
+    pub(super) fn add_remembered(&mut self, directory: &Path, error: DefinitionError) {
+        self.warn(format!("{error}. The last good files stay in use"));
+        self.errors.push(error);
+        for (name, text) in self.remembered.files.clone() {
+            let path = directory.join(name);
+            let reading = self.read(&path, text);
+            self.add_good(path, reading);
+        }
+    }
+
+    /// Returns the definitions, and the errors in spite of which they were read.
+    pub(super) fn finish(self) -> (Definitions, Vec<DefinitionError>) {
+        let mut result = self.result;
+        let mut ignored = Vec::new();
+        for (path, content) in self.contents {
+            result.services.extend(content.services);
+            result.checks.extend(content.checks);
+            result.scripts.extend(content.scripts);
+            result.settings.merge(content.settings);
+            extend_unique(&mut ignored, content.ignored);
+            result.warnings.extend(content.warnings.iter().map(|text| format!("{}: {text}", path.display())));
+        }
+        if !ignored.is_empty() {
+            result.warnings.push(format!(
+                "these settings of the definition files have no effect: {}",
+                ignored.join(", ")
+            ));
+        }
+        result.has_errors = !self.errors.is_empty();
+        // Even with the last good form of a file: a service may have moved into the part that is wrong.
+        result.is_complete = self.errors.is_empty();
+        (result, self.errors)
+    }
+
+    fn unchanged(&self, path: &Path, text: &str) -> Option<&GoodText> {
+        self.remembered.files.get(&name_of(path)).filter(|good| good.text == text)
+    }
+
+    fn read(&self, path: &Path, mut text: GoodText) -> Reading {
+        let is_lenient = text.is_from_0_4 && !self.options.is_strict;
+        let old = is_lenient.then(|| release_0_4::read(path, &text.text)).flatten();
+        text.is_from_0_4 = old.is_some();
+        Reading { content: old.unwrap_or_else(|| strict::read(path, &text.text, self.options.scripts)), text }
+    }
+
+    /// Errors for the IDs that other files have. Release 0.4.0 let checks within services share an ID.
+    fn duplicates(&self, Reading { content, text }: &Reading) -> Vec<String> {
+        let mut errors = Vec::new();
+        for (path, other) in &self.contents {
+            if content.services.iter().any(|it| other.service(&it.offer.service.id).is_some()) {
+                errors.push(format!("a service has the ID of one in {}", path.display()));
+            } else if !text.is_from_0_4
+                && content.checks.iter().any(|it| other.check(&it.offer.definition.id).is_some())
+            {
+                errors.push(format!("a check has the ID of one in {}", path.display()));
+            }
+        }
+        errors
+    }
+
+    fn add_last_good(&mut self, path: &Path) -> bool {
+        let reading = self.remembered.files.get(&name_of(path)).map(|text| self.read(path, text.clone()));
+        let good = reading.filter(|reading| reading.content.errors.is_empty());
+        good.map(|reading| self.add_good(path.to_owned(), reading)).is_some()
+    }
+
+    fn add_good(&mut self, path: PathBuf, Reading { mut content, text }: Reading) {
+        if text.is_from_0_4 {
+            if !strict::read(&path, &text.text, self.options.scripts).changes_from(&content).is_empty() {
+                self.result.needs_strict_option = true;
+                content.warnings.push(
+                    "it is read as in release 0.4.0, which differs from the strict reading; see `spine validate`, \
+                     then start with --strict-definitions"
+                        .to_owned(),
+                );
+            }
+            // The check that was registered last replaced the other: a separate one, or that of a later service.
+            for other in self.contents.values_mut() {
+                other.checks.retain(|it| content.check(&it.offer.definition.id).is_none());
+            }
+        }
+        self.result.memory.files.insert(name_of(&path), text);
+        self.add(path, content);
+    }
+
+    /// Adds a content without the services and checks whose IDs are taken.
+    fn add(&mut self, path: PathBuf, mut content: Content) {
+        let mut taken = Vec::new();
+        let mut lacking = Vec::new();
+        for other in self.contents.values() {
+            taken.extend(content.services.extract_if(.., |it| other.service(&it.offer.service.id).is_some()));
+            let checks = content.checks.extract_if(.., |it| other.check(&it.offer.definition.id).is_some());
+            lacking.extend(checks.filter_map(|check| check.offer.definition.service));
+        }
+        content.checks.retain(|check| {
+            !taken.iter().any(|it| check.offer.definition.service.as_ref() == Some(&it.offer.service.id))
+        });
+        content.scripts.retain(|id, _| content.checks.iter().any(|check| check.offer.definition.id == *id));
+        for service in &lacking {
+            content.add_placeholder(service);
+        }
+        self.contents.insert(path, content);
+    }
+}
+
+fn name_of(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
