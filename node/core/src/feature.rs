@@ -97,6 +97,10 @@ pub enum Feature {
     OnlyNodeChecksRemoveNodes,
     /// The mass failure of one service holds no other service.
     HoldsHaveAScope,
+    /// Instances of hosts whose leases end together count as a mass failure.
+    LostHostsAreHeld,
+    /// An instance that is registered through several servers is on the node of one of them.
+    ServersShareInstances,
     /// An alias check doesn't copy name and output of a check that its author may be unable to read.
     AliasesCopyReadableTexts,
     /// A command is refused if its [work](crate::work) exceeds a limit.
@@ -158,6 +162,8 @@ impl Feature {
             | Self::ReportsReachOwnChecks
             | Self::OnlyNodeChecksRemoveNodes
             | Self::HoldsHaveAScope
+            | Self::LostHostsAreHeld
+            | Self::ServersShareInstances
             | Self::AliasesCopyReadableTexts
             | Self::WorkIsBounded
             | Self::ConfigRestore

@@ -23,6 +23,7 @@ mod newest;
 mod prepared_queries;
 mod queue;
 mod secrets;
+mod servers;
 mod sidecar;
 mod transactions;
 mod user_events;
@@ -56,6 +57,7 @@ pub use self::{
     },
     queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
+    servers::RegisteredThrough,
     sidecar::{PlanSidecar, SidecarChanges, SidecarSource},
     transactions::{ReadCatalogTxn, ReadTxn},
     user_events::NewestUserEvents,

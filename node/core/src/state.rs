@@ -15,11 +15,13 @@ mod expire;
 mod governance;
 mod hold;
 mod lease;
+mod lost_hosts;
 mod lost_revocations;
 mod member;
 mod mirror;
 mod nested_txn;
 mod new_cluster;
+mod one_instance;
 mod register;
 mod renew;
 mod report;
@@ -40,8 +42,8 @@ use std::{borrow::Cow, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 pub use self::{hold::Hold, restore_plan::Restoration};
+use self::{one_instance::Origin, session::Recalled, settings::ClusterSettings};
 pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
-use self::{session::Recalled, settings::ClusterSettings};
 use crate::{
     access::{Governance, Need, Needs, SecretHash, UserLogin},
     audit::AuditTrail,
@@ -83,6 +85,7 @@ pub struct State {
     check_failures: CheckFailures,
     leases: Leases,
     heartbeats: Table<InstanceKey, Heartbeat>,
+    origins: Table<InstanceKey, Origin>,
     deadlines: Deadlines,
     sessions: Sessions,
     members: Table<NodeName, Arc<Member>>,
@@ -151,6 +154,7 @@ impl Default for State {
             check_failures: CheckFailures::default(),
             leases: Leases::default(),
             heartbeats: Table::default(),
+            origins: Table::default(),
             deadlines: Deadlines::default(),
             sessions: Sessions::default(),
             members: Table::default(),

@@ -121,8 +121,14 @@ impl<'a> Needs<'a> {
             Command::NestedTxn(txn) => self.add_nested_txn(txn),
             Command::Etcd(update) => self.found.extend(etcd_need(update)),
             Command::CatalogTxn(txn) => self.add_catalog_txn(txn),
-            Command::Register(register) => self.add_registration(register, &NodeDetails::default()),
-            Command::Registration(registration) => self.add_detailed_registration(registration),
+            Command::Register(register) => {
+                self.add_registration(register, &NodeDetails::default());
+                self.add_redirected(register, None);
+            }
+            Command::Registration(registration) => {
+                self.add_detailed_registration(registration);
+                self.add_redirected(&registration.register, Some(registration));
+            }
             Command::Deregister(deregister) => self.add_deregistration(deregister),
             Command::CheckUpdate(update) => self.add_report(update),
             Command::LeaseOpen(open) => self.add_new_lease(open),

@@ -1,5 +1,6 @@
 //! Check failures: checks that became critical because a server found it out, by a failed probe or by missing
-//! reports. A critical status that a client reports or registers doesn't count.
+//! reports. A critical status that a client reports or registers doesn't count. The instances of a host whose
+//! lease has run out count as failed too.
 
 use std::ops::Range;
 
@@ -27,6 +28,12 @@ impl Stamped for CheckFailure {
     }
 }
 
+impl Stamped for Time {
+    fn index(&self) -> Index {
+        Index(0)
+    }
+}
+
 impl Stamped for usize {
     fn index(&self) -> Index {
         Index(0)
@@ -40,18 +47,22 @@ impl Stamped for ServiceName {
 }
 
 /// Failures that count for the detection of a mass failure: the recent ones, or during a hold all since its
-/// beginning. All fields but `rows` and `services` are derived.
+/// beginning. All fields but `rows`, `services` and `lost` are derived.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CheckFailures {
     pub(crate) rows: Table<CheckKey, CheckFailure>,
     /// Service that each failed instance had at its first failure. Since level 8.
     pub(crate) services: Table<InstanceKey, ServiceName>,
+    /// Instances that were lost with their host, with the time at which its lease ran out. Since level 8.
+    pub(crate) lost: Table<InstanceKey, Time>,
+    lost_by_time: Tree<(Time, InstanceKey), ()>,
+    lost_by_host: Counts<NodeName>,
     by_time: Tree<(Time, CheckKey), ()>,
+    /// Failed checks of each instance. The least id, which no check has, stands for the loss of its host.
     by_instance: Tree<(InstanceKey, CheckId), ()>,
     instances: usize,
     /// Number of failed instances of each service.
-    counts: Tree<ServiceName, usize>,
-    by_count: Tree<(usize, ServiceName), ()>,
+    by_service: Counts<ServiceName>,
 }
 
 impl CheckFailures {
@@ -61,10 +72,7 @@ impl CheckFailures {
             return;
         }
         let (instance, check) = instance_and_check(&key, &failure);
-        if !self.has(&instance) {
-            self.instances += 1;
-        }
-        self.by_instance.insert((instance, check), ());
+        self.add_reason(instance, check);
         self.by_time.insert((failure.at, key.clone()), ());
         self.rows.put(key, failure);
     }
@@ -76,42 +84,74 @@ impl CheckFailures {
         };
         let (instance, check) = instance_and_check(key, &failure);
         self.by_time.remove(&(failure.at, key.clone()));
-        self.by_instance.remove(&(instance.clone(), check));
+        self.remove_reason(&instance, check);
+        true
+    }
+
+    /// Adds an instance that was lost with its host, unless it is counted as such already.
+    pub(crate) fn add_lost(&mut self, instance: InstanceKey, at: Time) {
+        if self.lost.contains(&instance) {
+            return;
+        }
+        self.add_reason(instance.clone(), CheckId::least());
+        self.lost_by_host.set(&instance.node, self.lost_by_host.get(&instance.node) + 1);
+        self.lost_by_time.insert((at, instance.clone()), ());
+        self.lost.put(instance, at);
+    }
+
+    /// Removes an instance from those that were lost with their host.
+    pub(crate) fn remove_lost(&mut self, instance: &InstanceKey) {
+        if let Some(at) = self.lost.remove(instance) {
+            self.lost_by_time.remove(&(at, instance.clone()));
+            self.lost_by_host.set(&instance.node, self.lost_by_host.get(&instance.node) - 1);
+            self.remove_reason(instance, CheckId::least());
+        }
+    }
+
+    /// Instances that were lost with a host.
+    pub(crate) fn lost_on(&self, node: &NodeName) -> impl Iterator<Item = &InstanceKey> {
+        let first = InstanceKey { node: node.clone(), id: InstanceId::least() };
+        self.lost.range(first..).map(|(key, _)| key).take_while(move |key| key.node == *node)
+    }
+
+    /// Greatest number of instances that were lost with one host.
+    pub(crate) fn most_lost_on_one_host(&self) -> usize {
+        self.lost_by_host.greatest().map_or(0, |(_, count)| count)
+    }
+
+    fn add_reason(&mut self, instance: InstanceKey, check: CheckId) {
         if !self.has(&instance) {
+            self.instances += 1;
+        }
+        self.by_instance.insert((instance, check), ());
+    }
+
+    fn remove_reason(&mut self, instance: &InstanceKey, check: CheckId) {
+        self.by_instance.remove(&(instance.clone(), check));
+        if !self.has(instance) {
             self.instances -= 1;
-            if let Some(service) = self.services.remove(&instance) {
-                self.set_count(&service, self.count(&service) - 1);
+            if let Some(service) = self.services.remove(instance) {
+                self.by_service.set(&service, self.count(&service) - 1);
             }
         }
-        true
     }
 
     /// Counts a failed instance for a service, unless it is counted already.
     pub(crate) fn set_service(&mut self, instance: InstanceKey, service: ServiceName) {
         if !self.services.contains(&instance) {
-            self.set_count(&service, self.count(&service) + 1);
+            self.by_service.set(&service, self.count(&service) + 1);
             self.services.put(instance, service);
-        }
-    }
-
-    fn set_count(&mut self, service: &ServiceName, count: usize) {
-        if let Some(before) = self.counts.remove(service) {
-            self.by_count.remove(&(before, service.clone()));
-        }
-        if count > 0 {
-            self.counts.insert(service.clone(), count);
-            self.by_count.insert((count, service.clone()), ());
         }
     }
 
     /// Number of a service's failed instances.
     pub(crate) fn count(&self, service: &ServiceName) -> usize {
-        self.counts.get(service).copied().unwrap_or(0)
+        self.by_service.get(service)
     }
 
     /// Service with the most failed instances, and their number.
     pub(crate) fn worst_service(&self) -> Option<(&ServiceName, usize)> {
-        self.by_count.last().map(|((count, service), ())| (service, *count))
+        self.by_service.greatest()
     }
 
     /// Service for which the failure of a check is counted.
@@ -131,6 +171,16 @@ impl CheckFailures {
         for key in &others {
             self.remove(key);
         }
+        let first = InstanceKey { node: NodeName::least(), id: InstanceId::least() };
+        let lost = self.lost_by_time.range((during.start, first)..);
+        let others: Vec<_> = lost
+            .take_while(|((at, _), ())| *at < during.end)
+            .map(|((_, key), ())| key.clone())
+            .filter(|key| self.services.get(key) != Some(kept))
+            .collect();
+        for key in &others {
+            self.remove_lost(key);
+        }
     }
 
     /// Failures of all services but one.
@@ -145,6 +195,12 @@ impl CheckFailures {
             }
             others.add(key.clone(), failure.clone());
         }
+        for (instance, at) in self.lost.iter() {
+            if let Some(service) = self.services.get(instance).filter(|service| *service != removed) {
+                others.set_service(instance.clone(), service.clone());
+                others.add_lost(instance.clone(), *at);
+            }
+        }
         others
     }
 
@@ -155,6 +211,12 @@ impl CheckFailures {
         {
             let key = key.clone();
             self.remove(&key);
+        }
+        while let Some(((at, key), ())) = self.lost_by_time.first()
+            && *at < time
+        {
+            let key = key.clone();
+            self.remove_lost(&key);
         }
     }
 
@@ -173,6 +235,39 @@ impl CheckFailures {
     /// Instances with a failed check. An instance is repeated for each of its failed checks.
     pub(crate) fn failed_instances(&self) -> impl Iterator<Item = &InstanceKey> {
         self.by_instance.iter().map(|((instance, _), ())| instance)
+    }
+}
+
+/// Numbers by key, of which the greatest is found at once.
+#[derive(Clone, Debug)]
+struct Counts<K> {
+    by_key: Tree<K, usize>,
+    by_count: Tree<(usize, K), ()>,
+}
+
+impl<K> Default for Counts<K> {
+    fn default() -> Self {
+        Self { by_key: Tree::new(), by_count: Tree::new() }
+    }
+}
+
+impl<K: Ord + Clone> Counts<K> {
+    fn get(&self, key: &K) -> usize {
+        self.by_key.get(key).copied().unwrap_or(0)
+    }
+
+    fn set(&mut self, key: &K, count: usize) {
+        if let Some(before) = self.by_key.remove(key) {
+            self.by_count.remove(&(before, key.clone()));
+        }
+        if count > 0 {
+            self.by_key.insert(key.clone(), count);
+            self.by_count.insert((count, key.clone()), ());
+        }
+    }
+
+    fn greatest(&self) -> Option<(&K, usize)> {
+        self.by_count.last().map(|((count, key), ())| (key, *count))
     }
 }
 

@@ -62,6 +62,11 @@ impl Check {
         self.details.is_alias().then_some(node)
     }
 
+    /// True if the check is the lease of its node's agent.
+    pub(crate) fn is_host_lease(&self) -> bool {
+        self.details.host_lease && self.definition.service.is_none()
+    }
+
     /// Instance that the check monitors. `None` if it monitors the node.
     pub fn instance_key(&self) -> Option<InstanceKey> {
         let id = self.definition.service.clone()?;

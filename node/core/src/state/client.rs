@@ -29,7 +29,10 @@ impl State {
         if self.has(Feature::ClientCommandsInterpreted) {
             self.interpret_registration(&mut registration);
         }
-        self.register(w, &registration)
+        match self.redirected(&registration.register, Some(&registration)) {
+            Some(moved) => self.register_redirected(w, &registration.register.node, &moved),
+            None => self.register(w, &registration),
+        }
     }
 
     /// Interprets a client's registration in this state.

@@ -55,8 +55,8 @@ impl State {
         scope: Scope,
     ) -> Result<Option<InstanceKey>, Rejection> {
         let key = |node: &NodeName| InstanceKey { node: node.clone(), id: id.clone() };
-        let found =
-            self.locate(node, scope, id.as_str(), |node| self.catalog.instance(&key(node)).is_some())?;
+        let has = |node: &NodeName| self.catalog.instance(&key(node)).is_some();
+        let found = self.locate(node, scope, id.as_str(), has, |node| Some(key(node)))?;
         Ok(found.map(|node| key(&node)))
     }
 
@@ -71,7 +71,9 @@ impl State {
         scope: Scope,
     ) -> Result<Option<CheckKey>, Rejection> {
         let key = |node: &NodeName| CheckKey { node: node.clone(), id: id.clone() };
-        let found = self.locate(node, scope, id.as_str(), |node| self.health.check(&key(node)).is_some())?;
+        let has = |node: &NodeName| self.health.check(&key(node)).is_some();
+        let instance = |node: &NodeName| self.health.check(&key(node))?.instance_key();
+        let found = self.locate(node, scope, id.as_str(), has, instance)?;
         Ok(found.map(|node| key(&node)))
     }
 
@@ -81,6 +83,7 @@ impl State {
         scope: Scope,
         id: &str,
         has: impl Fn(&NodeName) -> bool,
+        instance: impl Fn(&NodeName) -> Option<InstanceKey>,
     ) -> Result<Option<NodeName>, Rejection> {
         if has(node) {
             return Ok(Some(node.clone()));
@@ -89,13 +92,19 @@ impl State {
             return Ok(None);
         }
         let mut nodes: Vec<_> = self.nodes_of_servers().filter(|name| has(name)).cloned().collect();
-        match nodes.len() {
-            0 | 1 => Ok(nodes.pop()),
+        if nodes.len() <= 1 {
+            return Ok(nodes.pop());
+        }
+        // A client means the instance that it has registered through this server.
+        let is_own =
+            |other: &&NodeName| instance(other).is_some_and(|key| self.was_registered_through(&key, node));
+        match nodes.iter().filter(is_own).collect::<Vec<_>>()[..] {
+            [own] => Ok(Some(own.clone())),
             _ => Err(Rejection::Ambiguous { id: Arc::from(id), nodes }),
         }
     }
 
-    fn nodes_of_servers(&self) -> impl Iterator<Item = &NodeName> {
+    pub(super) fn nodes_of_servers(&self) -> impl Iterator<Item = &NodeName> {
         let members = self.members().map(|member| &member.name);
         members.chain(self.nodes_of_removed_servers())
     }
@@ -146,6 +155,8 @@ impl State {
             self.drop_check(w, check);
         }
         self.forget_heartbeat(key);
+        self.origins.remove(key);
+        self.forget_lost(w, std::slice::from_ref(key));
         self.catalog.remove_instance(w, key)
     }
 
@@ -172,6 +183,9 @@ impl State {
         let service = self.service_of(&check);
         self.health.write(w, key, service, None);
         self.record_check_recovery(w, key);
+        if check.is_host_lease() {
+            self.record_host_return(w, &key.node);
+        }
         self.doom_leases_of_check(w, key);
         true
     }

@@ -14,6 +14,9 @@ use crate::{
     writer::Writer,
 };
 
+/// Beginning of the output of a TTL check that got no report in time, as in Consul.
+pub(super) const TTL_EXPIRED: &str = "TTL expired";
+
 impl State {
     /// Part of [`limits::PULSE_ROWS_MAX`] that a pulse spends on each row that it ends.
     pub fn pulse_row_cost(&self) -> usize {
@@ -25,11 +28,12 @@ impl State {
         let mut ended = 0;
         while let Some((at, key)) = self.deadlines.pop(w.time, &mut budget) {
             ended += 1;
-            let written = w.events.len();
+            let (written, lost) = (w.events.len(), self.check_failures.lost.len());
             self.expire(w, at, key);
             // Rows removed together with this one count too: the keys of a lease, or the checks of an
-            // instance.
-            let rows = (w.events.len() - written).max(1);
+            // instance. So do the instances of a lost host.
+            let rows =
+                (w.events.len() - written + self.check_failures.lost.len().saturating_sub(lost)).max(1);
             budget = (budget + 1).saturating_sub(rows * self.pulse_row_cost());
         }
         let more = self.deadlines.next().is_some_and(|next| next <= w.time);
@@ -44,6 +48,11 @@ impl State {
             }
             DeadlineKey::CheckTtl(check) => self.expire_ttl_check(w, &check),
             DeadlineKey::Critical(check) => self.deregister_critical(w, &check),
+            DeadlineKey::Heartbeat(instance) if self.is_held_with_host(&instance) => {
+                let row = self.heartbeats.get(&instance).expect("a heartbeat's deadline is removed with it");
+                let at = w.time.after(row.ttl);
+                self.deadlines.set(DeadlineKey::Heartbeat(instance), at);
+            }
             DeadlineKey::Heartbeat(instance) => {
                 self.remove_instance(w, &instance);
                 self.remove_node_if_unused(w, &instance.node);
@@ -67,9 +76,9 @@ impl State {
     fn expire_ttl_check(&mut self, w: &mut Writer, key: &CheckKey) {
         let check = self.health.check(key).expect("a check's deadlines are removed with the check").clone();
         let output = if check.output.is_empty() {
-            "TTL expired".into()
+            TTL_EXPIRED.into()
         } else {
-            format!("TTL expired (last output before timeout follows): {}", check.output)
+            format!("{TTL_EXPIRED} (last output before timeout follows): {}", check.output)
         };
         // The deadline of an implicit check counts from the last report, so it stays as it is.
         let forgotten = self.deadlines.get(&DeadlineKey::Implicit(key.clone()));
@@ -78,7 +87,11 @@ impl State {
             ..Check::clone(&check).with_report(w, Status::Critical, &output.into())
         };
         self.put_check(w, after.clone());
-        self.record_check_failure(w, &after);
+        if after.is_host_lease() {
+            self.record_lost_host(w, &key.node);
+        } else {
+            self.record_check_failure(w, &after);
+        }
         if let Some(at) = forgotten {
             self.deadlines.set(DeadlineKey::Implicit(key.clone()), at);
         }
@@ -89,7 +102,7 @@ impl State {
     fn deregister_critical(&mut self, w: &mut Writer, key: &CheckKey) {
         let check = self.health.check(key).expect("a check's deadlines are removed with the check");
         if let Some(after) = check.definition.deregister_after
-            && self.is_suspect(key)
+            && (self.is_suspect(key) || check.instance_key().is_some_and(|key| self.is_held_with_host(&key)))
         {
             // The time starts again, because it isn't known whether the instance was really down.
             self.deadlines.set(DeadlineKey::Critical(key.clone()), w.time.after(after));

@@ -10,7 +10,9 @@
 //!
 //! Whoever may write one service can make up any number of instances, on any node, and let them fail. So the
 //! failures of one service count for a hold of the whole cluster only up to the number of all other failures.
-//! A service that is a mass failure by itself is held alone.
+//! A service that is a mass failure by itself is held alone. Likewise one
+//! [lost host](super::lost_hosts) counts only up to the number of all other failures, so alone it is never
+//! held.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -96,14 +98,24 @@ impl State {
         if !self.has(Feature::MassFailuresAreHeld) || self.hold_limit() == Ttl(0) {
             return;
         }
-        self.drop_old_failures(Time(w.time.0.saturating_sub(limits::MASS_FAILURE_WITHIN.0)));
+        self.drop_old_failures(w);
         self.check_failures.add(check.key(), CheckFailure { at: w.time, instance });
         if self.has(Feature::HoldsHaveAScope)
             && let (Some(instance), Some(service)) = (check.instance_key(), self.service_of(check))
         {
-            self.check_failures.set_service(instance, with_sidecars(&service));
+            self.count_failure_for(instance, &service);
         }
-        // A further failure never ends or narrows a hold, even if the number of all instances has grown.
+        self.widen_hold(w);
+    }
+
+    /// Counts a failed instance for its service.
+    pub(super) fn count_failure_for(&mut self, instance: InstanceKey, service: &ServiceName) {
+        self.check_failures.set_service(instance, with_sidecars(service));
+    }
+
+    /// Begins or widens a hold if the failures justify it. A further failure never ends or narrows a hold,
+    /// even if the number of all instances has grown.
+    pub(super) fn widen_hold(&mut self, w: &mut Writer) {
         match (self.hold_scope(), self.mass_failure()) {
             (None, Some(scope)) | (Some(HoldScope::Service(_)), Some(scope @ HoldScope::Cluster)) => {
                 self.set_hold_scope(w, scope);
@@ -112,8 +124,9 @@ impl State {
         }
     }
 
-    /// Drops the failures before a time, except for those that are held.
-    fn drop_old_failures(&mut self, before: Time) {
+    /// Drops the failures that aren't recent, except for those that are held.
+    pub(super) fn drop_old_failures(&mut self, w: &Writer) {
+        let before = Time(w.time.0.saturating_sub(limits::MASS_FAILURE_WITHIN.0));
         match &mut self.settings.held_service {
             Some(service) => {
                 let since = std::mem::replace(&mut service.dropped_before, before);
@@ -124,14 +137,17 @@ impl State {
         }
     }
 
-    /// Records that a check was removed or is not critical any more. Ends or narrows the hold if the failures
-    /// that remain don't justify it.
+    /// Records that a check was removed or is not critical any more.
     pub(super) fn record_check_recovery(&mut self, w: &mut Writer, check: &CheckKey) {
         let was_suspect = self.is_suspect(check);
         self.check_failures.remove(check);
-        if !was_suspect {
-            return;
+        if was_suspect {
+            self.narrow_hold(w);
         }
+    }
+
+    /// Ends or narrows the hold if the failures that remain don't justify it.
+    pub(super) fn narrow_hold(&mut self, w: &mut Writer) {
         match (self.hold_scope(), self.mass_failure()) {
             (_, None) => self.end_hold(w),
             (Some(HoldScope::Cluster), Some(scope @ HoldScope::Service(_))) => self.set_hold_scope(w, scope),
@@ -190,25 +206,35 @@ impl State {
         let Some((service, of_service)) = self.check_failures.worst_service() else {
             return is_mass(failed, all).then_some(HoldScope::Cluster);
         };
-        let uncounted = of_service.saturating_sub(failed - of_service);
+        let excess = |part: usize| part.saturating_sub(failed - part);
+        let of_one_host = excess(self.check_failures.most_lost_on_one_host());
+        let uncounted = excess(of_service).max(of_one_host);
         if is_mass(failed - uncounted, all.saturating_sub(uncounted)) {
             return Some(HoldScope::Cluster);
         }
-        is_mass(of_service, all).then(|| HoldScope::Service(service.clone()))
+        is_mass(of_service.saturating_sub(of_one_host), all).then(|| HoldScope::Service(service.clone()))
     }
 
     /// Services with suspects. Their answers depend on the hold.
     fn held_services(&self) -> BTreeSet<ServiceName> {
-        let is_held = |key: &&InstanceKey| match &self.settings.held_service {
-            Some(service) => self.check_failures.services.get(key) == Some(&service.name),
-            None => true,
-        };
         let service = |key: &InstanceKey| self.catalog.instance(key).map(|row| row.service.name.clone());
         if self.settings.held_since.is_none() {
             return BTreeSet::new();
         }
         let failed = self.check_failures.failed_instances();
-        failed.filter(is_held).filter_map(service).collect()
+        failed.filter(|key| self.is_in_hold_scope(key)).filter_map(service).collect()
+    }
+
+    /// True if there is a hold, and it covers a failed instance.
+    pub(super) fn is_in_hold_scope(&self, instance: &InstanceKey) -> bool {
+        let service = self.settings.held_service.as_ref();
+        self.settings.held_since.is_some()
+            && service.is_none_or(|service| self.check_failures.services.get(instance) == Some(&service.name))
+    }
+
+    /// True if the hold covers a check of an instance or of its node.
+    fn is_held_check(&self, check: &Check, instance: &InstanceKey) -> bool {
+        self.is_suspect(&check.key()) || self.is_held_with_host(instance) && self.is_silenced(check)
     }
 
     /// True if a check's instance is a suspect, so that it isn't deregistered for being critical.
@@ -252,13 +278,17 @@ impl State {
         };
         let checks = self.health.of(node, Some(id)).chain(self.health.of(node, None));
         let mut critical = checks.filter(|check| check.status == Status::Critical).peekable();
-        critical.peek().is_some() && critical.all(|check| self.is_suspect(&check.key()))
+        let instance = InstanceKey { node: node.clone(), id: id.clone() };
+        critical.peek().is_some() && critical.all(|check| self.is_held_check(check, &instance))
     }
 
     /// Shows the failed checks of an instance as passing.
     fn show_failed_checks_as_passing(&self, endpoint: &mut Endpoint, through_aliases: bool) {
+        let instance = endpoint.instance.key();
+        // The alias checks of a lost host have copied its lease.
+        let through_aliases = through_aliases || self.is_held_with_host(&instance);
         for check in &mut endpoint.checks {
-            if self.is_suspect(&check.key()) || through_aliases && self.copies_suspect(check) {
+            if self.is_held_check(check, &instance) || through_aliases && self.copies_suspect(check) {
                 let output = format!(
                     "held as passing, because many instances turned critical at once; the check says: {}",
                     check.output

@@ -39,7 +39,11 @@ impl State {
             let key = InstanceKey { node: node.clone(), id: service.id.clone() };
             let content = registration.content();
             // A repeat counts as a heartbeat even if it came as a registration, because its renewal was lost.
-            let repeated = self.catalog.instance(&key).is_some_and(|instance| instance.content == content);
+            let before = self.catalog.instance(&key).map(|instance| instance.content);
+            let repeated = before == Some(content);
+            if before.is_none() {
+                self.record_origin(register, &key);
+            }
             let previous = self.previous_registrations(register);
             if *existing == ExistingChecks::Replace {
                 changed |= self.drop_checks_not_in(w, &key, checks);
@@ -52,6 +56,7 @@ impl State {
             };
             for old in &previous {
                 self.take_over_checks(w, old, &key, is_wanted);
+                self.merge_origins(old, &key);
                 changed = true;
             }
             changed |= self.put_checks(w, registration, Some(&service.id));
@@ -184,6 +189,8 @@ impl State {
         self.deadlines.clear(&DeadlineKey::Output(key.clone()));
         let service = self.service_of(&check);
         let before = self.health.check(&key).cloned();
+        let is_ended_lease = |check: &Check| check.is_host_lease() && check.status == Status::Critical;
+        let host_returns = before.as_deref().is_some_and(is_ended_lease) && !is_ended_lease(&check);
         let mut affected = check.definition.service.clone();
         if let Some(before) = before.filter(|row| row.definition.service != check.definition.service) {
             // The check now monitors another instance or the node. Watchers of the previous one must see it
@@ -199,6 +206,9 @@ impl State {
         self.health.write(w, &key, service, Some(check));
         if !is_critical {
             self.record_check_recovery(w, &key);
+        }
+        if host_returns {
+            self.record_host_return(w, &key.node);
         }
         affected
     }

@@ -6,11 +6,11 @@ use crate::{
     access::Needs,
     codec,
     command::{
-        CheckUpdate, Command, ExistingChecks, Register, Renewal, RenewalRequest, Repeatable, Status,
-        UpdateSource,
+        CheckUpdate, Command, ExistingChecks, Register, Registration, Renewal, RenewalRequest, Repeatable,
+        Status, UpdateSource,
     },
     deadline::DeadlineKey,
-    id::{CheckKey, InstanceKey},
+    id::{CheckKey, InstanceKey, NodeName},
     outcome::{Outcome, Renewed},
     time::{Time, WallTime},
     writer::Writer,
@@ -22,14 +22,26 @@ impl State {
     /// is [`Renewed::NotARenewal`].
     pub fn as_renewal(&self, command: &Command) -> Option<Renewal> {
         match command.row().repeatable? {
-            Repeatable::Register(register) => {
-                self.repeated_registration(register, codec::content_hash(register))
-            }
+            Repeatable::Register(register) => match self.redirected(register, None) {
+                Some(moved) => self.repeated_elsewhere(&register.node, &moved),
+                None => self.repeated_registration(register, codec::content_hash(register)),
+            },
             Repeatable::Registration(registration) => {
-                self.repeated_registration(&registration.register, registration.content())
+                let register = &registration.register;
+                match self.redirected(register, Some(registration)) {
+                    Some(moved) => self.repeated_elsewhere(&register.node, &moved),
+                    None => self.repeated_registration(register, registration.content()),
+                }
             }
             Repeatable::Report(update) => self.repeated_report(update),
         }
+    }
+
+    /// Renewal for a registration that came through `asked`, of an instance on another server's node.
+    fn repeated_elsewhere(&self, asked: &NodeName, moved: &Registration) -> Option<Renewal> {
+        let register = &moved.register;
+        let key = InstanceKey { node: register.node.clone(), id: register.service.as_ref()?.id.clone() };
+        self.repeated_registration(register, moved.content()).filter(|_| self.is_settled(&key, asked))
     }
 
     fn repeated_registration(&self, register: &Register, content: u64) -> Option<Renewal> {

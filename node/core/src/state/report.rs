@@ -11,7 +11,7 @@ use crate::{
     deadline::DeadlineKey,
     feature::Feature,
     health::{Check, ranking},
-    id::{CheckId, CheckKey, InstanceId, InstanceKey},
+    id::{CheckId, CheckKey, Index, InstanceId, InstanceKey},
     limits,
     outcome::{Outcome, Rejection},
     time::Ttl,
@@ -36,6 +36,9 @@ impl State {
                 (Arc::new(self.implicit_check(w, &instance, id, ttl)), true)
             }
         };
+        if self.report_held_instance(w, &check, update) {
+            return Ok(Outcome::CheckUpdated { created });
+        }
         self.check_source(&check, update)?;
         let after = Check::clone(&check).with_report(w, update.status, &update.output);
         if after == *check && !created {
@@ -131,8 +134,12 @@ impl State {
         if check.details.on_host {
             return Some(Assignment { member: check.node.clone(), since: check.definition_index });
         }
+        self.assign_to_server(check, check.definition_index)
+    }
+
+    /// First live server in the ranking of a check, with the index since which it is, from `since` on.
+    pub(super) fn assign_to_server(&self, check: &Check, mut since: Index) -> Option<Assignment> {
         let ranked = ranking(&check.key(), self.members().map(|member| &member.name));
-        let mut since = check.definition_index;
         for member in ranked {
             let liveness = self.liveness_of(member);
             since = since.max(liveness.index);

@@ -166,4 +166,7 @@ tables! { state:
     LeaseCreators = 46, Some(32), None, state.leases.creators;
     FailedServices = 47, Some(33), None, state.check_failures.services,
         |instance, service| state.check_failures.set_service(instance, service);
+    InstanceOrigins = 49, Some(35), None, state.origins;
+    LostInstances = 50, Some(36), None, state.check_failures.lost,
+        |instance, at| state.check_failures.add_lost(instance, at);
 }

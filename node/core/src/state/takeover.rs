@@ -1,41 +1,77 @@
-//! Takeover of registrations. When a server is lost or removed, a service may register again through another
-//! server. Then the same process is on two nodes. Its checks move to the new node, and its previous
-//! registration is removed. So the process isn't listed twice, and a passing instance keeps passing.
+//! Takeover of registrations. A process may be on the nodes of several servers: it has registered again after
+//! its server was lost or removed, or through several servers before level 8. At its next registration its
+//! checks move to one node, and the other registrations are removed. So the process isn't listed twice, and a
+//! passing instance keeps passing.
 
+use core::net::IpAddr;
 use std::sync::Arc;
 
-use super::State;
+use super::{State, member::SERVER_INSTANCE};
 use crate::{
+    catalog::Instance,
     command::{ExistingChecks, Register, Service},
+    feature::Feature,
     health::Check,
     id::{InstanceKey, NodeName},
     writer::Writer,
 };
 
 impl State {
-    /// Previous registrations of the process that is being registered: instances on nodes of absent servers
-    /// with the same name, id, address and port. Catalog registrations name the node that they mean, so they
-    /// take over nothing.
+    /// Previous registrations of the process that is being registered: its twins on the nodes of other
+    /// servers. Before level 8 only those of absent servers count. Catalog registrations name the node that
+    /// they mean, so they take over nothing.
     pub(super) fn previous_registrations(&self, register: &Register) -> Vec<InstanceKey> {
-        let Some(service) = &register.service else {
+        let Register { node: own, service: Some(service), .. } = register else {
             return Vec::new();
         };
-        if register.existing == ExistingChecks::Overwrite || !self.members.contains(&register.node) {
+        if register.existing == ExistingChecks::Overwrite
+            || !self.members.contains(own)
+            || self.is_of_catalog(&InstanceKey { node: own.clone(), id: service.id.clone() })
+        {
             return Vec::new();
         }
-        let is_same_process = |key: &InstanceKey| {
-            self.catalog.instance(key).is_some_and(|row| {
-                row.service.name == service.name
-                    && row.service.port == service.port
-                    && self.effective_address(&key.node, &row.service)
-                        == self.effective_address(&register.node, service)
-            })
+        let twin = |node: &NodeName| (node != own).then(|| self.twin_on(node, own, service)).flatten();
+        if self.has(Feature::ServersShareInstances) {
+            self.nodes_of_servers().filter_map(twin).map(|row| row.key()).collect()
+        } else {
+            self.nodes_of_absent_servers().filter_map(twin).map(|row| row.key()).collect()
+        }
+    }
+
+    /// Instance on `node` that is the same process as a service that is registered through `asked`: it has
+    /// the same name, id, effective address and port.
+    pub(super) fn twin_on(
+        &self,
+        node: &NodeName,
+        asked: &NodeName,
+        service: &Service,
+    ) -> Option<&Arc<Instance>> {
+        let key = InstanceKey { node: node.clone(), id: service.id.clone() };
+        let row = self.catalog.instance(&key)?;
+        let address = self.effective_address(asked, service);
+        if row.service.name != service.name
+            || row.service.port != service.port
+            || self.effective_address(node, &row.service) != address
+        {
+            return None;
+        }
+        let is_apart = self.has(Feature::ServersShareInstances)
+            && (self.is_of_catalog(&key)
+                || service.id.as_str() == SERVER_INSTANCE
+                || address.is_some_and(|address| is_loopback(&address))
+                    && self.machine_of(node) != self.machine_of(asked));
+        (!is_apart).then_some(row)
+    }
+
+    /// Host by which the peers of a server know its machine. `None` if that is the loopback interface.
+    ///
+    /// The address of its node doesn't tell: it may be 127.0.0.1 on each of several machines.
+    fn machine_of(&self, server: &NodeName) -> Option<&str> {
+        let host = match self.members.get(server) {
+            Some(member) => member.peer_address.rsplit_once(':')?.0.trim_matches(['[', ']']),
+            None => &*self.catalog.node(server)?.definition.address,
         };
-        let elsewhere = self.nodes_of_absent_servers().filter(|node| **node != register.node);
-        elsewhere
-            .map(|node| InstanceKey { node: node.clone(), id: service.id.clone() })
-            .filter(is_same_process)
-            .collect()
+        (!is_loopback(host)).then_some(host)
     }
 
     pub(crate) fn effective_address(&self, node: &NodeName, service: &Service) -> Option<Arc<str>> {
@@ -75,4 +111,10 @@ impl State {
             self.heartbeats.put(to.clone(), heartbeat);
         }
     }
+}
+
+/// True if an address means another machine on each machine.
+fn is_loopback(address: &str) -> bool {
+    let ip = address.parse::<IpAddr>().map(|ip| ip.to_canonical());
+    ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified()) || address.eq_ignore_ascii_case("localhost")
 }

@@ -8,7 +8,7 @@ use crate::{
     codec,
     command::{
         CatalogKey, CatalogOp, CatalogTxn, CheckUpdate, Command, Deregister, ExistingChecks,
-        GovernanceChange, Register, Target, Txn,
+        GovernanceChange, Register, Registration, Target, Txn,
     },
     etcd::NestedTxn,
     feature::Feature,
@@ -107,10 +107,9 @@ impl<'a> WorkCounter<'a> {
                 let writes = writes.map(|row| keys::write(state, &row.key, Some(&row.value)));
                 writes.sum::<u64>() + keys::deletion(state, &restore.range)
             }
-            Command::Register(register) => registration(state, register, false) + encoding(register),
+            Command::Register(register) => clients_registration(state, register, None) + encoding(register),
             Command::Registration(detailed) => {
-                let is_proxy = detailed.service.proxy.is_some();
-                registration(state, &detailed.register, is_proxy) + encoding(detailed)
+                clients_registration(state, &detailed.register, Some(detailed)) + encoding(detailed)
             }
             Command::Deregister(Deregister { node, target, .. }) => match target {
                 Target::Node => removal(state, node, None),
@@ -195,6 +194,21 @@ fn aliases(state: &State, node: &NodeName, instance: Option<&InstanceId>) -> u64
     for_each(state.health.aliases_of(node, instance), CATALOG_WRITE)
 }
 
+/// Steps of a registration that may be applied on the node of another server.
+fn clients_registration(state: &State, register: &Register, detailed: Option<&Registration>) -> u64 {
+    let is_proxy = detailed.is_some_and(|detailed| detailed.service.proxy.is_some());
+    let Some(moved) = state.redirected(register, detailed) else {
+        return registration(state, register, is_proxy);
+    };
+    let replaced = register.service.as_ref().map(|service| &service.id);
+    registration(state, &moved.register, is_proxy) + removal(state, &register.node, replaced)
+}
+
+/// Steps to forget the instances that were lost with a host, when its lease changes.
+fn lost_instances(state: &State, node: &NodeName) -> u64 {
+    for_each(state.check_failures.lost_on(node), ROW_WRITE)
+}
+
 fn registration(state: &State, register: &Register, is_proxy: bool) -> u64 {
     let node = &state.resolve_node(&register.node);
     let instance = register.service.as_ref().map(|service| &service.id);
@@ -204,6 +218,16 @@ fn registration(state: &State, register: &Register, is_proxy: bool) -> u64 {
     }
     if instance.is_some() && register.existing == ExistingChecks::Replace {
         steps += for_each(state.health.of(node, instance), CATALOG_WRITE);
+    }
+    if register.checks.iter().any(|check| check.service.is_none()) {
+        steps += lost_instances(state, node);
+    }
+    for twin in state.previous_registrations(register) {
+        // Its rows and those of its sidecars are copied, and then removed.
+        let sidecars =
+            state.catalog.instance(&twin).into_iter().flat_map(|row| state.catalog.sidecars_of(row));
+        let ids = sidecars.map(|row| &row.service.id).chain([&twin.id]);
+        steps += ids.map(|id| 2 * removal(state, &twin.node, Some(id))).sum::<u64>();
     }
     if is_proxy {
         // An assigned port is compared with those of the other instances.
@@ -232,7 +256,8 @@ fn check_change(state: &State, node: &NodeName, id: &CheckId) -> u64 {
         .health
         .check(&key)
         .map_or(0, |check| aliases(state, &key.node, check.definition.service.as_ref()));
-    CATALOG_WRITE + followers
+    let is_lease = state.health.check(&key).is_some_and(|check| check.is_host_lease());
+    CATALOG_WRITE + followers + if is_lease { lost_instances(state, &key.node) } else { 0 }
 }
 
 fn end_of_lease(state: &State, id: LeaseId) -> u64 {

@@ -63,7 +63,8 @@ const OTHER_RIGHTS: [&str; 14] = [
 ];
 
 /// Rows with which a play may begin, so that few steps lead to a conflict. Each has the token that writes it.
-const FIRST_ROWS: [(usize, &str); 9] = [
+const FIRST_ROWS: [(usize, &str); 10] = [
+    (0, "register s2 service=a id=a 'service:a@a:ttl:60s,status=passing'"),
     (1, "register s1 service=b id=b 'service:b:1@b:ttl:60s,status=passing'"),
     (1, "register n1 service=b id=b 'service:b@b:ttl:10s,status=passing'"),
     (0, "register s1 service=a id='b:1'"),

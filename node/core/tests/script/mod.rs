@@ -249,6 +249,18 @@ impl Script {
                 let answer = InstanceHealth(instance(args)?).ask(state);
                 show::answer(&answer, |found| found.as_ref().map_or("none".into(), show::endpoint))
             }
+            "through" => {
+                let found = spine_core::RegisteredThrough(node(args)?).ask(state).value;
+                let keys = found.iter().map(|row| format!("{}/{}", row.node.name, row.instance.service.id));
+                format!("[{}]", keys.collect::<Vec<_>>().join(" "))
+            }
+            "held_checks" => {
+                let checks = state.checks_of_held_hosts();
+                let line = |(check, by): (&std::sync::Arc<spine_core::Check>, spine_core::Assignment)| {
+                    format!("{}/{} by {} since {}", check.node, check.definition.id, by.member, by.since.0)
+                };
+                format!("[{}]", checks.map(line).collect::<Vec<_>>().join(", "))
+            }
             "find" => show::answer(&FindInstance(instance(args)?).ask(state), |found| match found {
                 Ok(Some(key)) => format!("{}/{}", key.node, key.id),
                 Ok(None) => "none".into(),

@@ -220,7 +220,7 @@ pub(crate) fn member(args: &mut ArgumentConsumer<'_>) -> Result<Command, Box<dyn
         id: args.take_key("id").unwrap_or("1").parse()?,
         node_uuid: args.take_key("uuid").map_or_else(|| format!("uuid-of-{name}").into(), Into::into),
         host: expand(args.take_key("host").unwrap_or("10.0.0.1")).into(),
-        peer_address: "10.0.0.1:8300".into(),
+        peer_address: args.take_key("peer").unwrap_or("10.0.0.1:8300").into(),
         http_address: "10.0.0.1:8500".into(),
         grpc_address: "".into(),
         version: args.take_key("version").unwrap_or("0.1.0").into(),

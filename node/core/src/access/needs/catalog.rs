@@ -48,6 +48,13 @@ impl Needs<'_> {
         }
     }
 
+    /// Adds the needs of a registration on the node of another server, if it is applied there.
+    pub(super) fn add_redirected(&mut self, register: &Register, detailed: Option<&Registration>) {
+        if let Some(moved) = self.state.redirected(register, detailed) {
+            self.add_detailed_registration(&moved);
+        }
+    }
+
     /// Adds the needs for the rows that calls by id reach now, and would miss once a new check has this id. A
     /// report names a check, or an instance whose check `service:ID` it means.
     fn add_rows_hidden_by(&mut self, check: &CheckKey, is_node_check: bool) {

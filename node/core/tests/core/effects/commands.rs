@@ -106,6 +106,8 @@ generators! {
         "registration (<node> service=<service> id='<id>' 'alias@(a|b)'( alias='<id>'| alias='<id>' alias-node=<node>| alias-node=<node>)",
         "|<node> service=<service> id='<id>' kind=connect-proxy port=1 proxy=(a|b)( sidecar-of='<id>')?",
         "|<register> <check> (host-lease|on-host)=yes",
+        "|(s1|s2) service=(a|b) id='<id>' 'service:(a|b)@(a|b):ttl:60s,status=passing'",
+        "|n1 'lease:ttl:5s,status=passing' host-lease=yes",
         "|<node> service=a 'c@a:ttl:5s,deregister=5s' (host-lease|on-host)=yes)");
     HoldLimitSet: 1, Client, "hold_limit_set (60s|600s)";
     HoldRelease: 1, Client, "hold_release";

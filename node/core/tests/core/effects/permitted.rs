@@ -6,6 +6,7 @@
 //! | a lease with a node or checks | a change of the node, or of one of the checks |
 //! | instances and checks of a node | the removal of the node |
 //! | the row and the own instance and check of a server's node | the removal of the server, by an operator |
+//! | the check of a lost server's node, which names the live servers | the removal of a server, by an operator |
 //! | the node of a removed server | the removal of the last instance or check on it |
 //! | a sidecar and its checks | a change of its instance |
 //! | the status of an alias check | a change of its target |
@@ -39,7 +40,7 @@ pub(super) struct Effect<'a> {
 /// True for the tables that only record the changes of other tables: counters, history, events, the audit
 /// trail, and failures of checks.
 pub(super) fn is_bookkeeping(table: u8) -> bool {
-    matches!(table, 0 | 2..=4 | 14..=16 | 23..=25 | 34 | 35 | 47)
+    matches!(table, 0 | 2..=4 | 14..=16 | 23..=25 | 34 | 35 | 47 | 50)
 }
 
 fn require(is_permitted: bool, row: impl Debug) -> Result<(), String> {
@@ -56,7 +57,7 @@ impl Effect<'_> {
             // The checks of a removed server are assigned to the others.
             18 if self.old.members().count() > self.new.members().count() => unnamed(Resource::Operator),
             NODES | 18 => self.node(&row.read()),
-            INSTANCES | 9 => self.instance(&row.read()),
+            INSTANCES | 9 | 49 => self.instance(&row.read()),
             CHECKS => self.health_check(&row.read()),
             LEASES | 19 | 46 => self.lease(row.read()),
             10 => self.deadline(&row.read()),
@@ -217,6 +218,9 @@ impl Effect<'_> {
                 None => {
                     self.may(Access::Write, Resource::Node, key.node.as_str())
                         || self.has_server_left(&key.node)
+                        || key.id.as_str() == "serfHealth"
+                            && Self::is_server(self.new, &key.node)
+                            && self.old.members().any(|member| self.has_server_left(&member.name))
                 }
             })
         };

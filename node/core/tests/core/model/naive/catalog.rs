@@ -24,6 +24,10 @@ pub(crate) struct Instance {
     /// Last registration, as long as all of it still holds.
     sent: Option<Register>,
     pub(crate) heartbeat: Option<Heartbeat>,
+    /// Other servers through which it was registered.
+    through: Vec<NodeName>,
+    /// True if a catalog registration has created it on a server's node.
+    is_of_catalog: bool,
     pub(crate) created: Index,
     pub(crate) modified: Index,
 }
@@ -58,7 +62,37 @@ impl Model {
                 register.checks.retain(|check| check.id.as_str() != "serfHealth");
             }
         }
-        self.register(&register)
+        let Some((home, id)) = self.home(&register) else {
+            return self.register(&register);
+        };
+        let asked = std::mem::replace(&mut register.node, NodeName::parse(&home).expect("a name"));
+        let changed = self.register(&register)?;
+        self.add_servers(&(home, id.clone()), vec![asked.clone()]);
+        Ok(self.remove_instance(&(asked.to_string(), id)) || changed)
+    }
+
+    /// Finds the instance on the node of another living server to which a registration applies.
+    fn home(&self, register: &Register) -> Option<RowKey> {
+        let service = register.service.as_ref().filter(|_| register.node_update.is_none())?;
+        if self.is_same_process(&register.node, register, service) {
+            return None;
+        }
+        let is_alive =
+            |key: &RowKey| self.members.iter().any(|(name, row)| name.as_str() == key.0 && !row.failed);
+        let twins = self.previous_registrations(register, service).into_iter().filter(is_alive);
+        let home = twins.min_by_key(|key| self.instances[key].created)?;
+        let is_own = |check: &CheckDefinition| {
+            let present = self.checks.get(&(home.0.clone(), check.id.to_string()));
+            check.service.as_ref() == Some(&service.id)
+                && present.is_none_or(|row| row.definition.service == check.service)
+        };
+        register.checks.iter().all(is_own).then_some(home)
+    }
+
+    fn add_servers(&mut self, key: &RowKey, servers: Vec<NodeName>) {
+        let row = self.instances.get_mut(key).expect("it was put");
+        row.through.extend(servers);
+        row.through.retain(|server| self.members.contains_key(server));
     }
 
     /// True if the row is a member's own.
@@ -139,6 +173,14 @@ impl Model {
             service: service.clone(),
             sent: Some(register.clone()),
             heartbeat: before.as_ref().and_then(|row| row.heartbeat.clone()),
+            through: before.as_ref().map(|row| row.through.clone()).unwrap_or_default(),
+            is_of_catalog: before.as_ref().map_or(
+                self.level() >= 8
+                    && register.existing == ExistingChecks::Overwrite
+                    && register.node_update.is_some()
+                    && self.members.contains_key(&register.node),
+                |row| row.is_of_catalog,
+            ),
             created: before.as_ref().map_or(index, |row| row.created),
             modified: before.filter(|_| same).map_or(index, |row| row.modified),
         };
@@ -146,6 +188,11 @@ impl Model {
         changed |= !previous.is_empty();
         for old in &previous {
             self.take_over_checks(old, &key, register);
+            if self.level() >= 8 {
+                let mut servers = self.instances[old].through.clone();
+                servers.push(NodeName::parse(&old.0).expect("a name"));
+                self.add_servers(&key, servers);
+            }
         }
         changed |= self.register_checks(register, Some(&service.id));
         self.record_heartbeat(&key, register.heartbeat.map(|ttl| ttl.0), repeated);
@@ -156,25 +203,38 @@ impl Model {
         changed
     }
 
-    /// Finds previous registrations of the same process on nodes of absent servers.
+    /// Finds previous registrations of the same process on nodes of other servers; before level 8, of absent
+    /// ones.
     fn previous_registrations(&self, register: &Register, service: &Service) -> Vec<RowKey> {
         if register.existing == ExistingChecks::Overwrite || !self.members.contains_key(&register.node) {
             return Vec::new();
         }
+        let place = |node: &NodeName| (node.to_string(), service.id.to_string());
+        if self.instances.get(&place(&register.node)).is_some_and(|row| row.is_of_catalog) {
+            return Vec::new();
+        }
+        let servers = self.members.iter().chain(&self.gone);
+        let others =
+            servers.filter(|(node, server)| **node != register.node && (server.failed || self.level() >= 8));
+        others
+            .filter(|(node, _)| self.is_same_process(node, register, service))
+            .map(|(node, _)| place(node))
+            .collect()
+    }
+
+    /// True if a node has the process that is being registered.
+    fn is_same_process(&self, node: &NodeName, register: &Register, service: &Service) -> bool {
         let reached = |node: &NodeName, service: &Service| match &*service.address {
             "" => self.nodes[node].definition.address.clone(),
             _ => service.address.clone(),
         };
-        let servers = self.members.iter().chain(&self.gone);
-        let lost = servers.filter(|(_, server)| server.failed);
-        lost.filter(|(node, _)| **node != register.node)
-            .filter_map(|(node, _)| {
-                let place = (node.to_string(), service.id.to_string());
-                let row = &self.instances.get(&place)?.service;
-                let same = row.name == service.name && row.port == service.port;
-                (same && reached(node, row) == reached(&register.node, service)).then_some(place)
-            })
-            .collect()
+        self.instances.get(&(node.to_string(), service.id.to_string())).is_some_and(|row| {
+            !row.is_of_catalog
+                && (self.level() < 8 || service.id.as_str() != "consul")
+                && row.service.name == service.name
+                && row.service.port == service.port
+                && reached(node, &row.service) == reached(&register.node, service)
+        })
     }
 
     /// Copies the checks of a previous registration, with their status.
@@ -265,18 +325,15 @@ impl Model {
                 }
                 None => false,
             },
-            Target::Check(id) => {
-                let has = |key: &RowKey| self.checks.contains_key(key);
-                match self.find(node, id.as_str(), *scope, has)? {
-                    Some(key) if key.1 == "serfHealth" && self.is_members_own(&key) => true,
-                    Some(key) => {
-                        let found = self.remove_check(&key);
-                        self.remove_node_if_unused(&key.0);
-                        found
-                    }
-                    None => false,
+            Target::Check(id) => match self.find_check(node, id, *scope)? {
+                Some(key) if key.1 == "serfHealth" && self.is_members_own(&key) => true,
+                Some(key) => {
+                    let found = self.remove_check(&key);
+                    self.remove_node_if_unused(&key.0);
+                    found
                 }
-            }
+                None => false,
+            },
         };
         Ok(Outcome::Deregistered { found })
     }
@@ -309,17 +366,29 @@ impl Model {
         id: &InstanceId,
         scope: Scope,
     ) -> Result<Option<RowKey>, &'static str> {
-        self.find(node, id.as_str(), scope, |key| self.instances.contains_key(key))
+        self.find(node, id.as_str(), scope, |key| self.instances.contains_key(key), |key| Some(key.clone()))
+    }
+
+    pub(super) fn find_check(
+        &self,
+        node: &NodeName,
+        id: &CheckId,
+        scope: Scope,
+    ) -> Result<Option<RowKey>, &'static str> {
+        let instance =
+            |key: &RowKey| Some((key.0.clone(), self.checks[key].definition.service.as_ref()?.to_string()));
+        self.find(node, id.as_str(), scope, |key| self.checks.contains_key(key), instance)
     }
 
     /// Looks on the named node. If `scope` allows, it then looks on the nodes of the other servers, where
-    /// only one may have the id.
-    pub(super) fn find(
+    /// only one may have the id, or only one of them was registered through the named one.
+    fn find(
         &self,
         node: &NodeName,
         id: &str,
         scope: Scope,
         has: impl Fn(&RowKey) -> bool,
+        instance: impl Fn(&RowKey) -> Option<RowKey>,
     ) -> Result<Option<RowKey>, &'static str> {
         let here = (node.to_string(), id.to_owned());
         if has(&here) {
@@ -330,9 +399,12 @@ impl Model {
         }
         let elsewhere =
             self.members.keys().chain(self.gone.keys()).map(|member| (member.to_string(), id.to_owned()));
-        let found: Vec<_> = elsewhere.filter(|key| has(key)).collect();
+        let mut found: Vec<_> = elsewhere.filter(|key| has(key)).collect();
         if found.len() > 1 {
-            return Err("ambiguous");
+            found.retain(|key| instance(key).is_some_and(|key| self.instances[&key].through.contains(node)));
+            if found.len() != 1 {
+                return Err("ambiguous");
+            }
         }
         Ok(found.into_iter().next())
     }

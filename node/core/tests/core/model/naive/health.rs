@@ -160,8 +160,7 @@ impl Model {
         if matches!(update.source, UpdateSource::ServiceOrImplicit(ttl) if !is_valid_ttl(ttl)) {
             return Err("invalid");
         }
-        let has = |key: &RowKey| self.checks.contains_key(key);
-        let mut key = self.find(&update.node, update.check.as_str(), update.scope, has)?;
+        let mut key = self.find_check(&update.node, &update.check, update.scope)?;
         let mut created = false;
         if key.is_none()
             && let UpdateSource::ServiceOrImplicit(ttl) = update.source

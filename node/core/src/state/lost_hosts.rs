@@ -1,0 +1,139 @@
+//! Hosts whose leases end together, as a [mass failure](super::hold). Since level 8.
+//!
+//! When a lease runs out, each healthy instance of its host counts as failed. A hold then covers the checks
+//! that are critical only because the agent is silent: the lease, and the TTL checks that ran out after its
+//! last renewal. A host that leaves, or reports its lease as critical, counts for nothing.
+//!
+//! The agent can't report that a held instance has died. So a server may report its checks as critical.
+
+use std::sync::Arc;
+
+use super::{State, expire::TTL_EXPIRED};
+use crate::{
+    command::{Assignment, CheckKind, CheckUpdate, Status, UpdateSource},
+    feature::Feature,
+    health::Check,
+    id::{InstanceKey, NodeName},
+    time::Ttl,
+    writer::Writer,
+};
+
+impl State {
+    /// Records that the lease of a host has run out. Begins a hold if this makes a mass failure.
+    pub(super) fn record_lost_host(&mut self, w: &mut Writer, node: &NodeName) {
+        if !self.has(Feature::LostHostsAreHeld) || self.hold_limit() == Ttl(0) {
+            return;
+        }
+        self.drop_old_failures(w);
+        // These failed while the agent could still say so. A hold of the host must not hide them.
+        let is_from_agent =
+            |check: &&Arc<Check>| check.details.on_host || matches!(check.definition.kind, CheckKind::Ttl(_));
+        let known = self.health.on_node(node).filter(is_from_agent).filter(|check| !self.is_silenced(check));
+        let known: Vec<_> = known.map(|check| check.key()).collect();
+        let had_suspects = known.iter().any(|check| self.is_suspect(check));
+        for check in &known {
+            self.check_failures.remove(check);
+        }
+        // An alias check may just have copied the lease.
+        let was_healthy = |check: &Arc<Check>| {
+            check.status != Status::Critical
+                || check.details.is_alias()
+                || self.is_silenced(check)
+                || self.check_failures.rows.contains(&check.key())
+        };
+        if self.health.of(node, None).all(was_healthy) {
+            let instances = self.catalog.on_node(node);
+            let healthy =
+                instances.filter(|row| self.health.of(node, Some(&row.service.id)).all(was_healthy));
+            for row in healthy.cloned().collect::<Vec<_>>() {
+                self.check_failures.add_lost(row.key(), w.time);
+                self.count_failure_for(row.key(), &row.service.name);
+            }
+        }
+        if had_suspects {
+            self.narrow_hold(w);
+        }
+        self.widen_hold(w);
+    }
+
+    /// Records that the lease of a host was renewed or removed.
+    pub(super) fn record_host_return(&mut self, w: &mut Writer, node: &NodeName) {
+        let instances: Vec<_> = self.check_failures.lost_on(node).cloned().collect();
+        self.forget_lost(w, &instances);
+    }
+
+    /// Stops counting instances as lost with their host. Ends or narrows the hold if too few remain.
+    pub(super) fn forget_lost(&mut self, w: &mut Writer, instances: &[InstanceKey]) {
+        let had_suspects = instances.iter().any(|key| self.is_held_with_host(key));
+        for key in instances {
+            self.check_failures.remove_lost(key);
+        }
+        if had_suspects {
+            self.narrow_hold(w);
+        }
+    }
+
+    /// True if an instance is a suspect because the lease of its host has run out.
+    pub(super) fn is_held_with_host(&self, instance: &InstanceKey) -> bool {
+        self.check_failures.lost.contains(instance) && self.is_in_hold_scope(instance)
+    }
+
+    /// True if a check is critical only because the agent of its host is silent.
+    pub(super) fn is_silenced(&self, check: &Check) -> bool {
+        let (CheckKind::Ttl(_), Some(expired)) = (&check.definition.kind, check.critical_since) else {
+            return false;
+        };
+        check.output.starts_with(TTL_EXPIRED)
+            && self.host_lease(&check.node).is_some_and(|lease| {
+                match (&lease.definition.kind, lease.critical_since) {
+                    (CheckKind::Ttl(ttl), Some(ended)) => expired.after(*ttl) >= ended,
+                    _ => false,
+                }
+            })
+    }
+
+    /// Checks of the instances that are held with their hosts, each with the server that may report it as
+    /// critical.
+    pub fn checks_of_held_hosts(&self) -> impl Iterator<Item = (&Arc<Check>, Assignment)> {
+        let instances = self.check_failures.lost.iter().map(|(key, _)| key);
+        let held = instances.filter(|key| self.is_held_with_host(key));
+        let checks = held.flat_map(|key| self.health.of(&key.node, Some(&key.id)));
+        checks.filter_map(|check| Some((check, self.held_assignment(check)?)))
+    }
+
+    /// Server that may report a check of a held host as critical. The agent's own assignment stays valid.
+    fn held_assignment(&self, check: &Check) -> Option<Assignment> {
+        let is_open = match check.status {
+            Status::Critical => self.is_silenced(check),
+            Status::Passing | Status::Warning => {
+                check.details.on_host || matches!(check.definition.kind, CheckKind::Ttl(_))
+            }
+        };
+        if !is_open || !self.is_held_with_host(&check.instance_key()?) {
+            return None;
+        }
+        // A result from an earlier loss of the host is outdated.
+        let since = check.definition_index.max(self.host_lease(&check.node)?.modify_index);
+        self.assign_to_server(check, since)
+    }
+
+    /// Stores a report if it is a server's finding that a held instance is dead. Returns false for any other.
+    pub(super) fn report_held_instance(
+        &mut self,
+        w: &mut Writer,
+        check: &Check,
+        update: &CheckUpdate,
+    ) -> bool {
+        let UpdateSource::Probe(assignment) = &update.source else {
+            return false;
+        };
+        if update.status != Status::Critical || self.held_assignment(check).as_ref() != Some(assignment) {
+            return false;
+        }
+        // The instance goes on counting with its host, so that its death doesn't end the hold of the others.
+        self.check_failures.remove(&check.key());
+        let after = check.clone().with_report(w, Status::Critical, &update.output);
+        self.put_check(w, Check { modify_index: w.index, ..after });
+        true
+    }
+}
