@@ -549,6 +549,22 @@ pub enum Scope {
     /// The named node first, then the nodes of the other servers. A client behind a load balancer needn't
     /// know which server took its registration. Several matches are rejected as ambiguous.
     Servers,
+    /// Only the named node, for a request that its agent knows of or that must not bind it, such as a
+    /// restore. A removal leaves no tombstone. Since level 8.
+    Host,
+    /// The same for a sender that may write the node. If the node has a host lease, that right suffices.
+    /// Since level 8.
+    HostAgent,
+}
+
+impl Scope {
+    /// True if the request comes through the agent of a host, or stands in for it.
+    pub(crate) const fn is_hosts(self) -> bool {
+        match self {
+            Self::Node | Self::Servers => false,
+            Self::Host | Self::HostAgent => true,
+        }
+    }
 }
 
 /// Report a check's status.
@@ -627,6 +643,13 @@ pub enum Renewal {
         /// Reported check.
         check: CheckKey,
         /// Hash of the status and output that the client sent.
+        content: u64,
+    },
+    /// The same with [`Scope::HostAgent`]. Since level 8.
+    HostCheck {
+        /// Reported check.
+        check: CheckKey,
+        /// Hash of the status and output that the agent sent.
         content: u64,
     },
 }

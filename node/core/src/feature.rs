@@ -113,6 +113,11 @@ pub enum Feature {
     OperationsAudited,
     /// The mirror's safeguards are stored, and an operator can confirm deletions or force a cutover.
     MirrorKeepsSafeguards,
+    /// Rows that are removed from a host on purpose leave tombstones, and the right to a host's node suffices
+    /// for the removals and reports of its agent.
+    AgentsOwnTheirRows,
+    /// A host keeps its node under a new name and at a full quota. Neither a clone nor a restore takes it.
+    HostsKeepTheirNodes,
 }
 
 impl Feature {
@@ -169,6 +174,8 @@ impl Feature {
             | Self::ConfigRestore
             | Self::LargeDeletionsAlwaysWait
             | Self::OperationsAudited
+            | Self::AgentsOwnTheirRows
+            | Self::HostsKeepTheirNodes
             | Self::MirrorKeepsSafeguards => 8,
         }
     }

@@ -140,6 +140,12 @@ name! {
     /// Name of a service. All its instances have it.
     ServiceName, "service name"
 }
+impl NodeName {
+    /// Next possible name, as for services.
+    pub(crate) fn next(&self) -> Self {
+        Self(format!("{}\0", self.0).into())
+    }
+}
 impl ServiceName {
     /// Next possible name. It sorts after this name and before all longer names with this prefix.
     pub(crate) fn next(&self) -> Self {

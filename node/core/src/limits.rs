@@ -38,6 +38,18 @@ pub const INSTANCES_MAX: usize = bound(1_000_000, 4);
 pub const NODES_MAX: usize = bound(100_000, 3);
 /// Greatest number of checks in the catalog.
 pub const CHECKS_MAX: usize = bound(2_000_000, 5);
+/// Greatest number of tombstones of one host's instances and checks. The oldest is dropped for a new one. It
+/// is enough for the removal of 500 services with sidecars, and of two checks of each before.
+pub const HOST_TOMBSTONES_MAX: usize = bound(2_048, 2);
+/// Greatest number of tombstones of all hosts together. The oldest is dropped for a new one.
+pub const ALL_HOSTS_TOMBSTONES_MAX: usize = bound(100_000, 3);
+/// Greatest number of problems that the lease of a host shows. Further ones are only counted.
+pub const HOST_PROBLEMS_MAX: usize = 8;
+/// Greatest size of such a problem, in bytes. A longer one is cut.
+pub const HOST_PROBLEM_BYTES_MAX: usize = 400;
+/// Greatest number of times that a restore tries the config entries for which it has found no place in its
+/// order yet. The rest is restored without checks.
+pub const RESTORE_PASSES_MAX: usize = 16;
 /// Greatest number of leases.
 pub const LEASES_MAX: usize = bound(1_000_000, 3);
 /// Greatest number of keys attached to or locked by one lease. They are deleted or released in one entry.

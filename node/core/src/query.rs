@@ -45,7 +45,7 @@ pub use self::{
     events::{Compacted, EventBatch, EventsFrom},
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
-    hosts::{AgentProof, HostAgent, OldHostAgents},
+    hosts::{AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents, host_lease_output},
     keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
     mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},

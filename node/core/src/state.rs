@@ -34,6 +34,7 @@ mod sidecar;
 mod stored;
 mod tables;
 mod takeover;
+mod tombstones;
 mod txn;
 mod work;
 
@@ -47,7 +48,7 @@ pub(crate) use self::{report::ReportTarget, rows::HeaderBuilder};
 use crate::{
     access::{Governance, Need, Needs, SecretHash, UserLogin},
     audit::AuditTrail,
-    catalog::{Catalog, Instance},
+    catalog::{Catalog, HostTombstones, Instance},
     change_log::ChangeLog,
     command::{CaRoot, Command, Entry, Member, Put, Register, Registration, Request, RequestId},
     deadline::{DeadlineKey, Deadlines},
@@ -81,6 +82,7 @@ pub struct State {
     settings: ClusterSettings,
     kv: Kv,
     catalog: Catalog,
+    host_tombstones: HostTombstones,
     health: Health,
     check_failures: CheckFailures,
     leases: Leases,
@@ -150,6 +152,7 @@ impl Default for State {
             settings: ClusterSettings::default(),
             kv: Kv::default(),
             catalog: Catalog::default(),
+            host_tombstones: HostTombstones::default(),
             health: Health::default(),
             check_failures: CheckFailures::default(),
             leases: Leases::default(),
@@ -223,6 +226,7 @@ impl State {
         }
         self.replace_copies(&mut w);
         self.follow_members(&w.events);
+        self.clear_tombstones(&w.events);
         let applied = Applied { index: self.index, result };
         // The request may be a pulse that ended its own session.
         let remembers = |id: &&RequestId| admitted && self.sessions.rows.contains(&id.session);
@@ -256,7 +260,8 @@ impl State {
         self.check_key_owners(command)?;
         self.check_alarms(request)?;
         if command.grows(self.feature_level) {
-            self.check_quota()?;
+            self.check_quota()
+                .or_else(|full| self.is_exempt_from_quota(command).then_some(()).ok_or(full))?;
         }
         match command {
             Command::Put(put) => self.put(w, put),

@@ -107,6 +107,7 @@ pub(crate) fn diagnose(facts: &ClusterFacts) -> Vec<Finding> {
         open_files,
         versions,
         agents::old_agents,
+        agents::host_problems,
         feature_level::isolation,
         login::audiences,
         ports,

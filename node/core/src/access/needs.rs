@@ -175,6 +175,7 @@ impl<'a> Needs<'a> {
             Renewal::Lease(id) => self.add_lease(*id),
             Renewal::Instance { instance, .. } => self.add_instance(Access::Write, instance),
             Renewal::Check { check, .. } => self.add_check(Access::Write, check),
+            Renewal::HostCheck { check, .. } => self.add_hosts_check(check),
         }
         self.found
     }
@@ -269,7 +270,7 @@ impl<'a> Needs<'a> {
     /// these.
     fn add_config_entry(&mut self, change: &ConfigChange) {
         self.add(change.key().write_need());
-        if matches!(change, ConfigChange::Restore(_)) {
+        if change.is_restoring() {
             self.add(Need::unnamed(Access::Write, Resource::Governance));
         }
         if let Some(entry) = change.entry() {

@@ -4,12 +4,15 @@
 //! regard to the case of ASCII letters, ids with regard to it. The indexes `by_…` are derived from the two
 //! tables.
 
+mod tombstones;
 mod write;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use self::tombstones::HostRowId;
+pub(crate) use self::tombstones::HostTombstones;
 use crate::{
     command::{NodeDefinition, NodeDetails, Service, ServiceDetails},
     detailed_row,
@@ -136,6 +139,11 @@ impl Catalog {
     pub fn find_node(&self, name_or_id: &str) -> Option<&Arc<Node>> {
         let by_name = NodeName::parse(name_or_id).ok().and_then(|name| self.node_called(&name));
         by_name.or_else(|| self.by_node_id.get(name_or_id))
+    }
+
+    /// Finds a node by its id.
+    pub(crate) fn node_with_id(&self, id: &str) -> Option<&Arc<Node>> {
+        self.by_node_id.get(id)
     }
 
     /// All nodes, by name.

@@ -1,6 +1,6 @@
 //! Table of commands: one row for each command, with its properties.
 
-use super::{CheckUpdate, Command, Register, Registration};
+use super::{CheckUpdate, Command, Register, Registration, Scope};
 use crate::{etcd::EtcdUpdate, feature::Feature};
 
 /// Row of the table of commands.
@@ -47,8 +47,10 @@ impl Command {
             Self::Delete(_) => ("delete", Base, Never, None),
             Self::Compact(_) => ("compact", Base, Never, None),
             Self::Register(register) => ("register", Base, Always, Some(Repeatable::Register(register))),
-            Self::Deregister(_) => ("deregister", Base, Never, None),
-            Self::CheckUpdate(update) => ("check_update", Base, Never, Some(Repeatable::Report(update))),
+            Self::Deregister(deregister) => ("deregister", feature_of(deregister.scope), Never, None),
+            Self::CheckUpdate(update) => {
+                ("check_update", feature_of(update.scope), Never, Some(Repeatable::Report(update)))
+            }
             Self::LeaseGrant(_) => ("lease_grant", Base, Always, None),
             Self::LeaseRevoke(_) => ("lease_revoke", Base, Never, None),
             Self::Renew(_) => ("renew", Base, Never, None),
@@ -117,6 +119,10 @@ impl Command {
             Growth::Before(exempt) => level < exempt.level(),
         }
     }
+}
+
+fn feature_of(scope: Scope) -> Feature {
+    if scope.is_hosts() { Feature::AgentsOwnTheirRows } else { Feature::Base }
 }
 
 impl Growth {

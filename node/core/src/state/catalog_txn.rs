@@ -121,8 +121,8 @@ impl State {
         let found = match &key {
             key if self.is_members_own_row(key) => self.catalog_row(key).is_some(),
             CatalogKey::Node(node) => self.remove_node(w, node),
-            CatalogKey::Instance(key) => self.remove_instance(w, key),
-            CatalogKey::Check(key) => self.remove_check(w, key),
+            CatalogKey::Instance(key) => self.remove_instance_on_purpose(w, key),
+            CatalogKey::Check(key) => self.remove_check_on_purpose(w, key),
         };
         Ok(Ok(CatalogDone::Removed { found }))
     }

@@ -25,7 +25,11 @@ impl State {
             Target::Instance(id) => match self.locate_instance(node, id, *scope)? {
                 Some(key) if self.is_members_own_row(&CatalogKey::Instance(key.clone())) => true,
                 Some(key) => {
-                    let found = self.remove_instance(w, &key);
+                    let found = if scope.is_hosts() {
+                        self.remove_instance(w, &key)
+                    } else {
+                        self.remove_instance_on_purpose(w, &key)
+                    };
                     self.remove_node_if_unused(w, &key.node);
                     found
                 }
@@ -34,7 +38,11 @@ impl State {
             Target::Check(id) => match self.locate_check(node, id, *scope)? {
                 Some(key) if self.is_members_own_row(&CatalogKey::Check(key.clone())) => true,
                 Some(key) => {
-                    let found = self.remove_check(w, &key);
+                    let found = if scope.is_hosts() {
+                        self.remove_check(w, &key)
+                    } else {
+                        self.remove_check_on_purpose(w, &key)
+                    };
                     self.remove_node_if_unused(w, &key.node);
                     found
                 }
@@ -88,7 +96,7 @@ impl State {
         if has(node) {
             return Ok(Some(node.clone()));
         }
-        if scope == Scope::Node {
+        if scope != Scope::Servers {
             return Ok(None);
         }
         let mut nodes: Vec<_> = self.nodes_of_servers().filter(|name| has(name)).cloned().collect();
@@ -129,6 +137,7 @@ impl State {
         for key in &instances {
             self.drop_instance(w, key);
         }
+        self.host_tombstones.take(node);
         self.doom_leases_of_node(w, node);
         if !self.members.contains(node) {
             self.liveness.remove(node);

@@ -3,9 +3,11 @@
 
 use super::State;
 use crate::{
+    catalog::HostTombstones,
     change_log::ChangeLog,
     command::CheckKind,
     deadline::DeadlineKey,
+    health::Check,
     id::{CheckKey, Index, Revision},
     limits,
     table::Tombstones,
@@ -37,7 +39,19 @@ impl State {
         next.kv.tombstones = Tombstones::default();
         next.kv.tombstones.floor = next.index;
         next.restart_deadlines();
+        next.forget_what_hosts_said();
         next
+    }
+
+    /// Drops the tombstones of hosts, and marks their leases as restored. In the missing part a host may have
+    /// registered a removed service again, or got another address.
+    fn forget_what_hosts_said(&mut self) {
+        self.host_tombstones = HostTombstones::default();
+        let leases = self.health.checks().filter(|check| check.details.host_lease);
+        for mut lease in leases.map(|lease| Check::clone(lease)).collect::<Vec<_>>() {
+            lease.definition = lease.definition.into_restored_lease();
+            self.health.checks.put(lease.key(), lease.into());
+        }
     }
 
     /// Marks all topics as changed at the present index.

@@ -2,6 +2,7 @@
 
 mod alias;
 mod host_lease;
+mod rename;
 
 use super::{Heartbeat, State};
 use crate::{
@@ -28,10 +29,13 @@ impl State {
         registration: &Registration,
     ) -> Result<Outcome, Rejection> {
         let register = &registration.register;
+        if self.would_replace_living_lease(registration) {
+            return Ok(Outcome::Registered { changed: false });
+        }
         self.check_registration(registration)?;
         let Register { node, node_update, service, checks, existing, heartbeat } = register;
-        let mut changed = false;
-        let is_new_node = self.catalog.node(node).is_none();
+        let is_new_node = self.catalog.node(node).is_none() || self.former_node(registration).is_some();
+        let mut changed = self.rename_host(w, registration);
         if let Some(definition) = node_update {
             changed |= self.catalog.put_node(w, node, definition, &registration.node);
         }
@@ -80,12 +84,16 @@ impl State {
         let Register { node, node_update, service, checks, .. } = &registration.register;
         self.check_host_lease(registration)?;
         self.check_assigned_port(registration)?;
-        match node_update {
-            Some(definition) => self.catalog.check_node_id(node, definition)?,
-            None if self.catalog.node(node).is_none() => return Err(Rejection::UnknownNode(node.clone())),
-            None => {}
+        let former = self.former_node(registration);
+        match (node_update, former) {
+            (Some(definition), Some(former)) => self.check_rename(former, node, definition)?,
+            (Some(definition), None) => self.catalog.check_node_id(node, definition)?,
+            (None, _) if self.catalog.node(node).is_none() => {
+                return Err(Rejection::UnknownNode(node.clone()));
+            }
+            (None, _) => {}
         }
-        let new_node = self.catalog.node(node).is_none();
+        let new_node = former.is_none() && self.catalog.node(node).is_none();
         if new_node && self.catalog.nodes.len() >= limits::NODES_MAX {
             return Err(Rejection::too_many("nodes", limits::NODES_MAX));
         }

@@ -7,9 +7,10 @@ use crate::{
     codec,
     command::{
         CheckUpdate, Command, ExistingChecks, Register, Registration, Renewal, RenewalRequest, Repeatable,
-        Status, UpdateSource,
+        Scope, Status, UpdateSource,
     },
     deadline::DeadlineKey,
+    feature::Feature,
     id::{CheckKey, InstanceKey, NodeName},
     outcome::{Outcome, Renewed},
     time::{Time, WallTime},
@@ -61,14 +62,20 @@ impl State {
     }
 
     fn repeated_report(&self, update: &CheckUpdate) -> Option<Renewal> {
-        if matches!(update.source, UpdateSource::Probe(_)) {
+        let is_unsupported = update.scope.is_hosts() && !self.has(Feature::AgentsOwnTheirRows);
+        if matches!(update.source, UpdateSource::Probe(_)) || is_unsupported {
             return None;
         }
         let Ok(ReportTarget::Check(check)) = self.resolve_report(update) else {
             return None;
         };
         let content = report_hash(update.status, &crate::health::cut(&update.output));
-        self.holds_report(&check, content).then_some(Renewal::Check { check, content })
+        let is_agents = update.scope == Scope::HostAgent;
+        self.holds_report(&check, content).then_some(if is_agents {
+            Renewal::HostCheck { check, content }
+        } else {
+            Renewal::Check { check, content }
+        })
     }
 
     fn holds_report(&self, check: &CheckKey, content: u64) -> bool {
@@ -105,7 +112,9 @@ impl State {
                 Renewed::Until(ttl)
             }
             Renewal::Instance { instance, content } => self.renew_instance(&w, instance, *content),
-            Renewal::Check { check, content } => self.renew_check(&w, check, *content),
+            Renewal::Check { check, content } | Renewal::HostCheck { check, content } => {
+                self.renew_check(&w, check, *content)
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{
     kv::KeyRange,
     limits,
     outcome::Rejection,
-    stored::{ConfigChange, ConfigEntry, ConfigKind, ConfigUpdate, PreparedQueryUpdate},
+    stored::{ConfigUpdate, PreparedQueryUpdate},
 };
 
 /// Bytes of the values after which a command takes no further key.
@@ -39,7 +39,8 @@ impl State {
     /// saved one. What is equal isn't changed, so the commands after an interrupted restore finish it.
     ///
     /// All sessions and leases end first. Keys of the saved state that would end with a lease are left out.
-    /// The nodes of servers, and what the cluster registers there itself, stay as they are.
+    /// The nodes of servers, and what the cluster registers there itself, stay as they are. So do the
+    /// node and the lease of a host whose agent is alive. No removal leaves a tombstone.
     ///
     /// # Errors
     /// The feature level in force doesn't support a command, or the saved keys and services need more than
@@ -55,6 +56,7 @@ impl State {
             leases.collect(),
             self.keys_to_restore(saved),
             self.rows_to_remove(saved),
+            self.hosts_to_register(saved),
             self.rows_to_register(saved),
         ];
         steps.extend(self.queries_to_restore(saved));
@@ -111,13 +113,14 @@ impl State {
 
     /// Removals of nodes, instances and checks that the saved state doesn't have.
     fn rows_to_remove(&self, saved: &Self) -> Vec<Command> {
-        let remove = |node: &NodeName, target| {
-            Command::Deregister(Deregister { node: node.clone(), target, scope: Scope::Node })
-        };
+        let scope = if self.has(Feature::AgentsOwnTheirRows) { Scope::Host } else { Scope::Node };
+        let remove =
+            |node: &NodeName, target| Command::Deregister(Deregister { node: node.clone(), target, scope });
         let mut commands = Vec::new();
         for node in self.catalog.nodes() {
-            let is_member = self.members.contains(&node.name);
-            if saved.catalog.node(&node.name).is_none() && !is_member {
+            let is_alive = self.has_living_agent(&node.name);
+            let stays = self.members.contains(&node.name) || is_alive;
+            if saved.catalog.node(&node.name).is_none() && !stays {
                 commands.push(remove(&node.name, Target::Node));
                 continue;
             }
@@ -131,7 +134,8 @@ impl State {
                 // The others go with their instance.
                 let is_target_saved =
                     check.instance_key().is_none_or(|key| saved.catalog.instance(&key).is_some());
-                saved.health.check(&check.key()).is_none() && is_target_saved && !is_clusters_check(check)
+                let stays = is_clusters_check(check) || (check.details.host_lease && is_alive);
+                saved.health.check(&check.key()).is_none() && is_target_saved && !stays
             });
             commands
                 .extend(checks.map(|check| remove(&node.name, Target::Check(check.definition.id.clone()))));
@@ -139,14 +143,48 @@ impl State {
         commands
     }
 
-    /// Registrations of everything in the saved catalog that differs here.
+    /// Nodes of the saved state, without those whose id a living host has under another name now.
+    fn nodes_to_restore<'a>(&self, saved: &'a Self) -> impl Iterator<Item = &'a std::sync::Arc<Node>> {
+        saved.catalog.nodes().filter(|node| {
+            let owner = self.catalog.node_with_id(&node.definition.id);
+            owner.is_none_or(|owner| {
+                owner.name == self.resolve_node(&node.name) || !self.has_living_agent(&owner.name)
+            })
+        })
+    }
+
+    /// True if a server or a living agent decides about the row of a node.
+    fn has_owner(&self, node: &NodeName) -> bool {
+        self.members.contains(node) || self.has_living_agent(&self.resolve_node(node))
+    }
+
+    fn has_same_node(&self, node: &Node) -> bool {
+        let present = self.catalog.node(&node.name);
+        present
+            .is_some_and(|present| present.definition == node.definition && present.details == node.details)
+    }
+
+    /// Registrations of the saved hosts with their leases. A lease ends unless an agent renews it. One that
+    /// has ended here stays so.
+    fn hosts_to_register(&self, saved: &Self) -> Vec<Command> {
+        let nodes = self.nodes_to_restore(saved).filter(|node| {
+            let is_present = self.has_same_node(node) && self.host_lease(&node.name).is_some();
+            !is_present && !self.has_owner(&node.name)
+        });
+        let register = |node: &std::sync::Arc<Node>| {
+            let mut lease = saved.host_lease(&node.name)?.clone();
+            lease.definition = lease.definition.into_restored_lease();
+            Some(self.registration(node, true, None, vec![&lease]))
+        };
+        nodes.filter_map(register).collect()
+    }
+
+    /// Registrations of everything else in the saved catalog that differs here.
     fn rows_to_register(&self, saved: &Self) -> Vec<Command> {
         let mut commands = Vec::new();
-        for node in saved.catalog.nodes() {
-            let has_node = self.members.contains(&node.name)
-                || self.catalog.node(&node.name).is_some_and(|present| {
-                    present.definition == node.definition && present.details == node.details
-                });
+        for node in self.nodes_to_restore(saved) {
+            let writes_node = !self.has_owner(&node.name) && saved.host_lease(&node.name).is_none();
+            let has_node = !writes_node || self.has_same_node(node);
             let checks: Vec<_> = saved.health.of(&node.name, None).collect();
             let instances = saved.catalog.on_node(&node.name);
             let mut instances = instances.filter(|instance| !is_clusters_instance(instance)).peekable();
@@ -157,7 +195,7 @@ impl State {
             }
             let checks = self.differing(checks.into_iter());
             if !has_node || !checks.is_empty() {
-                commands.push(self.registration(node, None, checks));
+                commands.push(self.registration(node, writes_node, None, checks));
             }
             for instance in instances {
                 let checks = saved.health.of(&node.name, Some(&instance.service.id));
@@ -166,7 +204,7 @@ impl State {
                     present.service == instance.service && present.details == instance.details
                 });
                 if !is_same || !checks.is_empty() {
-                    let mut command = self.registration(node, Some(instance), checks);
+                    let mut command = self.registration(node, writes_node, Some(instance), checks);
                     let heartbeat = saved.heartbeats.get(&instance.key()).map(|heartbeat| heartbeat.ttl);
                     if let Command::Register(register) = &mut command {
                         register.heartbeat = heartbeat;
@@ -190,7 +228,7 @@ impl State {
         };
         checks
             .map(|check| &**check)
-            .filter(|check| !check.implicit && !is_clusters_check(check))
+            .filter(|check| !check.implicit && !check.details.host_lease && !is_clusters_check(check))
             .filter(differs)
             .collect()
     }
@@ -198,13 +236,13 @@ impl State {
     fn registration(
         &self,
         node: &Node,
+        writes_node: bool,
         instance: Option<&std::sync::Arc<Instance>>,
         checks: Vec<&Check>,
     ) -> Command {
-        let is_member = self.members.contains(&node.name);
         let register = Register {
             node: node.name.clone(),
-            node_update: (!is_member).then(|| node.definition.clone()),
+            node_update: writes_node.then(|| node.definition.clone()),
             service: instance.map(|instance| instance.service.clone()),
             checks: Vec::new(),
             existing: ExistingChecks::Overwrite,
@@ -226,15 +264,6 @@ impl State {
         registration.with_checks(checks.collect::<Vec<_>>()).into_command(self.rules())
     }
 }
-
-/// Kinds of config entries on which others depend, each before those that depend on it.
-const CHAINED_KINDS: [ConfigKind; 5] = [
-    ConfigKind::ProxyDefaults,
-    ConfigKind::ServiceDefaults,
-    ConfigKind::ServiceResolver,
-    ConfigKind::ServiceSplitter,
-    ConfigKind::ServiceRouter,
-];
 
 impl State {
     /// Removals and changes of prepared queries. Those that end with a session are left out.
@@ -264,39 +293,12 @@ impl State {
         [removed.collect(), changed.collect()]
     }
 
-    /// Commands for the config entries. Feature levels before 8 get plain writes, unless the leader would
-    /// refuse one for its work: a restore mustn't fail halfway.
+    /// Commands for the config entries.
     fn config_to_restore(&self, saved: &Self) -> Vec<Vec<Command>> {
-        let mut steps = self.config_changes(saved, ConfigChange::Set);
-        if self.has(Feature::ConfigRestore) || self.stored.config.exceeds_limits(steps.iter().flatten()) {
-            steps = self.config_changes(saved, ConfigChange::Restore);
-        }
+        let steps = self.stored.config.restoration(&saved.stored.config, self.has(Feature::ConfigRestore));
         let command = |change| Command::ConfigEntry(Box::new(ConfigUpdate { change, guard: Guard::Always }));
         let commands = |step: Vec<_>| step.into_iter().map(command).collect();
         steps.into_iter().map(commands).collect()
-    }
-
-    /// Removals and changes of config entries, in an order in which no entry lacks what it depends on.
-    fn config_changes(&self, saved: &Self, write: fn(ConfigEntry) -> ConfigChange) -> Vec<Vec<ConfigChange>> {
-        let present = &self.stored.config.rows;
-        let wanted = &saved.stored.config.rows;
-        let removals = |is_step: &dyn Fn(ConfigKind) -> bool| {
-            let rows = present.iter().filter(|(key, _)| is_step(key.kind) && !wanted.contains(key));
-            rows.map(|(key, _)| ConfigChange::Remove(key.clone())).collect::<Vec<_>>()
-        };
-        let changes = |is_step: &dyn Fn(ConfigKind) -> bool| {
-            let rows = wanted.iter().filter(|(key, row)| {
-                let is_same = present.get(key).is_some_and(|present| present.content == row.content);
-                is_step(key.kind) && !is_same
-            });
-            rows.map(|(_, row)| write(row.content.clone())).collect::<Vec<_>>()
-        };
-        let is_other = |kind| !CHAINED_KINDS.contains(&kind);
-        let mut steps = vec![removals(&is_other)];
-        steps.extend(CHAINED_KINDS.iter().rev().map(|step| removals(&|kind| kind == *step)));
-        steps.extend(CHAINED_KINDS.iter().map(|step| changes(&|kind| kind == *step)));
-        steps.push(changes(&is_other));
-        steps
     }
 }
 
@@ -312,7 +314,7 @@ fn is_clusters_instance(instance: &Instance) -> bool {
 
 /// True for the check that shows whether a server is alive.
 fn is_clusters_check(check: &Check) -> bool {
-    check.definition.id.as_str() == member::NODE_CHECK
+    check.definition.id.as_str() == member::NODE_CHECK && !check.details.host_lease
 }
 
 #[cfg(test)]
@@ -324,7 +326,7 @@ mod tests {
             Service, Status, Thresholds, Txn, TxnOp, Weights,
         },
         id::{CheckId, InstanceId, LeaseId, ServiceName},
-        stored::{ChainPart, PreparedQuery, ServiceSplit},
+        stored::{ChainPart, ConfigChange, ConfigEntry, ConfigKind, PreparedQuery, ServiceSplit},
         time::{Time, Ttl, WallTime},
     };
 

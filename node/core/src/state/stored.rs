@@ -8,10 +8,7 @@ use crate::{
     id::{Index, LeaseId},
     limits,
     outcome::{Outcome, Rejection},
-    stored::{
-        ConfigChange, ConfigUpdate, PreparedQuery, PreparedQueryUpdate, Stored, StoredDone, StoredItem,
-        UserEvent,
-    },
+    stored::{ConfigUpdate, PreparedQuery, PreparedQueryUpdate, Stored, StoredDone, StoredItem, UserEvent},
     writer::Writer,
 };
 
@@ -87,9 +84,8 @@ impl State {
         if !holds {
             return Ok(Outcome::Stored(StoredDone::GuardFailed));
         }
-        let changes_chains = config.changes_chains(&update.change);
-        let is_bounded =
-            self.has(Feature::WorkIsBounded) && !matches!(update.change, ConfigChange::Restore(_));
+        let changes_chains = config.changes_chains(&update.change) && !update.change.is_restoring();
+        let is_bounded = self.has(Feature::WorkIsBounded);
         let done = match update.change.entry() {
             Some(entry) if before.is_some_and(|row| row.content == *entry) => {
                 return Ok(Outcome::Stored(StoredDone::Stored));

@@ -166,6 +166,8 @@ tables! { state:
     LeaseCreators = 46, Some(32), None, state.leases.creators;
     FailedServices = 47, Some(33), None, state.check_failures.services,
         |instance, service| state.check_failures.set_service(instance, service);
+    HostTombstones = 48, Some(34), None, state.host_tombstones.rows,
+        |(node, id), index| state.host_tombstones.load(node, id, index);
     InstanceOrigins = 49, Some(35), None, state.origins;
     LostInstances = 50, Some(36), None, state.check_failures.lost,
         |instance, at| state.check_failures.add_lost(instance, at);

@@ -16,7 +16,7 @@ use crate::{
     limits,
     mirror::MirrorUpdate,
     outcome::Rejection,
-    stored::{ConfigChange, ConfigUpdate},
+    stored::ConfigUpdate,
     work::{self, CATALOG_WRITE, LOOKUP, ROW_READ, ROW_WRITE, Work},
 };
 
@@ -109,7 +109,12 @@ impl<'a> WorkCounter<'a> {
             }
             Command::Register(register) => clients_registration(state, register, None) + encoding(register),
             Command::Registration(detailed) => {
-                clients_registration(state, &detailed.register, Some(detailed)) + encoding(detailed)
+                let renaming = state.former_node(detailed).map_or(0, |former| {
+                    2 * removal(state, &former.name, None) + removal(state, &detailed.register.node, None)
+                });
+                clients_registration(state, &detailed.register, Some(detailed))
+                    + encoding(detailed)
+                    + renaming
             }
             Command::Deregister(Deregister { node, target, .. }) => match target {
                 Target::Node => removal(state, node, None),
@@ -244,6 +249,7 @@ fn removal(state: &State, node: &NodeName, instance: Option<&InstanceId>) -> u64
     } else {
         for_each(state.catalog.on_node(node), CATALOG_WRITE)
             + for_each(state.health.on_node(node), CATALOG_WRITE)
+            + for_each(state.host_tombstones.of(node), ROW_WRITE)
             + ROW_WRITE * state.leases.count_on_node(node) as u64
     };
     CATALOG_WRITE + dependent + aliases(state, node, instance)
@@ -287,7 +293,7 @@ fn governance(state: &State, change: &GovernanceChange) -> u64 {
 fn config_entry(state: &State, update: &ConfigUpdate) -> Result<u64, Rejection> {
     let config = &state.stored.config;
     let rows = config.index_steps(&update.change) + work::of_bytes(2 * limits::CONFIG_ENTRY_BYTES_MAX);
-    if !config.changes_chains(&update.change) {
+    if !config.changes_chains(&update.change) || update.change.is_restoring() {
         return Ok(rows);
     }
     let Some(entry) = update.change.entry() else {
@@ -296,8 +302,5 @@ fn config_entry(state: &State, update: &ConfigUpdate) -> Result<u64, Rejection> 
     };
     let mut changed = config.clone();
     changed.put(entry, state.index);
-    match changed.count_chains(&entry.key()) {
-        Err(_) if matches!(update.change, ConfigChange::Restore(_)) => Ok(limits::ENTRY_WORK_MAX),
-        counted => Ok(rows + counted?.max(CHAIN_CHANGE)),
-    }
+    Ok(rows + changed.count_chains(&entry.key())?.max(CHAIN_CHANGE))
 }

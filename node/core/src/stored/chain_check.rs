@@ -317,7 +317,7 @@ mod tests {
                 let mut next = config.clone();
                 match &change {
                     ConfigChange::Set(entry) | ConfigChange::Restore(entry) => next.put(entry, Index(1)),
-                    ConfigChange::Remove(key) => drop(next.remove(key)),
+                    ConfigChange::Remove(key) | ConfigChange::Discard(key) => drop(next.remove(key)),
                 }
                 let compiled = SERVICES.iter().try_for_each(|service| next.compile(&options(service)).map(drop));
                 let checked = config.changes_chains(&change).then(|| next.check_chains(&change.key()));

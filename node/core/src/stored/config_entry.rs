@@ -282,8 +282,11 @@ pub enum ConfigChange {
     /// Remove an entry.
     Remove(ConfigKey),
     /// Create or replace an entry from a snapshot. The limits on work and targets don't hold for it, because
-    /// an earlier release may have stored it. It needs the right to restore snapshots. Since level 8.
+    /// an earlier release may have stored it. Its chains aren't checked, because they may need entries that
+    /// follow. It needs the right to restore snapshots. Since level 8.
     Restore(ConfigEntry),
+    /// Remove an entry that a snapshot doesn't have, on the same terms. Since level 8.
+    Discard(ConfigKey),
 }
 
 impl ConfigChange {
@@ -291,7 +294,7 @@ impl ConfigChange {
     pub fn key(&self) -> ConfigKey {
         match self {
             Self::Set(entry) | Self::Restore(entry) => entry.key(),
-            Self::Remove(key) => key.clone(),
+            Self::Remove(key) | Self::Discard(key) => key.clone(),
         }
     }
 
@@ -299,8 +302,13 @@ impl ConfigChange {
     pub(crate) fn entry(&self) -> Option<&ConfigEntry> {
         match self {
             Self::Set(entry) | Self::Restore(entry) => Some(entry),
-            Self::Remove(_) => None,
+            Self::Remove(_) | Self::Discard(_) => None,
         }
+    }
+
+    /// True for the changes of a restore.
+    pub(crate) fn is_restoring(&self) -> bool {
+        matches!(self, Self::Restore(_) | Self::Discard(_))
     }
 
     /// Newest feature that the change needs.
@@ -308,7 +316,7 @@ impl ConfigChange {
         match self {
             Self::Set(entry) if !entry.intentions.is_empty() => Feature::Mesh,
             Self::Set(_) | Self::Remove(_) => Feature::ConfigEntries,
-            Self::Restore(_) => Feature::ConfigRestore,
+            Self::Restore(_) | Self::Discard(_) => Feature::ConfigRestore,
         }
     }
 

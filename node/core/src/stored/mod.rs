@@ -3,6 +3,7 @@
 
 mod chain_check;
 mod config_entry;
+mod config_restore;
 mod discovery_chain;
 mod prepared_query;
 mod regex_cache;

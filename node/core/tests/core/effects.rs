@@ -45,7 +45,7 @@ const OWN_RIGHTS: [&[&str]; 4] = [
 ];
 
 /// Rights that a token may get in addition.
-const OTHER_RIGHTS: [&str; 14] = [
+const OTHER_RIGHTS: [&str; 15] = [
     "write key shared",
     "read key b*",
     "write key b/1",
@@ -53,6 +53,7 @@ const OTHER_RIGHTS: [&str; 14] = [
     "read service *",
     "read node *",
     "write node n1",
+    "write node n2",
     "write node s2",
     "write session n1",
     "write secret a",
@@ -63,8 +64,9 @@ const OTHER_RIGHTS: [&str; 14] = [
 ];
 
 /// Rows with which a play may begin, so that few steps lead to a conflict. Each has the token that writes it.
-const FIRST_ROWS: [(usize, &str); 10] = [
+const FIRST_ROWS: [(usize, &str); 11] = [
     (0, "register s2 service=a id=a 'service:a@a:ttl:60s,status=passing'"),
+    (3, "registration n1 node-id=h node-address=h1 'lease:ttl:60s,status=passing' host-lease=yes"),
     (1, "register s1 service=b id=b 'service:b:1@b:ttl:60s,status=passing'"),
     (1, "register n1 service=b id=b 'service:b@b:ttl:10s,status=passing'"),
     (0, "register s1 service=a id='b:1'"),

@@ -1,10 +1,12 @@
 //! Agents of hosts: by what they are recognized, and which probes others can give them.
 
 use spine_core::{
-    AgentProof, CheckDefinition, CheckDetails, CheckId, CheckKind, Command, Entry, ExistingChecks, HostAgent,
-    InstanceId, InstanceKey, NodeDefinition, NodeName, OldHostAgents, PlanSidecar, Query, Register,
-    Registration, Request, Scope, Service, ServiceName, SidecarChanges, SidecarSource, State, Status,
-    Thresholds, Time, Ttl, WallTime, Weights,
+    AgentProof, CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command, Entry,
+    ExistingChecks, HostAgent, HostProblems, InstanceId, InstanceKey, NodeDefinition, NodeName,
+    OldHostAgents, PlanSidecar, Query, Register, Registration, Request, Scope, Service, ServiceName,
+    SidecarChanges, SidecarSource, State, Status, Thresholds, Time, Ttl, UpdateSource, WallTime, Weights,
+    host_lease_output,
+    limits::{HOST_PROBLEM_BYTES_MAX, HOST_PROBLEMS_MAX, OUTPUT_BYTES_MAX},
 };
 
 fn host() -> NodeName {
@@ -93,4 +95,31 @@ fn a_sidecar_that_registers_itself_cannot_probe_the_loopback_of_a_host() {
         let on_host = planned.checks.values().any(|details| details.on_host);
         assert_eq!(on_host, is_on_host, "{address}");
     }
+}
+
+#[test]
+fn the_problems_of_a_host_are_cut_to_their_limits() {
+    let long = format!("a\n\u{1b}{}", "é".repeat(HOST_PROBLEM_BYTES_MAX));
+    let output = host_lease_output(&vec![long; HOST_PROBLEMS_MAX + 2]);
+    assert!(output.len() <= OUTPUT_BYTES_MAX);
+    let mut state = state("", "");
+    let report = CheckUpdate {
+        node: host(),
+        check: CheckId::parse("serfHealth").expect("an id"),
+        status: Status::Passing,
+        output: output.into(),
+        source: UpdateSource::Service,
+        scope: Scope::Node,
+    };
+    let report = Command::CheckUpdate(report);
+    state.apply(&Entry {
+        time: Time(2),
+        wall: WallTime(2),
+        requests: vec![Request::internal(report.clone())],
+    });
+    let cut = format!("a  {}", "é".repeat((HOST_PROBLEM_BYTES_MAX - 3) / 2));
+    let mut expected = vec![(host(), cut); HOST_PROBLEMS_MAX];
+    expected.push((host(), "2 more".to_owned()));
+    assert_eq!(HostProblems.ask(&state).value, expected);
+    assert!(state.as_renewal(&report).is_some());
 }

@@ -283,6 +283,7 @@ fn renewal(args: &mut ArgumentConsumer<'_>) -> Result<Renewal, Box<dyn Error>> {
         "lease" => Renewal::Lease(LeaseId(pos(args)?.parse()?)),
         "instance" => Renewal::Instance { instance: instance(args)?, content },
         "check" => Renewal::Check { check: check_key(args)?, content },
+        "host-check" => Renewal::HostCheck { check: check_key(args)?, content },
         other => return Err(format!("no renewal of {other:?}").into()),
     })
 }

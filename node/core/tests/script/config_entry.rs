@@ -35,6 +35,7 @@ pub(super) fn update(args: &mut ArgumentConsumer<'_>) -> Result<ConfigUpdate, Bo
             if change == "set" { ConfigChange::Set(entry) } else { ConfigChange::Restore(entry) }
         }
         "remove" => ConfigChange::Remove(ConfigKey::new(kind, &name)),
+        "discard" => ConfigChange::Discard(ConfigKey::new(kind, &name)),
         other => return Err(format!("no change {other:?}").into()),
     };
     Ok(ConfigUpdate { change, guard })

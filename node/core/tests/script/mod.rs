@@ -58,6 +58,8 @@ pub(crate) struct Script {
     access: AccessScript,
     /// Requests that the leader has authorized, and that aren't applied yet.
     proposed: Vec<Request>,
+    /// State at the last `save`.
+    saved: State,
 }
 
 impl Runner for Script {
@@ -103,6 +105,21 @@ impl Script {
             "apply_proposed" => {
                 let proposed = std::mem::take(&mut self.proposed);
                 Ok(self.apply(proposed))
+            }
+            "save" => {
+                self.saved = self.state.clone();
+                Ok(String::new())
+            }
+            "plan_restore" => Ok(match self.state.restoration(&self.saved) {
+                Ok(plan) => {
+                    self.proposed.extend(plan.commands().cloned().map(Request::internal));
+                    format!("{} commands", plan.commands().count())
+                }
+                Err(rejection) => rejection.to_string(),
+            }),
+            "resume" => {
+                self.state = self.saved.resumed(100);
+                Ok(String::new())
             }
             "held" => Ok(format!("{:?}", self.state.hold())),
             "snapshot" => self.snapshot(),
@@ -240,6 +257,9 @@ impl Script {
             }
             "nodes" => show::answer(&Nodes.ask(state), |nodes| show::lines(nodes, |node| show::node(node))),
             "node" => show::answer(&NodeServices { node: pos(args)?.into() }.ask(state), show::node_services),
+            "host" => show::answer(&spine_core::HostRows(node(args)?).ask(state), |found| {
+                found.as_ref().map_or("none".into(), show::host)
+            }),
             "services" => show::answer(&Services.ask(state), show::services),
             "service" => show::answer(&ServiceHealth(service(args)?).ask(state), |all| {
                 show::lines(all, show::endpoint)

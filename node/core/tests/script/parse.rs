@@ -254,7 +254,8 @@ pub(crate) fn register(args: &mut ArgumentConsumer<'_>) -> Result<Register, Box<
 }
 
 /// `register` syntax with details: `region=R` and `port-admin=N` of the instance, `node-region=R` of the
-/// node, and `follow=yes`, `monitor=JSON`, `on-host=yes` and `host-lease=yes` of all its checks.
+/// node, and `follow=yes`, `monitor=JSON`, `on-host=yes` and `host-lease=yes` of all its checks. With
+/// `agent=new` they have the notes of the lease of an agent that sends its credential.
 pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registration, Box<dyn Error>> {
     let region = |args: &mut ArgumentConsumer<'_>, key| {
         let region = args.take_key(key).unwrap_or_default().into();
@@ -277,7 +278,11 @@ pub(crate) fn registration(args: &mut ArgumentConsumer<'_>) -> Result<Registrati
     check.host_lease = args.take_key("host-lease") == Some("yes");
     service.proxy = super::mesh::proxy(args)?;
     service.is_mesh_native = args.take_key("native") == Some("yes");
-    let register = register(args)?;
+    let proof = (args.take_key("agent") == Some("new")).then_some(spine_core::AgentProof::Credential);
+    let mut register = register(args)?;
+    if let Some(proof) = proof {
+        register.checks.iter_mut().for_each(|check| check.notes = proof.notes().into());
+    }
     let details = |definition: &CheckDefinition| (definition.id.clone(), check.clone());
     Ok(Registration { node, service, checks: register.checks.iter().map(details).collect(), register })
 }
@@ -426,6 +431,8 @@ pub(crate) fn scope(args: &mut ArgumentConsumer<'_>) -> Result<Scope, Box<dyn Er
     match args.take_key("scope") {
         None | Some("node") => Ok(Scope::Node),
         Some("servers") => Ok(Scope::Servers),
+        Some("host") => Ok(Scope::Host),
+        Some("agent") => Ok(Scope::HostAgent),
         Some(other) => Err(format!("scope={other}").into()),
     }
 }

@@ -182,7 +182,11 @@ pub(super) fn check_size(bytes: u64, limit: u64) -> Result<(), Rejection> {
 
 /// Time that a command has to wait because it makes the state grow, and that is near its quota.
 pub(super) fn growth_pause(command: &Command, state: &State) -> Duration {
-    if command.grows(state.rules()) { Quota(state.quota()).pause(state.bytes()) } else { Duration::ZERO }
+    if command.grows(state.rules()) && !state.is_exempt_from_quota(command) {
+        Quota(state.quota()).pause(state.bytes())
+    } else {
+        Duration::ZERO
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use spine_consul::NOTATION;
-use spine_core::{Index, OldHostAgents, Query, RULES_KNOWN};
+use spine_core::{HostProblems, Index, OldHostAgents, Query, RULES_KNOWN};
 use spine_proto::v1;
 use spine_registry::{Registry, Role, login};
 use spine_replica::{
@@ -27,6 +27,8 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 const PLAIN_PEERS_MAX: usize = 64;
 /// Number of hosts with an old agent that are named.
 const OLD_AGENTS_NAMED: usize = 64;
+/// Number of problems of hosts that a diagnosis has.
+const HOST_PROBLEMS_NAMED: usize = 64;
 
 /// Answers the native API's questions about the server itself.
 pub(super) struct Host {
@@ -112,6 +114,7 @@ impl spine_native::Host for Host {
         let marks = self.marks.after(Index(0)).into_iter();
         let (peer_tls, plain_peers) = peer_tls(self.peer_tls.as_ref());
         let old_agents = OldHostAgents.ask(&state).value;
+        let host_problems = HostProblems.ask(&state).value;
         v1::DiagnoseResponse {
             name: status.name.to_string(),
             id: status.node_id,
@@ -151,6 +154,12 @@ impl spine_native::Host for Host {
             plain_peers,
             old_agents: old_agents.iter().take(OLD_AGENTS_NAMED).map(ToString::to_string).collect(),
             old_agents_count: old_agents.len() as u64,
+            host_problems_count: host_problems.len() as u64,
+            host_problems: host_problems
+                .into_iter()
+                .take(HOST_PROBLEMS_NAMED)
+                .map(|(host, problem)| v1::HostProblem { host: host.to_string(), problem })
+                .collect(),
             methods_for_any_audience: login::methods_for_any_audience(state.governance(), NOTATION),
             suspects: state.hold().map_or(0, |hold| hold.suspects as u64),
             // Measured last, so that the client can tell the time spent here from that on the network.

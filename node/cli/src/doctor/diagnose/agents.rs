@@ -1,4 +1,4 @@
-//! Check of the agents on hosts.
+//! Checks of the agents on hosts.
 
 use super::{ClusterFacts, Finding};
 
@@ -23,4 +23,31 @@ pub(super) fn old_agents(facts: &ClusterFacts) -> Vec<Finding> {
         ),
         "upgrade the agents on these hosts",
     )]
+}
+
+/// Shows the problems that agents report with their leases.
+pub(super) fn host_problems(facts: &ClusterFacts) -> Vec<Finding> {
+    let answers = facts.reached().map(|(_, reached)| &reached.answer);
+    let Some(answer) = answers.max_by_key(|answer| answer.host_problems_count) else {
+        return Vec::new();
+    };
+    let named = answer.host_problems.iter().map(|reported| {
+        let (host, problem) = (&reported.host, &reported.problem);
+        Finding::warn(
+            "host agents",
+            "",
+            format!("{host}: {problem}"),
+            "look at the log of the agent on that host",
+        )
+    });
+    let more = answer.host_problems_count.saturating_sub(answer.host_problems.len() as u64);
+    let rest = (more > 0).then(|| {
+        Finding::warn(
+            "host agents",
+            "",
+            format!("{more} more problems"),
+            "look at the output of the hosts' checks `serfHealth`",
+        )
+    });
+    named.chain(rest).collect()
 }

@@ -361,6 +361,23 @@ fn plain_text_between_servers_is_a_warning() {
 }
 
 #[test]
+fn problems_of_hosts_are_shown() {
+    let mut facts = three();
+    answer(|answer| {
+        answer.host_problems =
+            vec![v1::HostProblem { host: "web7".into(), problem: "web is refused".into() }];
+        answer.host_problems_count = 3;
+    })(&mut facts.servers[1]);
+    assert_eq!(
+        problems(&facts),
+        [("host agents", String::new(), Warn), ("host agents", String::new(), Warn)]
+    );
+    let measured: Vec<_> =
+        agents::host_problems(&facts).into_iter().map(|finding| finding.measured).collect();
+    assert_eq!(measured, ["web7: web is refused", "2 more problems"]);
+}
+
+#[test]
 fn old_agents_are_named() {
     let mut facts = three();
     answer(|answer| {

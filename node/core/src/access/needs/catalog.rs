@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::{Access, Need, Needs, Resource};
 use crate::{
     command::{
-        CatalogKey, CheckDetails, CheckUpdate, Deregister, NodeDetails, Register, Registration, Target,
-        UpdateSource,
+        CatalogKey, CheckDetails, CheckUpdate, Deregister, NodeDetails, Register, Registration, Scope,
+        Target, UpdateSource,
     },
     health::Check,
     id::{CheckId, CheckKey, InstanceId, InstanceKey, NodeName},
@@ -91,6 +91,9 @@ impl Needs<'_> {
         if !self.follows_effects {
             return;
         }
+        if let Some(former) = self.state.former_node(registration) {
+            self.add_node(Access::Write, &former.name);
+        }
         let node = &self.resolved(&registration.register.node);
         for alias in registration.checks.values().filter(|details| details.is_alias()) {
             self.add_alias(registration, node, alias);
@@ -125,6 +128,7 @@ impl Needs<'_> {
         let node = &self.resolved(node);
         match target {
             Target::Node => self.add_node(Access::Write, node),
+            _ if self.is_agents(node, *scope) => self.add_node(Access::Write, node),
             Target::Instance(id) => {
                 if let Ok(Some(key)) = self.state.locate_instance(node, id, *scope) {
                     self.add_instance(Access::Write, &key);
@@ -142,6 +146,11 @@ impl Needs<'_> {
     /// agent of a host reports for every service there, so it needs the node.
     pub(super) fn add_report(&mut self, update: &CheckUpdate) {
         let CheckUpdate { node, check, source, scope, .. } = update;
+        if self.is_agents(node, *scope)
+            && matches!(self.state.resolve_report(update), Ok(ReportTarget::Check(_)))
+        {
+            return self.add_node(Access::Write, node);
+        }
         if let UpdateSource::Probe(_) = source {
             self.add_node(Access::Write, node);
         } else if let Ok(Some(key)) = self.state.locate_check(node, check, *scope) {
@@ -163,6 +172,21 @@ impl Needs<'_> {
             }
             (Err(_), _) => {}
         }
+    }
+
+    /// Adds the need for a repeated report of a host's agent.
+    pub(super) fn add_hosts_check(&mut self, check: &CheckKey) {
+        if self.is_agents(&check.node, Scope::HostAgent) {
+            self.add_node(Access::Write, &check.node);
+        } else {
+            self.add_check(Access::Write, check);
+        }
+    }
+
+    /// True if the right to a node suffices for removals and reports on it. Whoever has it could remove the
+    /// whole node, or end its lease.
+    fn is_agents(&self, node: &NodeName, scope: Scope) -> bool {
+        scope == Scope::HostAgent && self.state.host_lease(node).is_some()
     }
 
     /// Adds the need for a row of the catalog.

@@ -3,10 +3,13 @@
 //! registered, and pass again once the agent is back. Only after a long time is the node removed.
 
 use crate::{
-    command::{Registration, Status},
+    catalog::Node,
+    command::{CheckDefinition, Command, Registration, Status},
+    feature::Feature,
     health::Check,
     id::NodeName,
     outcome::Rejection,
+    query::AgentProof,
     state::State,
 };
 
@@ -24,14 +27,57 @@ impl State {
                 "the node {node} is a server of the cluster; give the agent another name"
             )));
         }
-        let id = register.node_update.as_ref().map(|update| &update.id);
-        let present = self.catalog.node(node).map(|row| &row.definition.id);
-        if id != present && self.host_lease(node).is_some_and(|lease| lease.status != Status::Critical) {
+        let Some(present) = self.catalog.node(node).filter(|_| self.has_living_agent(node)) else {
+            return Ok(());
+        };
+        let Some(update) = register.node_update.as_ref().filter(|update| update.id == present.definition.id)
+        else {
             return Err(Rejection::invalid(format!(
                 "the node {node} belongs to the agent of another host, which is alive; give this agent another name"
             )));
+        };
+        // An agent of release 0.4.0 exits if it is refused at its start, so it couldn't wait for the lease.
+        let can_wait =
+            registration.host_lease().is_some_and(|lease| *lease.notes == AgentProof::Credential.notes());
+        if self.has(Feature::HostsKeepTheirNodes) && can_wait && update.address != present.definition.address
+        {
+            return Err(refuse_clone(present));
         }
         Ok(())
+    }
+
+    /// True if a restore brings the lease of a host whose agent has registered since the restore was planned.
+    pub(super) fn would_replace_living_lease(&self, registration: &Registration) -> bool {
+        self.has(Feature::HostsKeepTheirNodes)
+            && registration.host_lease().is_some_and(CheckDefinition::is_restored_lease)
+            && self.has_living_agent(&registration.register.node)
+    }
+
+    /// True if a command only registers a host whose node exists. At a full quota its agent couldn't start
+    /// otherwise, and all services of the host would turn critical.
+    pub fn is_exempt_from_quota(&self, command: &Command) -> bool {
+        let Command::Registration(registration) = command else {
+            return false;
+        };
+        let register = &registration.register;
+        let Some(lease) = registration.host_lease() else {
+            return false;
+        };
+        let node = self.catalog.node_called(&register.node).or_else(|| self.former_node(registration));
+        let adds_no_second_lease =
+            |node: &NodeName| self.host_lease(node).is_none_or(|present| present.definition.id == lease.id);
+        self.has(Feature::HostsKeepTheirNodes)
+            && register.service.is_none()
+            && register.checks.len() == 1
+            && node.is_some_and(|node| adds_no_second_lease(&node.name))
+    }
+
+    /// True if the lease of a host runs, and wasn't only restored.
+    pub(crate) fn has_living_agent(&self, node: &NodeName) -> bool {
+        self.host_lease(node).is_some_and(|lease| {
+            lease.status != Status::Critical
+                && !(self.has(Feature::HostsKeepTheirNodes) && lease.is_restored_lease())
+        })
     }
 
     /// Lease of the agent on a node. `None` if there was never an agent.
@@ -39,4 +85,22 @@ impl State {
         let mut checks = self.health.of(node, None);
         checks.find(|check| check.details.host_lease).map(|check| &**check)
     }
+}
+
+impl Registration {
+    /// Lease among the checks, if this is the registration of a host.
+    pub(super) fn host_lease(&self) -> Option<&CheckDefinition> {
+        let is_lease = |check: &&CheckDefinition| {
+            check.service.is_none() && self.checks.get(&check.id).is_some_and(|details| details.host_lease)
+        };
+        self.register.checks.iter().find(is_lease)
+    }
+}
+
+/// Refusal of a host that has the id of a living one, and another address.
+pub(super) fn refuse_clone(living: &Node) -> Rejection {
+    Rejection::invalid(format!(
+        "the node {} has this node ID, and its agent at {} is alive; if this is the same host, wait until its lease has ended; if this is a clone, delete the agent's data directory",
+        living.name, living.definition.address
+    ))
 }

@@ -55,7 +55,7 @@ const PARTS: [(&str, &str); 15] = [
     ("<key>", "(a/1|a/2|b/1|b/2|shared)"),
     ("<lease>", "[123]"),
     ("<number>", "( session=[01] seq=[12]( answered=1)?||)"),
-    ("<scope>", "( scope=servers)?"),
+    ("<scope>", "( scope=(servers|servers|host|agent|agent))?"),
     ("<server>", "(s1 id=1|s2 id=2)"),
 ];
 
@@ -105,6 +105,7 @@ generators! {
     Registration: 8, Client, concat!(
         "registration (<node> service=<service> id='<id>' 'alias@(a|b)'( alias='<id>'| alias='<id>' alias-node=<node>| alias-node=<node>)",
         "|<node> service=<service> id='<id>' kind=connect-proxy port=1 proxy=(a|b)( sidecar-of='<id>')?",
+        "|(n1|n2|s2) node-id=h node-address=h[12] 'lease:ttl:(5s|60s),status=passing' existing=overwrite host-lease=yes agent=new",
         "|<register> <check> (host-lease|on-host)=yes",
         "|(s1|s2) service=(a|b) id='<id>' 'service:(a|b)@(a|b):ttl:60s,status=passing'",
         "|n1 'lease:ttl:5s,status=passing' host-lease=yes",
@@ -116,7 +117,7 @@ generators! {
     AuditKeep: 1, Client, "audit_keep 1000 86400s";
     Secret: 2, Client, "secret (put (a|b) [12] value=x|delete (a|b)|data_key k2 sealed=x after=k1)";
     PreparedQuery: 3, Client, "prepared_query ((create|replace) q[12]( name=(a|b))? service=a( ends-with=<lease>)?|remove q[12])";
-    ConfigEntry: 3, Client, "config_entry (set (service-defaults <service> protocol=http|service-resolver <service>( redirect=(a|b))?|service-intentions (a|b) allow=a|proxy-defaults global)|remove service-(defaults|resolver) <service>)";
+    ConfigEntry: 3, Client, "config_entry (set (service-defaults <service> protocol=http|service-resolver <service>( redirect=(a|b))?|service-intentions (a|b) allow=a|proxy-defaults global)|(remove|remove|discard) service-(defaults|resolver) <service>)";
     EventFire: 1, Client, "event_fire (a|b)";
     AutopilotSet: 1, Client, "autopilot_set replaces-lost=yes";
     KeysRestore: 1, Client, "keys_restore prefix=b/ 'b/1:x'";

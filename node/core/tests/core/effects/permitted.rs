@@ -5,6 +5,8 @@
 //! | keys, locks and prepared queries that are tied to a lease | the end or renewal of the lease |
 //! | a lease with a node or checks | a change of the node, or of one of the checks |
 //! | instances and checks of a node | the removal of the node |
+//! | the removal of a host's instances and checks, and the status of its checks | the right to its node |
+//! | tombstones of a host | a change of the row with their id, or the removal of the node |
 //! | the row and the own instance and check of a server's node | the removal of the server, by an operator |
 //! | the check of a lost server's node, which names the live servers | the removal of a server, by an operator |
 //! | the node of a removed server | the removal of the last instance or check on it |
@@ -18,6 +20,7 @@ use spine_core::{
     Check, CheckKey, ConfigKind, Index, Instance, InstanceKey, Key, LeaseId, NodeName, PreparedQuery,
     SessionId, State, StoredRow, UserEvent,
     access::{Access, Mode, Need, Principal, Resource},
+    catalog::HostRowId,
     deadline::DeadlineKey,
     stored::ConfigKey,
 };
@@ -70,6 +73,7 @@ impl Effect<'_> {
             40 => self.prepared_query(&row.read::<(String, StoredRow<PreparedQuery>)>().1.content),
             41 => self.config_entry(&row.read()),
             42 => self.named(Resource::Event, &row.read::<(Index, StoredRow<UserEvent>)>().1.content.name),
+            48 => self.tombstone(row.read()),
             table => Err(format!("table {table} needs a rule")),
         }
     }
@@ -176,6 +180,30 @@ impl Effect<'_> {
         self.is_node_removed(node) && self.may(Access::Write, Resource::Node, node.as_str())
     }
 
+    /// True if the author has the right of a host's agent.
+    fn is_agent_of(&self, node: &NodeName) -> bool {
+        let has_lease = self.before.health().of(node, None).any(|check| check.details.host_lease);
+        has_lease && self.may(Access::Write, Resource::Node, node.as_str())
+    }
+
+    /// True if a host has got this name, from an author that may write both.
+    fn is_renamed_to(&self, node: &NodeName) -> bool {
+        let id = self.new.catalog().node(node).map(|row| &row.definition.id).filter(|id| !id.is_empty());
+        let former = id.and_then(|id| self.before.catalog().find_node(id)).filter(|row| row.name != *node);
+        former.is_some_and(|row| self.is_agent_of(&row.name))
+            && self.may(Access::Write, Resource::Node, node.as_str())
+    }
+
+    fn tombstone(&self, (node, id): (NodeName, HostRowId)) -> Result<(), String> {
+        if self.follows_its_node(&node) || self.is_renamed_to(&node) {
+            return Ok(());
+        }
+        match id {
+            HostRowId::Instance(id) => self.instance(&InstanceKey { node, id }),
+            HostRowId::Check(id) => self.health_check(&CheckKey { node, id }),
+        }
+    }
+
     fn may_write_instance(&self, row: &Instance) -> bool {
         let may_write = |service: &str| self.may(Access::Write, Resource::Service, service);
         let sidecar = row.details.proxy.as_ref().filter(|proxy| !proxy.destination_id.is_empty());
@@ -186,6 +214,12 @@ impl Effect<'_> {
     }
 
     fn instance(&self, key: &InstanceKey) -> Result<(), String> {
+        // The removal of a check changes only the hash of its instance's registration.
+        let modified = |state: &State| state.catalog().instance(key).map(|row| row.modify_index);
+        let is_not_redefined = modified(self.new).is_none() || modified(self.new) == modified(self.before);
+        if self.is_renamed_to(&key.node) || (self.is_agent_of(&key.node) && is_not_redefined) {
+            return Ok(());
+        }
         let mut rows = self.both(|state| state.catalog().instance(key));
         require(rows.all(|row| self.may_write_instance(row)), key)?;
         let proxy = |state: &State| state.catalog().instance(key).and_then(|row| row.details.proxy.clone());
@@ -203,6 +237,10 @@ impl Effect<'_> {
             let check = state.health().check(key)?;
             Some((check.definition.clone(), check.details.clone()))
         };
+        let is_not_redefined = definition(self.new).is_none_or(|new| definition(self.before) == Some(new));
+        if self.is_renamed_to(&key.node) || (self.is_agent_of(&key.node) && is_not_redefined) {
+            return Ok(());
+        }
         if let Some((_, details)) = definition(self.new).filter(|(_, details)| details.is_alias()) {
             if definition(self.old) == definition(self.new) {
                 return Ok(());

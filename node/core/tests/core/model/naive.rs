@@ -139,6 +139,17 @@ impl Model {
             Command::Register(register) => {
                 self.register_for_client(register).map(|changed| Outcome::Registered { changed })
             }
+            Command::CheckUpdate(spine_core::CheckUpdate {
+                source: spine_core::UpdateSource::ServiceOrImplicit(Ttl(0)),
+                ..
+            }) => Err("invalid"),
+            Command::Deregister(spine_core::Deregister { scope, .. })
+            | Command::CheckUpdate(spine_core::CheckUpdate { scope, .. })
+                if matches!(scope, spine_core::Scope::Host | spine_core::Scope::HostAgent)
+                    && self.level() < 8 =>
+            {
+                Err("rules_too_low")
+            }
             Command::Deregister(deregister) => self.deregister(deregister),
             Command::CheckUpdate(update) => self.report(update),
             Command::LeaseGrant(grant) => self.grant(*grant),
@@ -220,7 +231,9 @@ impl Model {
         let until = match renewal {
             Renewal::Lease(id) => self.keep_alive(*id),
             Renewal::Instance { instance, content } => self.renew_instance(instance, *content),
-            Renewal::Check { check, content } => self.renew_check(check, *content),
+            Renewal::Check { check, content } | Renewal::HostCheck { check, content } => {
+                self.renew_check(check, *content)
+            }
         };
         until.map_or_else(std::convert::identity, |until| {
             Renewed::Until(until.map(|until| Ttl(until.saturating_sub(self.now))))

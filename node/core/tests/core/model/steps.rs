@@ -409,7 +409,7 @@ fn deregister() -> impl Strategy<Value = Command> {
 }
 
 fn scope() -> impl Strategy<Value = Scope> {
-    select(vec![Scope::Node, Scope::Servers])
+    prop_oneof![4 => select(vec![Scope::Node, Scope::Servers]), 1 => select(vec![Scope::Host, Scope::HostAgent])]
 }
 
 fn check_update() -> impl Strategy<Value = Command> {

@@ -1,15 +1,17 @@
-//! `/v1/spine/host`: calls of a host agent. It registers its node, keeps the lease of that node, learns which
-//! checks it has to run, and reports their results.
+//! `/v1/spine/host`: calls of a host agent. It registers its node, keeps the lease of that node, learns what
+//! the catalog has on it and which servers there are, and reports the results of checks.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use http::StatusCode;
 use serde::Deserialize;
 use spine_core::{
-    AgentProof, Assignment, CheckDefinition, CheckDetails, CheckId, CheckKind, CheckUpdate, Command,
-    ExistingChecks, Index, NodeChecks, NodeDefinition, NodeName, Register, Registration, Scope, Status,
-    Thresholds, Ttl, UpdateSource,
+    AgentProof, Assignment, Check, CheckDefinition, CheckDetails, CheckId, CheckKey, CheckKind, CheckUpdate,
+    Command, ExistingChecks, Feature, HostRows, HostView, Index, Instance, Members, NodeDefinition, NodeName,
+    NodeServices, OneCheck, Register, Registration, Scope, Status, Thresholds, Ttl, UpdateSource,
     access::{Access, Need, Resource},
+    catalog::HostRowId,
+    host_lease_output,
 };
 
 use super::sender::agents_need;
@@ -19,6 +21,7 @@ use crate::{
     definition,
     duration::GoDuration,
     error::Failure,
+    host::{HostState, Removed, ServerEntry, ServerList},
     reply::Reply,
     routes::{Route, route_table},
 };
@@ -27,6 +30,8 @@ use crate::{
 pub(crate) static ROUTES: &[Route] = route_table! {
     "/v1/spine/host" PUT register;
     "/v1/spine/host/lease" PUT renew;
+    "/v1/spine/host/state" GET state;
+    "/v1/spine/host/servers" GET servers;
     "/v1/spine/host/checks" GET checks;
     "/v1/spine/host/report" PUT report;
     "/v1/spine/host/control" PUT control;
@@ -34,8 +39,6 @@ pub(crate) static ROUTES: &[Route] = route_table! {
 
 /// Check that is the lease of a host, as Consul calls it.
 const LEASE: &str = "serfHealth";
-/// Output of that check while the agent renews it.
-const ALIVE: &str = "Agent alive and reachable";
 /// Time for which the node of a host stays registered after its lease has ended.
 const KEPT: Ttl = Ttl::seconds(72 * 60 * 60);
 
@@ -47,6 +50,14 @@ struct HostBody {
     address: String,
     nodemeta: BTreeMap<String, String>,
     lease: GoDuration,
+    problems: Vec<String>,
+}
+
+/// Body of a renewal. Agents of release 0.4.0 send none.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct RenewalBody {
+    problems: Vec<String>,
 }
 
 /// Result of a probe that a host agent has run.
@@ -76,6 +87,10 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     if body.address.is_empty() {
         return Err(Failure::bad_request("Missing Address of the host"));
     }
+    if let Some(refusal) = refuse_rename(&call, &node, &body.id)? {
+        return Ok(refusal);
+    }
+    let check = lease_check(lease, call.offered_proof(), &body.problems)?;
     let register = Register {
         node,
         node_update: Some(definition(body)),
@@ -86,10 +101,38 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     };
     let mut details = CheckDetails::default();
     details.host_lease = true;
-    let check = lease_check(lease, call.offered_proof())?;
     let registration = Registration::from(register).with_checks([(check, details)]);
     call.register(registration).await?;
     Ok(Reply::empty(StatusCode::OK))
+}
+
+/// Explains why an agent needs the right to a name that it doesn't use any more. The core would only name the
+/// missing right.
+fn refuse_rename(call: &Call, node: &NodeName, id: &str) -> Result<Option<Reply>, Failure> {
+    let view = call.unrestricted_view();
+    let owner = view.ask(&NodeServices { node: id.into() })?.value.map(|found| found.node);
+    let is_former = |name: &NodeName| name.folded() != node.folded() && lease_of(call, name).is_some();
+    let Some(former) = owner.filter(|owner| *owner.definition.id == *id && is_former(&owner.name)) else {
+        return Ok(None);
+    };
+    call.require(agents_need(node))?;
+    if view.rules() < Feature::HostsKeepTheirNodes.level() || call.require(agents_need(&former.name)).is_ok()
+    {
+        return Ok(None);
+    }
+    let text = format!(
+        "Permission denied: this node ID belongs to the node {}, and renaming it to {node} needs node:write on both \
+         names; grant that, or delete the agent's data directory to register a new node",
+        former.name
+    );
+    Ok(Some(Reply::text(StatusCode::FORBIDDEN, text)))
+}
+
+/// Lease of a host, as this server knows it.
+fn lease_of(call: &Call, node: &NodeName) -> Option<Arc<Check>> {
+    let key = CheckKey { node: node.clone(), id: CheckId::parse(LEASE).ok()? };
+    let found = call.unrestricted_view().ask(&OneCheck(key)).ok()?.value?;
+    found.check.details.host_lease.then_some(found.check)
 }
 
 fn definition(body: HostBody) -> NodeDefinition {
@@ -108,14 +151,14 @@ fn definition(body: HostBody) -> NodeDefinition {
     }
 }
 
-fn lease_check(lease: Ttl, proof: AgentProof) -> Result<CheckDefinition, Failure> {
+fn lease_check(lease: Ttl, proof: AgentProof, problems: &[String]) -> Result<CheckDefinition, Failure> {
     Ok(CheckDefinition {
         id: CheckId::parse(LEASE)?,
         name: "Serf Health Status".into(),
         notes: proof.notes().into(),
         service: None,
         status: Some(Status::Passing),
-        output: ALIVE.into(),
+        output: host_lease_output(problems).into(),
         kind: CheckKind::Ttl(lease),
         deregister_after: Some(KEPT),
         thresholds: Thresholds::default(),
@@ -124,34 +167,79 @@ fn lease_check(lease: Ttl, proof: AgentProof) -> Result<CheckDefinition, Failure
 
 /// Renews the lease of a host. If the host isn't registered any more, the error is that of an unknown check.
 /// Agents of every release register their host again at once after that error. So it also serves to store
-/// another proof.
+/// another proof, and to replace a restored node with the present one.
 pub(crate) async fn renew(call: Call) -> HandlerResult {
     let node = agents_node(&call)?;
+    let body: RenewalBody =
+        if call.body.is_empty() { RenewalBody::default() } else { body::decode(&call.body)? };
     let update = CheckUpdate {
         node: node.clone(),
         check: CheckId::parse(LEASE)?,
         status: Status::Passing,
-        output: ALIVE.into(),
+        output: host_lease_output(&body.problems).into(),
         source: UpdateSource::Service,
         scope: Scope::Node,
     };
     call.propose(Command::CheckUpdate(update)).await?;
-    if call.stored_proof(&node) != Some(call.offered_proof()) {
+    // Before that level the cluster could refuse the registration for the restored lease, or for its quota.
+    let is_restored = call.registry().rules() >= Feature::HostsKeepTheirNodes.level()
+        && lease_of(&call, &node).is_some_and(|lease| lease.is_restored_lease());
+    if is_restored || call.stored_proof(&node) != Some(call.offered_proof()) {
         return Err(Failure::UnknownCheckId(LEASE.to_owned()));
     }
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Lists the checks that the agent of a host has to run, as rows of the core. Their form is that of the
+/// Reads the node of a host with everything on it, or `null`.
+pub(crate) async fn state(call: Call) -> HandlerResult {
+    let found = call.query(&HostRows(agents_node(&call)?)).await?;
+    let state = found.value.map(|host| host_state(host, call.datacenter()));
+    Ok(call.json(&state).with_all(found.headers))
+}
+
+fn host_state(host: HostView, datacenter: &str) -> HostState<Arc<Instance>, Arc<Check>> {
+    let removed = host.tombstones.map(|tombstones| {
+        let mut removed = Removed::default();
+        for id in tombstones {
+            match id {
+                HostRowId::Instance(id) => removed.instances.insert(id),
+                HostRowId::Check(id) => removed.checks.insert(id),
+            };
+        }
+        removed
+    });
+    HostState {
+        node_id: host.node.definition.id.clone(),
+        address: host.node.definition.address.clone(),
+        node_created: host.node.create_index,
+        instances: host.instances,
+        checks: host.checks,
+        removed,
+        mode: host.mode,
+        datacenter: datacenter.into(),
+    }
+}
+
+/// Lists the servers as this one knows them. Each agent asks about once a second, so this waits for nothing.
+/// Like the members, the list is public.
+pub(crate) async fn servers(call: Call) -> HandlerResult {
+    let members = call.unrestricted_view().ask(&Members)?.value;
+    let servers = members.iter().map(|view| ServerEntry {
+        name: view.member.name.as_str().into(),
+        http: view.member.http_address.clone(),
+        https: view.addresses.get("https").cloned().unwrap_or_default(),
+        grpc: view.member.grpc_address.clone(),
+    });
+    let is_ready = call.registry().status().ready;
+    Ok(call.json(&ServerList { is_ready, servers: servers.collect() }))
+}
+
+/// Lists the checks that an agent of release 0.4.0 has to run, as rows of the core. Their form is that of the
 /// stored state, which never changes.
 pub(crate) async fn checks(call: Call) -> HandlerResult {
-    let node = agents_node(&call)?;
-    call.require(agents_need(&node))?;
-    let found = call.query(&NodeChecks(node.clone())).await?;
-    // The right may have ended during the wait. The agent then keeps the checks that it has.
-    call.require(agents_need(&node))?;
-    let rows: Vec<_> =
-        found.value.iter().map(|view| &view.check).filter(|check| check.details.on_host).collect();
+    let found = call.query(&HostRows(agents_node(&call)?)).await?;
+    let checks = found.value.iter().flat_map(|host| &host.checks);
+    let rows: Vec<_> = checks.filter(|check| check.details.on_host).collect();
     Ok(call.json(&rows).with_all(found.headers))
 }
 

@@ -53,7 +53,7 @@ async fn set(call: &Call, node: NodeName, service: Option<InstanceId>, enable: b
             heartbeat: None,
         }))
     } else {
-        Command::Deregister(Deregister { node, target: Target::Check(check.id), scope: Scope::Node })
+        Command::Deregister(Deregister { node, target: Target::Check(check.id), scope: call.node_scope() })
     };
     call.propose(command).await?;
     Ok(Reply::empty(StatusCode::OK))

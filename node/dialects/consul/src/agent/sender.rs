@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::HeaderName;
 use spine_core::{
-    AgentProof, Dialect, HostAgent, NodeName, Scope,
+    AgentProof, Dialect, Feature, HostAgent, NodeName, Scope,
     access::{Access, Need, Resource},
 };
 use spine_registry::{
@@ -65,7 +65,18 @@ impl Call {
 
     /// Nodes on which the client's IDs are looked up. A client of a host agent means its own host.
     pub(crate) fn scope(&self) -> Scope {
-        if self.headers.contains_key(HOST) { Scope::Node } else { Scope::Servers }
+        if self.headers.contains_key(HOST) { self.node_scope() } else { Scope::Servers }
+    }
+
+    /// Scope of a request that means only the node of [`Call::node`], which has checked the sender's proof.
+    pub(super) fn node_scope(&self) -> Scope {
+        let has_level = self.registry().rules() >= Feature::AgentsOwnTheirRows.level();
+        let Some(host) = self.named_host().ok().flatten().filter(|_| has_level) else {
+            return Scope::Node;
+        };
+        // A client of the host may have the right to its service instead.
+        let own = self.registry().newest_view(&self.context(Consistency::Stale));
+        if own.explain(&agents_need(&host)).allowed { Scope::HostAgent } else { Scope::Host }
     }
 
     /// Host that the request names, without any proof.
@@ -87,8 +98,12 @@ impl Call {
     /// Proof that is stored for the agent of a host. The sender needs no right to read it, because it doesn't
     /// see it.
     pub(super) fn stored_proof(&self, host: &NodeName) -> Option<AgentProof> {
-        let view = self.registry().newest_view(&Context::new(Dialect::Internal));
-        view.ask(&HostAgent(host.clone())).ok()?.value
+        self.unrestricted_view().ask(&HostAgent(host.clone())).ok()?.value
+    }
+
+    /// View for decisions of this server. The sender must not see what is read from it.
+    pub(super) fn unrestricted_view(&self) -> View {
+        self.registry().newest_view(&Context::new(Dialect::Internal))
     }
 
     fn is_from_old_agent(&self, host: &NodeName) -> bool {

@@ -394,7 +394,7 @@ impl Model {
         if has(&here) {
             return Ok(Some(here));
         }
-        if scope == Scope::Node {
+        if scope != Scope::Servers {
             return Ok(None);
         }
         let elsewhere =

@@ -1,0 +1,89 @@
+//! Order in which a restore changes config entries.
+//!
+//! A change is refused if a discovery chain wouldn't compile after it, so the order is found by trying the
+//! changes on a copy. For some there is none: two resolvers may fail over to each other's subsets. These come
+//! last, as changes that aren't checked. Their chains compile again after the last of them.
+
+use super::config_entry::{ConfigChange, ConfigEntries, ConfigKind};
+use crate::{id::Index, limits};
+
+/// Kinds of config entries on which others depend, each before those that depend on it.
+const CHAINED_KINDS: [ConfigKind; 5] = [
+    ConfigKind::ProxyDefaults,
+    ConfigKind::ServiceDefaults,
+    ConfigKind::ServiceResolver,
+    ConfigKind::ServiceSplitter,
+    ConfigKind::ServiceRouter,
+];
+
+impl ConfigEntries {
+    /// Steps that turn these entries into the saved ones. The changes of one step may be made in any order.
+    /// Without `may_skip_checks` they are plain ones, unless the leader would refuse these: the restore then
+    /// needs a higher feature level, and doesn't fail halfway.
+    pub(crate) fn restoration(&self, saved: &Self, may_skip_checks: bool) -> Vec<Vec<ConfigChange>> {
+        let removals = self.rows.iter().filter(|(key, _)| !saved.rows.contains(key));
+        let removals = removals.map(|(key, _)| ConfigChange::Remove(key.clone()));
+        let writes = saved
+            .rows
+            .iter()
+            .filter(|(key, row)| self.get(key).is_none_or(|present| present.content != row.content));
+        let writes = writes.map(|(_, row)| ConfigChange::Set(row.content.clone()));
+        let (mut left, others): (Vec<_>, Vec<_>) =
+            removals.chain(writes).partition(|change| rank(change).is_some());
+        left.sort_by_key(rank);
+        let (other_writes, other_removals) = others.into_iter().partition(|change| change.entry().is_some());
+
+        let ordered = self.clone().take_possible(&mut left);
+        let mut steps = vec![other_removals];
+        steps.extend(ordered.into_iter().map(|change| vec![change]));
+        // Removals come first, because the number of entries has a limit.
+        let (writes, removals) = left.into_iter().map(unchecked).partition(|change| change.entry().is_some());
+        steps.extend([removals, writes, other_writes]);
+        if may_skip_checks || self.exceeds_limits(steps.iter().flatten()) {
+            steps = steps.into_iter().map(|step| step.into_iter().map(unchecked).collect()).collect();
+        }
+        steps
+    }
+
+    /// Takes changes from `left` in an order in which all chains compile after each.
+    fn take_possible(mut self, left: &mut Vec<ConfigChange>) -> Vec<ConfigChange> {
+        let mut ordered = Vec::new();
+        for _ in 0..limits::RESTORE_PASSES_MAX {
+            let before = ordered.len();
+            ordered.extend(left.extract_if(.., |change| self.try_change(change)));
+            if ordered.len() == before {
+                break;
+            }
+        }
+        ordered
+    }
+
+    fn try_change(&mut self, change: &ConfigChange) -> bool {
+        // The clone shares all rows.
+        let mut next = self.clone();
+        match change.entry() {
+            Some(entry) => next.put(entry, Index(0)),
+            None => drop(next.remove(&change.key())),
+        }
+        let is_possible = next.rows.len() <= limits::CONFIG_ENTRIES_MAX
+            && (!self.changes_chains(change) || next.check_chains(&change.key()).is_ok());
+        if is_possible {
+            *self = next;
+        }
+        is_possible
+    }
+}
+
+/// Position of a change in the order that mostly works: removals from the routers down, then writes from the
+/// defaults up. `None` for entries outside of chains.
+fn rank(change: &ConfigChange) -> Option<usize> {
+    let kind = CHAINED_KINDS.iter().position(|kind| *kind == change.key().kind)?;
+    Some(if change.entry().is_some() { CHAINED_KINDS.len() + kind } else { CHAINED_KINDS.len() - 1 - kind })
+}
+
+fn unchecked(change: ConfigChange) -> ConfigChange {
+    match change {
+        ConfigChange::Set(entry) | ConfigChange::Restore(entry) => ConfigChange::Restore(entry),
+        ConfigChange::Remove(key) | ConfigChange::Discard(key) => ConfigChange::Discard(key),
+    }
+}
