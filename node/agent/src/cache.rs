@@ -67,7 +67,12 @@ impl<K: Clone + Eq + Hash, V> Cache<K, V> {
         self.entries.get(key).map(|entry| &entry.value)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &K> {
+    /// Entries in the order of their use, the last one at the end.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.by_use.values().map(|key| (key, &self.entries[key].value))
+    }
+
+    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &K> {
         self.by_use.values()
     }
 

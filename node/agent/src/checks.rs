@@ -1,234 +1,188 @@
-//! Runs the checks of the host's services, and reports their changes to the servers.
-//!
-//! The servers keep the definitions. The agent learns them at its start and after each change, so it has no
-//! state of its own.
+//! Runs the checks of the host: those that it offers, and those that servers have added for it, such as the
+//! checks of sidecars. They run with or without a server.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
-use http::Method;
-use serde_json::{Value, json};
-use spine_consul::limits::WAIT_DEFAULT;
-use spine_core::{Check, CheckId, Index};
+use spine_consul::offer::CheckOffer;
+use spine_core::{Check, CheckDefinition, CheckId, CheckKind, Index, NodeName, Status, health::Counter};
 use spine_replica::{
-    probe::{AssignedCheck, OUTPUT_REPORT_INTERVAL, ProbeOptions, ProbeResult, Prober},
+    probe::{ProbeOptions, ProbeResult, Prober},
     world::rng::Rng,
 };
+use spine_server::definitions::Script;
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::Semaphore,
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, sleep_until},
 };
 
 use super::{
-    host::{AgentCall, AgentCalls, text},
-    kept::index_of,
-    servers::Answer,
+    host::Host,
+    offers::{Origin, Row},
+    reports::Finding,
+    script,
 };
 use crate::limits::AGENT_PROBE_RUNS_MAX;
 
-/// Pause before a call that no server answered is sent again.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Pause after a call that the cluster refused.
-const REFUSED_DELAY: Duration = Duration::from_secs(10);
+/// Longest time before the first run of a check. It bounds the time for which a service that returns to the
+/// catalog is critical.
+const FIRST_RUN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Checks that run on this host.
 pub(super) struct HostChecks {
-    pub(super) calls: Arc<AgentCalls>,
+    pub(super) host: Arc<Host>,
     pub(super) prober: Arc<dyn Prober>,
     pub(super) rng: Arc<dyn Rng>,
 }
 
-/// A check that runs in a task of its own.
-struct RunningCheck {
-    definition: Index,
-    /// Newest row of the check. Its status may change without this agent.
-    row: watch::Sender<Arc<Check>>,
-    task: AbortHandle,
+/// Check that has to run.
+#[derive(Clone)]
+struct Job {
+    row: Arc<Check>,
+    script: Option<Script>,
 }
 
 impl HostChecks {
-    /// Follows the definitions and runs the checks, until it is dropped.
+    /// Runs the checks, until it is dropped.
     pub(super) async fn run(self) {
+        let host = &self.host;
+        let mut store = host.store.subscribe();
+        let mut catalog = host.catalog.subscribe();
+        let mut definitions = host.definitions.subscribe();
+        let runner = Arc::new(Runner::new(self.prober.clone()));
         let mut tasks = JoinSet::new();
-        let mut running = HashMap::new();
-        let prober = Arc::new(LimitedProber::new(self.prober.clone()));
-        let mut seen = 0;
+        let mut running = BTreeMap::<CheckId, (Job, AbortHandle)>::new();
         loop {
             while tasks.try_join_next().is_some() {}
-            // The server adds up to a sixteenth to the time that it waits.
-            let wait = if seen == 0 { Duration::ZERO } else { WAIT_DEFAULT * 17 / 16 };
-            let path = format!("/v1/spine/host/checks?index={seen}&wait={}s", WAIT_DEFAULT.as_secs());
-            let call = AgentCall { method: Method::GET, wait, ..AgentCall::put(&path, String::new()) };
-            match self.calls.send(call).await {
-                Ok(answer) if answer.status.is_success() => {
-                    seen = index_of(&answer.headers).unwrap_or(0);
-                    self.update(&mut tasks, &mut running, &prober, rows(&answer));
-                }
-                Ok(answer) if !answer.status.is_server_error() => {
-                    tracing::warn!(reason = text(&answer), "can't read the checks of this host");
-                    sleep(REFUSED_DELAY).await;
-                }
-                Ok(_) | Err(_) => sleep(RETRY_DELAY).await,
+            let jobs = jobs(host);
+            let is_outdated =
+                |id: &CheckId, (job, _): &mut (Job, _)| !jobs.get(id).is_some_and(|it| it.is(job));
+            let mut ended = BTreeSet::new();
+            for (id, (_, task)) in running.extract_if(.., is_outdated) {
+                task.abort();
+                ended.insert(id);
             }
-        }
-    }
-
-    fn update(
-        &self,
-        tasks: &mut JoinSet<()>,
-        running: &mut HashMap<CheckId, RunningCheck>,
-        prober: &Arc<LimitedProber>,
-        rows: Vec<Arc<Check>>,
-    ) {
-        let ids: HashSet<_> = rows.iter().map(|row| row.definition.id.clone()).collect();
-        running.retain(|id, check| {
-            let is_there = ids.contains(id);
-            if !is_there {
-                check.task.abort();
+            let (stored, known) = (host.store.get(), host.known_catalog());
+            host.findings.retain(|id| !ended.contains(id) && stored.offers.check(id, &known).is_some());
+            for (id, job) in jobs {
+                running.entry(id).or_insert_with(|| {
+                    // Checks that were registered together don't run together.
+                    let spread = u64::try_from(job.interval().min(FIRST_RUN_WITHIN).as_millis()).unwrap_or(0);
+                    let delay = Duration::from_millis(self.rng.bits() % spread.max(1));
+                    (job.clone(), tasks.spawn(job.repeat(host.clone(), runner.clone(), delay)))
+                });
             }
-            is_there
-        });
-        for row in rows {
-            let id = row.definition.id.clone();
-            let definition = row.definition_index;
-            if let Some(check) = running.get(&id)
-                && check.definition == definition
-            {
-                check.row.send_replace(row);
-                continue;
-            }
-            let (sender, receiver) = watch::channel(row.clone());
-            let run = CheckRun {
-                calls: self.calls.clone(),
-                prober: prober.clone(),
-                rng: self.rng.clone(),
-                row: receiver,
-            };
-            let task = tasks.spawn(run.repeat(row));
-            let check = RunningCheck { definition, row: sender, task };
-            if let Some(before) = running.insert(id, check) {
-                before.task.abort();
+            tokio::select! {
+                _ = store.changed() => {}
+                _ = catalog.changed() => {}
+                _ = definitions.changed() => {}
             }
         }
     }
 }
 
-/// Decodes the rows of checks. A row from a newer release may have details that this one doesn't know.
-fn rows(answer: &Answer) -> Vec<Arc<Check>> {
-    let rows: Vec<Value> = serde_json::from_slice(&answer.body).unwrap_or_default();
-    let decoded = rows.into_iter().filter_map(|row| match serde_json::from_value(row) {
-        Ok(check) => Some(Arc::new(check)),
-        Err(error) => {
-            tracing::error!(%error, "a check doesn't run, because this agent is older than the servers; upgrade it");
-            None
+fn jobs(host: &Host) -> BTreeMap<CheckId, Job> {
+    let (stored, catalog) = (host.store.get(), host.known_catalog());
+    let scripts = &host.definitions.borrow().clone().scripts;
+    let listed = catalog.checks.values().filter(|row| row.details.on_host);
+    let mut jobs: BTreeMap<_, _> =
+        listed.map(|row| (row.definition.id.clone(), Job { row: row.clone(), script: None })).collect();
+    let refused: BTreeSet<_> = host.pauses.lock().refusals().cloned().collect();
+    for (id, offer) in &stored.offers.checks {
+        // A client without the right to register a check must not make the agent run it.
+        let service = offer.content.definition.service.clone().map(Row::Service);
+        let is_refused =
+            service.into_iter().chain([Row::Check(id.clone())]).any(|row| refused.contains(&row));
+        if is_refused && offer.source.accepted_on.is_none() {
+            continue;
         }
-    });
-    decoded.collect()
+        let script = scripts.get(id).filter(|_| offer.source.origin == Origin::File).cloned();
+        jobs.remove(id);
+        if offer.content.details.on_host || script.is_some() {
+            jobs.insert(id.clone(), Job { row: row_of(&host.name, &offer.content).into(), script });
+        }
+    }
+    jobs
 }
 
-/// Runs a limited number of probes at the same time. Further ones wait.
-struct LimitedProber {
+/// Row that a server makes of a new check.
+pub(super) fn row_of(node: &NodeName, offer: &CheckOffer) -> Check {
+    Check {
+        node: node.clone(),
+        definition: CheckDefinition { status: None, ..offer.definition.clone() },
+        details: offer.details.clone(),
+        definition_index: Index(0),
+        status: offer.definition.status.unwrap_or(Status::Critical),
+        output: "".into(),
+        critical_since: None,
+        implicit: false,
+        create_index: Index(0),
+        modify_index: Index(0),
+    }
+}
+
+impl Job {
+    fn is(&self, other: &Self) -> bool {
+        self.row.definition == other.row.definition
+            && self.row.details == other.row.details
+            && self.script == other.script
+    }
+
+    fn interval(&self) -> Duration {
+        let of_probe = || self.row.definition.kind.interval().unwrap_or_default().duration();
+        self.script.as_ref().map_or_else(of_probe, |script| script.interval).max(Duration::from_secs(1))
+    }
+
+    async fn repeat(self, host: Arc<Host>, runner: Arc<Runner>, delay: Duration) {
+        let CheckDefinition { id, kind, thresholds, .. } = &self.row.definition;
+        let mut counter = Counter::default();
+        let mut last = None;
+        sleep(delay).await;
+        loop {
+            let (began, result) = runner.run(&self).await;
+            let (before, output) = last.unwrap_or_else(|| {
+                let row = host.known_catalog().checks.get(id).unwrap_or(&self.row).clone();
+                (row.status, row.output.clone())
+            });
+            let status = counter.record(thresholds, result.status, before);
+            // A result below its threshold doesn't change the output.
+            let output = if status == result.status || status != before { result.output } else { output };
+            last = Some((status, output.clone()));
+            let finding = Finding::new(status, output);
+            match kind {
+                // Each run of a script is a heartbeat.
+                CheckKind::Ttl(_) => host.findings.set(id.clone(), finding, false),
+                probe => host.findings.set(id.clone(), finding.of_probe(probe.clone()), true),
+            }
+            sleep_until(began + self.interval()).await;
+        }
+    }
+}
+
+/// Runs a limited number of checks at the same time. Further ones wait.
+struct Runner {
     prober: Arc<dyn Prober>,
     /// Permits for [`AGENT_PROBE_RUNS_MAX`] simultaneous runs.
     runs: Semaphore,
 }
 
-impl LimitedProber {
+impl Runner {
     fn new(prober: Arc<dyn Prober>) -> Self {
-        let runs = Semaphore::new(AGENT_PROBE_RUNS_MAX);
-        Self { prober, runs }
+        Self { prober, runs: Semaphore::new(AGENT_PROBE_RUNS_MAX) }
     }
 
-    /// Runs a check once. Returns its result, and the time at which it began.
-    async fn run(&self, check: &Check) -> (Instant, ProbeResult) {
+    /// Runs a check once. Returns the time at which it began, and its result.
+    async fn run(&self, Job { row, script }: &Job) -> (Instant, ProbeResult) {
         let _permit = self.runs.acquire().await;
         let began = Instant::now();
-        let options = ProbeOptions::of(check);
-        (began, self.prober.run(&check.definition.kind, &options).await)
-    }
-}
-
-/// Repeated runs of one check.
-struct CheckRun {
-    calls: Arc<AgentCalls>,
-    prober: Arc<LimitedProber>,
-    rng: Arc<dyn Rng>,
-    row: watch::Receiver<Arc<Check>>,
-}
-
-impl CheckRun {
-    async fn repeat(mut self, row: Arc<Check>) {
-        let now = Instant::now();
-        // After a restart, not all changed outputs are reported at once.
-        let output_at = now + self.random_part(OUTPUT_REPORT_INTERVAL);
-        let mut check = AssignedCheck::new(&row, row.definition_index, 0, output_at);
-        // Checks that were registered together don't run together.
-        let mut next_run = now + self.random_part(check.interval());
-        let mut next_report = None;
-        loop {
-            let next = next_report.map_or(next_run, |report: Instant| report.min(next_run));
-            tokio::select! {
-                changed = self.row.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    check.check = self.row.borrow_and_update().clone();
-                    continue;
-                }
-                () = sleep_until(next) => {}
-            }
-            if Instant::now() >= next_run {
-                next_run = self.run_once(&mut check).await;
-            }
-            next_report = self.report(&mut check).await;
+        match script {
+            Some(script) => (began, script::run(script).await),
+            None => (began, self.prober.run(&row.definition.kind, &ProbeOptions::of(row)).await),
         }
-    }
-
-    /// Runs the check. Returns the time of the next run.
-    async fn run_once(&self, check: &mut AssignedCheck) -> Instant {
-        let (began, finding) = self.prober.run(&check.check).await;
-        let pause = check.settle(&finding);
-        (began + pause).max(Instant::now())
-    }
-
-    /// Reports a change. Returns the time at which to try again, if no server has answered.
-    async fn report(&self, check: &mut AssignedCheck) -> Option<Instant> {
-        let finding = check.unreported(Instant::now())?.clone();
-        let body = json!({
-            "Check": check.check.definition.id.as_str(),
-            "Since": check.check.definition_index.0,
-            "Status": finding.status.as_str(),
-            "Output": &*finding.output,
-        });
-        let call = AgentCall::put("/v1/spine/host/report", body.to_string());
-        match self.calls.send(call).await {
-            Ok(answer) if answer.status.is_success() => {
-                check.output_at = Instant::now() + OUTPUT_REPORT_INTERVAL;
-                // The new row arrives with the next change, but perhaps only after the next run.
-                check.check = Arc::new(Check {
-                    status: finding.status,
-                    output: finding.output,
-                    ..Check::clone(&check.check)
-                });
-                None
-            }
-            // The check has another definition now, or it is gone. The new rows will say so.
-            Ok(answer) if !answer.status.is_server_error() => {
-                tracing::debug!(reason = text(&answer), "the result of a check was refused");
-                None
-            }
-            Ok(_) | Err(_) => Some(Instant::now() + RETRY_DELAY),
-        }
-    }
-
-    /// Returns a random duration below `whole`.
-    fn random_part(&self, whole: Duration) -> Duration {
-        let millis = u64::try_from(whole.as_millis()).unwrap_or(u64::MAX).max(1);
-        Duration::from_millis(self.rng.bits() % millis)
     }
 }
 
@@ -238,11 +192,10 @@ mod tests {
 
     use async_trait::async_trait;
     use futures::future::join_all;
-    use spine_core::{CheckKind, Status};
     use tokio::task::yield_now;
 
     use super::*;
-    use crate::limits::AGENT_PROBE_RUNS_MAX;
+    use crate::{catalog::Catalog, limits::AGENT_PROBE_RUNS_MAX};
 
     /// Prober that remembers how many of its probes ran at the same time.
     #[derive(Default)]
@@ -270,14 +223,14 @@ mod tests {
          "thresholds": {"success_before_passing": 0, "failures_before_warning": 0, "failures_before_critical": 0}},
         7, "Critical", "", 5, false, 7, 9]]"#;
 
-    fn answer(body: String) -> Answer {
-        Answer { status: http::StatusCode::OK, headers: http::HeaderMap::new(), body: body.into() }
+    fn rows(rows: &str) -> Vec<Arc<Check>> {
+        Catalog::of_checks(serde_json::from_str(rows).unwrap()).checks.into_values().collect()
     }
 
     #[test]
     fn rows_with_unknown_details_are_left_out() {
         let newer = ROW.replace("OnHost", "OnMoon");
-        let found = rows(&answer(format!("[{ROW}, {newer}]")));
+        let found = rows(&format!("[{ROW}, {newer}]"));
         assert_eq!(found.len(), 1);
         let check = &found[0];
         assert!(
@@ -288,8 +241,8 @@ mod tests {
     #[tokio::test]
     async fn a_bounded_number_of_probes_runs_at_once() {
         let counting = Arc::new(Counting::default());
-        let prober = LimitedProber::new(counting.clone());
-        let check = rows(&answer(format!("[{ROW}]"))).remove(0);
+        let prober = Runner::new(counting.clone());
+        let check = Job { row: rows(&format!("[{ROW}]")).remove(0), script: None };
         join_all((0..2 * AGENT_PROBE_RUNS_MAX).map(|_| prober.run(&check))).await;
         assert_eq!(counting.most.load(Ordering::Relaxed), AGENT_PROBE_RUNS_MAX);
     }

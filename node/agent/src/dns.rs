@@ -1,82 +1,62 @@
-//! Relay for DNS: passes questions to the servers, and keeps the last response to each for the time when no
-//! server can be reached. It reads no more of a message than it needs to recognize an equal question.
+//! DNS for the host's programs. Questions go to the servers through the pool, and the last response to each is
+//! kept for the time when none answers.
 
-use std::{
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+mod forward;
+mod message;
 
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use http::Method;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use spine_replica::world::net::{Listener, Net, Stream};
 use spine_server::config::HostPort;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
     net::UdpSocket,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
-    time::{Instant, timeout},
+    time::timeout,
 };
 
-use super::{cache::Cache, listen::bind};
-use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_DNS_QUESTIONS_MAX};
+use self::{
+    forward::Forwarders,
+    message::{HEADER_BYTES, MESSAGE_BYTES_MAX, NXDOMAIN, REFUSED, SERVFAIL, read_message, write_message},
+};
+use super::{
+    host::{Host, Waiting},
+    listen::bind,
+    memory::Memory,
+    options::{DNS_PORT, DnsSettings},
+    servers::{Lane, ServerRequest},
+    tokens::TokenKind,
+};
+use crate::limits::AGENT_DNS_QUESTIONS_MAX;
 
-/// Time for a server's response. Resolvers ask again after 5 s, and there may be three servers.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
-/// Pause before the servers are asked again, if none has answered.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Time that a client may let pass between two questions on a TCP connection.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
-/// Largest UDP message. DNS messages over TCP have the same limit.
-const MESSAGE_BYTES_MAX: usize = 65_535;
-/// Bytes of a message's header. A shorter message is none.
-const HEADER_BYTES: usize = 12;
-/// Response code for a question that can't be answered now.
-const SERVFAIL: u8 = 2;
 
 /// Transport of a question. Responses over UDP may be cut, so they are kept apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Transport {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum Transport {
     Udp,
     Tcp,
 }
 
-/// Question without what differs each time: see [`recognizable`].
-type QuestionKey = (Transport, Box<[u8]>);
-
-/// The last response to each question. The oldest ones make room.
-#[derive(Debug)]
-struct KeptResponses(Cache<QuestionKey, Box<[u8]>>);
-
-impl KeptResponses {
-    fn new() -> Self {
-        Self(Cache::new(AGENT_DNS_KEPT_BYTES_MAX))
-    }
-
-    fn keep(&mut self, key: QuestionKey, response: &[u8]) {
-        let bytes = entry_bytes(&key, response);
-        self.0.insert(key, response.into(), bytes);
-    }
-
-    fn find(&self, key: &QuestionKey) -> Option<Vec<u8>> {
-        self.0.peek(key).map(|response| response.to_vec())
-    }
-}
-
-/// Bytes of an entry, with the tables around it.
-fn entry_bytes((_, question): &QuestionKey, response: &[u8]) -> usize {
-    200 + 2 * question.len() + response.len()
-}
+/// Question without what differs each time: see [`message::recognizable`].
+pub(super) type QuestionKey = (Transport, Box<[u8]>);
 
 /// Relay between the host's programs and the servers.
 pub(super) struct DnsRelay {
-    net: Arc<dyn Net>,
-    servers: Vec<HostPort>,
-    kept: Mutex<KeptResponses>,
-    /// Time until which no server is asked if there is a kept response, because none has answered lately.
-    lost_until: Mutex<Option<Instant>>,
+    host: Arc<Host>,
+    memory: Arc<Memory>,
+    /// DNS ports of the servers. They are asked if the options name them, or if the servers are of release 0.4.0.
+    ports: Forwarders,
+    prefers_ports: bool,
+    recursors: Option<Forwarders>,
+    /// Domains that never go to the recursors.
+    domains: Vec<String>,
     questions: Arc<Semaphore>,
+    refusal: Mutex<Waiting>,
 }
 
 /// Bound ports of a relay.
@@ -100,13 +80,20 @@ impl DnsPorts {
 }
 
 impl DnsRelay {
-    pub(super) fn new(net: Arc<dyn Net>, servers: Vec<HostPort>) -> Self {
+    pub(super) fn new(host: Arc<Host>, memory: Arc<Memory>, settings: DnsSettings) -> Self {
+        let net = &host.servers.dialer.net;
+        let joined =
+            || host.servers.addresses().iter().map(|it| HostPort::new(&it.at.host, DNS_PORT)).collect();
+        let recursors = Some(settings.recursors).filter(|recursors| !recursors.is_empty());
         Self {
-            net,
-            servers,
-            kept: Mutex::new(KeptResponses::new()),
-            lost_until: Mutex::default(),
+            prefers_ports: settings.servers.is_some(),
+            ports: Forwarders::new(net.clone(), settings.servers.unwrap_or_else(joined)),
+            recursors: recursors.map(|recursors| Forwarders::new(net.clone(), recursors)),
+            domains: settings.domains,
             questions: Arc::new(Semaphore::new(AGENT_DNS_QUESTIONS_MAX)),
+            refusal: Mutex::default(),
+            host,
+            memory,
         }
     }
 
@@ -164,202 +151,86 @@ impl DnsRelay {
 
     /// Answers a question. `None` if it isn't one.
     async fn answer(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
-        let (id, rest) = question.split_first_chunk::<2>()?;
-        if question.len() < HEADER_BYTES {
+        // Answering a response could start an endless exchange with another server.
+        if question.len() < HEADER_BYTES || question[2] & 0x80 != 0 {
             return None;
         }
-        let asked = HEADER_BYTES..question_end(question).unwrap_or(HEADER_BYTES);
-        let key = (transport, recognizable(question).unwrap_or_else(|| rest.into()));
-        // The name in the response is written as in the question.
-        let with_id = |mut response: Vec<u8>| {
-            response[..2].copy_from_slice(id);
-            if let Some(own) = response.get_mut(asked.clone()) {
-                own.copy_from_slice(&question[asked.clone()]);
-            }
-            response
+        let is_own = self.domains.iter().any(|domain| message::is_in_domain(question, domain));
+        let Some(recursors) = self.recursors.as_ref().filter(|_| !is_own) else {
+            return Some(self.of_cluster(transport, question).await);
         };
-        let kept = self.kept.lock().find(&key);
-        let are_lost = (*self.lost_until.lock()).is_some_and(|until| Instant::now() < until);
-        if let Some(kept) = kept.clone().filter(|_| are_lost) {
-            return Some(with_id(kept));
-        }
-        for server in &self.servers {
-            let asked = timeout(ANSWER_TIME, self.ask(transport, server, question)).await;
-            match asked {
-                Ok(Ok(response)) if says_something(&response) => {
-                    self.kept.lock().keep(key, &response);
-                    return Some(response);
-                }
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::debug!(%server, %error, "a server didn't answer a DNS question"),
-                Err(_) => tracing::debug!(%server, "a server didn't answer a DNS question in time"),
+        // The catalog knows the names of its own addresses.
+        if message::is_in_domain(question, "arpa") {
+            let response = self.of_cluster(transport, question).await;
+            if !matches!(message::code(&response), SERVFAIL | NXDOMAIN | REFUSED) {
+                return Some(response);
             }
         }
-        *self.lost_until.lock() = Some(Instant::now() + RETRY_DELAY);
-        Some(kept.map_or_else(|| failure(question), with_id))
+        Some(recursors.ask(transport, question).await.unwrap_or_else(|| message::failure(question)))
     }
 
-    async fn ask(&self, transport: Transport, server: &HostPort, question: &[u8]) -> io::Result<Vec<u8>> {
-        let addresses = self.net.resolve(&server.host, server.port).await?;
-        let address = *addresses.first().ok_or(io::ErrorKind::NotFound)?;
-        match transport {
-            Transport::Udp => ask_over_udp(address, question).await,
-            Transport::Tcp => {
-                let mut stream = self.net.connect(address).await?;
-                write_message(&mut stream, question).await?;
-                read_message(&mut stream).await
+    /// Response of a server, or the last one that a server gave.
+    async fn of_cluster(&self, transport: Transport, question: &[u8]) -> Vec<u8> {
+        let key = (transport, message::recognizable(question).unwrap_or_else(|| question[2..].into()));
+        let kept = || self.memory.dns(&key).map(|kept| message::answering(question, kept));
+        if let Some(kept) = kept().filter(|_| self.host.servers.are_lost()) {
+            return kept;
+        }
+        match self.ask_servers(transport, question).await {
+            Some(response) if message::code(&response) != SERVFAIL => {
+                self.memory.keep_dns(key, &response);
+                response
             }
+            failure => kept().or(failure).unwrap_or_else(|| message::failure(question)),
         }
     }
-}
 
-/// End of the question's name, type and class. `None` if they aren't whole.
-fn question_end(message: &[u8]) -> Option<usize> {
-    let mut at = HEADER_BYTES;
-    loop {
-        let label = usize::from(*message.get(at)?);
-        at += 1 + label;
-        match label {
-            0 => return (at + 4 <= message.len()).then_some(at + 4),
-            1..=63 => {}
-            _ => return None,
+    async fn ask_servers(&self, transport: Transport, question: &[u8]) -> Option<Vec<u8>> {
+        if self.prefers_ports {
+            return self.ports.ask(transport, question).await;
         }
-    }
-}
-
-/// Part of a message by which an equal question is recognized: its flags, the name without regard to case,
-/// type and class, and the size and flags that the client's EDNS record gives. The id, cookies and the like
-/// differ each time.
-fn recognizable(message: &[u8]) -> Option<Box<[u8]>> {
-    const EDNS: [u8; 3] = [0, 0, 41];
-    /// Name, type, size and flags of the record, before its options.
-    const EDNS_BYTES: usize = 9;
-    let end = question_end(message)?;
-    let mut key = message[2..end].to_vec();
-    let (name, _) = key[HEADER_BYTES - 2..].split_at_mut(end - HEADER_BYTES - 4);
-    name.make_ascii_lowercase();
-    if message[end..].starts_with(&EDNS) {
-        key.extend(message[end..].iter().take(EDNS_BYTES));
-    }
-    Some(key.into())
-}
-
-/// Sends a question from a port of its own, so that others can't guess where the response is expected.
-#[expect(clippy::disallowed_methods, reason = "World's network has no datagrams")]
-async fn ask_over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let any = if server.is_ipv4() {
-        SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))
-    } else {
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))
-    };
-    let socket = UdpSocket::bind(any).await?;
-    socket.connect(server).await?;
-    socket.send(question).await?;
-    let mut response = vec![0; MESSAGE_BYTES_MAX];
-    loop {
-        let length = socket.recv(&mut response).await?;
-        if length >= HEADER_BYTES && response[..2] == question[..2] {
-            response.truncate(length);
-            return Ok(response);
+        let target = match transport {
+            Transport::Udp => "/v1/spine/host/dns?transport=udp",
+            Transport::Tcp => "/v1/spine/host/dns?transport=tcp",
+        };
+        let request = ServerRequest::own(Method::POST, target, question.to_vec());
+        let token = self.host.tokens.get(TokenKind::Default);
+        let request = ServerRequest { lane: Lane::Programs, ..request };
+        let answer = self.host.call_as(token.as_ref(), request).await.ok()?;
+        if answer.status.is_success() {
+            return Some(answer.body.into());
         }
+        if answer.is_passing_failure() {
+            return None;
+        }
+        if !answer.is_unknown_route() {
+            self.refusal.lock().because("the servers refuse this agent's DNS questions", answer.text());
+        }
+        self.ports.ask(transport, question).await
     }
-}
-
-async fn read_message(stream: &mut Box<dyn Stream>) -> io::Result<Vec<u8>> {
-    let length = stream.read_u16().await?;
-    let mut message = vec![0; length.into()];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-async fn write_message(stream: &mut Box<dyn Stream>, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidData)?;
-    let framed = [&length.to_be_bytes(), message].concat();
-    stream.write_all(&framed).await
-}
-
-/// True if a response is about the question, and not about the state of the server.
-fn says_something(response: &[u8]) -> bool {
-    response.len() >= HEADER_BYTES && response[3] & 0x0f != SERVFAIL
-}
-
-/// Response that no server can be reached: the question with the code SERVFAIL.
-fn failure(question: &[u8]) -> Vec<u8> {
-    let mut response = question.to_vec();
-    response[2] |= 0x80;
-    response[3] = (response[3] & 0xf0) | SERVFAIL;
-    response
 }
 
 #[cfg(test)]
 mod tests {
-    use spine_replica::world::net::OsNet;
+    use spine_replica::World;
 
     use super::*;
-    use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_DNS_QUESTIONS_MAX};
-
-    fn message(id: u8, name: &str) -> Vec<u8> {
-        let mut message = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-        message.extend(name.as_bytes());
-        message
-    }
 
     #[tokio::test]
-    async fn a_question_without_a_server_gets_an_error_or_the_last_response() {
-        let relay = DnsRelay::new(Arc::new(OsNet), Vec::new());
-        let answer = relay.answer(Transport::Udp, &message(7, "web")).await.unwrap();
-        assert_eq!((answer[1], answer[2] & 0x80, answer[3] & 0x0f), (7, 0x80, SERVFAIL));
-        assert!(!says_something(&answer));
-        let key = (Transport::Udp, Box::from(&message(1, "web")[2..]));
-        relay.kept.lock().keep(key, &message(1, "answer"));
-        assert_eq!(relay.answer(Transport::Udp, &message(9, "web")).await, Some(message(9, "answer")));
-        let over_tcp = relay.answer(Transport::Tcp, &message(9, "web")).await.unwrap();
-        assert_eq!(over_tcp[3] & 0x0f, SERVFAIL);
-        assert_eq!(relay.answer(Transport::Udp, b"short").await, None);
-    }
-
-    #[tokio::test]
-    async fn a_question_is_recognized_despite_its_cookie_and_its_spelling() {
-        let question = |id: u8, name: &str, size: u8, cookie: u8| {
-            let mut message = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1, 3];
-            message.extend(name.as_bytes());
-            message.extend([0, 0, 1, 0, 1]);
-            message.extend([0, 0, 41, size, 0, 0, 0, 0, 0, 0, 5, 0, 10, 0, 1, cookie]);
-            message
-        };
-        let relay = DnsRelay::new(Arc::new(OsNet), Vec::new());
-        let first = question(1, "web", 4, 1);
-        let key = (Transport::Udp, recognizable(&first).unwrap());
-        relay.kept.lock().keep(key, &first);
-        let again = relay.answer(Transport::Udp, &question(9, "WeB", 4, 2)).await;
-        assert_eq!(again, Some(question(9, "WeB", 4, 1)), "the kept response");
-        for other in [question(9, "wet", 4, 1), question(9, "web", 2, 1)] {
-            let answer = relay.answer(Transport::Udp, &other).await.unwrap();
-            assert_eq!(answer[3] & 0x0f, SERVFAIL);
-        }
-    }
-
-    #[test]
-    fn the_kept_responses_have_a_limit() {
-        let mut kept = KeptResponses::new();
-        let key = |n: usize| (Transport::Udp, Box::from(n.to_be_bytes().as_slice()));
-        let response = vec![0; 60_000];
-        let last = AGENT_DNS_KEPT_BYTES_MAX / response.len() + 1;
-        for n in 0..=last {
-            kept.keep(key(n), &response);
-            kept.keep(key(n), &response);
-        }
-        assert!(kept.0.is_within_limit());
-        assert!(kept.find(&key(0)).is_none() && kept.find(&key(last)).is_some());
-    }
-
-    #[test]
-    fn questions_above_the_limit_are_dropped() {
-        let relay = DnsRelay::new(Arc::new(OsNet), Vec::new());
+    async fn questions_above_the_limit_are_dropped_and_responses_are_not_answered() {
+        let place = tempfile::tempdir().unwrap();
+        let line = ["--join", "127.0.0.1", "--data-dir", place.path().to_str().unwrap()];
+        let settings = crate::options::tests::parse(&line).unwrap();
+        let host = crate::open_host(&settings, &World::real()).await.unwrap();
+        let memory = Memory::open(place.path(), World::real().clock);
+        let relay = DnsRelay::new(host.into(), memory.into(), settings.dns);
         let mut admitted: Vec<_> = (0..AGENT_DNS_QUESTIONS_MAX).map_while(|_| relay.admit()).collect();
         assert_eq!(admitted.len(), AGENT_DNS_QUESTIONS_MAX);
         assert!(relay.admit().is_none());
         admitted.pop();
         assert!(relay.admit().is_some());
+        for wrong in [&b"short"[..], &[0xff; 20]] {
+            assert_eq!(relay.answer(Transport::Udp, wrong).await, None);
+        }
     }
 }

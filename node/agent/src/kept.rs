@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{cache::Cache, read::Question, servers::Answer};
@@ -29,6 +31,17 @@ struct KeptAnswer {
     answer: Answer,
     /// Time at which a server gave it.
     at: Instant,
+    /// Its age at that time, if it comes from the disk.
+    age: Duration,
+}
+
+/// Response on disk.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedAnswer {
+    question: Question,
+    index: u64,
+    body: String,
+    age: Duration,
 }
 
 /// Index of a response, by which a client waits for the next one.
@@ -43,18 +56,23 @@ impl KeptAnswers {
 
     /// Keeps a response, if it says something about the content: the content itself, or that there is none.
     pub(super) fn keep(&mut self, question: &Question, answer: &Answer, now: Instant) {
+        self.keep_aged(question, answer, now, Duration::ZERO);
+    }
+
+    fn keep_aged(&mut self, question: &Question, answer: &Answer, now: Instant, age: Duration) {
         if answer.status != StatusCode::OK && answer.status != StatusCode::NOT_FOUND {
             return;
         }
         let headers = answer.headers.iter();
         let headers: usize = headers.map(|(name, value)| name.as_str().len() + value.len()).sum();
         let bytes = ENTRY_BYTES + 2 * question.content.len() + headers + answer.body.len();
-        self.0.insert(question.clone(), KeptAnswer { answer: answer.clone(), at: now }, bytes);
+        self.0.insert(question.clone(), KeptAnswer { answer: answer.clone(), at: now, age }, bytes);
     }
 
     /// Forgets the response to a question that a server has refused. If the credential itself has ended, all
-    /// of its responses go.
-    pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) {
+    /// of its responses go. Returns true if there was any.
+    pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) -> bool {
+        let before = self.0.keys().len();
         self.0.remove(question);
         if refusal.body.starts_with(UNKNOWN_CREDENTIAL) {
             let ended = self.0.keys().filter(|kept| kept.credential == question.credential);
@@ -62,14 +80,59 @@ impl KeptAnswers {
                 self.0.remove(&kept);
             }
         }
+        self.0.keys().len() < before
     }
 
     /// The last response to a question, with its age in the headers.
     pub(super) fn find(&mut self, question: &Question, now: Instant) -> Option<Answer> {
         let kept = self.0.get(question)?;
         let mut answer = kept.answer.clone();
-        describe_age(&mut answer.headers, now - kept.at);
+        describe_age(&mut answer.headers, now - kept.at + kept.age);
         Some(answer)
+    }
+
+    pub(super) fn has(&self, question: &Question) -> bool {
+        self.0.peek(question).is_some()
+    }
+
+    /// Responses for discovery, without the definitions of checks, which may hold secrets.
+    pub(super) fn save(&self, now: Instant) -> Vec<SavedAnswer> {
+        let discovery =
+            self.0.iter().filter(|(asked, kept)| asked.is_discovery() && kept.answer.status.is_success());
+        let saved = discovery.filter_map(|(question, kept)| {
+            let mut body = serde_json::from_slice(&kept.answer.body).ok()?;
+            remove_definitions(&mut body);
+            Some(SavedAnswer {
+                question: question.clone(),
+                index: index_of(&kept.answer.headers)?,
+                body: body.to_string(),
+                age: now - kept.at + kept.age,
+            })
+        });
+        saved.collect()
+    }
+
+    /// Keeps responses that were saved some time ago.
+    pub(super) fn restore(&mut self, saved: Vec<SavedAnswer>, since: Duration, now: Instant) {
+        for SavedAnswer { question, index, body, age } in saved {
+            let json = HeaderValue::from_static("application/json");
+            let headers = HeaderMap::from_iter([(INDEX, index.into()), (header::CONTENT_TYPE, json)]);
+            let answer = Answer { status: StatusCode::OK, headers, body: body.into() };
+            self.keep_aged(&question, &answer, now, age.saturating_add(since));
+        }
+    }
+}
+
+fn remove_definitions(value: &mut Value) {
+    match value {
+        Value::Array(elements) => elements.iter_mut().for_each(remove_definitions),
+        Value::Object(fields)
+            if fields.contains_key("CheckID") && fields.get("Definition").is_some_and(Value::is_object) =>
+        {
+            fields["Definition"] = serde_json::Map::new().into();
+        }
+        Value::Object(fields) => fields.values_mut().for_each(remove_definitions),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
@@ -87,9 +150,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::tokens::TokenHash;
 
     fn question(content: &str) -> Question {
-        Question { content: content.to_owned(), credential: None, as_text: false }
+        Question { content: content.to_owned(), credential: TokenHash::of(None), as_text: false }
     }
 
     fn answer(body: &str) -> Answer {
@@ -144,8 +208,9 @@ mod tests {
     #[test]
     fn a_refusal_ends_its_response_and_an_ended_credential_all_of_its_own() {
         let (mut kept, now) = (KeptAnswers::new(10_000), Instant::now());
-        let asked = [("a", "one"), ("b", "one"), ("c", "one"), ("a", "two")]
-            .map(|(content, token)| Question { credential: Some(token.into()), ..question(content) });
+        let asked = [("a", "one"), ("b", "one"), ("c", "one"), ("a", "two")].map(|(content, token)| {
+            Question { credential: TokenHash::of(Some(&token.into())), ..question(content) }
+        });
         for question in &asked {
             kept.keep(question, &answer("x"), now);
         }
@@ -156,6 +221,25 @@ mod tests {
             let there = asked.each_ref().map(|question| kept.find(question, now).is_some());
             assert_eq!(there, expected, "{refusal}");
         }
+    }
+
+    #[test]
+    fn only_discovery_is_saved_without_secrets_and_it_goes_on_ageing() {
+        let (mut kept, now) = (KeptAnswers::new(100_000), Instant::now());
+        let health = r#"[{"Checks":[{"CheckID":"c","Definition":{"Header":{"A":["secret"]}}}]}]"#;
+        kept.keep(&question("/v1/health/service/web?passing"), &answer(health), now);
+        for other in
+            ["/v1/kv/a", "/v1/query/abc", "/v1/agent/checks", "/v1/config/a", "/v1/kv/b?x=/v1/health/"]
+        {
+            kept.keep(&question(other), &answer(r#"["secret"]"#), now);
+        }
+        let saved = serde_json::to_string(&kept.save(now + Duration::from_secs(5))).unwrap();
+        assert!(!saved.contains("secret"), "{saved}");
+        let mut kept = KeptAnswers::new(100_000);
+        kept.restore(serde_json::from_str(&saved).unwrap(), Duration::from_mins(1), now);
+        let found = kept.find(&question("/v1/health/service/web?passing"), now).unwrap();
+        assert_eq!(found.body, r#"[{"Checks":[{"CheckID":"c","Definition":{}}]}]"#);
+        assert_eq!(found.headers[header::AGE], "65");
     }
 
     #[test]

@@ -1,60 +1,81 @@
 //! The agent on a host: `spine agent`. It listens where today's programs look for Consul's agent.
 //!
 //! ```text
-//!  programs ──► listen ──► proxy ──► servers ──► HTTP port of a server
-//!                            │
-//!                            └──► kept: the last responses, for the time without a server
-//!  host:    registers the node and what definition files say, and renews its lease
-//!  checks:  learns the checks of the host's services, runs them, and reports changes
-//!  dns:     passes on DNS questions, and keeps the last responses
+//!  programs ──► listen ──► proxy ──► programs ──► servers ──► HTTP port of a server
+//!                            │          │            ▲
+//!                            ▼          ▼            │
+//!                         memory      store ──────► sync ◄── catalog: the host's rows
+//!                            ▲          │
+//!  programs ──► dns ─────────┘          └──► checks ──► reports
 //! ```
 //!
-//! The servers hold the whole state. The agent sends them the requests of the host's programs, with the name
-//! of its node, and the calls of `/v1/agent/` then act on that node. On disk it has only the id of the node.
-//! So nothing is lost if it is killed, and started again while its lease runs.
+//! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which `sync`
+//! keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool through which
+//! everything reaches the cluster. While no server answers, `programs` keeps changes for later, `offline` answers
+//! reads about the host, and `memory` has the last responses to other reads.
 //!
-//! [`read`] and [`kept`] decide and change nothing outside. Everything runs on one thread.
+//! `offers`, `read` and `kept` decide and change nothing outside. Everything runs on one thread, except for
+//! writes to the disk.
 //!
 //! The crate depends on `spine-server` for options, definition files and ports, and on `spine-replica` for
 //! probes and connections. It starts no replica.
 
 mod cache;
+mod catalog;
 mod checks;
+mod control;
+mod disk;
 mod dns;
+mod grpc;
 mod host;
 mod kept;
+mod lease;
 pub mod limits;
 mod listen;
-mod local;
+mod memory;
+mod offers;
+mod offline;
 mod options;
+mod programs;
 mod proxy;
 mod read;
+mod reports;
+mod script;
 mod servers;
+mod store;
+mod sync;
 mod tokens;
 
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{fs, io, net::SocketAddr, os::unix::fs::DirBuilderExt, path::PathBuf, sync::Arc, time::Duration};
 
+use http::StatusCode;
 use rustls::ClientConfig;
-use spine_core::NodeName;
+use spine_core::{NodeDefinition, NodeName};
 use spine_replica::{
     connector::{self, SystemRoots},
     probe::{Guard, NetProber},
     tls::{PemFile, TlsError},
     world::World,
 };
+use spine_server::config::{HostPort, OrOff, defaults};
 pub use spine_server::definitions::DefinitionError;
-use spine_server::{config::HostPort, definitions::registrar::DefinitionFiles};
-use tokio::{sync::watch, task::JoinSet, time::timeout};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 pub use self::options::{InvalidOption, Options, Settings};
 use self::{
     checks::HostChecks,
     dns::{DnsPorts, DnsRelay},
-    host::{AgentCalls, Lease, Presence},
-    local::Control,
-    options::ServerAddress,
+    host::{ANSWER_TIME, Host},
+    lease::Presence,
+    memory::Memory,
     proxy::Proxy,
-    servers::Servers,
+    servers::{Dialer, ServerAddress, Servers},
+    store::Store,
+    sync::Removals,
     tokens::Tokens,
 };
 
@@ -83,7 +104,7 @@ pub enum AgentError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// The file with the CAs of the servers is unusable.
+    /// The file with the CAs of the servers, or the agent's certificate, is unusable.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// No network leads to a server.
@@ -91,10 +112,10 @@ pub enum AgentError {
         "--advertise-addr: can't find the address of this host, because no network leads to the servers; name one"
     )]
     NoAddress,
-    /// A definition file is wrong.
+    /// The directory of the definition files can't be read, and never could.
     #[error("--config-dir: {0}")]
     Definitions(#[from] DefinitionError),
-    /// The cluster refuses this host.
+    /// The cluster refuses this host at its first start.
     #[error("the cluster refuses this host: {0}")]
     Refused(String),
 }
@@ -107,10 +128,14 @@ pub struct Agent {
     pub http: Option<SocketAddr>,
     /// Address for DNS.
     pub dns: Option<SocketAddr>,
+    /// Address for gRPC, if the options name one.
+    pub grpc: Option<SocketAddr>,
     /// True if a server has registered the host.
     pub is_registered: bool,
-    control: Arc<Control>,
-    _tasks: JoinSet<()>,
+    host: Arc<Host>,
+    memory: Arc<Memory>,
+    leaves_on_stop: bool,
+    tasks: parking_lot::Mutex<JoinSet<()>>,
 }
 
 impl Agent {
@@ -120,92 +145,196 @@ impl Agent {
     /// # Errors
     /// [`AgentError`].
     pub async fn start(settings: Settings, world: World) -> Result<Self, AgentError> {
-        let name = settings.name.clone();
-        let id = host::node_id(&settings.data_dir, &*world.rng)
-            .map_err(|source| AgentError::DataDir { directory: settings.data_dir.clone(), source })?;
+        let net = &*world.net;
         let http = match &settings.http {
-            Some(at) => Some(bound("--http-addr", at, listen::bind(&*world.net, at).await)?),
+            Some(at) => Some(bound("--http-addr", at, listen::bind(net, at).await)?),
             None => None,
         };
-        let dns = match &settings.dns {
-            Some(at) => Some(bound("--dns-addr", at, DnsPorts::bind(&*world.net, at).await)?),
+        let dns = match &settings.dns.address {
+            Some(at) => Some(bound("--dns-addr", at, DnsPorts::bind(net, at).await)?),
             None => None,
         };
-        let http_address = http.as_ref().and_then(|http| http.address().ok());
-        let dns_address = dns.as_ref().and_then(|dns| dns.address().ok());
+        let grpc = match &settings.grpc {
+            Some(OrOff::On(at)) => Some(bound("--grpc-addr", at, listen::bind(net, at).await)?),
+            Some(OrOff::Off) | None => None,
+        };
+        let is_first_start = !lease::has_node_id(&settings.data_dir);
+        let host = Arc::new(open_host(&settings, &world).await?);
+        let memory = Arc::new(Memory::open(&settings.data_dir, world.clock.clone()));
+        let grpc_address = grpc.as_ref().and_then(|grpc| grpc.address().ok());
 
-        let tls = client_tls(&settings)?;
-        let address = own_address(&settings, &world).await?;
-        let servers = settings.servers.clone();
-        let servers = Arc::new(Servers::new(world.net.clone(), tls, servers, world.rng.bits()));
-        let tokens = Arc::new(Tokens::new(&settings));
-        let calls =
-            Arc::new(AgentCalls { servers: servers.clone(), node: name.clone(), tokens: tokens.clone() });
         let mut tasks = JoinSet::new();
+        tasks.spawn(host.servers.clone().watch());
+        tasks.spawn(lease::keep(host.clone(), settings.lease));
+        let is_registered = first_answer(&host, is_first_start).await?;
+        if is_registered {
+            // A program that starts with the agent finds the services of the files. `sync` repeats what fails.
+            let _ =
+                timeout(FIRST_ANSWER_TIME, sync::round(&host, &host.turn.write().await, Removals::Always))
+                    .await;
+        }
+        tasks.spawn(sync::follow(host.clone()));
+        tasks.spawn(sync::keep(host.clone()));
+        tasks.spawn(reports::keep(host.clone()));
+        tasks.spawn(memory.clone().keep_saved(host.servers.clone()));
+        // Through the port for gRPC, a probe would reach a server with the agent's certificate.
+        let grpc_port = if settings.grpc.is_none() {
+            Some(defaults::GRPC_PORT)
+        } else {
+            grpc_address.map(|at| at.port())
+        };
+        let guard =
+            Guard::new(settings.probe_allow.clone(), grpc_port.filter(|_| settings.identity.is_some()));
+        let prober = Arc::new(NetProber::new(world.net.clone(), guard));
+        tasks.spawn(HostChecks { host: host.clone(), prober, rng: world.rng.clone() }.run());
 
-        let files = DefinitionFiles::open(settings.config_dir.clone())?;
-        let (presence, is_present) = watch::channel(Presence::Unknown);
-        let presence = Arc::new(presence);
-        let lease = Lease {
-            calls: calls.clone(),
-            registration: host::registration(&id, &address, &settings.node_meta, settings.lease),
-            duration: settings.lease,
-            presence: presence.clone(),
-        };
-        tasks.spawn(lease.keep());
-        tasks.spawn(host::keep_definitions(calls.clone(), files.clone(), is_present.clone()));
-        let control =
-            Arc::new(Control { node: name.clone(), servers: servers.clone(), files, tokens, presence });
-        let own_ports = [http_address, dns_address].into_iter().flatten().map(|at| at.port());
-        let guard = Guard::new(settings.probe_allow.clone(), own_ports);
-        let checks = HostChecks {
-            calls,
-            prober: Arc::new(NetProber::new(world.net.clone(), guard)),
-            rng: world.rng.clone(),
-        };
-        let is_registered = first_answer(is_present).await?;
-        tasks.spawn(checks.run());
+        let http_address = http.as_ref().and_then(|http| http.address().ok());
         if let Some(listener) = http {
-            tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(servers, control.clone()))));
+            tasks.spawn(listen::serve(listener, Arc::new(Proxy::new(host.clone(), memory.clone()))));
         }
+        let dns_address = dns.as_ref().and_then(|dns| dns.address().ok());
         if let Some(ports) = dns {
-            let relay = Arc::new(DnsRelay::new(world.net.clone(), settings.dns_servers));
-            tasks.spawn(relay.serve(ports));
+            tasks.spawn(Arc::new(DnsRelay::new(host.clone(), memory.clone(), settings.dns)).serve(ports));
         }
-        Ok(Self { name, http: http_address, dns: dns_address, is_registered, control, _tasks: tasks })
+        let dialer = grpc_dialer(&host.servers.dialer);
+        if let Some(listener) = grpc {
+            tasks.spawn(grpc::serve(listener, host.servers.clone(), dialer));
+        } else if settings.grpc.is_none() {
+            tasks.spawn(grpc::serve_default(host.servers.clone(), dialer, host.node.address.clone()));
+        }
+        Ok(Self {
+            name: settings.name,
+            http: http_address,
+            dns: dns_address,
+            grpc: grpc_address,
+            is_registered,
+            host,
+            memory,
+            leaves_on_stop: settings.leaves_on_stop,
+            tasks: tasks.into(),
+        })
     }
-}
 
-impl Agent {
-    /// Reads the definition files again. If one is wrong, everything stays as it is.
+    /// Reads the definition files again, and begins to apply them. If one is wrong, or the cluster refuses one,
+    /// everything stays as it is. A refusal is logged.
     ///
     /// # Errors
     /// The first error in a file.
     pub fn reload(&self) -> Result<(), DefinitionError> {
-        self.control.files.reload()
+        let definitions = self.host.files.read()?;
+        let host = self.host.clone();
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async move {
+            if let Err(error) = host.apply_definitions(definitions).await {
+                tracing::error!(%error, "the definitions of this host stay as they were");
+            }
+        });
+        Ok(())
     }
 
     /// Waits until an operator has removed the host through the agent.
     pub async fn left(&self) {
-        let mut presence = self.control.presence.subscribe();
         // The sender lives as long as this agent.
-        let _ = presence.wait_for(|now| *now == Presence::Left).await;
+        let _ = self.host.has_left.subscribe().wait_for(|has_left| *has_left).await;
     }
+
+    /// Ends the agent in order. With `--leave-on-stop` it removes its node, and keeps its store for the next start.
+    pub async fn stop(self) {
+        if self.leaves_on_stop && *self.host.presence.borrow() != Presence::Left {
+            let token = self.host.tokens.of_agent().ok().flatten();
+            let reason = match timeout(ANSWER_TIME, self.host.remove_node(token.as_ref())).await {
+                Ok(Ok(answer)) => (!answer.status.is_success()).then(|| answer.text()),
+                Ok(Err(error)) => Some(error.to_string()),
+                Err(_) => Some("no server answers".to_owned()),
+            };
+            if let Some(reason) = reason {
+                tracing::error!(
+                    reason,
+                    "can't remove this host; its services turn critical when its lease ends"
+                );
+            }
+        }
+        self.memory.save().await;
+        // A failure is logged.
+        let _ = self.host.store.flush().await;
+    }
+}
+
+/// Reads the data directory and the definition files.
+async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentError> {
+    let directory = &settings.data_dir;
+    let unusable = |source| AgentError::DataDir { directory: directory.clone(), source };
+    let dialer = Dialer { net: world.net.clone(), tls: client_tls(settings)? };
+    let definitions = settings.files.read_at_start()?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(unusable)?;
+    // The files come first: a directory with nothing but an id counts as one of release 0.4.0.
+    match settings.files.accept(&definitions) {
+        Err(error) if !lease::has_node_id(directory) => return Err(unusable(error)),
+        Err(error) => tracing::error!(%error, "can't keep the last good form of the definition files"),
+        Ok(()) => {}
+    }
+    let id = lease::node_id(directory, &*world.rng).map_err(unusable)?;
+    let servers = Servers::new(dialer, settings.name.clone(), settings.servers.clone(), directory);
+    let node = NodeDefinition {
+        id: id.into(),
+        address: own_address(settings, &servers.addresses(), world).await?.into(),
+        meta: settings
+            .node_meta
+            .iter()
+            .map(|(key, value)| (key.as_str().into(), value.as_str().into()))
+            .collect(),
+        tagged_addresses: std::collections::BTreeMap::new(),
+    };
+    let store = Store::open(directory);
+    store.change(|stored| stored.offers.apply_files(&control::file_offers(&definitions)));
+    Ok(Host {
+        name: settings.name.clone(),
+        node,
+        servers: servers.into(),
+        tokens: Tokens::new(settings),
+        store,
+        presence: watch::Sender::new(Presence::Unknown),
+        node_is_lost: tokio::sync::Notify::new(),
+        leaving: tokio::sync::Mutex::default(),
+        catalog: watch::Sender::default(),
+        has_left: watch::Sender::default(),
+        files: settings.files.clone(),
+        definitions: watch::Sender::new(definitions.into()),
+        findings: reports::Findings::default(),
+        pauses: parking_lot::Mutex::default(),
+        turn: tokio::sync::RwLock::default(),
+    })
 }
 
 fn bound<T>(option: &'static str, at: &HostPort, bound: io::Result<T>) -> Result<T, AgentError> {
     bound.map_err(|source| AgentError::Listen { option, address: at.clone(), source })
 }
 
-/// Waits until a server has registered the host. Returns false if none answers in time.
-async fn first_answer(mut presence: watch::Receiver<Presence>) -> Result<bool, AgentError> {
-    let answered = timeout(FIRST_ANSWER_TIME, presence.wait_for(|now| *now != Presence::Unknown)).await;
-    match answered {
-        Ok(Ok(now)) => match &*now {
-            Presence::Refused(reason) => Err(AgentError::Refused(reason.clone())),
-            Presence::Registered | Presence::Unknown | Presence::Left => Ok(true),
-        },
-        Ok(Err(_)) | Err(_) => Ok(false),
+/// Waits until a server has registered the host. Returns false if none does in time.
+///
+/// A refusal ends only a first start, at which somebody reads the error. Later the host's programs depend on the
+/// agent, and an agent without a token waits for one.
+async fn first_answer(host: &Host, is_first_start: bool) -> Result<bool, AgentError> {
+    let mut presence = host.presence.subscribe();
+    let all_lost = async {
+        while !host.servers.are_lost() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        _ = timeout(FIRST_ANSWER_TIME, presence.wait_for(|now| *now != Presence::Unknown)) => {}
+        // The host's programs wait for the kept answers.
+        () = all_lost, if !is_first_start => {}
+    }
+    let has_token = !matches!(host.tokens.of_agent(), Ok(None));
+    match &*host.presence.borrow() {
+        Presence::Refused { status, reason }
+            if is_first_start && (has_token || *status != StatusCode::FORBIDDEN) =>
+        {
+            Err(AgentError::Refused(reason.clone()))
+        }
+        presence => Ok(presence.is_registered()),
     }
 }
 
@@ -218,17 +347,36 @@ fn client_tls(settings: &Settings) -> Result<Option<Arc<ClientConfig>>, AgentErr
         Some(file) => PemFile::new("--tls-ca", file).authorities()?,
         None => Arc::new(SystemRoots::load().usable),
     };
-    Ok(Some(connector::trusting(roots)))
+    Ok(Some(match &settings.identity {
+        Some((certificate, key)) => {
+            let files = (PemFile::new("--client-cert", certificate), PemFile::new("--client-key", key));
+            connector::identifying(roots, files.0, files.1)?
+        }
+        None => connector::trusting(roots),
+    }))
+}
+
+/// The same connections for gRPC, whose TLS must announce HTTP/2.
+fn grpc_dialer(dialer: &Dialer) -> Dialer {
+    let tls = dialer.tls.as_deref().cloned().map(|mut tls| {
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        Arc::new(tls)
+    });
+    Dialer { net: dialer.net.clone(), tls }
 }
 
 /// Address of this host for the clients of its services.
-async fn own_address(settings: &Settings, world: &World) -> Result<String, AgentError> {
+async fn own_address(
+    settings: &Settings,
+    servers: &[ServerAddress],
+    world: &World,
+) -> Result<String, AgentError> {
     if let Some(address) = &settings.advertise {
         return Ok(address.clone());
     }
     let mut found = Vec::new();
-    for ServerAddress { at, .. } in &settings.servers {
+    for ServerAddress { at, .. } in settings.servers.iter().chain(servers) {
         found.extend(world.net.resolve(&at.host, at.port).await.unwrap_or_default());
     }
-    host::own_address(&found).ok_or(AgentError::NoAddress)
+    lease::own_address(&found).ok_or(AgentError::NoAddress)
 }

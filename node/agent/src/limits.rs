@@ -25,3 +25,13 @@ pub const AGENT_DNS_QUESTIONS_MAX: usize = 128;
 /// Bytes of the DNS questions and responses that a host agent keeps for the time when no server can be
 /// reached.
 pub const AGENT_DNS_KEPT_BYTES_MAX: usize = 1 << 20;
+/// Members of the cluster that a host agent uses.
+pub const AGENT_SERVERS_MAX: usize = 64;
+/// Connections that a host agent passes through to the gRPC ports of the servers.
+pub const AGENT_GRPC_CONNECTIONS_MAX: usize = 1_024;
+/// Bytes of a host agent's store above which it takes no further registration.
+pub const AGENT_STORE_BYTES_MAX: usize = 32 << 20;
+/// Removed services and checks that a host agent remembers, so that a restore doesn't bring them back.
+pub const AGENT_RETIRED_MAX: usize = 2_048;
+/// Rights of tokens that a host agent remembers for the time when no server can be reached.
+pub const AGENT_KNOWN_RIGHTS_MAX: usize = 2_048;

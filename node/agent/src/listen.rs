@@ -1,6 +1,6 @@
 //! Accepts the connections of the host's programs.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -28,26 +28,34 @@ pub(super) async fn bind(net: &dyn Net, at: &HostPort) -> io::Result<Arc<dyn Lis
     net.listen(*address.ok_or(io::ErrorKind::NotFound)?).await
 }
 
+/// Waits for a connection for which there is room beside those in `open`.
+pub(super) async fn accept(
+    listener: &dyn Listener,
+    open: &mut JoinSet<()>,
+    open_max: usize,
+) -> (Box<dyn Stream>, SocketAddr) {
+    loop {
+        tokio::select! {
+            Some(_) = open.join_next() => {}
+            accepted = listener.accept() => match accepted {
+                Ok(accepted) if open.len() < open_max => return accepted,
+                // Closed at once, so that the client notices.
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "can't accept a connection");
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                }
+            },
+        }
+    }
+}
+
 /// Answers requests until it is dropped.
 pub(super) async fn serve(listener: Arc<dyn Listener>, proxy: Arc<Proxy>) {
     let unsent = Arc::new(UnsentResponses::new(AGENT_UNSENT_BYTES_MAX));
     let mut connections = JoinSet::new();
     loop {
-        let (stream, peer) = tokio::select! {
-            Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "can't accept a connection");
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                }
-            },
-        };
-        if connections.len() >= defaults::CONNECTIONS_MAX {
-            // Closed at once, so that the client notices.
-            continue;
-        }
+        let (stream, peer) = accept(&*listener, &mut connections, defaults::CONNECTIONS_MAX).await;
         let proxy = proxy.clone();
         let unsent = unsent.clone();
         connections.spawn(async move {
@@ -75,5 +83,25 @@ async fn connection(stream: Box<dyn Stream>, proxy: Arc<Proxy>, backlog: Arc<Bac
     if let Err(error) = connection.await {
         // Clients often disconnect during a request.
         tracing::debug!(%error, "a connection ended");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_replica::world::net::OsNet;
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+    use crate::limits::AGENT_GRPC_CONNECTIONS_MAX;
+
+    #[tokio::test]
+    async fn a_connection_beyond_the_limit_is_closed() {
+        let listener = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let mut open: JoinSet<()> = (0..AGENT_GRPC_CONNECTIONS_MAX).map(|_| std::future::pending()).collect();
+        let mut client = OsNet.connect(listener.address().unwrap()).await.unwrap();
+        tokio::select! {
+            _ = accept(&*listener, &mut open, AGENT_GRPC_CONNECTIONS_MAX) => panic!("there is no room"),
+            read = client.read_u8() => assert!(read.is_err()),
+        }
     }
 }

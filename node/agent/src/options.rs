@@ -1,34 +1,40 @@
 //! Options of `spine agent`, made into checked [`Settings`].
 
-use std::{fmt, io, path::PathBuf, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, str::FromStr, time::Duration};
 
+use clap::builder::BoolishValueParser;
 use spine_core::NodeName;
-use spine_server::config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults};
+use spine_server::{
+    config::{HostPort, Listen, LogFormat, LogLevel, OrOff, Secret, Span, defaults},
+    definitions::{ClientSettings, DefinitionFiles, FileOptions},
+};
 
+use super::{
+    lease,
+    servers::{ServerAddress, with_port},
+    tokens::{Token, TokenKind},
+};
 use crate::limits::{AGENT_LEASE_MAX, AGENT_LEASE_MIN};
 
 /// Port on which today's programs look for the DNS of Consul's agent.
-const DNS_PORT: u16 = 8600;
+pub(super) const DNS_PORT: u16 = 8600;
+/// Port of a recursor that names none.
+const RECURSOR_PORT: u16 = 53;
 /// Default time to live of the host's lease. An agent may be restarted within this time.
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Options of the agent on a host.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// HTTP addresses of the servers. The port is 8500 unless one is given, and `https://` stands for TLS
-    #[arg(
-        long,
-        env = "SPINE_AGENT_JOIN",
-        required = true,
-        value_name = "HOST[:PORT],…",
-        value_delimiter = ','
-    )]
+    /// HTTP addresses of the servers. The port is 8500 unless one is given, and `https://` stands for TLS. The
+    /// agent learns the other servers from these [default: retry_join of the files in --config-dir]
+    #[arg(long, env = "SPINE_AGENT_JOIN", value_name = "HOST[:PORT],…", value_delimiter = ',')]
     join: Vec<ServerAddress>,
     /// Name of this host's node in the catalog [default: the machine's host name]
     #[arg(long, env = "SPINE_NAME", value_name = "NAME")]
     name: Option<String>,
-    /// Directory for the id of this host's node, the only data on disk [default: /var/lib/spine-agent for
-    /// root, else ~/.local/state/spine-agent]
+    /// Directory for the id of this host's node, and for its services with their tokens [default:
+    /// /var/lib/spine-agent for root, else ~/.local/state/spine-agent]
     #[arg(long, env = "SPINE_AGENT_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Address for Consul's HTTP API [default: 127.0.0.1:8500]
@@ -37,13 +43,32 @@ pub struct Options {
     /// Address for DNS [default: 127.0.0.1:8600]
     #[arg(long, env = "SPINE_DNS_ADDR", value_name = "HOST:PORT|off")]
     dns_addr: Option<Listen>,
-    /// DNS addresses of the servers [default: the hosts of --join with port 8600]
+    /// Address at which the native API and xDS pass through to a server [default: 127.0.0.1:8502 if HTTP has
+    /// port 8500, unless a server on this machine has that port]
+    #[arg(long, env = "SPINE_AGENT_GRPC_ADDR", value_name = "HOST:PORT|off")]
+    grpc_addr: Option<Listen>,
+    /// DNS servers for names outside of --dns-domain [default: those of the servers]
+    #[arg(long, env = "SPINE_AGENT_RECURSORS", value_name = "HOST[:PORT],…", value_delimiter = ',')]
+    recursors: Vec<String>,
+    /// Domains of the cluster, which never go to --recursors [default: consul]
+    #[arg(long, env = "SPINE_AGENT_DNS_DOMAIN", value_name = "DOMAIN,…", value_delimiter = ',')]
+    dns_domain: Vec<String>,
+    /// DNS ports of the servers, which are then asked directly [default: questions use the connections of HTTP]
     #[arg(long, env = "SPINE_AGENT_DNS_SERVERS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     dns_servers: Option<Vec<HostPort>>,
     /// Directory with definitions of this host's services and checks, as Consul's agents read them: files in
     /// JSON and HCL. They are read again at SIGHUP [default: none]
     #[arg(long, env = "SPINE_AGENT_CONFIG_DIR", value_name = "DIR")]
     config_dir: Option<PathBuf>,
+    /// Read all definition files strictly, also those that release 0.4.0 read in this data directory
+    #[arg(long, env = "SPINE_STRICT_DEFINITIONS", value_parser = BoolishValueParser::new())]
+    strict_definitions: bool,
+    /// Run the script checks of definition files, as the agent's user
+    #[arg(long, env = "SPINE_ENABLE_LOCAL_SCRIPT_CHECKS", value_parser = BoolishValueParser::new())]
+    enable_local_script_checks: bool,
+    /// Remove this host from the catalog when the agent is stopped
+    #[arg(long, env = "SPINE_LEAVE_ON_STOP", value_parser = BoolishValueParser::new())]
+    leave_on_stop: bool,
     /// Address of this host for the clients of its services [default: the one from which it reaches the
     /// servers]
     #[arg(long, env = "SPINE_ADVERTISE_ADDR", value_name = "HOST")]
@@ -55,20 +80,29 @@ pub struct Options {
     /// [default: 30s]
     #[arg(long, env = "SPINE_AGENT_LEASE", value_name = "TIME")]
     lease: Option<Span>,
-    /// Credential of the agent itself. It needs `node:write` for this host's node, and `service:read` for its
-    /// services
+    /// Credential of the agent itself. It needs `node:write` for this host's node
     #[arg(long, env = "SPINE_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// File that holds this credential. It is read again for each call
     #[arg(long, env = "SPINE_TOKEN_FILE", value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
-    /// Credential for the HTTP requests of programs that send none. Every program of this host then has its
+    /// File with a credential for the services of definition files that have no token, and for services whose
+    /// own token has ended
+    #[arg(long, env = "SPINE_AGENT_REGISTRATION_TOKEN_FILE", value_name = "FILE")]
+    registration_token_file: Option<PathBuf>,
+    /// Credential for DNS, and for the HTTP requests of programs that send none. Every program of this host then has its
     /// rights
     #[arg(long, env = "SPINE_AGENT_DEFAULT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     default_token: Option<Secret>,
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]
     #[arg(long, alias = "ca-file", env = "SPINE_CA_FILE", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
+    /// File with a certificate that the servers may ask for
+    #[arg(long, env = "SPINE_CLIENT_CERT", value_name = "FILE", requires = "client_key")]
+    client_cert: Option<PathBuf>,
+    /// File with the private key of that certificate
+    #[arg(long, env = "SPINE_CLIENT_KEY", value_name = "FILE", requires = "client_cert")]
+    client_key: Option<PathBuf>,
     /// Networks that health probes may reach. Link-local addresses and cloud metadata services are always
     /// denied [default: all others]
     #[arg(long, env = "SPINE_PROBE_ALLOW", value_name = "CIDR,…", value_delimiter = ',')]
@@ -88,60 +122,57 @@ pub struct Settings {
     pub(super) servers: Vec<ServerAddress>,
     /// Name of the host's node.
     pub name: NodeName,
-    /// Directory for the node's id.
+    /// Directory for the node's id and the store.
     pub(super) data_dir: PathBuf,
     /// Address for Consul's HTTP API.
     pub(super) http: Option<HostPort>,
-    /// Address for DNS.
-    pub(super) dns: Option<HostPort>,
-    /// DNS addresses of the servers.
-    pub(super) dns_servers: Vec<HostPort>,
-    /// Directory with definitions of services and checks.
-    pub(super) config_dir: Option<PathBuf>,
+    /// Address for gRPC. `None`: the default, if it is free.
+    pub(super) grpc: Option<Listen>,
+    pub(super) dns: DnsSettings,
+    pub(super) files: DefinitionFiles,
     /// Address of the host. `None`: the one from which it reaches the servers.
     pub(super) advertise: Option<String>,
     /// Metadata of the host's node.
-    pub(super) node_meta: Vec<NodeMeta>,
+    pub(super) node_meta: BTreeMap<String, String>,
     /// Time to live of the host's lease.
     pub(super) lease: Duration,
-    /// Credential of the agent itself.
-    pub(super) credential: AgentCredential,
-    /// Credential for programs that send none.
-    pub(super) default_token: Option<Secret>,
+    pub(super) leaves_on_stop: bool,
+    pub(super) credentials: BTreeMap<TokenKind, AgentCredential>,
+    /// Files with the agent's certificate and its key.
+    pub(super) identity: Option<(PathBuf, PathBuf)>,
     /// File with the CAs of the servers.
     pub(super) tls_ca: Option<PathBuf>,
     /// Networks that probes may reach.
     pub(super) probe_allow: Option<Vec<ipnet::IpNet>>,
 }
 
-/// Credential of the agent itself.
-#[derive(Clone, Default)]
+/// Settings of DNS.
+#[derive(Clone, Debug)]
+pub(super) struct DnsSettings {
+    pub(super) address: Option<HostPort>,
+    /// DNS ports of the servers, if the options name them.
+    pub(super) servers: Option<Vec<HostPort>>,
+    pub(super) recursors: Vec<HostPort>,
+    pub(super) domains: Vec<String>,
+}
+
+/// Credential from the options.
+#[derive(Clone, Debug)]
 pub(super) enum AgentCredential {
-    #[default]
-    None,
-    Token(String),
+    Token(Token),
     /// File with the token. It is read for each call, so that it can be replaced.
     File(PathBuf),
 }
 
 impl AgentCredential {
     /// Reads the token.
-    pub(super) fn token(&self) -> io::Result<Option<String>> {
+    pub(super) fn token(&self) -> io::Result<Token> {
         match self {
-            Self::None => Ok(None),
-            Self::Token(token) => Ok(Some(token.clone())),
-            Self::File(path) => Ok(Some(std::fs::read_to_string(path)?.trim().to_owned())),
+            Self::Token(token) => Ok(token.clone()),
+            Self::File(path) => {
+                Ok(std::fs::read_to_string(path)?.trim_start_matches('\u{feff}').trim().into())
+            }
         }
-    }
-}
-
-impl fmt::Debug for AgentCredential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::None => "none",
-            Self::Token(_) => "a token",
-            Self::File(_) => "a file with a token",
-        })
     }
 }
 
@@ -164,43 +195,89 @@ impl Options {
     /// # Errors
     /// The first invalid value.
     pub fn resolve(self) -> Result<Settings, InvalidOption> {
-        let machine = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let name = self.name.unwrap_or_else(machine);
-        let name = NodeName::parse(&name).map_err(|error| invalid("--name", error.to_string()))?;
         let lease = self.lease.map_or(LEASE_DEFAULT, |Span(lease)| lease);
         if !(AGENT_LEASE_MIN..=AGENT_LEASE_MAX).contains(&lease) {
             let problem = format!("{lease:?} is not between {AGENT_LEASE_MIN:?} and {AGENT_LEASE_MAX:?}");
             return Err(invalid("--lease", problem));
         }
-        let dns_of = |server: &ServerAddress| HostPort::new(&server.at.host, DNS_PORT);
-        let dns_servers = self.dns_servers;
+        let data_dir = self.data_dir.clone().map_or_else(default_directory, Ok)?;
+        let files = DefinitionFiles::new(FileOptions {
+            directory: self.config_dir.clone(),
+            is_from_0_4: lease::has_node_id(&data_dir),
+            data_dir: data_dir.clone(),
+            is_strict: self.strict_definitions,
+            scripts: self.enable_local_script_checks.then_some(lease),
+        });
+        // The start reports an error of the files.
+        let of_files = files.read_at_start().map(|definitions| definitions.settings).unwrap_or_default();
+        let credentials = self.credentials(&of_files);
+        let machine = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let name = self.name.or(of_files.node_name).unwrap_or_else(machine);
         let listen = |given: Option<Listen>, port| {
             let default = OrOff::On(HostPort::new(defaults::BIND_HOST, port));
             given.unwrap_or(default).on()
         };
+        let or = |given: Vec<String>, otherwise| if given.is_empty() { otherwise } else { given };
+        let recursors = or(self.recursors, of_files.recursors);
+        let recursors = recursors.iter().map(|text| with_port(text, RECURSOR_PORT));
+        let domains = or(self.dns_domain, of_files.domains);
+        let mut node_meta = of_files.node_meta;
+        node_meta.extend(self.node_meta.into_iter().map(|entry| (entry.key, entry.value)));
+        let http = listen(self.http_addr, defaults::HTTP_PORT);
+        // An agent on another port than Consul's shares its machine with others.
+        let is_usual = http.as_ref().is_some_and(|at| at.port == defaults::HTTP_PORT);
         Ok(Settings {
-            name,
-            data_dir: match self.data_dir {
-                Some(directory) => directory,
-                None => default_directory()?,
+            servers: servers(self.join, &of_files.retry_join)?,
+            name: NodeName::parse(&name).map_err(|error| invalid("--name", error.to_string()))?,
+            data_dir,
+            http,
+            grpc: self.grpc_addr.or((!is_usual).then_some(OrOff::Off)),
+            dns: DnsSettings {
+                address: listen(self.dns_addr, DNS_PORT),
+                servers: self.dns_servers,
+                recursors: recursors
+                    .collect::<Result<_, _>>()
+                    .map_err(|text| invalid("--recursors", text))?,
+                domains: or(domains, vec!["consul".to_owned()]),
             },
-            http: listen(self.http_addr, defaults::HTTP_PORT),
-            dns: listen(self.dns_addr, DNS_PORT),
-            dns_servers: dns_servers.unwrap_or_else(|| self.join.iter().map(dns_of).collect()),
-            servers: self.join,
-            config_dir: self.config_dir,
-            advertise: self.advertise_addr,
-            node_meta: self.node_meta,
+            files,
+            advertise: self.advertise_addr.or(of_files.advertise_addr),
+            node_meta,
             lease,
-            credential: match (self.token, self.token_file) {
-                (Some(token), _) => AgentCredential::Token(token),
-                (None, Some(file)) => AgentCredential::File(file),
-                (None, None) => AgentCredential::None,
-            },
-            default_token: self.default_token,
+            leaves_on_stop: self.leave_on_stop,
+            credentials,
+            identity: self.client_cert.zip(self.client_key),
             tls_ca: self.tls_ca,
             probe_allow: self.probe_allow,
         })
+    }
+
+    fn credentials(&self, of_files: &ClientSettings) -> BTreeMap<TokenKind, AgentCredential> {
+        let secret =
+            |secret: &Option<Secret>| secret.as_ref().map(|it| AgentCredential::Token(it.expose().into()));
+        let file = |file: &Option<PathBuf>| file.clone().map(AgentCredential::File);
+        let own = self.token.as_deref().map(|token| AgentCredential::Token(token.into()));
+        let by_kind = [
+            (TokenKind::Agent, own.or(file(&self.token_file)).or(secret(&of_files.agent_token))),
+            (TokenKind::Default, secret(&self.default_token).or(secret(&of_files.default_token))),
+            (
+                TokenKind::Registrations,
+                file(&self.registration_token_file).or(secret(&of_files.registration_token)),
+            ),
+        ];
+        by_kind.into_iter().filter_map(|(kind, credential)| Some((kind, credential?))).collect()
+    }
+}
+
+fn servers(join: Vec<ServerAddress>, retry_join: &[String]) -> Result<Vec<ServerAddress>, InvalidOption> {
+    match (join.is_empty(), retry_join) {
+        (false, _) => Ok(join),
+        (true, []) => {
+            Err(invalid("--join", "name at least one server, here or in retry_join of --config-dir"))
+        }
+        (true, hosts) => {
+            hosts.iter().map(|host| host.parse().map_err(|text| invalid("retry_join", text))).collect()
+        }
     }
 }
 
@@ -212,45 +289,6 @@ fn default_directory() -> Result<PathBuf, InvalidOption> {
     let home =
         home.ok_or_else(|| invalid("--data-dir", "this user has no home directory; name a directory"))?;
     Ok(home.join(".local/state/spine-agent"))
-}
-
-/// HTTP address of a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ServerAddress {
-    /// True if the connection uses TLS.
-    pub(super) tls: bool,
-    pub(super) at: HostPort,
-}
-
-impl FromStr for ServerAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let text = text.trim().trim_end_matches('/');
-        let (tls, rest) = match text.split_once("://") {
-            Some(("https", rest)) => (true, rest),
-            Some(("http", rest)) => (false, rest),
-            Some((scheme, _)) => return Err(format!("servers speak http and https, not {scheme}")),
-            None => (false, text),
-        };
-        let has_port =
-            rest.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
-        let port = defaults::HTTP_PORT;
-        let full = match rest {
-            _ if has_port => rest.to_owned(),
-            _ if rest.contains(':') && !rest.starts_with('[') => format!("[{rest}]:{port}"),
-            _ => format!("{rest}:{port}"),
-        };
-        let at = full.parse().map_err(|_| format!("{text:?} is not HOST or HOST:PORT"))?;
-        Ok(Self { tls, at })
-    }
-}
-
-impl fmt::Display for ServerAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.tls { "https://" } else { "" };
-        write!(f, "{scheme}{}", self.at)
-    }
 }
 
 /// Entry of a node's metadata.
@@ -270,40 +308,42 @@ impl FromStr for NodeMeta {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use clap::{Args, Command, FromArgMatches};
 
     use super::*;
     use crate::limits::{AGENT_LEASE_MAX, AGENT_LEASE_MIN};
 
-    fn server(text: &str) -> Option<String> {
-        text.parse::<ServerAddress>().ok().map(|server| server.to_string())
-    }
-
-    #[test]
-    fn a_server_is_a_host_with_or_without_scheme_and_port() {
-        let cases = [
-            ("s1", "s1:8500"),
-            ("10.0.0.1:80", "10.0.0.1:80"),
-            ("http://s1", "s1:8500"),
-            ("https://s1:8501/", "https://s1:8501"),
-            ("fd00::1", "[fd00::1]:8500"),
-            ("[fd00::1]", "[fd00::1]:8500"),
-            ("[fd00::1]:80", "[fd00::1]:80"),
-        ];
-        for (given, shown) in cases {
-            assert_eq!(server(given).as_deref(), Some(shown), "{given}");
-        }
-        for wrong in ["", "s1:http", "ftp://s1", "s1/v1", "https://"] {
-            assert_eq!(server(wrong), None, "{wrong}");
-        }
+    pub(crate) fn parse(line: &[&str]) -> Result<Settings, String> {
+        let matches =
+            Options::augment_args(Command::new("agent").no_binary_name(true)).get_matches_from(line);
+        let options = Options::from_arg_matches(&matches).unwrap();
+        options.resolve().map_err(|error| error.to_string())
     }
 
     fn resolve(more: &[&str]) -> Result<Settings, String> {
-        let line = ["agent", "--join", "s1,s2:80", "--data-dir", "data", "--name", "web7"];
-        let matches = Options::augment_args(Command::new("agent")).get_matches_from(line.iter().chain(more));
-        let options = Options::from_arg_matches(&matches).unwrap();
-        options.resolve().map_err(|error| error.to_string())
+        parse(&[&["--join", "s1,s2:80", "--data-dir", "data", "--name", "web7"], more].concat())
+    }
+
+    #[test]
+    fn settings_of_a_consul_file_count_unless_an_option_says_otherwise() {
+        let place = tempfile::tempdir().unwrap();
+        let text = r#"
+            node_name = "edge-4"
+            retry_join = ["10.0.0.1:8301"]
+            node_meta { rack = "r12" row = "a" }
+            recursors = ["10.0.0.53"]
+        "#;
+        std::fs::write(place.path().join("consul.hcl"), text).unwrap();
+        let files = ["--data-dir", "data", "--config-dir", place.path().to_str().unwrap()];
+        let shown = |more: &[&str]| {
+            let Settings { name, servers, node_meta, dns, .. } = parse(&[&files, more].concat()).unwrap();
+            format!("{name} {} {node_meta:?} {}", servers[0], dns.recursors[0])
+        };
+        assert_eq!(shown(&[]), r#"edge-4 10.0.0.1:8500 {"rack": "r12", "row": "a"} 10.0.0.53:53"#);
+        let options = ["--name", "web7", "--join", "s1", "--node-meta", "row=b", "--recursors", "::1"];
+        assert_eq!(shown(&options), r#"web7 s1:8500 {"rack": "r12", "row": "b"} [::1]:53"#);
+        assert!(parse(&files[..2]).unwrap_err().starts_with("--join: name at least one server"));
     }
 
     #[test]
@@ -311,9 +351,7 @@ mod tests {
         let settings = resolve(&[]).unwrap();
         let shown = |at: &HostPort| at.to_string();
         assert_eq!(settings.http.as_ref().map(shown).as_deref(), Some("127.0.0.1:8500"));
-        assert_eq!(settings.dns.as_ref().map(shown).as_deref(), Some("127.0.0.1:8600"));
-        let dns_servers: Vec<_> = settings.dns_servers.iter().map(shown).collect();
-        assert_eq!(dns_servers, ["s1:8600", "s2:8600"]);
+        assert_eq!(settings.dns.address.as_ref().map(shown).as_deref(), Some("127.0.0.1:8600"));
         assert!(resolve(&["--http-addr", "off"]).unwrap().http.is_none());
     }
 

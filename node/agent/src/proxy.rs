@@ -2,11 +2,12 @@
 //!
 //! - Clients that wait for the same change share one request to a server.
 //! - While no server can be reached, or there is no leader, reads get the last response, with its age.
-//! - Only a server answers writes. If its response is lost, the client is told that the outcome is unknown.
+//! - Changes of the host's services go through `programs`. Only a server answers other writes. If its response
+//!   is lost, the client is told that the outcome is unknown.
 //! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and
 //!   gets no default token.
 
-use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::HashMap, pin::Pin, sync::Arc};
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -17,26 +18,23 @@ use http::{
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
-use spine_consul::{AGENT_TOKEN, HOST, PROBE};
+use spine_consul::{AGENT_TOKEN, HOST, PROBE, offer::HostWrite};
 use spine_replica::probe::USER_AGENT;
 use spine_server::limits::BODY_PAUSE_MAX;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
-    kept::{KeptAnswers, index_of},
-    local::{self, Control},
+    control,
+    host::{ANSWER_TIME, Host, RETRY_DELAY},
+    kept::index_of,
+    memory::Memory,
+    programs::ProgramWrite,
     read::{Question, Read},
-    servers::{Answer, NoAnswer, ServerRequest, Servers},
-    tokens::TokenKind,
+    servers::{Answer, Lane, NoAnswer, ServerRequest, X_CONSUL_TOKEN},
+    tokens::{Token, TokenKind},
 };
-use crate::limits::{AGENT_KEPT_BYTES_MAX, AGENT_REQUEST_BYTES_MAX};
+use crate::limits::AGENT_REQUEST_BYTES_MAX;
 
-/// Pause before the servers are asked again for a client that waits.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Timeout of a forwarded write: the server's deadline plus 1 s for the network.
-const WRITE_TIME: Duration = Duration::from_secs(6);
-
-const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 const X_SPINE_OUTCOME: HeaderName = HeaderName::from_static("x-spine-outcome");
 /// Headers of one connection, which aren't passed on. The body's length is set anew.
 const OF_CONNECTION: [HeaderName; 8] = [
@@ -55,24 +53,15 @@ type Answering = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// Requests of clients on their way to the servers.
 pub(super) struct Proxy {
-    servers: Arc<Servers>,
-    host: HeaderValue,
-    control: Arc<Control>,
-    kept: Mutex<KeptAnswers>,
+    host: Arc<Host>,
+    memory: Arc<Memory>,
     /// Requests for which clients wait, by question and target. Each ends when its last client leaves.
     shared: Mutex<HashMap<(Question, String), WeakShared<Answering>>>,
 }
 
 impl Proxy {
-    pub(super) fn new(servers: Arc<Servers>, control: Arc<Control>) -> Self {
-        let host = HeaderValue::from_str(control.node.as_str());
-        Self {
-            servers,
-            host: host.unwrap_or(HeaderValue::from_static("")),
-            control,
-            kept: Mutex::new(KeptAnswers::new(AGENT_KEPT_BYTES_MAX)),
-            shared: Mutex::default(),
-        }
+    pub(super) fn new(host: Arc<Host>, memory: Arc<Memory>) -> Self {
+        Self { host, memory, shared: Mutex::default() }
     }
 
     /// Answers a request.
@@ -84,15 +73,15 @@ impl Proxy {
             let text = "Permission denied: a health check may only read from an agent";
             return refusal(StatusCode::FORBIDDEN, text);
         }
-        let local = local::call(&parts);
+        let local = control::call(&parts);
         if local.is_none() {
             if parts.method == Method::GET && !is_streamed(&parts) {
-                let read = Read::of(&parts.uri, &parts.headers);
-                let headers = self.headers(&parts);
-                return response(self.read(read, headers).await);
+                return self.get(&parts).await;
             }
+            // The agent must see every change of its host, also one that comes in chunks.
             let size = body.size_hint().exact();
-            if is_streamed(&parts) || size.is_none_or(|size| size > AGENT_REQUEST_BYTES_MAX as u64) {
+            let is_long = size.map_or(!acts_on_node(&parts), |size| size > AGENT_REQUEST_BYTES_MAX as u64);
+            if is_streamed(&parts) || is_long {
                 return self.stream(&parts, body).await;
             }
         }
@@ -101,19 +90,50 @@ impl Proxy {
             Ok(Ok(body)) => body.to_bytes(),
             Ok(Err(_)) | Err(_) => return refusal(StatusCode::BAD_REQUEST, "Request body could not be read"),
         };
+        let token = Token::of(&parts.uri, &parts.headers);
         if let Some(call) = local {
-            return self.control.answer(call, self.headers(&parts), &body).await;
+            return self.host.clone().control(call, token, body).await;
+        }
+        let datacenter = self.host.store.get().rights.datacenter.clone();
+        let write = HostWrite::decode(&parts.method, &parts.uri, &body, datacenter.as_deref());
+        let request = self.request(&parts, body);
+        match write {
+            Ok(Some(write)) => return self.host.clone().write(ProgramWrite { write, token, request }).await,
+            Err(invalid) if self.host.servers.are_lost() => return refusal(invalid.status, &invalid.text),
+            // A newer server may accept what this agent doesn't understand.
+            Ok(None) | Err(_) => {}
         }
         if acts_on_node(&parts) {
-            self.control.await_presence().await;
+            self.host.await_presence().await;
         }
-        response(self.servers.send(&self.request(&parts, body)).await)
+        response(self.host.servers.send(&request).await)
+    }
+
+    async fn get(self: Arc<Self>, parts: &Parts) -> Response<Body> {
+        let is_about_host = super::offline::is_about_host(parts);
+        let host = self.host.clone();
+        if is_about_host
+            && host.servers.are_lost()
+            && let Some(response) = host.answer_offline(parts).await
+        {
+            return response;
+        }
+        let headers = self.headers(parts);
+        let outcome = self.read(Read::of(&parts.uri, &parts.headers), headers).await;
+        let is_from_server = outcome.as_ref().is_ok_and(|answer| !answer.headers.contains_key(header::AGE));
+        if is_about_host
+            && !is_from_server
+            && let Some(response) = host.answer_offline(parts).await
+        {
+            return response;
+        }
+        response(outcome)
     }
 
     fn add_default_token(&self, request: &mut Parts) {
-        if let Some(token) = self.control.tokens.get(TokenKind::Default)
-            && spine_consul::credential_of(&request.uri, &request.headers).is_none()
-            && let Ok(token) = HeaderValue::try_from(token)
+        if let Some(token) = self.host.tokens.get(TokenKind::Default)
+            && Token::of(&request.uri, &request.headers).is_none()
+            && let Some(token) = token.header()
         {
             request.headers.insert(X_CONSUL_TOKEN, token);
         }
@@ -150,18 +170,20 @@ impl Proxy {
             headers,
             body: Bytes::new(),
             within: read.answered_within(),
+            lane: Lane::Programs,
+            is_repeatable: true,
         };
         loop {
-            let asks = !self.servers.are_lost() || self.last_answer(&read).is_none();
+            let asks = !self.host.servers.are_lost() || self.last_answer(&read).is_none();
             let failure = if asks {
-                let outcome = self.servers.send(&request).await;
+                let outcome = self.host.servers.send(&request).await;
                 if let Ok(answer) = &outcome
                     && !answer.has_no_leader()
                 {
                     if answer.status == StatusCode::FORBIDDEN {
-                        self.kept.lock().forget_refused(&read.question, answer);
+                        self.memory.forget_refused(&read.question, answer);
                     } else if read.may_be_old {
-                        self.kept.lock().keep(&read.question, answer, Instant::now());
+                        self.memory.keep_answer(&read.question, answer);
                     }
                     return outcome;
                 }
@@ -185,12 +207,12 @@ impl Proxy {
         if !read.may_be_old {
             return None;
         }
-        self.kept.lock().find(&read.question, Instant::now())
+        self.memory.answer(&read.question)
     }
 
     /// Passes on a request and its response in pieces.
     async fn stream(&self, parts: &Parts, body: Incoming) -> Response<Body> {
-        match self.servers.stream(&self.request(parts, Bytes::new()), Body::new(body)).await {
+        match self.host.servers.stream(&self.request(parts, Bytes::new()), Body::new(body)).await {
             Ok(answer) => {
                 let (mut parts, body) = answer.into_parts();
                 remove_all(&mut parts.headers, &OF_CONNECTION);
@@ -206,7 +228,9 @@ impl Proxy {
             target: Read::of(&parts.uri, &parts.headers).target,
             headers: self.headers(parts),
             body,
-            within: WRITE_TIME,
+            within: ANSWER_TIME,
+            lane: Lane::Programs,
+            is_repeatable: parts.method.is_safe(),
         }
     }
 
@@ -220,15 +244,13 @@ impl Proxy {
             &mut headers,
             &[header::ACCEPT_ENCODING, header::AUTHORIZATION, X_CONSUL_TOKEN, AGENT_TOKEN],
         );
-        let credential = spine_consul::credential_of(&parts.uri, &parts.headers);
-        if let Some(mut token) = credential.and_then(|token| HeaderValue::from_str(&token.0).ok()) {
-            token.set_sensitive(true);
+        if let Some(token) = Token::of(&parts.uri, &parts.headers).and_then(|token| token.header()) {
             headers.insert(X_CONSUL_TOKEN, token);
         }
-        headers.insert(HOST, self.host.clone());
+        headers.insert(HOST, self.host.name_header());
         // The token may be in a file, which other requests needn't wait for.
         if acts_on_node(parts) {
-            headers.insert(AGENT_TOKEN, self.control.tokens.proof());
+            headers.insert(AGENT_TOKEN, self.host.tokens.proof());
         }
         headers
     }
@@ -262,7 +284,7 @@ fn is_news(answer: &Answer, seen: u64) -> bool {
     seen > 0 && index_of(&answer.headers).is_some_and(|index| index > seen)
 }
 
-fn response(outcome: Outcome) -> Response<Body> {
+pub(super) fn response(outcome: Outcome) -> Response<Body> {
     let error = match outcome {
         Ok(answer) => {
             let mut response = Response::new(Body::from(answer.body));
@@ -295,28 +317,19 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use futures::future::join_all;
-    use spine_replica::world::net::OsNet;
-    use spine_server::definitions::registrar::DefinitionFiles;
-    use tokio::sync::watch;
 
     use super::*;
-    use crate::{
-        host::Presence,
-        servers::tests::{MockServer, OK},
-    };
+    use crate::servers::tests::{MockServer, OK};
 
     #[tokio::test]
     async fn equal_reads_that_wait_share_one_request() {
         let server = MockServer::start(OK).await;
-        let servers = Arc::new(Servers::new(Arc::new(OsNet), None, vec![server.address], 0));
-        let control = Control {
-            node: spine_core::NodeName::parse("web7").unwrap(),
-            servers: servers.clone(),
-            files: DefinitionFiles::open(None).unwrap(),
-            tokens: Arc::default(),
-            presence: Arc::new(watch::Sender::new(Presence::Registered)),
-        };
-        let proxy = Arc::new(Proxy::new(servers, Arc::new(control)));
+        let place = tempfile::tempdir().unwrap();
+        let line = ["--join", &server.address.to_string(), "--data-dir", place.path().to_str().unwrap()];
+        let settings = crate::options::tests::parse(&line).unwrap();
+        let world = spine_replica::World::real();
+        let host = crate::open_host(&settings, &world).await.unwrap();
+        let proxy = Arc::new(Proxy::new(host.into(), Memory::open(place.path(), world.clock).into()));
         for (target, requests) in
             [("/v1/kv/a?index=7&wait=5s", 1), ("/v1/kv/a", 20), ("/v1/kv/a?index=7&consistent", 20)]
         {

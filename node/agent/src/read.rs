@@ -4,7 +4,13 @@
 use std::time::Duration;
 
 use http::{HeaderMap, Uri, header};
-use spine_consul::{credential_of, limits::WAIT_DEFAULT};
+use serde::{Deserialize, Serialize};
+use spine_consul::limits::WAIT_DEFAULT;
+
+use super::{
+    host::ANSWER_TIME,
+    tokens::{Token, TokenHash},
+};
 
 /// Paths whose responses are kept for the time when no server can be reached. Sessions, access control and
 /// secrets are left out: there, an old response does harm.
@@ -23,17 +29,24 @@ const KEPT: &[&str] = &[
 ];
 /// Parameters that don't determine the content of a response.
 const ABOUT_READING: &[&str] = &["index", "hash", "wait", "token", "stale", "cached", "max_stale"];
-/// Timeout of a forwarded read that doesn't block: the server's deadline plus 1 s for the network.
-const ANSWER_TIME: Duration = Duration::from_secs(6);
 
 /// What a client asks for. Clients with equal requests and equal credentials get the same response.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Question {
     /// Path, and the parameters that determine the content.
     pub(super) content: String,
-    pub(super) credential: Option<Box<str>>,
+    pub(super) credential: TokenHash,
     /// True if the client wants plain text, which some calls give instead of JSON.
     pub(super) as_text: bool,
+}
+
+impl Question {
+    /// True if it asks where services are, and how they are. Only such responses are written to disk.
+    pub(super) fn is_discovery(&self) -> bool {
+        let path = self.content.split('?').next().unwrap_or_default();
+        ["/v1/catalog/", "/v1/health/"].iter().any(|start| path.starts_with(start))
+            || (path.starts_with("/v1/query/") && path.ends_with("/execute"))
+    }
 }
 
 /// A read, with the options that say how it is answered.
@@ -66,7 +79,7 @@ impl Read {
         Self {
             question: Question {
                 content: joined(path, parameters().filter(|part| !ABOUT_READING.contains(&name(part)))),
-                credential: credential_of(uri, headers).map(|credential| credential.0.as_ref().into()),
+                credential: TokenHash::of(Token::of(uri, headers).as_ref()),
                 as_text: headers
                     .get(header::ACCEPT)
                     .is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain")),

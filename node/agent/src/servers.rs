@@ -1,56 +1,86 @@
-//! Requests to the servers, over connections that are kept open.
+//! The pool of servers, for HTTP, DNS, gRPC, checks and the lease.
 //!
-//! A request goes to the server that answered last. If that one can't be reached, the next one gets it. A
-//! request that may have reached a server is sent again only if it is a read.
+//! A request goes to the first healthy server in this host's order. If that one can't be reached, the next one
+//! gets it. A request that may have reached a server is sent again only if it is repeatable. `watchdog` finds
+//! out which servers are healthy, and learns the members from them.
+
+mod address;
+mod connection;
+#[cfg(test)]
+pub(super) mod tests;
+mod watchdog;
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
+    path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Limited};
-use hyper::{
-    body::{Body as _, Incoming},
-    client::conn::http1::SendRequest,
-};
-use hyper_util::rt::TokioIo;
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
+use hyper::body::Incoming;
 use parking_lot::Mutex;
-use rustls::{ClientConfig, pki_types::ServerName};
-use spine_replica::{
-    connector::{self, DialError},
-    world::net::{Net, Stream},
+use serde::{Deserialize, Serialize};
+use spine_consul::host::ServerEntry;
+use spine_core::NodeName;
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
 };
-use tokio::time::timeout;
 
-use super::options::ServerAddress;
-use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
+use self::connection::Server;
+pub(super) use self::{
+    address::{ServerAddress, with_port},
+    connection::Dialer,
+};
+use super::disk;
 
-/// Time for a connection to a server, with its TLS handshake.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const X_CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
+/// File with the members.
+const FILE: &str = "servers.json";
+/// Time within which a closed port refuses a connection.
+const QUICK_FAILURE: Duration = Duration::from_millis(200);
 /// Text of a server without a leader.
 const NO_LEADER: &[u8] = b"No cluster leader";
 
 /// Servers of the cluster.
 pub(super) struct Servers {
-    net: Arc<dyn Net>,
-    tls: Option<Arc<ClientConfig>>,
-    list: Vec<Server>,
-    /// Server that answered last.
-    preferred: AtomicUsize,
-    /// True if the last request reached no server.
-    are_lost: AtomicBool,
+    pub(super) dialer: Dialer,
+    host: NodeName,
+    joined: Vec<ServerAddress>,
+    file: PathBuf,
+    pub(super) members: watch::Sender<Vec<ServerEntry>>,
+    /// In the order of [`address::ranked`].
+    list: Mutex<Vec<Known>>,
+    /// Asks the watchdog to look at once.
+    doubt: Notify,
 }
 
-struct Server {
-    address: ServerAddress,
-    idle: Mutex<Vec<SendRequest<Body>>>,
+#[derive(Clone)]
+struct Known {
+    server: Arc<Server>,
+    health: Health,
+}
+
+/// State of a server, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Ready,
+    /// It hasn't been asked yet. A member may advertise an address that this host can't reach.
+    Untried,
+    /// It answers, but has no leader.
+    NotReady,
+    Silent,
+}
+
+/// Content of [`FILE`].
+#[derive(Default, Serialize, Deserialize)]
+struct Remembered {
+    /// `--join` of the run that learned the members. Another one may mean another cluster.
+    joined: Vec<String>,
+    members: Vec<ServerEntry>,
 }
 
 /// Request that can be sent several times.
@@ -61,8 +91,18 @@ pub(super) struct ServerRequest {
     pub(super) target: String,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    /// Time for the response.
+    /// Time for the response of each server.
     pub(super) within: Duration,
+    pub(super) lane: Lane,
+    /// True if it does no harm that two servers execute it.
+    pub(super) is_repeatable: bool,
+}
+
+/// Sender of a request. The agent has connections of its own, which programs can't use up.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lane {
+    Agent,
+    Programs,
 }
 
 /// Complete response of a server.
@@ -78,6 +118,21 @@ impl Answer {
     pub(super) fn has_no_leader(&self) -> bool {
         self.status == StatusCode::INTERNAL_SERVER_ERROR && self.body == NO_LEADER
     }
+
+    /// True if the same request may succeed later, without an operator's help.
+    pub(super) fn is_passing_failure(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+            || (self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED)
+    }
+
+    /// True if the server is of a release without this route.
+    pub(super) fn is_unknown_route(&self) -> bool {
+        matches!(self.status, StatusCode::NOT_FOUND | StatusCode::NOT_IMPLEMENTED)
+    }
+
+    pub(super) fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).trim().to_owned()
+    }
 }
 
 /// Reason why there is no response.
@@ -91,84 +146,117 @@ pub(super) enum NoAnswer {
     Unknown(String),
 }
 
-/// Result of one attempt.
-enum Attempt {
-    Answered(Response<Incoming>, SendRequest<Body>),
-    /// The server hasn't received the request.
-    NotSent(String),
-    /// The server may have received the request.
-    Lost(String),
-}
-
 impl Servers {
-    /// Creates the list. `first` selects the server that is used first, so that not all agents use the same
-    /// one.
-    pub(super) fn new(
-        net: Arc<dyn Net>,
-        tls: Option<Arc<ClientConfig>>,
-        addresses: Vec<ServerAddress>,
-        first: u64,
-    ) -> Self {
-        let count = addresses.len().max(1) as u64;
-        let server = |address| Server { address, idle: Mutex::default() };
-        Self {
-            net,
-            tls,
-            list: addresses.into_iter().map(server).collect(),
-            preferred: AtomicUsize::new(usize::try_from(first % count).unwrap_or(0)),
-            are_lost: AtomicBool::new(false),
-        }
+    /// Creates the pool from `--join` and the members that an earlier run has learned.
+    pub(super) fn new(dialer: Dialer, host: NodeName, joined: Vec<ServerAddress>, directory: &Path) -> Self {
+        let file = directory.join(FILE);
+        let before: Remembered = disk::read_or_default(&file);
+        let is_same_cluster = joined.iter().any(|server| before.joined.contains(&server.to_string()));
+        let members = watch::Sender::new(if is_same_cluster { before.members } else { Vec::new() });
+        let servers =
+            Self { dialer, host, joined, file, members, list: Mutex::default(), doubt: Notify::new() };
+        servers.rank();
+        servers
     }
 
-    /// True if the last request reached no server. The renewals of the host's lease find out when one is
-    /// back.
+    /// Makes the list from the members. Servers that stay keep their health and their connections.
+    fn rank(&self) {
+        let mut list = self.list.lock();
+        let known = |address| match list.iter().find(|known| known.server.address == address) {
+            Some(known) => known.clone(),
+            None => Known { server: Server::new(address).into(), health: Health::Untried },
+        };
+        let ranked = address::ranked(&self.host, &self.joined, &self.members.borrow());
+        let ranked: Vec<_> = ranked.into_iter().map(known).collect();
+        // The watchdog no longer asks the others, so nothing else would end their requests.
+        for gone in
+            list.iter().filter(|before| !ranked.iter().any(|it| Arc::ptr_eq(&it.server, &before.server)))
+        {
+            gone.server.abandon();
+        }
+        *list = ranked;
+    }
+
+    /// The best server first.
+    fn in_order(&self) -> Vec<Arc<Server>> {
+        let mut list = self.list.lock().clone();
+        list.sort_by_key(|known| known.health);
+        list.into_iter().map(|known| known.server).collect()
+    }
+
+    /// Addresses of all servers.
+    pub(super) fn addresses(&self) -> Vec<ServerAddress> {
+        self.in_order().iter().map(|server| server.address.clone()).collect()
+    }
+
+    fn best_health(&self) -> Health {
+        self.list.lock().iter().map(|known| known.health).min().unwrap_or(Health::Silent)
+    }
+
+    /// True if no server answers.
     pub(super) fn are_lost(&self) -> bool {
-        self.are_lost.load(Ordering::Relaxed)
+        self.best_health() == Health::Silent
+    }
+
+    /// False if every server is known to be silent or without a leader.
+    pub(super) fn may_have_leader(&self) -> bool {
+        self.best_health() <= Health::Untried
+    }
+
+    /// Returns the health before.
+    fn set_health(&self, server: &Arc<Server>, health: Health) -> Option<Health> {
+        let mut list = self.list.lock();
+        let known = list.iter_mut().find(|known| Arc::ptr_eq(&known.server, server))?;
+        Some(std::mem::replace(&mut known.health, health))
     }
 
     /// Sends a request and reads the whole response.
     pub(super) async fn send(&self, request: &ServerRequest) -> Result<Answer, NoAnswer> {
-        let is_read = request.method == Method::GET || request.method == Method::HEAD;
-        let first = self.preferred.load(Ordering::Relaxed);
+        let is_read = request.method.is_safe();
         let mut reasons = Vec::new();
-        for at in 0..self.list.len() {
-            let number = (first + at) % self.list.len();
-            let server = &self.list[number];
-            let reason = match self.exchange(server, request).await {
+        let mut may_have_arrived = false;
+        let mut servers = self.in_order();
+        while !servers.is_empty() {
+            let server = servers.remove(0);
+            let began = Instant::now();
+            match server.exchange(&self.dialer, request).await {
                 Ok(answer) => {
-                    // A server that is cut off from the others finds no leader, while they may have one.
-                    let next = number + usize::from(answer.has_no_leader());
-                    self.preferred.store(next % self.list.len(), Ordering::Relaxed);
-                    self.are_lost.store(false, Ordering::Relaxed);
-                    return Ok(answer);
+                    if answer.has_no_leader() {
+                        // A server that is cut off from the others finds no leader, while they may have one.
+                        self.set_health(&server, Health::NotReady);
+                    }
+                    if answer.has_no_leader() || self.are_lost() {
+                        self.doubt.notify_one();
+                    }
+                    if !(answer.has_no_leader() && may_have_arrived) {
+                        return Ok(answer);
+                    }
+                    reasons.push(answer.text());
+                    break;
                 }
-                Err(NoAnswer::Unknown(reason)) if !is_read => {
-                    self.preferred.store((number + 1) % self.list.len(), Ordering::Relaxed);
-                    return Err(NoAnswer::Unknown(reason));
+                Err(NoAnswer::Unreachable(reason)) => reasons.push(reason),
+                Err(NoAnswer::Unknown(reason)) => {
+                    may_have_arrived |= !is_read;
+                    reasons.push(reason);
+                    if !request.is_repeatable {
+                        servers.clear();
+                    }
                 }
-                Err(NoAnswer::Unknown(reason) | NoAnswer::Unreachable(reason)) => reason,
-            };
-            reasons.push(reason);
-        }
-        self.are_lost.store(true, Ordering::Relaxed);
-        Err(NoAnswer::Unreachable(reasons.join("; ")))
-    }
-
-    async fn exchange(&self, server: &Server, request: &ServerRequest) -> Result<Answer, NoAnswer> {
-        let exchange = async {
-            let body = || Body::from(request.body.clone());
-            match self.attempt(server, request, body).await {
-                Attempt::Answered(response, connection) => {
-                    let answer = collected(response).await.map_err(NoAnswer::Unknown)?;
-                    server.keep(connection);
-                    Ok(answer)
-                }
-                Attempt::NotSent(reason) => Err(NoAnswer::Unreachable(reason)),
-                Attempt::Lost(reason) => Err(NoAnswer::Unknown(reason)),
             }
-        };
-        let silent = || format!("{} did not answer within {:?}", server.address, request.within);
-        timeout(request.within, exchange).await.unwrap_or_else(|_| Err(NoAnswer::Unknown(silent())))
+            self.doubt.notify_one();
+            // The watchdog may have found meanwhile that others are silent, too. The client waits for one only.
+            let has_waited = began.elapsed() > QUICK_FAILURE;
+            let known = self.list.lock().clone();
+            let is_silent = |server: &Arc<Server>| {
+                known.iter().any(|it| Arc::ptr_eq(&it.server, server) && it.health == Health::Silent)
+            };
+            servers.sort_by_key(is_silent);
+            if has_waited && servers.first().is_some_and(is_silent) {
+                break;
+            }
+        }
+        let reasons = reasons.join("; ");
+        Err(if may_have_arrived { NoAnswer::Unknown(reasons) } else { NoAnswer::Unreachable(reasons) })
     }
 
     /// Sends a request with a body that can be read once, and returns the response without reading its body.
@@ -178,243 +266,30 @@ impl Servers {
         request: &ServerRequest,
         body: Body,
     ) -> Result<Response<Incoming>, NoAnswer> {
-        let first = self.preferred.load(Ordering::Relaxed);
-        let server = &self.list[first % self.list.len()];
-        let mut body = Some(body);
-        match self.attempt(server, request, || body.take().unwrap_or_default()).await {
-            Attempt::Answered(response, _) => Ok(response),
-            Attempt::NotSent(reason) => Err(NoAnswer::Unreachable(reason)),
-            Attempt::Lost(reason) => Err(NoAnswer::Unknown(reason)),
-        }
+        let server = self.in_order().into_iter().next();
+        let server = server.ok_or_else(|| NoAnswer::Unreachable("no server is known".to_owned()))?;
+        Ok(server.attempt(&self.dialer, request, body).await?.0)
     }
 
-    /// Sends a request once, over an open connection or a new one. The server may close an open connection at
-    /// any moment, so a request that it hasn't received is sent over a new one.
-    async fn attempt(
-        &self,
-        server: &Server,
-        request: &ServerRequest,
-        mut body: impl FnMut() -> Body,
-    ) -> Attempt {
-        let message = match message(server, request, body()) {
-            Ok(message) => message,
-            Err(error) => return Attempt::NotSent(error.to_string()),
-        };
-        let mut message = Some(message);
-        while let Some(mut connection) = server.idle_connection() {
-            let Some(unsent) = message.take() else { break };
-            match connection.try_send_request(unsent).await {
-                Ok(response) => return Attempt::Answered(response, connection),
-                Err(mut error) => {
-                    message = error.take_message();
-                    if message.is_none() {
-                        return Attempt::Lost(format!("{}: {}", server.address, error.error()));
-                    }
-                }
+    /// Runs `talk` with the gRPC address of each member in turn, until it returns true. It is ended when that
+    /// member falls silent.
+    pub(super) async fn with_grpc<F: Future<Output = bool>>(&self, mut talk: impl FnMut(ServerAddress) -> F) {
+        for server in self.in_order() {
+            let is_its = |member: &&ServerEntry| {
+                address::of_member(&self.joined, member).as_ref() == Some(&server.address)
+            };
+            let grpc = self
+                .members
+                .borrow()
+                .iter()
+                .find(is_its)
+                .and_then(|it| address::usable(&self.joined, &it.grpc));
+            let Some(grpc) = grpc else { continue };
+            let _open = server.begin_request();
+            tokio::select! {
+                is_done = talk(grpc) => if is_done { return },
+                () = server.went_silent.notified() => return,
             }
         }
-        let Some(message) = message else {
-            return Attempt::Lost(format!("{}: the connection was lost", server.address));
-        };
-        let connected = timeout(CONNECT_TIME_MAX, self.connect(&server.address)).await;
-        let mut connection = match connected {
-            Ok(Ok(connection)) => connection,
-            Ok(Err(reason)) => return Attempt::NotSent(format!("{}: {reason}", server.address)),
-            Err(_) => return Attempt::NotSent(format!("{}: no connection", server.address)),
-        };
-        match connection.send_request(message).await {
-            Ok(response) => Attempt::Answered(response, connection),
-            Err(error) => Attempt::Lost(format!("{}: {error}", server.address)),
-        }
-    }
-
-    async fn connect(&self, address: &ServerAddress) -> Result<SendRequest<Body>, String> {
-        let host = address.at.host.as_str();
-        let mut stream = connector::dial(&*self.net, host, address.at.port, None).await.map_err(reason)?;
-        if let Some(config) = self.tls.as_ref().filter(|_| address.tls) {
-            let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-            stream = connector::secure(stream, name, config.clone()).await.map_err(reason)?;
-        }
-        handshake(stream).await
-    }
-}
-
-/// Text of an error without the server's address, which the caller adds.
-fn reason(error: DialError) -> String {
-    match error {
-        DialError::Unresolved(_, error) | DialError::Connect(_, error) => error.to_string(),
-        DialError::NoAddress(_) => "the name has no address".to_owned(),
-        DialError::Denied(_) | DialError::Tls(_) => error.to_string(),
-    }
-}
-
-impl Server {
-    /// Takes an open connection that isn't used.
-    fn idle_connection(&self) -> Option<SendRequest<Body>> {
-        let mut idle = self.idle.lock();
-        while let Some(connection) = idle.pop() {
-            if connection.is_ready() {
-                return Some(connection);
-            }
-        }
-        None
-    }
-
-    fn keep(&self, connection: SendRequest<Body>) {
-        let mut idle = self.idle.lock();
-        idle.retain(|connection| !connection.is_closed());
-        if idle.len() < AGENT_IDLE_CONNECTIONS_MAX {
-            idle.push(connection);
-        }
-    }
-}
-
-async fn handshake(stream: Box<dyn Stream>) -> Result<SendRequest<Body>, String> {
-    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    // It ends with the connection, which closes once the sender is dropped.
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "a connection to a server ended");
-        }
-    });
-    Ok(sender)
-}
-
-fn message(server: &Server, request: &ServerRequest, body: Body) -> Result<Request<Body>, http::Error> {
-    let mut message = Request::builder().method(request.method.clone()).uri(&request.target).body(body)?;
-    *message.headers_mut() = request.headers.clone();
-    let host = HeaderValue::from_str(&server.address.at.to_string())?;
-    message.headers_mut().insert(header::HOST, host);
-    Ok(message)
-}
-
-async fn collected(response: Response<Incoming>) -> Result<Answer, String> {
-    let (parts, body) = response.into_parts();
-    if body.size_hint().lower() > AGENT_ANSWER_BYTES_MAX as u64 {
-        return Err("the response is too large for a host agent; ask a server".to_owned());
-    }
-    let body = Limited::new(body, AGENT_ANSWER_BYTES_MAX).collect().await;
-    Ok(Answer {
-        status: parts.status,
-        headers: parts.headers,
-        body: body.map_err(|error| format!("the response can't be read: {error}"))?.to_bytes(),
-    })
-}
-
-#[cfg(test)]
-pub(super) mod tests {
-    use futures::future::join_all;
-    use spine_replica::world::net::OsNet;
-    use spine_server::config::HostPort;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    use super::*;
-    use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
-
-    /// Server that answers every request with the same head and without a body, or ends the connection.
-    pub(crate) struct MockServer {
-        pub(crate) address: ServerAddress,
-        /// Number of requests that it has received.
-        pub(crate) requests: Arc<AtomicUsize>,
-    }
-
-    impl MockServer {
-        pub(crate) async fn start(answer: &'static str) -> Self {
-            let listener = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-            let at = HostPort::new("127.0.0.1", listener.address().unwrap().port());
-            let requests = Arc::new(AtomicUsize::new(0));
-            let count = requests.clone();
-            tokio::spawn(async move {
-                while let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(converse(stream, answer, count.clone()));
-                }
-            });
-            Self { address: ServerAddress { tls: false, at }, requests }
-        }
-    }
-
-    async fn converse(mut stream: Box<dyn Stream>, answer: &'static str, requests: Arc<AtomicUsize>) {
-        let mut head = Vec::new();
-        while let Ok(byte) = stream.read_u8().await {
-            head.push(byte);
-            if head.ends_with(b"\r\n\r\n") {
-                requests.fetch_add(1, Ordering::Relaxed);
-                if answer.is_empty() || stream.write_all(answer.as_bytes()).await.is_err() {
-                    return;
-                }
-                head.clear();
-            }
-        }
-    }
-
-    async fn server(answer: &'static str) -> ServerAddress {
-        MockServer::start(answer).await.address
-    }
-
-    pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-
-    fn servers(addresses: Vec<ServerAddress>) -> Servers {
-        Servers::new(Arc::new(OsNet), None, addresses, 0)
-    }
-
-    fn request(method: Method) -> ServerRequest {
-        ServerRequest {
-            method,
-            target: "/".to_owned(),
-            headers: HeaderMap::new(),
-            body: Bytes::new(),
-            within: Duration::from_secs(30),
-        }
-    }
-
-    #[tokio::test]
-    async fn only_a_read_is_sent_again_after_a_server_may_have_received_it() {
-        let both = || async { servers(vec![server("").await, server(OK).await]) };
-        assert!(both().await.send(&request(Method::GET)).await.is_ok());
-        let write = both().await.send(&request(Method::PUT)).await;
-        assert!(matches!(write, Err(NoAnswer::Unknown(_))), "{write:?}");
-
-        // Nothing listens there any more, so nothing was received.
-        let closed = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let at = HostPort::new("127.0.0.1", closed.address().unwrap().port());
-        drop(closed);
-        let nobody = ServerAddress { tls: false, at };
-        let servers = servers(vec![nobody.clone(), server(OK).await]);
-        assert!(servers.send(&request(Method::PUT)).await.is_ok());
-        let alone = self::servers(vec![nobody]);
-        let write = alone.send(&request(Method::PUT)).await;
-        assert!(matches!(write, Err(NoAnswer::Unreachable(_))), "{write:?}");
-        assert!(alone.are_lost() && !servers.are_lost());
-    }
-
-    #[tokio::test]
-    async fn the_next_request_goes_to_another_server_if_one_has_no_leader() {
-        let alone = "HTTP/1.1 500 Oops\r\ncontent-length: 17\r\n\r\nNo cluster leader";
-        let servers = servers(vec![server(alone).await, server(OK).await]);
-        let mut found = Vec::new();
-        for _ in 0..3 {
-            found.push(servers.send(&request(Method::PUT)).await.unwrap().has_no_leader());
-        }
-        assert_eq!(found, [true, false, false]);
-    }
-
-    #[tokio::test]
-    async fn a_bounded_number_of_connections_stays_open() {
-        let servers = servers(vec![server(OK).await]);
-        let request = request(Method::GET);
-        let requests = (0..AGENT_IDLE_CONNECTIONS_MAX + 5).map(|_| servers.send(&request));
-        assert!(join_all(requests).await.iter().all(Result::is_ok));
-        assert_eq!(servers.list[0].idle.lock().len(), AGENT_IDLE_CONNECTIONS_MAX);
-    }
-
-    #[tokio::test]
-    async fn a_response_that_is_too_large_is_not_read() {
-        let length = AGENT_ANSWER_BYTES_MAX + 1;
-        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n");
-        let servers = servers(vec![server(head.leak()).await]);
-        let error = servers.send(&request(Method::GET)).await.unwrap_err();
-        assert!(error.to_string().contains("too large for a host agent"), "{error}");
     }
 }

@@ -1,22 +1,63 @@
 //! Tokens that the agent uses. An operator may replace them while it runs, with `PUT /v1/agent/token/KIND`.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, fmt, io, sync::Arc};
 
 use http::HeaderValue;
-use parking_lot::Mutex;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio::sync::watch;
 
 use super::options::{AgentCredential, Settings};
+
+/// Secret of a token or a grant. Its `Debug` output doesn't contain it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Token(Arc<str>);
+
+/// Hash by which a client's token is recognized without keeping it. Clients without a token have one, too.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct TokenHash(Box<str>);
+
+impl Token {
+    /// `None` if it has characters that no header may have.
+    pub(super) fn header(&self) -> Option<HeaderValue> {
+        let mut value = HeaderValue::from_str(&self.0).ok()?;
+        value.set_sensitive(true);
+        Some(value)
+    }
+
+    /// Token of a client's request.
+    pub(super) fn of(uri: &http::Uri, headers: &http::HeaderMap) -> Option<Self> {
+        spine_consul::credential_of(uri, headers).map(|credential| Self(credential.0))
+    }
+}
+
+impl From<&str> for Token {
+    fn from(secret: &str) -> Self {
+        Self(secret.into())
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token(..)")
+    }
+}
+
+impl TokenHash {
+    pub(super) fn of(token: Option<&Token>) -> Self {
+        Self(format!("{:x}", Sha256::digest(token.map_or("", |token| &token.0))).into())
+    }
+}
 
 /// Purpose of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TokenKind {
-    /// Requests of programs that have no token.
+    /// Requests of programs that have no token, and DNS.
     Default,
-    /// The host's node, its lease and its checks.
+    /// The host's node, its lease, its checks and removals.
     Agent,
-    /// Definitions in files that have no token.
-    Definitions,
+    /// Definitions in files that have no token, and services whose own token has ended.
+    Registrations,
 }
 
 impl TokenKind {
@@ -25,18 +66,19 @@ impl TokenKind {
         match name {
             "default" | "acl_token" => Some(Self::Default),
             "agent" | "acl_agent_token" => Some(Self::Agent),
-            "config_file_service_registration" => Some(Self::Definitions),
+            "config_file_service_registration" => Some(Self::Registrations),
             _ => None,
         }
     }
 }
 
-/// Tokens of an agent. They are kept in memory only.
+/// Tokens of an agent.
 #[derive(Default)]
 pub(super) struct Tokens {
-    /// Credential of the agent from its options.
-    configured: AgentCredential,
-    by_kind: Mutex<BTreeMap<TokenKind, String>>,
+    /// Credentials from the options.
+    configured: BTreeMap<TokenKind, AgentCredential>,
+    /// Tokens that an operator has set since the start. They are kept in memory only.
+    replaced: watch::Sender<BTreeMap<TokenKind, Token>>,
 }
 
 /// Body of a request that sets a token.
@@ -48,41 +90,48 @@ struct TokenBody {
 
 impl Tokens {
     pub(super) fn new(settings: &Settings) -> Self {
-        let default =
-            settings.default_token.iter().map(|token| (TokenKind::Default, token.expose().to_owned()));
-        Self { configured: settings.credential.clone(), by_kind: Mutex::new(default.collect()) }
+        Self { configured: settings.credentials.clone(), replaced: watch::Sender::default() }
     }
 
-    pub(super) fn get(&self, kind: TokenKind) -> Option<String> {
-        self.by_kind.lock().get(&kind).filter(|token| !token.is_empty()).cloned()
+    fn read(&self, kind: TokenKind) -> io::Result<Option<Token>> {
+        match self.replaced.borrow().get(&kind) {
+            Some(token) if !token.0.is_empty() => return Ok(Some(token.clone())),
+            // The agent can't do without its own token, so that one returns to what the options say.
+            Some(_) if kind != TokenKind::Agent => return Ok(None),
+            Some(_) | None => {}
+        }
+        let token = self.configured.get(&kind).map(AgentCredential::token).transpose()?;
+        Ok(token.filter(|token| !token.0.is_empty()))
+    }
+
+    /// `None` also if its file can't be read.
+    pub(super) fn get(&self, kind: TokenKind) -> Option<Token> {
+        self.read(kind).ok().flatten()
     }
 
     /// Token for the agent's own calls. Without one, it uses the default token, as Consul's agent does.
-    pub(super) fn of_agent(&self) -> io::Result<Option<String>> {
-        match self.get(TokenKind::Agent) {
-            Some(token) => Ok(Some(token)),
-            None => Ok(self.configured.token()?.or_else(|| self.get(TokenKind::Default))),
-        }
+    pub(super) fn of_agent(&self) -> io::Result<Option<Token>> {
+        Ok(self.read(TokenKind::Agent)?.or_else(|| self.get(TokenKind::Default)))
     }
 
     /// Header value by which servers recognize this agent. It is empty if the agent has no token that can be
     /// read and sent.
     pub(super) fn proof(&self) -> HeaderValue {
         let token = self.of_agent().ok().flatten();
-        let token = token.and_then(|token| HeaderValue::try_from(token).ok());
-        let mut proof = token.unwrap_or(HeaderValue::from_static(""));
-        proof.set_sensitive(true);
-        proof
+        token.and_then(|token| token.header()).unwrap_or(HeaderValue::from_static(""))
     }
 
     /// Sets a token from the body of a request. An empty token means none. The error doesn't repeat the body.
     pub(super) fn set(&self, kind: TokenKind, body: &[u8]) -> Result<(), &'static str> {
         let body = serde_json::from_slice::<TokenBody>(body).ok();
-        let token = body
-            .map(|body| body.token.trim().to_owned())
-            .filter(|token| HeaderValue::from_str(token).is_ok());
+        let token = body.map(|body| Token::from(body.token.trim())).filter(|token| token.header().is_some());
         let token = token.ok_or(r#"Request decode failed: the body must be {"Token": "SECRET"}"#)?;
-        self.by_kind.lock().insert(kind, token);
+        self.replaced.send_modify(|replaced| _ = replaced.insert(kind, token));
         Ok(())
+    }
+
+    /// Receiver that is marked whenever an operator sets a token.
+    pub(super) fn subscribe(&self) -> watch::Receiver<impl Send + Sync + use<>> {
+        self.replaced.subscribe()
     }
 }

@@ -9,6 +9,7 @@ use spine_core::{
     access::{Decision, Mode, Need, Secrecy},
 };
 
+pub use self::check_secrets::remove_secrets;
 use crate::{
     access::{AccessControl, ReadRights, RightsId},
     registry::{Context, Error},

@@ -10,13 +10,17 @@ use http::{Request, Response};
 use http_body_util::Full;
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier, pki_types::ServerName};
+use parking_lot::Mutex;
+use rustls::{
+    ClientConfig, ConfigBuilder, RootCertStore, SignatureScheme, WantsVerifier, client::ResolvesClientCert,
+    pki_types::ServerName, sign::CertifiedKey,
+};
 use tokio_rustls::TlsConnector;
 
 use crate::{
     limits::PROBE_HEAD_BYTES_MAX,
     probe::{Denied, Guard},
-    tls,
+    tls::{self, PemFile, TlsError},
     world::net::{Net, Stream},
 };
 
@@ -122,6 +126,52 @@ pub async fn exchange<F: Future>(
 /// TLS settings of a client that trusts `roots` and shows no certificate.
 pub fn trusting(roots: impl Into<Arc<RootCertStore>>) -> Arc<ClientConfig> {
     Arc::new(config_builder().with_root_certificates(roots).with_no_client_auth())
+}
+
+/// TLS settings of a client that trusts `roots`, and shows a certificate. The files are read for each
+/// handshake, so a renewed certificate needs no restart.
+///
+/// # Errors
+/// The files are unusable now.
+pub fn identifying(
+    roots: impl Into<Arc<RootCertStore>>,
+    certificate: PemFile,
+    key: PemFile,
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let last = Mutex::new(identity(&certificate, &key)?);
+    let files = Arc::new(IdentityFiles { certificate, key, last });
+    Ok(Arc::new(config_builder().with_root_certificates(roots).with_client_cert_resolver(files)))
+}
+
+#[derive(Debug)]
+struct IdentityFiles {
+    certificate: PemFile,
+    key: PemFile,
+    /// Last usable content. While the files are replaced, they may not belong together.
+    last: Mutex<Arc<CertifiedKey>>,
+}
+
+impl ResolvesClientCert for IdentityFiles {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        let mut last = self.last.lock();
+        if let Ok(identity) = identity(&self.certificate, &self.key) {
+            *last = identity;
+        }
+        Some(last.clone())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+fn identity(certificate: &PemFile, key: &PemFile) -> Result<Arc<CertifiedKey>, TlsError> {
+    let identity = CertifiedKey::from_der(certificate.certificates()?, key.private_key()?, &tls::provider());
+    identity.map(Arc::new).map_err(|source| TlsError::Unusable {
+        certificate: certificate.clone(),
+        key: key.clone(),
+        source: source.into(),
+    })
 }
 
 pub(crate) fn config_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {

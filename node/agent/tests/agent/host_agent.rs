@@ -1,144 +1,22 @@
 //! The agent of a host, between its programs and a server.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "clients are part of the world outside; a test that can't go on fails"
-)]
+#![expect(clippy::disallowed_methods, reason = "clients are part of the world outside")]
 
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::time::Duration;
 
-use clap::{Args, Command, FromArgMatches};
-use serde_json::Value;
 use spine_agent::Agent;
-use spine_fixtures::wait;
 use spine_replica::World;
-use spine_server::{
-    config::{Config, HostPort, Mode, Options, OrOff},
-    server::Server,
-};
+use spine_server::config::Options;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::{TcpListener, UdpSocket},
     task::JoinSet,
     time::timeout,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Starts a server whose data stays. Port 0 selects a free one.
-async fn server(data: &Path, port: u16) -> Server {
-    dev_server(Options {
-        data_dir: Some(data.join("server")),
-        http_addr: Some(OrOff::On(HostPort::new("127.0.0.1", port))),
-        ..Options::default()
-    })
-    .await
-}
-
-/// Starts a server on free ports, unless the options name one for HTTP.
-async fn dev_server(options: Options) -> Server {
-    let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
-    let options = Options {
-        name: Some("s1".into()),
-        http_addr: options.http_addr.or_else(free),
-        grpc_addr: free(),
-        ..options
-    };
-    let config = Config::resolve(Mode::Dev, options, None).unwrap();
-    Server::start(config, World::real()).await.unwrap()
-}
-
-fn http(server: &Server) -> SocketAddr {
-    server.locations().http.unwrap()
-}
-
-/// Settings of an agent on free ports, with more options.
-fn settings(data: &Path, name: &str, server: SocketAddr, more: &[&str]) -> spine_agent::Settings {
-    let data = data.join(name).display().to_string();
-    let join = server.to_string();
-    let fixed = ["agent", "--name", name, "--data-dir", &data, "--join", &join];
-    let ports = ["--http-addr", "127.0.0.1:0", "--dns-addr", "127.0.0.1:0"];
-    let line = fixed.iter().chain(&ports).chain(more);
-    let matches = spine_agent::Options::augment_args(Command::new("agent")).get_matches_from(line);
-    let options = spine_agent::Options::from_arg_matches(&matches).unwrap();
-    options.resolve().unwrap()
-}
-
-async fn agent(data: &Path, name: &str, server: SocketAddr, more: &[&str]) -> Agent {
-    let settings = settings(data, name, server, more);
-    Agent::start(settings, World::real()).await.unwrap()
-}
-
-struct Response {
-    status: u16,
-    head: String,
-    body: String,
-}
-
-impl Response {
-    fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("{}", self.body))
-    }
-
-    fn header(&self, name: &str) -> Option<&str> {
-        let mut lines = self.head.lines();
-        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-        value.map(str::trim)
-    }
-}
-
-/// Sends one request on a connection of its own.
-async fn ask(address: SocketAddr, line: &str, body: &str) -> Response {
-    ask_with(address, line, "", body).await
-}
-
-/// Does the same with further lines of headers.
-async fn ask_with(address: SocketAddr, line: &str, headers: &str, body: &str) -> Response {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    let length = body.len();
-    let request = format!(
-        "{line} HTTP/1.1\r\nhost: spine\r\n{headers}connection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-    );
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    Response {
-        status: head.split(' ').nth(1).unwrap().parse().unwrap(),
-        head: head.to_owned(),
-        body: body.to_owned(),
-    }
-}
-
-async fn put(address: SocketAddr, path: &str, body: &str) {
-    let answer = ask(address, &format!("PUT {path}"), body).await;
-    assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-}
-
-/// Repeats a read until its response is as expected.
-async fn read_until(address: SocketAddr, path: &str, is_expected: impl Fn(&Response) -> bool) -> Response {
-    let mut last = String::new();
-    let answer = wait::until(PATIENCE, async || {
-        let answer = ask(address, &format!("GET {path}"), "").await;
-        last.clone_from(&answer.body);
-        is_expected(&answer).then_some(answer)
-    });
-    answer.await.unwrap_or_else(|| panic!("{path} stays {last}"))
-}
-
-/// Nodes of a service's passing instances.
-fn nodes(answer: &Response) -> Vec<String> {
-    let rows = answer.json();
-    let rows = rows.as_array().unwrap().iter();
-    let mut nodes: Vec<_> = rows.map(|row| row["Node"]["Node"].as_str().unwrap().to_owned()).collect();
-    nodes.sort();
-    nodes
-}
-
-const REGISTER: &str = "/v1/agent/service/register";
-const PASSING: &str = "/v1/health/service/web?passing";
+use crate::support::{
+    PASSING, PATIENCE, REGISTER, Response, agent, ask, ask_with, dev_server, governed_server, http, nodes,
+    put, read_until, server, settings, web_token,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_service_on_two_hosts_is_two_instances() {
@@ -364,21 +242,6 @@ async fn a_server_registers_definition_files_and_reads_them_again() {
     server.reload_definitions().unwrap();
     read_until(http(&server), "/v1/health/service/web", is_at(81)).await;
     assert_eq!(ask(http(&server), "GET /v1/agent/service/old", "").await.status, 404);
-}
-
-/// Starts a server in the mode `all`. Returns the secret of its management token, too.
-async fn governed_server() -> (Server, String) {
-    let line = Options::augment_args(Command::new("dev")).get_matches_from(["dev", "--governance", "all"]);
-    let server = dev_server(Options::from_arg_matches(&line).unwrap()).await;
-    let created = ask(http(&server), "PUT /v1/acl/bootstrap", "").await.json();
-    (server, created["SecretID"].as_str().unwrap().to_owned())
-}
-
-/// Creates a token that may write the service `web`.
-async fn web_token(server: &Server, root: &str) -> Value {
-    let body = r#"{"ServiceIdentities": [{"ServiceName": "web"}]}"#;
-    let line = format!("PUT /v1/acl/token?token={root}");
-    ask(http(server), &line, body).await.json()
 }
 
 #[tokio::test(flavor = "multi_thread")]

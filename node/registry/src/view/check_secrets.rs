@@ -57,7 +57,9 @@ impl View {
     }
 }
 
-fn remove_secrets(check: &mut Check) {
+/// Leaves out the secrets of one check.
+#[doc(hidden)]
+pub fn remove_secrets(check: &mut Check) {
     if let CheckKind::Http(probe) = &mut check.definition.kind {
         let url: Arc<str> = without_password(&probe.url).into();
         if url != probe.url {

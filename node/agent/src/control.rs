@@ -1,0 +1,259 @@
+//! Calls that concern the agent itself. They aren't passed on: `agent/leave` would make a server leave its
+//! cluster.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use http::{Method, Response, StatusCode, request::Parts};
+use serde_json::json;
+use spine_server::{
+    config::Secret,
+    definitions::{DefinitionError, Definitions},
+};
+
+use super::{
+    host::Host,
+    lease::Presence,
+    offers::{FileOffers, Offers, Right, Row},
+    programs::deferred,
+    proxy::{refusal, response},
+    servers::{Answer, NoAnswer, ServerRequest},
+    sync::{self, Removals},
+    tokens::{Token, TokenHash, TokenKind},
+};
+
+/// Call by which a server decides whether a client may control this agent.
+const CONTROL: &str = "/v1/spine/host/control";
+/// Calls of `/v1/agent/` that servers answer for their own machine, and everything below them.
+const OF_MACHINE: &[&str] =
+    &["/v1/agent/join", "/v1/agent/force-leave", "/v1/agent/host", "/v1/agent/monitor", "/v1/agent/metrics"];
+
+/// Call that the agent answers itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LocalCall {
+    /// Is the agent alive?
+    Alive,
+    /// Read the definition files again.
+    Reload,
+    /// Remove the host, and end the agent.
+    Leave,
+    /// Replace a token. `None` is a kind that agents don't have.
+    SetToken(Option<TokenKind>),
+    /// The call has another method.
+    NeedsPut,
+    /// Only servers have this call.
+    NotSupported(&'static str),
+}
+
+/// Returns the call if the agent has to answer it itself.
+pub(super) fn call(request: &Parts) -> Option<LocalCall> {
+    let path = request.uri.path();
+    let of_put = |call| {
+        if request.method == Method::PUT { call } else { LocalCall::NeedsPut }
+    };
+    match path {
+        "/livez" => return Some(LocalCall::Alive),
+        "/v1/agent/reload" => return Some(of_put(LocalCall::Reload)),
+        "/v1/agent/leave" => return Some(of_put(LocalCall::Leave)),
+        _ => {}
+    }
+    if let Some(kind) = path.strip_prefix("/v1/agent/token/") {
+        return Some(of_put(LocalCall::SetToken(TokenKind::parse(kind))));
+    }
+    let is_below = |parent: &&&str| {
+        let rest = path.strip_prefix(**parent);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    OF_MACHINE.iter().find(is_below).copied().map(LocalCall::NotSupported)
+}
+
+/// Result of a reload that wasn't refused.
+pub(super) enum Reloaded {
+    Applied,
+    /// The agent has the definitions, and no server has them yet.
+    Deferred,
+}
+
+impl Host {
+    /// Answers a call of a client with this token. It ends also if the client leaves.
+    pub(super) async fn control(
+        self: Arc<Self>,
+        call: LocalCall,
+        token: Option<Token>,
+        body: bytes::Bytes,
+    ) -> Response<Body> {
+        let answered = tokio::spawn(async move { self.control_now(call, token.as_ref(), &body).await }).await;
+        answered.unwrap_or_else(|_| response(Err(NoAnswer::Unknown("the agent is stopping".to_owned()))))
+    }
+
+    async fn control_now(&self, call: LocalCall, token: Option<&Token>, body: &[u8]) -> Response<Body> {
+        if matches!(call, LocalCall::Reload | LocalCall::SetToken(Some(_)))
+            && let Some(refusal) = self.refusal_of_control(token).await
+        {
+            return refusal;
+        }
+        let done = || refusal(StatusCode::OK, "");
+        match call {
+            LocalCall::Alive => refusal(StatusCode::OK, "ok"),
+            LocalCall::Reload => match async { self.apply_definitions(self.files.read()?).await }.await {
+                Ok(Reloaded::Applied) => done(),
+                Ok(Reloaded::Deferred) => deferred(),
+                Err(error) => refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+            },
+            LocalCall::Leave => match self.remove_node(token).await {
+                Ok(answer) if answer.status.is_success() => {
+                    self.store.change(|stored| stored.offers = Offers::default());
+                    let erased = self.store.flush().await;
+                    self.has_left.send_replace(true);
+                    erased.map_or_else(
+                        |error| {
+                            refusal(
+                                StatusCode::INTERNAL_SERVER_ERROR,
+                                &format!("can't erase the store: {error}"),
+                            )
+                        },
+                        |()| done(),
+                    )
+                }
+                outcome => response(outcome),
+            },
+            LocalCall::SetToken(Some(kind)) => match self.tokens.set(kind, body) {
+                Ok(()) => done(),
+                Err(text) => refusal(StatusCode::BAD_REQUEST, text),
+            },
+            LocalCall::SetToken(None) => refusal(
+                StatusCode::NOT_IMPLEMENTED,
+                "not supported: a host agent has the tokens default, agent and config_file_service_registration",
+            ),
+            LocalCall::NeedsPut => refusal(StatusCode::METHOD_NOT_ALLOWED, "this call needs PUT"),
+            LocalCall::NotSupported(call) => {
+                let text = format!("not supported by host agents: {call}. Ask a server");
+                refusal(StatusCode::NOT_IMPLEMENTED, &text)
+            }
+        }
+    }
+
+    /// Lets a server decide whether a client may control the agent. Without one, its last decision holds.
+    async fn refusal_of_control(&self, token: Option<&Token>) -> Option<Response<Body>> {
+        let hash = TokenHash::of(token);
+        let was_allowed = self.store.get().rights.allows(&hash, &Right::Agent);
+        if was_allowed && self.servers.are_lost() {
+            return None;
+        }
+        match self.call_as(token, ServerRequest::own(Method::PUT, CONTROL, "")).await {
+            Ok(answer) if answer.status.is_success() => {
+                self.store.change(|stored| stored.rights.grant(&hash, &[Right::Agent]));
+                None
+            }
+            Ok(answer) if !answer.is_passing_failure() => {
+                self.store.change(|stored| stored.rights.refuse(&hash, &[Right::Agent]));
+                Some(response(Ok(answer)))
+            }
+            Ok(_) | Err(_) if was_allowed => None,
+            Ok(answer) => Some(response(Ok(answer))),
+            Err(NoAnswer::Unknown(reason) | NoAnswer::Unreachable(reason)) => {
+                Some(response(Err(NoAnswer::Unreachable(reason))))
+            }
+        }
+    }
+
+    /// Removes the host's node with everything on it. After that the agent registers nothing.
+    pub(super) async fn remove_node(&self, token: Option<&Token>) -> Result<Answer, NoAnswer> {
+        let _turn = self.turn.write().await;
+        let _leaving = self.leaving.lock().await;
+        if let Presence::Refused { status, reason } = &*self.presence.borrow()
+            && *status != StatusCode::FORBIDDEN
+        {
+            return Err(NoAnswer::Unreachable(format!("the node may be another host's: {reason}")));
+        }
+        let node = json!({ "Node": self.name.as_str() }).to_string();
+        let answer =
+            self.call_as(token, ServerRequest::own(Method::PUT, "/v1/catalog/deregister", node)).await?;
+        if answer.status.is_success() {
+            self.presence.send_replace(Presence::Left);
+        }
+        Ok(answer)
+    }
+
+    /// Makes the catalog follow new definitions. If the cluster refuses one, the earlier ones return.
+    pub(super) async fn apply_definitions(
+        &self,
+        definitions: Definitions,
+    ) -> Result<Reloaded, DefinitionError> {
+        let turn = self.turn.write().await;
+        let before = self.store.get();
+        self.store.change(|stored| stored.offers.apply_files(&file_offers(&definitions)));
+        self.pauses.lock().end_all();
+        let round = if self.servers.may_have_leader() {
+            sync::round(self, &turn, Removals::UnlessFileRefused).await.ok()
+        } else {
+            None
+        };
+        if let Some(Some((row, reason))) = round {
+            self.store.change(|stored| stored.offers.roll_back(&before.offers));
+            // What this round can't send, the next one does.
+            let _ = sync::round(self, &turn, Removals::Always).await;
+            let problem = format!("the cluster refuses the {row}: {reason}");
+            return Err(DefinitionError::Invalid { path: file_of(&definitions, &row), problem });
+        }
+        // Failures are logged, and the files themselves are read again at the next start.
+        let _ = self.store.flush().await;
+        if let Err(error) = self.files.accept(&definitions) {
+            tracing::error!(%error, "can't keep the last good form of the definition files");
+        }
+        if self.definitions.borrow().settings != definitions.settings {
+            tracing::warn!("the files have other settings for the agent now; restart it to use them");
+        }
+        self.definitions.send_replace(definitions.into());
+        Ok(if round.is_some() { Reloaded::Applied } else { Reloaded::Deferred })
+    }
+}
+
+pub(super) fn file_offers(definitions: &Definitions) -> FileOffers {
+    let token = |token: &Option<Secret>| token.as_ref().map(|token| Token::from(token.expose()));
+    FileOffers {
+        services: definitions.services.iter().map(|it| (it.offer.clone(), token(&it.token))).collect(),
+        checks: definitions.checks.iter().map(|it| (it.offer.clone(), token(&it.token))).collect(),
+        is_complete: definitions.is_complete,
+    }
+}
+
+fn file_of(definitions: &Definitions, row: &Row) -> std::path::PathBuf {
+    let file = match row {
+        Row::Service(id) => {
+            definitions.services.iter().find(|it| it.offer.service.id == *id).map(|it| &it.file)
+        }
+        Row::Check(id) => {
+            definitions.checks.iter().find(|it| it.offer.definition.id == *id).map(|it| &it.file)
+        }
+    };
+    file.cloned().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    fn local(method: &str, path: &str) -> Option<LocalCall> {
+        let request = Request::builder().method(method).uri(path).body(()).unwrap();
+        call(&request.into_parts().0)
+    }
+
+    #[test]
+    fn calls_about_the_machine_stay_here() {
+        assert_eq!(local("PUT", "/v1/agent/leave"), Some(LocalCall::Leave));
+        assert_eq!(local("GET", "/v1/agent/leave"), Some(LocalCall::NeedsPut));
+        for below in
+            ["/v1/agent/force-leave/s1", "/v1/agent/join/10.0.0.1", "/v1/agent/metrics?format=prometheus"]
+        {
+            assert!(matches!(local("PUT", below), Some(LocalCall::NotSupported(_))), "{below}");
+        }
+        for passed_on in
+            ["/v1/agent/services", "/v1/agent/self", "/v1/agent/check/pass/leave", "/v1/kv/v1/agent/leave"]
+        {
+            assert_eq!(local("PUT", passed_on), None, "{passed_on}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Files in the agent's data directory. Each is JSON that only the agent's user may read, and is replaced
+//! whole, so a crash leaves either the old or the new content.
+
+use std::{
+    fs,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+use serde::de::DeserializeOwned;
+
+/// Replaces a file, and returns once that is durable.
+pub(super) async fn replace(path: PathBuf, content: Vec<u8>) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || replace_now(&path, &content)).await?
+}
+
+/// The same on this thread.
+#[expect(clippy::disallowed_methods, reason = "agents aren't simulated, and World's files have no modes")]
+pub(super) fn replace_now(path: &Path, content: &[u8]) -> io::Result<()> {
+    let partial = path.with_extension("partial");
+    let mut options = fs::OpenOptions::new();
+    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(partial, path)?;
+    fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Reads a file. `None` if there is none. The error quotes nothing, because the file may hold tokens.
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    let content = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        content => content?,
+    };
+    serde_json::from_slice(&content).map(Some).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("it is damaged at byte {}", error.column()))
+    })
+}
+
+/// Reads a file that the agent can do without.
+pub(super) fn read_or_default<T: DeserializeOwned + Default>(path: &Path) -> T {
+    let ignored = |error: &io::Error| tracing::warn!(file = %path.display(), %error, "a file is ignored");
+    read(path).inspect_err(ignored).ok().flatten().unwrap_or_default()
+}
+
+/// Renames a file that can't be read, so that an operator can still look at it.
+#[expect(clippy::disallowed_methods, reason = "agents aren't simulated")]
+pub(super) fn set_aside(path: &Path) -> io::Result<()> {
+    fs::rename(path, path.with_extension("damaged"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn a_file_is_private_and_its_errors_quote_nothing() {
+        let place = tempfile::tempdir().unwrap();
+        let path = place.path().join("a.json");
+        assert_eq!(read::<u32>(&path).unwrap(), None);
+        replace_now(&path, br#""4f1c9""#).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(read::<String>(&path).unwrap().as_deref(), Some("4f1c9"));
+        assert_eq!(read::<u32>(&path).unwrap_err().to_string(), "it is damaged at byte 7");
+    }
+}

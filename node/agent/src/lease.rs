@@ -1,0 +1,259 @@
+//! The host's node in the catalog: its id on disk, its registration, and the lease that the agent renews.
+
+use std::{fs, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+
+use http::{Method, StatusCode};
+use serde_json::json;
+use spine_replica::world::rng::Rng;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{
+    disk,
+    host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
+    servers::{Answer, NoAnswer, ServerRequest},
+};
+
+/// File with the id of the node.
+const ID_FILE: &str = "node-id";
+
+/// True if an agent has run in this directory before.
+pub(super) fn has_node_id(directory: &Path) -> bool {
+    directory.join(ID_FILE).exists()
+}
+
+/// Reads the id of this host's node, or makes one on the first start.
+pub(super) fn node_id(directory: &Path, rng: &dyn Rng) -> io::Result<String> {
+    let path = directory.join(ID_FILE);
+    match fs::read_to_string(&path) {
+        Ok(id) if !id.trim().is_empty() => return Ok(id.trim().to_owned()),
+        // A start of release 0.4.0 that was cut off may have left an empty file.
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    let id = uuid::Builder::from_random_bytes(rng.wide_bits().to_be_bytes()).into_uuid();
+    disk::replace_now(&path, format!("{id}\n").as_bytes())?;
+    Ok(id.to_string())
+}
+
+/// State of the host in the catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    /// No server has registered the node yet, or it was removed.
+    Unknown,
+    /// The node is registered, and its lease runs.
+    Registered,
+    /// The cluster refuses the node, or the agent's credential.
+    Refused { status: StatusCode, reason: String },
+    /// The node is removed on purpose, and the agent ends.
+    Left,
+}
+
+impl Presence {
+    pub(super) fn is_registered(&self) -> bool {
+        *self == Self::Registered
+    }
+}
+
+/// Registers the host and renews its lease, until it is dropped or the host leaves.
+pub(super) async fn keep(host: Arc<Host>, duration: Duration) {
+    let mut lease = Lease { host: &host, duration, is_described: false };
+    let mut tokens = host.tokens.subscribe();
+    let mut waiting = Waiting::default();
+    loop {
+        let began = Instant::now();
+        // A removal of the node waits for this, so no registration follows it.
+        let sending = host.leaving.lock().await;
+        if *host.presence.borrow() == Presence::Left {
+            return;
+        }
+        let outcome = lease.renew().await;
+        drop(sending);
+        let pause = match outcome {
+            Renewal::Done => {
+                if lease.report(Presence::Registered) | waiting.end() {
+                    tracing::info!(node = %host.name, "this host is registered");
+                }
+                duration / 3
+            }
+            Renewal::Missing => {
+                lease.report(Presence::Unknown);
+                Duration::from_millis(100)
+            }
+            Renewal::Refused(status, reason) => {
+                waiting.because("the cluster refuses this host; the agent goes on asking", reason.clone());
+                lease.report(Presence::Refused { status, reason });
+                REFUSED_DELAY.min(duration / 3)
+            }
+            Renewal::Failed(reason) => {
+                waiting.because("the agent waits, because it can't renew the lease of this host", reason);
+                RETRY_DELAY.min(duration / 10)
+            }
+        };
+        tokio::select! {
+            () = sleep_until(began + pause) => {}
+            _ = tokens.changed() => {}
+            () = host.node_is_lost.notified() => {
+                lease.is_described = false;
+                lease.report(Presence::Unknown);
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+struct Lease<'a> {
+    host: &'a Host,
+    duration: Duration,
+    /// True if the catalog has the node as this run of the agent describes it.
+    is_described: bool,
+}
+
+impl Lease<'_> {
+    async fn renew(&mut self) -> Renewal {
+        if !self.is_described {
+            let node = &self.host.node;
+            let lease = format!("{}ms", self.duration.as_millis());
+            let body =
+                json!({ "ID": node.id, "Address": node.address, "NodeMeta": node.meta, "Lease": lease });
+            let answer = self.put("/v1/spine/host", body).await;
+            // Below feature level 8, a full quota refuses even the registration that the catalog has.
+            if !answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::TOO_MANY_REQUESTS) {
+                let outcome = renewal_outcome(&answer);
+                self.is_described = outcome == Renewal::Done;
+                if self.is_described {
+                    // A server of release 0.4.0 doesn't say which of them it has.
+                    self.host.store.change(|stored| stored.offers.doubt_files());
+                }
+                return outcome;
+            }
+            return match renewal_outcome(&self.put("/v1/spine/host/lease", json!({})).await) {
+                Renewal::Missing => renewal_outcome(&answer),
+                outcome => outcome,
+            };
+        }
+        let outcome = renewal_outcome(&self.put("/v1/spine/host/lease", json!({})).await);
+        self.is_described = outcome != Renewal::Missing;
+        outcome
+    }
+
+    /// A hung server must leave time to ask two others before the lease ends.
+    async fn put(&self, path: &str, mut body: serde_json::Value) -> Result<Answer, NoAnswer> {
+        body["Problems"] = self.host.problems().into();
+        let request = ServerRequest::own(Method::PUT, path, body.to_string());
+        self.host.call(ServerRequest { within: ANSWER_TIME.min(self.duration / 4), ..request }).await
+    }
+
+    /// Returns true if the presence has changed.
+    fn report(&self, presence: Presence) -> bool {
+        self.host.presence.send_if_modified(|before| {
+            let is_changed = *before != presence && *before != Presence::Left;
+            if is_changed {
+                *before = presence;
+            }
+            is_changed
+        })
+    }
+}
+
+impl Host {
+    /// Problems for `spine doctor`. Everybody who may read the node sees them, so they name no service.
+    fn problems(&self) -> Vec<String> {
+        let definitions = self.definitions.borrow().clone();
+        let refused = self.pauses.lock().refusals().count();
+        let problems = [
+            (refused > 0, format!("the cluster refuses {refused} of its registrations or removals")),
+            (self.store.is_failing(), "it can't write its store".to_owned()),
+            (definitions.has_errors(), "a definition file is wrong".to_owned()),
+            (definitions.needs_strict_option(), "it reads definition files as release 0.4.0 did".to_owned()),
+        ];
+        problems.into_iter().filter(|(is_there, _)| *is_there).map(|(_, text)| text).collect()
+    }
+}
+
+/// Result of a renewal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Renewal {
+    Done,
+    /// The cluster doesn't know the node.
+    Missing,
+    /// The cluster refuses the node, or the agent's credential.
+    Refused(StatusCode, String),
+    /// No server has answered, or there is no leader. The renewal is sent again.
+    Failed(String),
+}
+
+fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
+    match answer {
+        Ok(answer) if answer.status.is_success() => Renewal::Done,
+        Ok(answer) if answer.status == StatusCode::NOT_FOUND => Renewal::Missing,
+        Ok(answer) if answer.is_passing_failure() => Renewal::Failed(answer.text()),
+        Ok(answer) => Renewal::Refused(answer.status, answer.text()),
+        Err(error) => Renewal::Failed(error.to_string()),
+    }
+}
+
+/// Address from which this host reaches a server. The first one serves that has a route.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "asks the machine for its route; a datagram socket sends nothing when it connects"
+)]
+pub(super) fn own_address(servers: &[SocketAddr]) -> Option<String> {
+    servers.iter().find_map(|server| {
+        let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
+        let socket = std::net::UdpSocket::bind(any).ok()?;
+        socket.connect(server).ok()?;
+        Some(socket.local_addr().ok()?.ip().to_string())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_replica::World;
+
+    use super::*;
+
+    #[test]
+    fn the_id_of_a_node_survives_a_restart() {
+        let place = tempfile::tempdir().unwrap();
+        let (directory, rng) = (place.path().to_owned(), World::real().rng);
+        let id = node_id(&directory, &*rng).unwrap();
+        assert!(uuid::Uuid::parse_str(&id).is_ok());
+        assert_eq!(node_id(&directory, &*rng).unwrap(), id);
+        fs::write(directory.join(ID_FILE), "").unwrap();
+        assert_ne!(node_id(&directory, &*rng).unwrap(), id);
+    }
+
+    #[test]
+    fn only_a_refusal_needs_an_operator() {
+        let answer = |status: u16| {
+            Ok(Answer {
+                status: StatusCode::from_u16(status).unwrap(),
+                headers: http::HeaderMap::new(),
+                body: "".into(),
+            })
+        };
+        let refused = |status| Renewal::Refused(StatusCode::from_u16(status).unwrap(), String::new());
+        let cases = [
+            (200, Renewal::Done),
+            (404, Renewal::Missing),
+            (400, refused(400)),
+            (403, refused(403)),
+            (501, refused(501)),
+            (429, Renewal::Failed(String::new())),
+            (500, Renewal::Failed(String::new())),
+        ];
+        for (status, expected) in cases {
+            assert_eq!(renewal_outcome(&answer(status)), expected, "{status}");
+        }
+        assert!(matches!(renewal_outcome(&Err(NoAnswer::Unreachable(String::new()))), Renewal::Failed(_)));
+    }
+
+    #[tokio::test]
+    async fn a_host_on_one_machine_with_its_server_is_at_loopback() {
+        let server = World::real().net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = server.address().unwrap();
+        assert_eq!(own_address(&[address]).as_deref(), Some("127.0.0.1"));
+        assert_eq!(own_address(&[]), None);
+    }
+}

@@ -1,0 +1,187 @@
+//! Last responses of the servers, over HTTP and DNS. Those for discovery are on disk too, so that an agent that
+//! starts while all servers are away still resolves names.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use spine_core::WallTime;
+use spine_replica::world::clock::Clock;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    cache::Cache,
+    disk,
+    dns::QuestionKey,
+    kept::{KeptAnswers, SavedAnswer},
+    read::Question,
+    servers::{Answer, Servers},
+};
+use crate::limits::{AGENT_DNS_KEPT_BYTES_MAX, AGENT_KEPT_BYTES_MAX};
+
+const FILE: &str = "answers.json";
+/// Time after which the response to a new question is on disk.
+const NEW_SAVED_WITHIN: Duration = Duration::from_secs(1);
+/// The same for a newer response to a known question, while servers answer.
+const NEWER_SAVED_WITHIN: Duration = Duration::from_mins(1);
+/// Average rate at which the file is written, at most. It spares the disk of a host that asks for many names.
+const BYTES_PER_SECOND: usize = 100 << 10;
+
+/// Kept responses.
+pub(super) struct Memory {
+    file: PathBuf,
+    clock: Arc<dyn Clock>,
+    kept: Mutex<Kept>,
+    /// Held while the file is written.
+    saving: tokio::sync::Mutex<()>,
+}
+
+struct Kept {
+    http: KeptAnswers,
+    dns: Cache<QuestionKey, Box<[u8]>>,
+    unsaved: Unsaved,
+}
+
+/// Most urgent change that isn't on disk.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Unsaved {
+    Nothing,
+    NewerResponse,
+    /// A question is new, or its response must not be used any more.
+    OtherQuestions,
+}
+
+/// Content of [`FILE`].
+#[derive(Default, Serialize, Deserialize)]
+struct Saved {
+    at: Option<WallTime>,
+    http: Vec<SavedAnswer>,
+    dns: Vec<(QuestionKey, Box<[u8]>)>,
+}
+
+impl Memory {
+    pub(super) fn open(directory: &Path, clock: Arc<dyn Clock>) -> Self {
+        let file = directory.join(FILE);
+        let saved: Saved = disk::read_or_default(&file);
+        let mut kept = Kept {
+            http: KeptAnswers::new(AGENT_KEPT_BYTES_MAX),
+            dns: Cache::new(AGENT_DNS_KEPT_BYTES_MAX),
+            unsaved: Unsaved::Nothing,
+        };
+        let since = saved.at.map_or(0, |at| clock.wall().0.saturating_sub(at.0));
+        kept.http.restore(saved.http, Duration::from_millis(since), Instant::now());
+        for (key, response) in saved.dns {
+            kept.insert_dns(key, &response);
+        }
+        Self { file, clock, kept: Mutex::new(kept), saving: tokio::sync::Mutex::default() }
+    }
+
+    pub(super) fn keep_answer(&self, question: &Question, answer: &Answer) {
+        let mut kept = self.kept.lock();
+        let was_known = kept.http.has(question);
+        kept.http.keep(question, answer, Instant::now());
+        if question.is_discovery() && kept.http.has(question) {
+            kept.note_change(was_known);
+        }
+    }
+
+    pub(super) fn forget_refused(&self, question: &Question, refusal: &Answer) {
+        let mut kept = self.kept.lock();
+        if kept.http.forget_refused(question, refusal) {
+            kept.unsaved = Unsaved::OtherQuestions;
+        }
+    }
+
+    pub(super) fn answer(&self, question: &Question) -> Option<Answer> {
+        self.kept.lock().http.find(question, Instant::now())
+    }
+
+    pub(super) fn keep_dns(&self, key: QuestionKey, response: &[u8]) {
+        let mut kept = self.kept.lock();
+        let was_known = kept.dns.peek(&key).is_some();
+        kept.insert_dns(key, response);
+        kept.note_change(was_known);
+    }
+
+    pub(super) fn dns(&self, key: &QuestionKey) -> Option<Vec<u8>> {
+        self.kept.lock().dns.peek(key).map(|response| response.to_vec())
+    }
+
+    /// Saves changes, until it is dropped.
+    pub(super) async fn keep_saved(self: Arc<Self>, servers: Arc<Servers>) {
+        let mut saved_at = Instant::now();
+        loop {
+            sleep(NEW_SAVED_WITHIN).await;
+            let is_due = self.kept.lock().unsaved == Unsaved::OtherQuestions
+                || saved_at.elapsed() >= NEWER_SAVED_WITHIN
+                || !servers.may_have_leader();
+            if is_due {
+                saved_at = Instant::now();
+                let bytes = self.save().await;
+                sleep(Duration::from_secs((bytes / BYTES_PER_SECOND) as u64)).await;
+            }
+        }
+    }
+
+    /// Writes the file, if anything has changed. Returns its length.
+    pub(super) async fn save(&self) -> usize {
+        let _saving = self.saving.lock().await;
+        let saved = {
+            let mut kept = self.kept.lock();
+            if std::mem::replace(&mut kept.unsaved, Unsaved::Nothing) == Unsaved::Nothing {
+                return 0;
+            }
+            let dns = kept.dns.iter().map(|(key, response)| (key.clone(), response.clone())).collect();
+            Saved { at: Some(self.clock.wall()), http: kept.http.save(Instant::now()), dns }
+        };
+        let content = serde_json::to_vec(&saved).expect("it has no maps");
+        let bytes = content.len();
+        if let Err(error) = disk::replace(self.file.clone(), content).await {
+            tracing::debug!(file = %self.file.display(), %error, "can't save the kept responses");
+        }
+        bytes
+    }
+}
+
+impl Kept {
+    fn insert_dns(&mut self, key: QuestionKey, response: &[u8]) {
+        // The tables around an entry take 200 bytes.
+        let bytes = 200 + 2 * key.1.len() + response.len();
+        self.dns.insert(key, response.into(), bytes);
+    }
+
+    fn note_change(&mut self, was_known: bool) {
+        self.unsaved =
+            self.unsaved.max(if was_known { Unsaved::NewerResponse } else { Unsaved::OtherQuestions });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use spine_replica::World;
+
+    use super::*;
+    use crate::dns::Transport;
+
+    #[tokio::test]
+    async fn kept_responses_of_dns_have_a_limit_and_survive_a_restart() {
+        let place = tempfile::tempdir().unwrap();
+        let open = || Memory::open(place.path(), World::real().clock);
+        let memory = open();
+        let key = |n: usize| (Transport::Udp, Box::from(n.to_be_bytes().as_slice()));
+        let response = vec![0; 60_000];
+        let last = AGENT_DNS_KEPT_BYTES_MAX / response.len() + 1;
+        for n in 0..=last {
+            memory.keep_dns(key(n), &response);
+            memory.keep_dns(key(n), &response);
+        }
+        assert!(memory.kept.lock().dns.is_within_limit());
+        assert!(memory.save().await > 0);
+        assert_eq!(memory.save().await, 0, "nothing has changed");
+        assert_eq!([0, last].map(|n| open().dns(&key(n))), [None, Some(response)]);
+    }
+}

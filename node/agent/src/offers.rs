@@ -1,0 +1,278 @@
+//! What the host offers: its services, checks and maintenances. The agent owns these, and the catalog is a
+//! copy of them. Nothing here blocks.
+//!
+//! ```text
+//!  a program or a file ──► pending ──a server accepts it──► accepted ──removed──► retired
+//! ```
+//!
+//! The id of a retired row stays the agent's own. So the row goes again if a restore or a delayed request
+//! brings it back. Rows that the agent never offered are left alone.
+
+mod plan;
+mod rights;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt,
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
+use spine_core::{CheckId, Index, InstanceId};
+
+pub(super) use self::{
+    plan::{Reason, Step},
+    rights::{KnownRights, Right},
+};
+use super::tokens::Token;
+use crate::limits::AGENT_RETIRED_MAX;
+
+/// Services and checks of the host.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Offers {
+    pub(super) services: BTreeMap<InstanceId, Offer<ServiceOffer>>,
+    pub(super) checks: BTreeMap<CheckId, Offer<CheckOffer>>,
+    /// Rows that are no longer offered, the oldest first.
+    retired: VecDeque<Retired>,
+    /// False until the rows that the catalog had for this node were taken over.
+    has_adopted: bool,
+}
+
+/// A service or a check.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Offer<T> {
+    pub(super) content: Arc<T>,
+    pub(super) source: Source,
+}
+
+/// Origin and state of an offer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Source {
+    pub(super) origin: Origin,
+    /// Token that registered it.
+    pub(super) token: Option<Token>,
+    /// Creation index of the node on which a server accepted it, or 0 if that isn't known. `None` while it is pending.
+    pub(super) accepted_on: Option<Index>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Origin {
+    /// A program registered it.
+    Api,
+    /// A definition file has it.
+    File,
+    /// The catalog had it when the agent started without a store.
+    Adopted,
+}
+
+/// Identity of a row on the host's node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Row {
+    Service(InstanceId),
+    Check(CheckId),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Retired {
+    row: Row,
+    /// Token that registered it, until the row is known to be gone.
+    pending: Option<Source>,
+}
+
+/// Offers of the definition files.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FileOffers {
+    pub(super) services: Vec<(ServiceOffer, Option<Token>)>,
+    pub(super) checks: Vec<(CheckOffer, Option<Token>)>,
+    /// False if a file couldn't be read. Nothing is removed then.
+    pub(super) is_complete: bool,
+}
+
+impl Offers {
+    /// Records a program's change.
+    pub(super) fn apply(&mut self, write: &HostWrite, source: &Source) {
+        match write {
+            HostWrite::Service { service, checks, replaces_checks } => {
+                if *replaces_checks {
+                    let is_kept = |check: &CheckOffer| {
+                        check.is_maintenance()
+                            || checks.iter().any(|it| it.definition.id == check.definition.id)
+                    };
+                    let dropped =
+                        self.checks_of(&service.service.id).filter(|check| !is_kept(&check.content));
+                    for id in dropped.map(|check| check.content.definition.id.clone()).collect::<Vec<_>>() {
+                        self.retire(&Row::Check(id), source);
+                    }
+                }
+                self.put_service(ServiceOffer::clone(service), source.clone());
+                for check in checks {
+                    self.put_check(check.clone(), source.clone());
+                }
+            }
+            HostWrite::Check(check) => self.put_check(CheckOffer::clone(check), source.clone()),
+            HostWrite::RemoveService(id) => self.retire(&Row::Service(id.clone()), source),
+            HostWrite::RemoveCheck(check) | HostWrite::EndMaintenance { check, .. } => {
+                self.retire(&Row::Check(check.clone()), source);
+            }
+            HostWrite::Report { .. } => {}
+        }
+    }
+
+    /// Makes the offers from files equal to these, and pending, so that no tombstone counts. Maintenances and checks that programs added stay.
+    pub(super) fn apply_files(&mut self, files: &FileOffers) {
+        let source =
+            |token: &Option<Token>| Source { origin: Origin::File, token: token.clone(), accepted_on: None };
+        let mut undefined: BTreeMap<_, _> = self
+            .sources()
+            .filter(|(_, source)| source.origin == Origin::File && files.is_complete)
+            .map(|(row, before)| (row, source(&before.token)))
+            .collect();
+        for (service, token) in &files.services {
+            let mut service = service.clone();
+            undefined.remove(&Row::Service(service.service.id.clone()));
+            if let Some(before) = self.services.get(&service.service.id)
+                && service.service.enable_tag_override
+                && before.content.service.enable_tag_override
+            {
+                service = service.with_tags(&before.content.service.tags);
+            }
+            self.put_service(service, source(token));
+        }
+        for (check, token) in &files.checks {
+            undefined.remove(&Row::Check(check.definition.id.clone()));
+            self.put_check(check.clone(), source(token));
+        }
+        for (row, source) in undefined {
+            self.retire(&row, &source);
+        }
+    }
+
+    /// Makes the offers from files pending again, because their node was lost.
+    pub(super) fn doubt_files(&mut self) {
+        let services = self.services.values_mut().map(|offer| &mut offer.source);
+        for source in services.chain(self.checks.values_mut().map(|offer| &mut offer.source)) {
+            source.accepted_on.take_if(|_| source.origin == Origin::File);
+        }
+    }
+
+    /// Returns to earlier offers. Rows that were added since then are retired.
+    pub(super) fn roll_back(&mut self, before: &Self) {
+        let sidecars = |offers: &Self| -> Vec<_> {
+            offers.services.keys().filter_map(|id| offers.sidecar_of(id)).map(Row::Service).collect()
+        };
+        let known: Vec<_> = before.sources().map(|(row, _)| row).chain(sidecars(before)).collect();
+        let rows = self.sources().map(|(row, _)| row).chain(sidecars(self));
+        let added: Vec<_> = rows.filter(|row| !known.contains(row)).collect();
+        *self = before.clone();
+        for row in added {
+            self.mark_retired(row, &Source { origin: Origin::File, token: None, accepted_on: None });
+        }
+    }
+
+    fn put_service(&mut self, service: ServiceOffer, source: Source) {
+        let id = service.service.id.clone();
+        let sidecar = service.sidecar.as_ref().map(|sidecar| Row::Service(sidecar.id.clone()));
+        let sidecar_before = self.sidecar_of(&id).map(Row::Service);
+        // A registration without a sidecar leaves the earlier one. Only a file says everything.
+        if source.origin == Origin::File
+            && let Some(gone) = sidecar_before.filter(|before| Some(before) != sidecar.as_ref())
+        {
+            self.mark_retired(gone, &source);
+        }
+        let own = Row::Service(id.clone());
+        self.retired.retain(|retired| retired.row != own && Some(&retired.row) != sidecar.as_ref());
+        self.services.insert(id, Offer { content: service.into(), source });
+    }
+
+    fn put_check(&mut self, check: CheckOffer, source: Source) {
+        let id = check.definition.id.clone();
+        let own = Row::Check(id.clone());
+        self.retired.retain(|retired| retired.row != own);
+        self.checks.insert(id, Offer { content: check.into(), source });
+    }
+
+    /// Ends the offer of a row, and of everything that depends on it.
+    fn retire(&mut self, row: &Row, source: &Source) {
+        let owned = self.forget(row);
+        if source.accepted_on.is_none() && !owned.contains(row) {
+            // The program removes another's row, which no server has done yet.
+            self.mark_retired(row.clone(), source);
+        }
+        for row in owned {
+            self.mark_retired(row, source);
+        }
+    }
+
+    fn mark_retired(&mut self, row: Row, source: &Source) {
+        self.retired.retain(|retired| retired.row != row);
+        self.retired
+            .push_back(Retired { row, pending: source.accepted_on.is_none().then(|| source.clone()) });
+        let mut excess = self.retired.len().saturating_sub(AGENT_RETIRED_MAX);
+        self.retired.retain(|retired| {
+            let goes = excess > 0 && retired.pending.is_none();
+            excess -= usize::from(goes);
+            !goes
+        });
+    }
+
+    /// Drops the offer of a row, and of everything that depends on it. Returns the rows that were offered.
+    fn forget(&mut self, row: &Row) -> Vec<Row> {
+        let id = match row {
+            Row::Check(id) => return self.checks.remove(id).map(|_| row.clone()).into_iter().collect(),
+            Row::Service(id) => id,
+        };
+        let mut gone = Vec::new();
+        let sidecar = self.sidecar_of(id);
+        gone.extend(self.services.remove(id).map(|_| row.clone()));
+        for offer in self.services.values_mut().filter(|offer| offer.content.has_sidecar(id)) {
+            offer.content = ServiceOffer::clone(&offer.content).without_sidecar().into();
+            gone.push(row.clone());
+        }
+        let is_adopted_sidecar = |offer: &&Offer<ServiceOffer>| {
+            let proxy = offer.content.details.proxy.as_ref();
+            offer.source.origin == Origin::Adopted
+                && proxy.is_some_and(|it| *it.destination_id == *id.as_str())
+        };
+        let sidecars =
+            self.services.values().filter(is_adopted_sidecar).map(|it| it.content.service.id.clone());
+        let checks = self.checks_of(id).map(|check| Row::Check(check.content.definition.id.clone()));
+        let dependents: Vec<_> = sidecars.chain(sidecar.clone()).map(Row::Service).chain(checks).collect();
+        gone.extend(sidecar.map(Row::Service));
+        gone.extend(dependents.iter().flat_map(|row| self.forget(row)));
+        gone
+    }
+
+    fn sidecar_of(&self, id: &InstanceId) -> Option<InstanceId> {
+        Some(self.services.get(id)?.content.sidecar.as_ref()?.id.clone())
+    }
+
+    /// Checks of a service, with its maintenance.
+    pub(super) fn checks_of<'a>(&'a self, id: &'a InstanceId) -> impl Iterator<Item = &'a Offer<CheckOffer>> {
+        self.checks.values().filter(move |check| check.content.definition.service.as_ref() == Some(id))
+    }
+
+    /// All offered rows.
+    pub(super) fn sources(&self) -> impl Iterator<Item = (Row, &Source)> {
+        let services = self.services.iter().map(|(id, offer)| (Row::Service(id.clone()), &offer.source));
+        services.chain(self.checks.iter().map(|(id, offer)| (Row::Check(id.clone()), &offer.source)))
+    }
+
+    /// True if the row was offered once, and isn't now.
+    pub(super) fn is_retired(&self, row: &Row) -> bool {
+        self.retired.iter().any(|retired| retired.row == *row)
+    }
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Service(id) => write!(f, "service {:?}", id.as_str()),
+            Self::Check(id) => write!(f, "check {:?}", id.as_str()),
+        }
+    }
+}

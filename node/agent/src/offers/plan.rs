@@ -1,0 +1,234 @@
+//! Comparison of the host's offers with the catalog.
+//!
+//! Both functions need a catalog that is at least as new as every write that the offers record. With an older
+//! one, a service that was just registered again would still have its tombstone, and be forgotten.
+
+use std::collections::BTreeMap;
+
+use spine_consul::offer::{CheckOffer, Put, ServiceOffer};
+use spine_core::{Index, InstanceId};
+
+use super::{Offer, Offers, Origin, Row, Source};
+use crate::catalog::Catalog;
+
+/// Request that brings the catalog closer to the offers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Step {
+    pub(crate) row: Row,
+    /// Checks that the same request registers.
+    pub(crate) with: Vec<Row>,
+    pub(crate) reason: Reason,
+    pub(crate) request: Put,
+    /// Source of the offer, from which the token follows. `None` for the removal of a row that came back.
+    pub(crate) source: Option<Source>,
+}
+
+/// Reason for a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// The catalog lacks the row, or no server has accepted this form of it.
+    Missing,
+    /// The catalog has the row in another form.
+    Differs,
+    /// The row is no longer offered.
+    Retired,
+}
+
+impl Offers {
+    /// Takes over what the catalog decides: removals on purpose, and tags of services that allow it.
+    pub(crate) fn learn(&mut self, catalog: &Catalog) {
+        if !catalog.is_complete {
+            return;
+        }
+        if !self.has_adopted {
+            self.adopt(catalog);
+        }
+        let was_removed =
+            |(row, source): &(Row, &Source)| !catalog.has(row) && was_removed(row, source, catalog);
+        let mut gone: Vec<_> = self.sources().filter(was_removed).map(|(row, _)| row).collect();
+        for offer in self.services.values() {
+            let sidecar = offer.content.sidecar.as_ref().map(|sidecar| Row::Service(sidecar.id.clone()));
+            gone.extend(sidecar.filter(|row| was_removed(&(row.clone(), &offer.source))));
+        }
+        for (id, check) in &self.checks {
+            let service = check.content.definition.service.as_ref();
+            if service.is_some_and(|id| !catalog.instances.contains_key(id) && !self.offers_service(id)) {
+                gone.push(Row::Check(id.clone()));
+            }
+        }
+        let done = Source { origin: Origin::Api, token: None, accepted_on: Some(catalog.node_created) };
+        for row in gone {
+            self.retire(&row, &done);
+        }
+        for (id, offer) in &mut self.services {
+            if let Some(row) = catalog.instances.get(id)
+                && offer.content.service.enable_tag_override
+                && (offer.source.accepted_on.is_some() || offer.source.origin == Origin::File)
+                && offer.content.service.tags != row.service.tags
+            {
+                offer.content = ServiceOffer::clone(&offer.content).with_tags(&row.service.tags).into();
+            }
+        }
+        self.accept_listed_files(catalog);
+        for retired in self.retired.iter_mut().filter(|retired| !catalog.has(&retired.row)) {
+            retired.pending = None;
+        }
+    }
+
+    /// A definition that the catalog has already needs no request, and so no token.
+    fn accept_listed_files(&mut self, catalog: &Catalog) {
+        let services =
+            self.services.values_mut().map(|it| (service_is_listed(&it.content, catalog), &mut it.source));
+        let checks =
+            self.checks.values_mut().map(|it| (check_is_listed(&it.content, catalog), &mut it.source));
+        for (is_listed, source) in services.chain(checks) {
+            if source.origin == Origin::File && is_listed == Some(true) {
+                source.accepted_on = Some(catalog.node_created);
+            }
+        }
+    }
+
+    /// Makes offers of the rows that an earlier agent registered. An instance with a check that can't be
+    /// offered belongs to somebody else, and would come back without that check.
+    fn adopt(&mut self, catalog: &Catalog) {
+        let source = Source { origin: Origin::Adopted, token: None, accepted_on: Some(catalog.node_created) };
+        let mut checks = BTreeMap::<_, Vec<_>>::new();
+        for row in catalog.checks.values().filter(|row| !row.implicit && !row.details.host_lease) {
+            checks.entry(row.definition.service.clone()).or_default().push(CheckOffer::of_row(row));
+        }
+        for (id, row) in &catalog.instances {
+            let is_foreign = checks.get(&Some(id.clone())).is_some_and(|checks| checks.contains(&None));
+            let is_known = self.offers_service(id) || self.is_retired(&Row::Service(id.clone()));
+            if let Some(service) = ServiceOffer::of_row(row).filter(|_| !is_foreign && !is_known) {
+                self.put_service(service, source.clone());
+            }
+        }
+        for check in checks.into_values().flatten().flatten() {
+            let id = &check.definition.id;
+            let service = check.definition.service.as_ref();
+            let is_known = self.checks.contains_key(id) || self.is_retired(&Row::Check(id.clone()));
+            if !is_known
+                && (check.is_maintenance() || service.is_none_or(|id| self.services.contains_key(id)))
+            {
+                self.put_check(check, source.clone());
+            }
+        }
+        self.has_adopted = true;
+    }
+
+    fn offers_service(&self, id: &InstanceId) -> bool {
+        self.services.contains_key(id) || self.services.values().any(|offer| offer.content.has_sidecar(id))
+    }
+
+    /// Requests that make the catalog equal to the offers, in groups that must follow each other: checks of
+    /// the host, so that its maintenance holds from the start; services; their other checks; removals, so that
+    /// a service under a new id is never absent.
+    pub(crate) fn plan(&self, catalog: &Catalog) -> [Vec<Step>; 4] {
+        let services: Vec<_> =
+            self.services.values().filter_map(|it| self.service_step(it, catalog)).collect();
+        let (mut of_host, mut of_services) = (Vec::new(), Vec::new());
+        for check in self.checks.values() {
+            let Some(step) = check_step(check, catalog) else { continue };
+            if check.content.definition.service.is_none() {
+                of_host.push(step);
+            } else if !services.iter().any(|service| service.with.contains(&step.row)) {
+                of_services.push(step);
+            }
+        }
+        let is_there = |row, is_pending| catalog.has(row) || (is_pending && !catalog.is_complete);
+        let removals =
+            self.retired.iter().filter(|retired| is_there(&retired.row, retired.pending.is_some()));
+        let removals = removals.map(|retired| Step {
+            row: retired.row.clone(),
+            with: Vec::new(),
+            reason: Reason::Retired,
+            request: match &retired.row {
+                Row::Service(id) => Put::service_removal(id),
+                Row::Check(id) => Put::check_removal(id),
+            },
+            source: retired.pending.clone(),
+        });
+        [of_host, services, of_services, removals.collect()]
+    }
+
+    fn service_step(&self, offer: &Offer<ServiceOffer>, catalog: &Catalog) -> Option<Step> {
+        let service = &offer.content.service;
+        let reason = reason(&offer.source, catalog, service_is_listed(&offer.content, catalog))?;
+        // A check that no server has authorized must not travel under the token of another client.
+        let Source { origin, token, .. } = &offer.source;
+        let may_travel = |check: &&Offer<CheckOffer>| {
+            check.source.accepted_on.is_some()
+                || (check.source.origin == *origin && check.source.token == *token)
+        };
+        let checks: Vec<_> = self.checks_of(&service.id).filter(may_travel).map(|it| &*it.content).collect();
+        // A server of release 0.4.0 ignores a maintenance in a registration.
+        let sent = checks.iter().filter(|check| !check.is_maintenance());
+        Some(Step {
+            row: Row::Service(service.id.clone()),
+            with: sent.map(|check| Row::Check(check.definition.id.clone())).collect(),
+            reason,
+            request: offer.content.registration(checks),
+            source: Some(offer.source.clone()),
+        })
+    }
+
+    /// Records that a server has accepted a step, on the node that was created at this index.
+    pub(crate) fn confirm(&mut self, step: &Step, node_created: Index) {
+        for row in step.with.iter().chain([&step.row]) {
+            let source = match row {
+                Row::Service(id) => self.services.get_mut(id).map(|offer| &mut offer.source),
+                Row::Check(id) => self.checks.get_mut(id).map(|offer| &mut offer.source),
+            };
+            if let Some(source) = source {
+                source.accepted_on = Some(node_created);
+            } else if let Some(retired) = self.retired.iter_mut().find(|retired| retired.row == *row) {
+                retired.pending = None;
+            }
+        }
+    }
+}
+
+fn check_step(offer: &Offer<CheckOffer>, catalog: &Catalog) -> Option<Step> {
+    Some(Step {
+        row: Row::Check(offer.content.definition.id.clone()),
+        with: Vec::new(),
+        reason: reason(&offer.source, catalog, check_is_listed(&offer.content, catalog))?,
+        request: offer.content.registration(),
+        source: Some(offer.source.clone()),
+    })
+}
+
+/// True if the catalog has a service as it is offered. `None` if it has no such row.
+fn service_is_listed(offer: &ServiceOffer, catalog: &Catalog) -> Option<bool> {
+    let row = catalog.instances.get(&offer.service.id)?;
+    let has_sidecar =
+        offer.sidecar.as_ref().is_none_or(|sidecar| catalog.instances.contains_key(&sidecar.id));
+    Some(row.service == offer.service && row.details == offer.details && has_sidecar)
+}
+
+/// The same for a check.
+fn check_is_listed(offer: &CheckOffer, catalog: &Catalog) -> Option<bool> {
+    catalog.checks.get(&offer.definition.id).map(|row| offer.is_row(row))
+}
+
+/// Reason to send an offer.
+fn reason(source: &Source, catalog: &Catalog, is_listed: Option<bool>) -> Option<Reason> {
+    match is_listed {
+        _ if source.accepted_on.is_none() => Some(Reason::Missing),
+        None if catalog.is_complete => Some(Reason::Missing),
+        // An adopted offer is only a copy of its row, which a server may still complete.
+        Some(false) if source.origin != Origin::Adopted => Some(Reason::Differs),
+        None | Some(_) => None,
+    }
+}
+
+/// True if a row that the catalog lacks was removed on purpose, and not lost with its node or its cluster.
+fn was_removed(row: &Row, source: &Source, catalog: &Catalog) -> bool {
+    let Some(accepted_on) = source.accepted_on else { return false };
+    match (&catalog.removed, row) {
+        (Some(removed), Row::Service(id)) => removed.instances.contains(id),
+        (Some(removed), Row::Check(id)) => removed.checks.contains(id),
+        // Without tombstones, a restore looks like a removal. Files at least say what should be there.
+        (None, _) => [Index(0), catalog.node_created].contains(&accepted_on) && source.origin != Origin::File,
+    }
+}

@@ -1,0 +1,287 @@
+//! Random histories of a host and a catalog in memory, which has a real server's rules.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use axum::{body::Body, http::Request};
+use proptest::{prelude::*, sample::select};
+use serde_json::{Value, json};
+use spine_consul::{ConsulService, HOST, host::HostState};
+use spine_core::{Command, Dialect, NodeName, RULES_KNOWN, access::Mode};
+use spine_registry::{Context, Registry, local::Local};
+use tower::ServiceExt;
+
+use super::*;
+use crate::{
+    catalog::Catalog,
+    limits::{AGENT_KNOWN_RIGHTS_MAX, AGENT_RETIRED_MAX},
+    tokens::TokenHash,
+};
+
+/// Cluster in memory, with the host `h`.
+struct Cluster(ConsulService);
+
+impl Cluster {
+    async fn new() -> Self {
+        let local = Arc::new(Local::new(NodeName::parse("n1").unwrap()));
+        local.propose(&Context::new(Dialect::Internal), Command::RulesRaise(RULES_KNOWN)).await.unwrap();
+        let cluster = Self(ConsulService::new(local, spine_fixtures::consul::settings()));
+        cluster.register_host().await;
+        cluster
+    }
+
+    async fn register_host(&self) {
+        assert_eq!(self.send("PUT", "/v1/spine/host", r#"{"Address":"10.0.0.7","Lease":"1h"}"#).await.0, 200);
+    }
+
+    /// Sends a request. Those of the catalog are an operator's, and all others the agent's.
+    async fn send(&self, method: &str, target: &str, body: &str) -> (u16, bytes::Bytes) {
+        let mut request = Request::builder().method(method).uri(target);
+        if !target.starts_with("/v1/catalog/") {
+            request = request.header(HOST, "h");
+        }
+        let Ok(response) = self.0.clone().oneshot(request.body(Body::from(body.to_owned())).unwrap()).await;
+        (response.status().as_u16(), axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap())
+    }
+
+    async fn catalog(&self) -> Catalog {
+        let state = self.send("GET", "/v1/spine/host/state", "").await.1;
+        Catalog::of_state(serde_json::from_slice::<HostState<Value, Value>>(&state).unwrap())
+    }
+
+    /// One round of the agent. Returns the number of its requests.
+    async fn round(&self, offers: &mut Offers) -> usize {
+        let catalog = self.catalog().await;
+        offers.learn(&catalog);
+        let steps = offers.plan(&catalog).concat();
+        for step in &steps {
+            let (status, text) = self.send("PUT", &step.request.target, &step.request.body).await;
+            assert!(status == 200 || (status == 404 && step.reason == Reason::Retired), "{step:?}: {text:?}");
+            offers.confirm(step, catalog.node_created);
+            // No service is ever listed without its maintenance.
+            let now = self.catalog().await;
+            if let (Row::Service(id), false) = (&step.row, step.reason == Reason::Retired) {
+                let held = offers.checks_of(id).filter(|check| check.content.is_maintenance());
+                assert!(held.into_iter().all(|check| now.checks.contains_key(&check.content.definition.id)));
+            }
+        }
+        steps.len()
+    }
+
+    /// Rows of the host, without their indexes and statuses.
+    async fn rows(&self) -> BTreeSet<String> {
+        let catalog = self.catalog().await;
+        let instances = catalog.instances.values().map(|row| format!("{:?} {:?}", row.service, row.details));
+        let checks = catalog.checks.values().map(|row| format!("{:?} {:?}", row.definition, row.details));
+        instances.chain(checks).collect()
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    /// Request of a program, with a server or without one.
+    Program {
+        target: String,
+        body: Value,
+        is_online: bool,
+    },
+    /// An operator removes a service at a server.
+    Removal(&'static str),
+    /// The cluster begins empty.
+    Wipe,
+    /// A paused server executes this one of the earlier requests.
+    Late(prop::sample::Index),
+    Restart,
+}
+
+fn check() -> impl Strategy<Value = Value> {
+    select(vec![
+        json!({"TTL": "1h"}),
+        json!({"TCP": "localhost:1", "Interval": "1s", "TCPUseTLS": true, "FailuresBeforeCritical": 2}),
+        json!({"HTTP": "http://localhost/", "Interval": "9s", "Header": {"X_a": ["b"]}, "DisableRedirects": true}),
+        json!({"grpc": "localhost:1/web", "interval": "2s", "deregister_critical_service_after": "1h"}),
+    ])
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let id = || select(&["a", "b/1 ?"][..]);
+    let in_path = || select(&["a", "b%2F1%20%3F"][..]);
+    let service = (id(), 80..82_u16, prop::collection::vec(check(), 0..3), any::<bool>());
+    let request = prop_oneof![
+        4 => service.prop_map(|(id, port, checks, replaces)| {
+            let body = json!({"ID": id, "Name": "web", "Port": port, "Address": "10.0.0.8", "Checks": checks});
+            (format!("service/register?replace-existing-checks={replaces}"), body)
+        }),
+        2 => (check(), prop::option::of(id())).prop_map(|(mut check, service)| {
+            check["Name"] = "extra".into();
+            check["ServiceID"] = service.into();
+            ("check/register".to_owned(), check)
+        }),
+        2 => in_path().prop_map(|id| (format!("service/deregister/{id}"), Value::Null)),
+        1 => select(&["extra", "service:a", "service:a:2"][..]).prop_map(|id| (format!("check/deregister/{id}"), Value::Null)),
+        2 => (in_path(), any::<bool>()).prop_map(|(id, on)| (format!("service/maintenance/{id}?enable={on}&reason=a+b"), Value::Null)),
+        1 => any::<bool>().prop_map(|on| (format!("maintenance?enable={on}"), Value::Null)),
+    ];
+    prop_oneof![
+        10 => (request, any::<bool>()).prop_map(|((call, body), is_online)| {
+            Event::Program { target: format!("/v1/agent/{call}"), body, is_online }
+        }),
+        1 => id().prop_map(Event::Removal),
+        1 => Just(Event::Wipe),
+        1 => any::<prop::sample::Index>().prop_map(Event::Late),
+        1 => Just(Event::Restart),
+    ]
+}
+
+/// `ideal` is a cluster that gets every request at once and loses nothing.
+async fn play(events: Vec<Event>) {
+    let (ideal, mut cluster) = (Cluster::new().await, Cluster::new().await);
+    let mut offers = Offers::default();
+    cluster.round(&mut offers).await;
+    let mut sent: Vec<(String, String)> = Vec::new();
+    for event in events {
+        match event {
+            Event::Program { mut target, body, is_online } => {
+                let body = body.to_string();
+                let write = decode(&target, &body);
+                if let HostWrite::Service { service, .. } = &write
+                    && let Some(held) =
+                        offers.checks_of(&service.service.id).find(|it| it.content.is_maintenance())
+                {
+                    target = held.content.added_to(&target);
+                }
+                let is_known = offers.rights_for(&write, &Catalog::default()).is_some();
+                assert_eq!(ideal.send("PUT", &target, &body).await.0 == 200, is_known, "{target}");
+                if is_known {
+                    let is_accepted = is_online && cluster.send("PUT", &target, &body).await.0 == 200;
+                    let accepted_on = is_accepted.then_some(cluster.catalog().await.node_created);
+                    offers.apply(&write, &Source { origin: Origin::Api, token: None, accepted_on });
+                    sent.push((target, body));
+                }
+            }
+            Event::Removal(id) => {
+                cluster.round(&mut offers).await;
+                for cluster in [&ideal, &cluster] {
+                    let body = json!({"Node": "h", "ServiceID": id}).to_string();
+                    cluster.send("PUT", "/v1/catalog/deregister", &body).await;
+                }
+                cluster.round(&mut offers).await;
+            }
+            Event::Wipe => cluster = Cluster::new().await,
+            Event::Late(_) if sent.is_empty() => {}
+            Event::Late(which) => _ = cluster.send("PUT", &which.get(&sent).0, &which.get(&sent).1).await,
+            Event::Restart => {
+                offers = serde_json::from_str(&serde_json::to_string(&offers).unwrap()).unwrap()
+            }
+        }
+    }
+    // A check that moves away from a service which is removed goes with it, and returns in the second round.
+    for _ in 0..2 {
+        cluster.round(&mut offers).await;
+    }
+    assert_eq!(cluster.rows().await, ideal.rows().await);
+    assert_eq!(cluster.round(&mut offers).await, 0);
+
+    // An agent without a store takes over the same rows.
+    let mut adopted = Offers::default();
+    assert_eq!(cluster.round(&mut adopted).await, 0);
+    let empty = Cluster::new().await;
+    empty.round(&mut adopted).await;
+    assert_eq!(empty.rows().await, ideal.rows().await);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_catalog_ends_as_if_every_request_had_reached_it_once_and_in_order(
+        events in prop::collection::vec(event(), 1..25),
+    ) {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(play(events));
+    }
+}
+
+fn decode(target: &str, body: &str) -> HostWrite {
+    HostWrite::decode(&http::Method::PUT, &target.parse().unwrap(), body.as_bytes(), None).unwrap().unwrap()
+}
+
+fn files(services: &[Value], is_complete: bool) -> FileOffers {
+    let mut files = FileOffers { is_complete, ..FileOffers::default() };
+    for service in services {
+        let (service, checks) = ServiceOffer::decode(service.to_string().as_bytes()).unwrap();
+        files.services.push((service, None));
+        files.checks.extend(checks.into_iter().map(|check| (check, None)));
+    }
+    files
+}
+
+async fn ids(cluster: &Cluster) -> Vec<String> {
+    cluster.catalog().await.instances.keys().map(ToString::to_string).collect()
+}
+
+#[tokio::test]
+async fn files_remove_only_their_own_rows_and_only_if_all_were_read() {
+    let (cluster, mut offers) = (Cluster::new().await, Offers::default());
+    let web = json!({"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}});
+    offers.apply_files(&files(&[web, json!({"Name": "db"})], true));
+    cluster.round(&mut offers).await;
+    let foreign = json!({"Node": "h", "SkipNodeUpdate": true, "Service": {"Service": "foreign"}}).to_string();
+    assert_eq!(cluster.send("PUT", "/v1/catalog/register", &foreign).await.0, 200);
+    assert_eq!(cluster.round(&mut offers).await, 0);
+    for (services, is_complete, expected) in [
+        (vec![], false, &["db", "foreign", "web", "web-sidecar-proxy"][..]),
+        (vec![json!({"Name": "web", "Port": 80})], true, &["foreign", "web"]),
+        (vec![], true, &["foreign"]),
+    ] {
+        offers.apply_files(&files(&services, is_complete));
+        cluster.round(&mut offers).await;
+        assert_eq!(ids(&cluster).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn overridden_tags_outlast_a_restart_and_a_wiped_cluster() {
+    let (cluster, mut offers) = (Cluster::new().await, Offers::default());
+    let defined = files(&[json!({"Name": "store", "Tags": ["standby"], "EnableTagOverride": true})], true);
+    offers.apply_files(&defined);
+    cluster.round(&mut offers).await;
+    let service = json!({"Service": "store", "Tags": ["active"], "EnableTagOverride": true});
+    let body = json!({"Node": "h", "SkipNodeUpdate": true, "Service": service}).to_string();
+    cluster.send("PUT", "/v1/catalog/register", &body).await;
+    for cluster in [cluster, Cluster::new().await] {
+        offers.apply_files(&defined);
+        cluster.round(&mut offers).await;
+        let tags = cluster.catalog().await.instances.pop_first().unwrap().1.service.tags.clone();
+        assert_eq!(tags, ["active".into()]);
+    }
+}
+
+#[test]
+fn a_pending_check_does_not_travel_under_the_token_of_its_service() {
+    let mut offers = Offers::default();
+    let source = |token: &str| Source { origin: Origin::Api, token: Some(token.into()), accepted_on: None };
+    offers
+        .apply(&decode("/v1/agent/service/register", r#"{"Name":"a","Check":{"TTL":"1s"}}"#), &source("own"));
+    let check = r#"{"Name":"c","ServiceID":"a","TTL":"1s"}"#;
+    offers.apply(&decode("/v1/agent/check/register", check), &source("revoked"));
+    let [_, services, checks, _] = offers.plan(&Catalog::default());
+    assert_eq!(services[0].with, [Row::Check(CheckId::parse("service:a").unwrap())]);
+    assert_eq!(checks[0].source, Some(source("revoked")));
+}
+
+#[test]
+fn retired_rows_and_known_rights_are_bounded_but_no_pending_removal_is_dropped() {
+    let mut offers = Offers::default();
+    let mut rights = KnownRights { mode: Some(Mode::All), ..KnownRights::default() };
+    let row = |number: usize| Row::Service(InstanceId::parse(&number.to_string()).unwrap());
+    let token = |number: usize| TokenHash::of(Some(&number.to_string().as_str().into()));
+    for number in 0..=AGENT_RETIRED_MAX {
+        let accepted_on = (number > 0).then_some(Index(1));
+        offers.mark_retired(row(number), &Source { origin: Origin::Api, token: None, accepted_on });
+    }
+    assert_eq!([0, 1, 2].map(|number| offers.is_retired(&row(number))), [true, false, true]);
+    for number in 0..=AGENT_KNOWN_RIGHTS_MAX {
+        rights.grant(&token(number), &[Right::Node]);
+    }
+    assert_eq!([0, 1].map(|number| rights.allows(&token(number), &Right::Node)), [false, true]);
+    assert!(!rights.allows(&token(1), &Right::Agent));
+}

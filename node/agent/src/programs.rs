@@ -1,0 +1,206 @@
+//! Changes that programs make to their host's services and checks.
+//!
+//! A change goes to a server, and is stored once that has accepted it. If no server decides, a change that its
+//! token was allowed before is stored as pending, and [`sync`](crate::sync) sends it later.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::body::Body;
+use http::{HeaderName, HeaderValue, Response, StatusCode};
+use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
+use spine_core::{CheckId, CheckKind};
+use tokio::time::timeout;
+
+use super::{
+    host::Host,
+    lease::Presence,
+    offers::{Origin, Right, Row, Source},
+    proxy::{refusal, response},
+    reports::Finding,
+    servers::{NoAnswer, ServerRequest},
+    tokens::{Token, TokenHash},
+};
+use crate::limits::AGENT_STORE_BYTES_MAX;
+
+/// Response header: the agent has kept the change, and no server has it yet.
+pub(super) const DEFERRED: HeaderName = HeaderName::from_static("x-spine-deferred");
+/// Longest wait of a program's request for the registration of its host.
+const PRESENCE_TIME: Duration = Duration::from_secs(3);
+
+/// Change of a program, with the request that makes it on a server.
+pub(super) struct ProgramWrite {
+    pub(super) write: HostWrite,
+    pub(super) token: Option<Token>,
+    pub(super) request: ServerRequest,
+}
+
+impl Host {
+    /// Waits a moment for the registration of the host. Without it, a program that starts together with the
+    /// agent couldn't register its service.
+    pub(super) async fn await_presence(&self) {
+        if !self.servers.are_lost() {
+            let mut presence = self.presence.subscribe();
+            let _ = timeout(PRESENCE_TIME, presence.wait_for(|now| *now != Presence::Unknown)).await;
+        }
+    }
+
+    /// Makes a change. It ends also if its client leaves, so that the store learns what the server did.
+    pub(super) async fn write(self: Arc<Self>, write: ProgramWrite) -> Response<Body> {
+        let written = tokio::spawn(async move { self.write_now(write).await }).await;
+        written.unwrap_or_else(|_| response(Err(NoAnswer::Unknown("the agent is stopping".to_owned()))))
+    }
+
+    async fn write_now(&self, ProgramWrite { write, token, mut request }: ProgramWrite) -> Response<Body> {
+        if let Some(refusal) = self.own_refusal(&write) {
+            return refusal;
+        }
+        self.await_presence().await;
+        // A heartbeat changes no offer, and must not wait for a round.
+        let is_report = matches!(write, HostWrite::Report { .. });
+        let _turn = if is_report { None } else { Some(self.turn.read().await) };
+        let stored = self.store.get();
+        let catalog = self.known_catalog();
+        let hash = TokenHash::of(token.as_ref());
+        let rights = stored.offers.rights_for(&write, &catalog);
+        let may_defer =
+            rights.as_ref().is_some_and(|all| all.iter().all(|it| stored.rights.allows(&hash, it)));
+        let source = Source { origin: Origin::Api, token, accepted_on: None };
+        let presence = self.presence.borrow().clone();
+        if may_defer && (!presence.is_registered() || !self.servers.may_have_leader()) {
+            return self.defer(&write, &source).await;
+        }
+        if let Presence::Refused { status, reason } = presence
+            && status != StatusCode::FORBIDDEN
+        {
+            // The node may be another host's, whose services this change would replace.
+            return refusal(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                &format!("the cluster refuses this host: {reason}"),
+            );
+        }
+        if let HostWrite::Service { service, .. } = &write
+            && let Some(held) =
+                stored.offers.checks_of(&service.service.id).find(|it| it.content.is_maintenance())
+        {
+            request.target = held.content.added_to(&request.target);
+        }
+        // If two servers execute it and the order gets mixed up, a round mends that.
+        request.is_repeatable = may_defer;
+        let outcome = self.servers.send(&request).await;
+        let rights = rights.unwrap_or_default();
+        match &outcome {
+            Ok(answer) if answer.status.is_success() => {
+                self.record(&write, &Source { accepted_on: Some(catalog.node_created), ..source }, &rights);
+                // The catalog has the change in any case. A failure is logged, and shown by `doctor`.
+                let _ = self.store.flush().await;
+            }
+            Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
+                self.store.change(|stored| stored.rights.refuse(&hash, &rights));
+            }
+            // The host has the row, so the catalog has lost it, or doesn't have it yet.
+            Ok(answer) if answer.status == StatusCode::NOT_FOUND && may_defer && self.is_offered(&write) => {
+                return self.defer(&write, &source).await;
+            }
+            Ok(answer) if !answer.is_passing_failure() || answer.status == StatusCode::TOO_MANY_REQUESTS => {}
+            Ok(_) | Err(_) if may_defer => return self.defer(&write, &source).await,
+            Ok(_) | Err(_) => {}
+        }
+        response(outcome)
+    }
+
+    /// Refusal that needs no server.
+    fn own_refusal(&self, write: &HostWrite) -> Option<Response<Body>> {
+        let offers = &self.store.get().offers;
+        let is_new_service = |new: &ServiceOffer| {
+            offers.services.get(&new.service.id).is_none_or(|offer| *offer.content != *new)
+        };
+        let is_new_check = |new: &CheckOffer| {
+            offers.checks.get(&new.definition.id).is_none_or(|offer| *offer.content != *new)
+        };
+        let grows = match write {
+            HostWrite::Service { service, checks, .. } => {
+                is_new_service(service) || checks.iter().any(is_new_check)
+            }
+            HostWrite::Check(check) => !check.is_maintenance() && is_new_check(check),
+            HostWrite::Report { check, .. } => {
+                let id = self.reported_check(check);
+                let text =
+                    format!("CheckID {:?} does not have associated TTL: a script sets it", id.as_str());
+                let is_script = self.definitions.borrow().scripts.contains_key(&id);
+                return is_script.then(|| refusal(StatusCode::BAD_REQUEST, &text));
+            }
+            HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_) | HostWrite::EndMaintenance { .. } => {
+                false
+            }
+        };
+        let text =
+            || format!("this host's registrations take more than {AGENT_STORE_BYTES_MAX} bytes; remove some");
+        (grows && self.store.is_full()).then(|| refusal(StatusCode::TOO_MANY_REQUESTS, &text()))
+    }
+
+    /// Check that a report means: that with its id, or the only check of the service with that id.
+    fn reported_check(&self, id: &CheckId) -> CheckId {
+        let is_check = self.store.get().offers.check(id, &self.known_catalog()).is_some();
+        let of_service = CheckId::parse(&format!("service:{id}")).ok().filter(|_| !is_check);
+        of_service.unwrap_or_else(|| id.clone())
+    }
+
+    /// True if the host offers the row that a change needs.
+    fn is_offered(&self, write: &HostWrite) -> bool {
+        let offers = &self.store.get().offers;
+        let has_service = |id: Option<_>| id.is_none_or(|id| offers.services.contains_key(id));
+        match write {
+            HostWrite::Service { .. } => true,
+            HostWrite::Check(check) => has_service(check.definition.service.as_ref()),
+            HostWrite::RemoveService(id) => has_service(Some(id)),
+            HostWrite::EndMaintenance { service, .. } => has_service(service.as_ref()),
+            HostWrite::RemoveCheck(id) => offers.checks.contains_key(id),
+            HostWrite::Report { check, .. } => offers.checks.contains_key(&self.reported_check(check)),
+        }
+    }
+
+    async fn defer(&self, write: &HostWrite, source: &Source) -> Response<Body> {
+        if let HostWrite::Report { check, .. } = write
+            && let Some(check) =
+                self.store.get().offers.check(&self.reported_check(check), &self.known_catalog())
+            && !matches!(check.kind, CheckKind::Ttl(_))
+        {
+            let text = format!("CheckID {:?} does not have associated TTL", check.id.as_str());
+            return refusal(StatusCode::BAD_REQUEST, &text);
+        }
+        self.record(write, source, &[]);
+        match self.store.flush().await {
+            Ok(()) => deferred(),
+            Err(error) => response(Err(NoAnswer::Unknown(format!(
+                "no server answers, and the agent can't write its store: {error}"
+            )))),
+        }
+    }
+
+    /// Records a change. A server has granted `rights` for it.
+    fn record(&self, write: &HostWrite, source: &Source, rights: &[Right]) {
+        let hash = TokenHash::of(source.token.as_ref());
+        if let HostWrite::Report { check, status, output } = write {
+            let finding = Finding::new(*status, output.clone());
+            self.findings.set(self.reported_check(check), finding, source.accepted_on.is_some());
+            if rights.iter().all(|right| self.store.get().rights.allows(&hash, right)) {
+                return;
+            }
+        }
+        self.store.change(|stored| {
+            stored.offers.apply(write, source);
+            stored.rights.grant(&hash, rights);
+        });
+        // A check that is registered anew must not get the status of its predecessor.
+        let offers = &self.store.get().offers;
+        self.findings
+            .retain(|id| offers.checks.contains_key(id) || !offers.is_retired(&Row::Check(id.clone())));
+    }
+}
+
+/// Response to a change that waits for a server.
+pub(super) fn deferred() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    response.headers_mut().insert(DEFERRED, HeaderValue::from_static("true"));
+    response
+}

@@ -1,0 +1,129 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::future::join_all;
+use spine_replica::world::net::{Net, OsNet, Stream};
+use spine_server::config::HostPort;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::*;
+use crate::limits::{AGENT_ANSWER_BYTES_MAX, AGENT_IDLE_CONNECTIONS_MAX};
+
+/// Server that answers every request with the same head and without a body, or ends the connection.
+pub(crate) struct MockServer {
+    pub(crate) address: ServerAddress,
+    /// Number of requests that it has received.
+    pub(crate) requests: Arc<AtomicUsize>,
+}
+
+impl MockServer {
+    pub(crate) async fn start(answer: &'static str) -> Self {
+        let listener = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let at = HostPort::new("127.0.0.1", listener.address().unwrap().port());
+        let requests = Arc::new(AtomicUsize::new(0));
+        let count = requests.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(converse(stream, answer, count.clone()));
+            }
+        });
+        Self { address: ServerAddress { tls: false, at }, requests }
+    }
+}
+
+async fn converse(mut stream: Box<dyn Stream>, answer: &'static str, requests: Arc<AtomicUsize>) {
+    let mut head = Vec::new();
+    while let Ok(byte) = stream.read_u8().await {
+        head.push(byte);
+        if head.ends_with(b"\r\n\r\n") {
+            requests.fetch_add(1, Ordering::Relaxed);
+            if answer.is_empty() || stream.write_all(answer.as_bytes()).await.is_err() {
+                return;
+            }
+            head.clear();
+        }
+    }
+}
+
+async fn server(answer: &'static str) -> ServerAddress {
+    MockServer::start(answer).await.address
+}
+
+pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+
+/// Pool that prefers the servers in this order.
+pub(crate) fn servers(addresses: Vec<ServerAddress>) -> Servers {
+    let dialer = Dialer { net: Arc::new(OsNet), tls: None };
+    let servers = Servers::new(dialer, NodeName::parse("web7").unwrap(), Vec::new(), Path::new("/nowhere"));
+    let known = |address| Known { server: Server::new(address).into(), health: Health::Ready };
+    *servers.list.lock() = addresses.into_iter().map(known).collect();
+    servers
+}
+
+fn request(method: Method) -> ServerRequest {
+    let is_repeatable = method == Method::GET;
+    ServerRequest { is_repeatable, within: Duration::from_secs(30), ..ServerRequest::own(method, "/", "") }
+}
+
+#[tokio::test]
+async fn only_a_read_is_sent_again_after_a_server_may_have_received_it() {
+    let both = || async { servers(vec![server("").await, server(OK).await]) };
+    assert!(both().await.send(&request(Method::GET)).await.is_ok());
+    let write = both().await.send(&request(Method::PUT)).await;
+    assert!(matches!(write, Err(NoAnswer::Unknown(_))), "{write:?}");
+
+    // Nothing listens there any more, so nothing was received.
+    let closed = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let at = HostPort::new("127.0.0.1", closed.address().unwrap().port());
+    drop(closed);
+    let nobody = ServerAddress { tls: false, at };
+    let servers = servers(vec![nobody.clone(), server(OK).await]);
+    assert!(servers.send(&request(Method::PUT)).await.is_ok());
+    let alone = self::servers(vec![nobody]);
+    let write = alone.send(&request(Method::PUT)).await;
+    assert!(matches!(write, Err(NoAnswer::Unreachable(_))), "{write:?}");
+}
+
+#[tokio::test]
+async fn the_next_request_goes_to_another_server_if_one_has_no_leader() {
+    let alone = "HTTP/1.1 500 Oops\r\ncontent-length: 17\r\n\r\nNo cluster leader";
+    let servers = servers(vec![server(alone).await, server(OK).await]);
+    let mut found = Vec::new();
+    for _ in 0..3 {
+        found.push(servers.send(&request(Method::PUT)).await.unwrap().has_no_leader());
+    }
+    assert_eq!(found, [true, false, false]);
+}
+
+#[tokio::test]
+async fn a_bounded_number_of_connections_stays_open() {
+    let servers = servers(vec![server(OK).await]);
+    let request = request(Method::GET);
+    let requests = (0..AGENT_IDLE_CONNECTIONS_MAX + 5).map(|_| servers.send(&request));
+    assert!(join_all(requests).await.iter().all(Result::is_ok));
+    assert_eq!(servers.in_order()[0].idle_connections(Lane::Agent), AGENT_IDLE_CONNECTIONS_MAX);
+}
+
+#[tokio::test]
+async fn a_response_that_is_too_large_is_not_read() {
+    let length = AGENT_ANSWER_BYTES_MAX + 1;
+    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n");
+    let servers = servers(vec![server(head.leak()).await]);
+    let error = servers.send(&request(Method::GET)).await.unwrap_err();
+    assert!(error.to_string().contains("too large for a host agent"), "{error}");
+}
+
+#[tokio::test]
+async fn an_open_read_moves_on_when_its_server_is_silent() {
+    // It accepts connections, and reads nothing.
+    let hung = OsNet.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let at = HostPort::new("127.0.0.1", hung.address().unwrap().port());
+    let servers = Arc::new(servers(vec![ServerAddress { tls: false, at }, server(OK).await]));
+    let blocking = ServerRequest { within: Duration::from_hours(1), ..request(Method::GET) };
+    tokio::select! {
+        answer = tokio::time::timeout(Duration::from_mins(1), servers.send(&blocking)) => {
+            assert_eq!(answer.unwrap().unwrap().status, StatusCode::OK);
+        }
+        () = servers.clone().watch() => unreachable!("it never ends"),
+    }
+    assert_eq!(servers.list.lock()[0].health, Health::Silent);
+}

@@ -1,0 +1,322 @@
+//! Keeps the catalog equal to what the host offers.
+//!
+//! [`follow`] holds a blocking query for the host's rows. [`keep`] compares them with the offers after each
+//! change of either. If they differ, it stops the programs' changes for a round: it reads the rows afresh, and
+//! sends what [`Offers::plan`] says.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use http::{Method, StatusCode};
+use serde_json::Value;
+use spine_consul::host::HostState;
+use spine_server::unquoted::response_without_values;
+use tokio::{
+    sync::RwLockWriteGuard,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    catalog::Catalog,
+    host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
+    kept::index_of,
+    lease::Presence,
+    offers::{Offers, Origin, Reason, Row, Source, Step},
+    servers::{Answer, ServerRequest},
+    tokens::{Token, TokenKind},
+};
+
+/// Time after which the offers are compared although nothing has changed, and a refused step is sent again.
+const INTERVAL: Duration = Duration::from_mins(1);
+/// Pause after each change, so that a burst of them is read and compared once.
+const SETTLE_TIME: Duration = Duration::from_millis(50);
+/// Steps that are sent at the same time.
+const CONCURRENT_STEPS: usize = 4;
+
+/// Follows the host's rows while its node is registered, until it is dropped.
+pub(super) async fn follow(host: Arc<Host>) {
+    let mut presence = host.presence.subscribe();
+    let mut waiting = Waiting::default();
+    let mut seen = 0;
+    while presence.wait_for(Presence::is_registered).await.is_ok() {
+        let read = tokio::select! {
+            read = read(&host, seen) => read,
+            _ = presence.changed() => Ok(0),
+        };
+        let pause = match read {
+            Ok(index) => {
+                seen = index;
+                waiting.end();
+                SETTLE_TIME
+            }
+            Err(Interruption::Refused(reason)) => {
+                waiting.because("can't read the services and checks of this host", reason);
+                REFUSED_DELAY
+            }
+            Err(Interruption::Failed(_)) => {
+                // The next answer may come from a new cluster, whose indexes say nothing about this one.
+                seen = 0;
+                RETRY_DELAY / 2
+            }
+        };
+        sleep(pause).await;
+    }
+}
+
+/// Reason why the agent can't go on now.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Interruption {
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Reads the host's rows and publishes them. With an index other than 0, waits for newer ones.
+async fn read(host: &Host, seen: u64) -> Result<u64, Interruption> {
+    let (catalog, index) = fetch(host, seen).await?;
+    host.catalog.send_replace(Some(catalog));
+    Ok(index)
+}
+
+async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interruption> {
+    let get = async |route: &str| {
+        let target = format!("/v1/spine/host/{route}?index={seen}&wait={}s", INTERVAL.as_secs());
+        // The server adds up to a sixteenth to the time that it waits.
+        let wait = if seen == 0 { Duration::ZERO } else { INTERVAL * 17 / 16 };
+        let request =
+            ServerRequest { within: wait + ANSWER_TIME, ..ServerRequest::own(Method::GET, target, "") };
+        host.call(request).await.map_err(|error| Interruption::Failed(error.to_string()))
+    };
+    if !host.presence.borrow().is_registered() {
+        return Err(Interruption::Failed("this host isn't registered yet".to_owned()));
+    }
+    let mut answer = get("state").await?;
+    let catalog = if answer.is_unknown_route() {
+        answer = get("checks").await?;
+        Catalog::of_checks(decoded(&answer)?)
+    } else {
+        let state: Option<HostState<Value, Value>> = decoded(&answer)?;
+        let is_own =
+            |state: &HostState<_, _>| state.node_id == host.node.id && state.address == host.node.address;
+        let Some(state) = state.filter(is_own) else {
+            host.node_is_lost.notify_one();
+            return Err(Interruption::Failed("the catalog doesn't have this host".to_owned()));
+        };
+        host.store.change(|stored| {
+            stored.rights.mode = Some(state.mode);
+            stored.rights.datacenter = Some(state.datacenter.clone());
+        });
+        Catalog::of_state(state)
+    };
+    Ok((catalog.into(), index_of(&answer.headers).unwrap_or(0)))
+}
+
+fn decoded<T: serde::de::DeserializeOwned>(answer: &Answer) -> Result<T, Interruption> {
+    if answer.is_passing_failure() {
+        Err(Interruption::Failed(answer.text()))
+    } else if !answer.status.is_success() {
+        Err(Interruption::Refused(answer.text()))
+    } else {
+        serde_json::from_slice(&answer.body)
+            .map_err(|_| Interruption::Refused("the answer isn't valid".to_owned()))
+    }
+}
+
+/// Compares the offers with the catalog, until it is dropped.
+pub(super) async fn keep(host: Arc<Host>) {
+    let mut catalog = host.catalog.subscribe();
+    let mut store = host.store.subscribe();
+    let mut tokens = host.tokens.subscribe();
+    loop {
+        let mut again = Instant::now() + INTERVAL;
+        if has_work(&host) && round(&host, &host.turn.write().await, Removals::Always).await.is_err() {
+            again = Instant::now() + RETRY_DELAY;
+        }
+        // A failure is logged, and shown by `doctor`.
+        let _ = host.store.flush().await;
+        let again = host.pauses.lock().next_end().map_or(again, |end| end.min(again));
+        tokio::select! {
+            _ = catalog.changed() => {}
+            _ = store.changed() => {}
+            _ = tokens.changed() => host.pauses.lock().end_all(),
+            () = sleep_until(again) => {}
+        }
+        sleep(SETTLE_TIME).await;
+    }
+}
+
+/// True if a round would do something. The known catalog may be outdated, so this decides nothing else.
+fn has_work(host: &Host) -> bool {
+    let Some(catalog) = host.catalog.borrow().clone() else { return false };
+    let before = host.store.get();
+    let mut offers = before.offers.clone();
+    offers.learn(&catalog);
+    let steps = offers.plan(&catalog);
+    let mut pauses = host.pauses.lock();
+    pauses.keep_refusals_of(steps.iter().flatten());
+    !host.servers.are_lost()
+        && (offers != before.offers || steps.iter().flatten().any(|step| !pauses.holds(step)))
+}
+
+/// Condition under which a round removes rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removals {
+    Always,
+    /// Only if all definitions of files were accepted: a reload is all or nothing.
+    UnlessFileRefused,
+}
+
+/// Reads the catalog and sends what differs. Returns the first definition of a file that was refused.
+pub(super) async fn round(
+    host: &Host,
+    _turn: &RwLockWriteGuard<'_, ()>,
+    removals: Removals,
+) -> Result<Option<(Row, String)>, Interruption> {
+    // The blocking query alone publishes, because this catalog may be older than its next one.
+    let (catalog, _) = fetch(host, 0).await?;
+    host.store.change(|stored| stored.offers.learn(&catalog));
+    let mut refused = None;
+    let mut refused_services = Vec::new();
+    let stored = host.store.get();
+    for steps in stored.offers.plan(&catalog) {
+        let is_due = |step: &Step| match step.reason {
+            Reason::Retired if refused.is_some() && removals == Removals::UnlessFileRefused => false,
+            _ => !host.pauses.lock().holds(step) && !is_check_of(&stored.offers, step, &refused_services),
+        };
+        let due: Vec<_> = steps.into_iter().filter(is_due).collect();
+        let sent = stream::iter(due).map(async |step| (send(host, &step).await, step));
+        let mut sent = sent.buffer_unordered(CONCURRENT_STEPS);
+        while let Some((answer, step)) = sent.next().await {
+            let answer = answer?;
+            let is_gone = step.reason == Reason::Retired && answer.status == StatusCode::NOT_FOUND;
+            if answer.status.is_success() || is_gone {
+                host.store.change(|stored| stored.offers.confirm(&step, catalog.node_created));
+                host.pauses.lock().record_success(step);
+                continue;
+            }
+            let reason = host.pauses.lock().record_refusal(&step, &answer);
+            if step
+                .source
+                .as_ref()
+                .is_some_and(|source| source.origin == Origin::File && source.accepted_on.is_none())
+            {
+                refused.get_or_insert((step.row.clone(), reason));
+            }
+            refused_services.push(step.row);
+        }
+    }
+    Ok(refused)
+}
+
+fn is_check_of(offers: &Offers, step: &Step, services: &[Row]) -> bool {
+    let Row::Check(id) = &step.row else { return false };
+    let service = offers.checks.get(id).and_then(|check| check.content.definition.service.clone());
+    service.is_some_and(|id| services.contains(&Row::Service(id)))
+}
+
+/// Sends a step with each of its tokens, until one has the right.
+async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
+    let mut first_refusal = None;
+    for token in tokens_for(host, step) {
+        let answer = host.call_as(token.as_ref(), step.request.clone().into()).await;
+        let answer = answer.map_err(|error| Interruption::Failed(error.to_string()))?;
+        match answer.status {
+            StatusCode::FORBIDDEN => _ = first_refusal.get_or_insert(answer),
+            // A full quota refuses only this step.
+            status if status != StatusCode::TOO_MANY_REQUESTS && answer.is_passing_failure() => {
+                return Err(Interruption::Failed(answer.text()));
+            }
+            _ => return Ok(answer),
+        }
+    }
+    Ok(first_refusal.expect("every step has a token"))
+}
+
+/// Tokens with which a step may be sent. `None` sends it without one.
+fn tokens_for(host: &Host, step: &Step) -> Vec<Option<Token>> {
+    let own = step.source.as_ref().and_then(|source| source.token.clone());
+    let kinds = [TokenKind::Registrations, TokenKind::Agent, TokenKind::Default];
+    let [registrations, agent, default] = kinds.map(|kind| host.tokens.get(kind));
+    let tokens = match &step.source {
+        _ if step.reason == Reason::Retired => [agent, own, registrations, default],
+        // No server has authorized this yet, so the operator's tokens must not stand in for its own.
+        Some(Source { accepted_on: None, origin, .. }) if own.is_some() || *origin == Origin::Api => {
+            return vec![own];
+        }
+        _ => [own, registrations, agent, default],
+    };
+    let mut tokens: Vec<_> = tokens.into_iter().filter(Option::is_some).collect();
+    tokens.dedup();
+    if tokens.is_empty() { vec![None] } else { tokens }
+}
+
+/// Steps that aren't sent again for a while.
+#[derive(Default)]
+pub(super) struct Pauses(BTreeMap<Row, Pause>);
+
+struct Pause {
+    step: Step,
+    until: Instant,
+    /// `None` if a server accepted the step. If its row still differs, that server stores it in another form
+    /// than this agent expects, and sending it again at once would never end.
+    refusal: Option<String>,
+}
+
+impl Pauses {
+    fn holds(&self, step: &Step) -> bool {
+        self.0.get(&step.row).is_some_and(|pause| pause.step == *step && Instant::now() < pause.until)
+    }
+
+    fn record_success(&mut self, step: Step) {
+        self.0.remove(&step.row);
+        if step.reason == Reason::Differs {
+            self.0.insert(
+                step.row.clone(),
+                Pause { step, until: Instant::now() + REFUSED_DELAY, refusal: None },
+            );
+        }
+    }
+
+    /// Logs a new reason, and returns it.
+    fn record_refusal(&mut self, step: &Step, answer: &Answer) -> String {
+        // A missing right is named with its service. Other reasons may quote any value of a file.
+        let reason = match answer.status {
+            StatusCode::FORBIDDEN => answer.text(),
+            _ => response_without_values(&answer.text()),
+        };
+        let pause = if answer.status == StatusCode::TOO_MANY_REQUESTS { REFUSED_DELAY / 2 } else { INTERVAL };
+        let pause =
+            Pause { step: step.clone(), until: Instant::now() + pause, refusal: Some(reason.clone()) };
+        if self.0.insert(step.row.clone(), pause).and_then(|before| before.refusal).as_ref() != Some(&reason)
+        {
+            let what = if step.reason == Reason::Retired { "removal" } else { "registration" };
+            tracing::error!(row = %step.row, reason, "a {what} was refused; the agent goes on trying");
+        }
+        reason
+    }
+
+    /// Forgets the pauses that have ended, and the refusals of rows that no longer differ.
+    fn keep_refusals_of<'a>(&mut self, steps: impl Iterator<Item = &'a Step> + Clone) {
+        self.0.retain(|row, pause| match pause.refusal {
+            Some(_) => steps.clone().any(|step| step.row == *row),
+            None => Instant::now() < pause.until,
+        });
+    }
+
+    fn next_end(&self) -> Option<Instant> {
+        self.0.values().map(|pause| pause.until).filter(|until| *until > Instant::now()).min()
+    }
+
+    /// Lets every step be sent again now.
+    pub(super) fn end_all(&mut self) {
+        for pause in self.0.values_mut() {
+            pause.until = Instant::now();
+        }
+    }
+
+    /// Rows that the cluster refuses.
+    pub(super) fn refusals(&self) -> impl Iterator<Item = &Row> {
+        self.0.iter().filter(|(_, pause)| pause.refusal.is_some()).map(|(row, _)| row)
+    }
+}
