@@ -6,6 +6,7 @@
 //! blocking query reads the [head](Query::head), which is the answer without its value. If the index is not
 //! greater than the client's, it waits for the interest and reads the head again. Then it reads the value.
 
+mod addresses;
 mod audit;
 mod checks;
 mod cluster;
@@ -24,6 +25,7 @@ mod prepared_queries;
 mod queue;
 mod secrets;
 mod servers;
+mod shuffled;
 mod sidecar;
 mod transactions;
 mod user_events;
@@ -34,6 +36,7 @@ use std::{
 };
 
 pub use self::{
+    addresses::{AddressHolder, AddressHolders, HasOnlyIpv4},
     audit::{AuditFilter, AuditPage, AuditRecords},
     checks::{AllChecks, CheckView, NodeChecks, OneCheck, ServiceChecks},
     cluster::{
@@ -46,18 +49,22 @@ pub use self::{
     governance::{GovernanceStatus, GovernanceStatusView, GovernanceTables, TokenBySecret, TokenWithLinks},
     held_checks::{CheckVisitor, HoldsChecks, VisitChecks},
     hosts::{AgentProof, HostAgent, HostProblems, HostRows, HostView, OldHostAgents, host_lease_output},
-    keys::{CountKeys, FirstKeysAt, GetKey, KeyHistory, KeyNames, ListKeys, ListKeysAt},
+    keys::{
+        CountKeys, FirstKeysAt, FolderListing, GetKey, KeyHistory, KeyNames, KeysAndFolders, ListKeys,
+        ListKeysAt,
+    },
     leases::{AllLeases, LeaseUsage, LeaseUsageView, LeaseView, OneLease},
     mesh::{IntentionsFor, MatchingIntentions, MayCall, MeshCa, MeshEndpoints},
     mirror::{MirrorSafeguards, MirrorStatus, MirrorView, SafeguardsView},
     newest::{NewestAuditRecords, NewestEvents, NewestRows},
     prepared_queries::{
-        AllPreparedQueries, ExecutePreparedQuery, Execution, OnePreparedQuery, ResolvePreparedQuery,
-        UncompiledTemplate,
+        AllPreparedQueries, ExecutePreparedQuery, Execution, ExecutionPage, OnePreparedQuery,
+        ResolvePreparedQuery, UncompiledTemplate,
     },
     queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
     servers::RegisteredThrough,
+    shuffled::{ShuffledInstances, ShuffledPage},
     sidecar::{PlanSidecar, SidecarChanges, SidecarSource},
     transactions::{ReadCatalogTxn, ReadTxn},
     user_events::NewestUserEvents,

@@ -4,13 +4,15 @@
 //! regard to the case of ASCII letters, ids with regard to it. The indexes `by_…` are derived from the two
 //! tables.
 
+mod addresses;
 mod tombstones;
 mod write;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use self::addresses::AddressIndex;
 pub use self::tombstones::HostRowId;
 pub(crate) use self::tombstones::HostTombstones;
 use crate::{
@@ -117,6 +119,7 @@ pub struct Catalog {
     /// Nodes by their names in lower case, the oldest first.
     by_name: Tree<(NodeName, Index, NodeName), ()>,
     by_node_id: Tree<Arc<str>, Arc<Node>>,
+    pub(crate) by_address: AddressIndex,
 }
 
 impl Catalog {
@@ -166,6 +169,19 @@ impl Catalog {
     /// Instances of a service, by node and id. The service's name is matched in any case.
     pub fn of_service(&self, name: &ServiceName) -> impl Iterator<Item = &Arc<Instance>> {
         self.keys_of(name).map(|key| self.instances.get(key).expect("by_service names rows of instances"))
+    }
+
+    /// Ranks of the instances of a service among [all instances](Self::instances). O(log n).
+    pub(crate) fn ranks_of(&self, name: &ServiceName) -> Range<usize> {
+        let least = || InstanceKey { node: NodeName::least(), id: InstanceId::least() };
+        let before = |name| self.by_service.count(..(name, least()));
+        before(name.folded())..before(name.folded().next())
+    }
+
+    /// Instance with a rank among [all instances](Self::instances). O(log n).
+    pub(crate) fn at_rank(&self, rank: usize) -> Option<&Arc<Instance>> {
+        let ((_, key), ()) = self.by_service.nth(rank)?;
+        self.instances.get(key)
     }
 
     /// Proxies that stand for a service, by node and id.

@@ -117,6 +117,7 @@ impl Catalog {
 
     /// Removes an instance from the derived indexes.
     fn forget_instance(&mut self, instance: &Instance) {
+        self.by_address.remove_instance(instance);
         self.by_service.remove(&(instance.service.name.folded(), instance.key()));
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.remove(&(service, instance.key()));
@@ -125,11 +126,13 @@ impl Catalog {
 
     /// Removes a node from the derived indexes.
     fn forget_node(&mut self, node: &Node) {
+        self.by_address.remove_node(node);
         self.by_node_id.remove(&node.definition.id);
         self.by_name.remove(&(node.name.folded(), node.create_index, node.name.clone()));
     }
 
     pub(crate) fn load_node(&mut self, node: Arc<Node>) {
+        self.by_address.add_node(&node);
         if !node.definition.id.is_empty() {
             self.by_node_id.insert(node.definition.id.clone(), node.clone());
         }
@@ -138,6 +141,7 @@ impl Catalog {
     }
 
     pub(crate) fn load_instance(&mut self, instance: Arc<Instance>) {
+        self.by_address.add_instance(&instance);
         self.by_service.insert((instance.service.name.folded(), instance.key()), ());
         if let Some(service) = instance.proxied_service() {
             self.by_proxied.insert((service, instance.key()), ());

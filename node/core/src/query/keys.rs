@@ -9,7 +9,7 @@ use crate::{
     access::{Access, Need, Reader, Resource},
     event::Topic,
     id::{Key, Revision},
-    kv::{KeyRange, KvRow, Page},
+    kv::{KeyRange, Kv, KvRow, Page},
     outcome::Rejection,
     state::State,
 };
@@ -190,6 +190,48 @@ impl Query for KeyNames {
     fn restrict(&self, mut names: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
         names.retain(|name| reader.sees(reader.may_read_key(name)));
         Ok(names)
+    }
+}
+
+/// Like [`KeyNames`], and a reader also sees the folders that lead to a key which it may read, as in Consul.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct KeysAndFolders(pub KeyNames);
+
+/// Answer of [`KeysAndFolders`].
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct FolderListing {
+    /// Names of keys and folders.
+    pub names: Vec<Key>,
+    /// All keys, to look into the folders.
+    keys: Kv,
+}
+
+impl Query for KeysAndFolders {
+    type Value = FolderListing;
+
+    fn ask(&self, state: &State) -> Answer<FolderListing> {
+        let names = self.0.ask(state).value;
+        self.head(state).with(FolderListing { names, keys: state.kv().clone() })
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        self.0.head(state)
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        self.0.is_large(state)
+    }
+
+    fn restrict(&self, listing: FolderListing, reader: &Reader<'_>) -> Result<FolderListing, Need> {
+        let FolderListing { mut names, keys } = listing;
+        let KeyNames { prefix, separator } = &self.0;
+        let separator = separator.as_ref().filter(|separator| !separator.is_empty());
+        let is_folder = |name: &Key| separator.is_some_and(|end| name[prefix.len()..].ends_with(end));
+        let leads_on = |name: &Key| keys.names(name, None).iter().any(|key| reader.may_read_key(key));
+        names.retain(|name| reader.sees(reader.may_read_key(name) || is_folder(name) && leads_on(name)));
+        Ok(FolderListing { names, keys })
     }
 }
 

@@ -1,10 +1,11 @@
 //! Queries on prepared queries, and their execution.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks};
 use crate::{
     access::{Access, Need, Principal, Reader, Reason, Resource},
+    catalog::Instance,
     command::Status,
     event::Topic,
     health::worst,
@@ -175,15 +176,7 @@ impl Query for ExecutePreparedQuery {
         if let Some(near) = self.nearest_node(state, &query.target) {
             endpoints.sort_by_key(|endpoint| endpoint.node.name.folded() != near);
         }
-        let holder = query.token.as_ref().map(|token| {
-            let holder = state.governance().token(token, &self.datacenter)?;
-            match holder.expires {
-                Some(expires) if expires <= self.wall => Err(Reason::Expired),
-                _ => Ok(holder),
-            }
-        });
-        let execution = Execution { query, endpoints, holder };
-        Answer::new(state, interest, Some(execution))
+        Answer::new(state, interest, Some(self.execution(state, query, endpoints)))
     }
 
     fn is_large(&self, state: &State) -> bool {
@@ -216,7 +209,76 @@ impl Query for ExecutePreparedQuery {
     }
 }
 
+/// Page of the execution of a prepared query, which costs what it contains. The instances of the nearest node
+/// come before the first position.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct ExecutionPage {
+    /// The execution.
+    pub of: ExecutePreparedQuery,
+    /// Positions of the page in the random order of the service's instances.
+    pub positions: Range<usize>,
+}
+
+impl Query for ExecutionPage {
+    /// The page, and whether there are later positions.
+    type Value = (Option<Execution>, bool);
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let Self { of, positions } = self;
+        let answer = self.head(state);
+        let Some(StoredRow { content: query, .. }) = resolve(state, &of.name) else {
+            return answer.with((None, false));
+        };
+        let Ok(service) = ServiceName::parse(&query.target.service) else {
+            return answer.with((Some(of.execution(state, query, Vec::new())), false));
+        };
+        let catalog = state.catalog();
+        let near = of.nearest_node(state, &query.target).and_then(|name| catalog.node_called(&name));
+        let near = near.map(|node| &node.name);
+        let on_near =
+            near.filter(|_| positions.start == 0).into_iter().flat_map(|node| catalog.on_node(node));
+        let mut first: Vec<_> =
+            on_near.filter(|row| state.is_same_service(&row.service.name, &service)).collect();
+        shuffle(&mut first, of.seed);
+        let is_far = |instance: &&Arc<Instance>| Some(&instance.node) != near;
+        let others = state.shuffled(&service, of.seed, positions.clone()).filter(is_far);
+        let mut endpoints = state.endpoints_among(&service, first.into_iter().chain(others));
+        endpoints.retain(|endpoint| query.target.finds(endpoint, of.only_passing));
+        let has_more = positions.end < catalog.ranks_of(&service).len();
+        answer.with((Some(of.execution(state, query, endpoints)), has_more))
+    }
+
+    fn head(&self, state: &State) -> Answer<()> {
+        Answer::new(state, vec![Topic::All], ())
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        self.of.is_large(state)
+    }
+
+    fn restrict(&self, (found, has_more): Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        Ok((self.of.restrict(found, reader)?, has_more))
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(|(found, _), visitor| found.visit_checks(visitor))
+    }
+}
+
 impl ExecutePreparedQuery {
+    /// Result with these instances, and with the holder of the prepared query's token.
+    fn execution(&self, state: &State, query: PreparedQuery, endpoints: Vec<Endpoint>) -> Execution {
+        let holder = query.token.as_ref().map(|token| {
+            let holder = state.governance().token(token, &self.datacenter)?;
+            match holder.expires {
+                Some(expires) if expires <= self.wall => Err(Reason::Expired),
+                _ => Ok(holder),
+            }
+        });
+        Execution { query, endpoints, holder }
+    }
+
     /// Node whose instances come first, in lower case.
     fn nearest_node(&self, state: &State, target: &QueryTarget) -> Option<NodeName> {
         let near = if self.near.is_empty() { &target.near } else { &self.near };
