@@ -13,6 +13,7 @@ use spine_core::{
     catalog::HostRowId,
     host_lease_output,
 };
+use spine_registry::read::Read;
 
 use super::sender::agents_need;
 use crate::{
