@@ -30,7 +30,7 @@ use crate::script::requests_of;
 
 /// Rights that each token has. Tokens 0 and 1 are tenants, and the last one is an administrator.
 const OWN_RIGHTS: [&[&str]; 4] = [
-    &["write key a/*", "write service a", "write service a-sidecar-proxy"],
+    &["write key a/*", "write service a", "write service a-sidecar-proxy", "write node n2"],
     &["write key b/*", "write service b", "write session n1", "write session s1"],
     &[],
     &[
@@ -45,7 +45,7 @@ const OWN_RIGHTS: [&[&str]; 4] = [
 ];
 
 /// Rights that a token may get in addition.
-const OTHER_RIGHTS: [&str; 15] = [
+const OTHER_RIGHTS: [&str; 14] = [
     "write key shared",
     "read key b*",
     "write key b/1",
@@ -53,7 +53,6 @@ const OTHER_RIGHTS: [&str; 15] = [
     "read service *",
     "read node *",
     "write node n1",
-    "write node n2",
     "write node s2",
     "write session n1",
     "write secret a",

@@ -105,7 +105,7 @@ generators! {
     Registration: 8, Client, concat!(
         "registration (<node> service=<service> id='<id>' 'alias@(a|b)'( alias='<id>'| alias='<id>' alias-node=<node>| alias-node=<node>)",
         "|<node> service=<service> id='<id>' kind=connect-proxy port=1 proxy=(a|b)( sidecar-of='<id>')?",
-        "|(n1|n2|s2) node-id=h node-address=h[12] 'lease:ttl:(5s|60s),status=passing' existing=overwrite host-lease=yes agent=new",
+        "|(n1|n2|n2|s2) node-id=h node-address=(h1|h1|h2) 'lease:ttl:(5s|60s),status=passing' existing=overwrite host-lease=yes agent=new",
         "|<register> <check> (host-lease|on-host)=yes",
         "|(s1|s2) service=(a|b) id='<id>' 'service:(a|b)@(a|b):ttl:60s,status=passing'",
         "|n1 'lease:ttl:5s,status=passing' host-lease=yes",
