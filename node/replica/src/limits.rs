@@ -66,6 +66,8 @@ pub const PEER_PROBE_RUNS_MAX: usize = 2 * PROBE_QUESTIONS_MAX;
 pub const PROBE_OPINION_BYTES_MAX: usize = 8 << 10;
 /// Concurrent reports of probe results: enough to fill the entries into which the leader batches them.
 pub const PROBE_REPORTS_MAX: usize = 256;
+/// Concurrent connections to instances that are held with their hosts. Each takes up to 2 s.
+pub const PROBE_HELD_RUNS_MAX: usize = 512;
 /// Longest time for one probe, whatever its check asks for: it would occupy a worker.
 pub const PROBE_TIME_MAX: Duration = Duration::from_mins(1);
 /// Redirects that one probe follows. Consul makes 10 requests, so it follows one less.

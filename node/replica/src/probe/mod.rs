@@ -6,7 +6,7 @@
 //! number of workers runs them ([`scheduler`]). The core's counter of consecutive results decides whether a
 //! check changes its status. A change of the status is proposed at once, a change of the output alone only
 //! every few minutes. Before a check becomes critical, another server probes its target as well ([`opinion`],
-//! over [`peers`]).
+//! over [`peers`]). Instances that are held with their host are probed in another way ([`held`]).
 //!
 //! [`net`] runs the probes. [`guard`] keeps them from link-local addresses, cloud metadata services and
 //! Spine's own ports, so that nobody can misuse a check to attack the network around the server.
@@ -15,6 +15,7 @@ mod assigned;
 mod follow;
 mod grpc;
 mod guard;
+mod held;
 mod http;
 mod net;
 mod opinion;
@@ -26,7 +27,7 @@ mod scheduler;
 mod tcp;
 mod tls;
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use spine_core::{Check, CheckKind, Member, Status, limits::OUTPUT_BYTES_MAX};
@@ -46,6 +47,22 @@ pub trait Prober: Send + Sync + 'static {
     /// Probes the target once. Returns within the time limit of the check. It never fails: an error is part
     /// of the finding.
     async fn run(&self, kind: &CheckKind, options: &ProbeOptions) -> ProbeResult;
+
+    /// Opens a TCP connection, and closes it without sending anything. The caller limits the time.
+    async fn connect(&self, _address: SocketAddr) -> PortState {
+        PortState::Unknown
+    }
+}
+
+/// Result of opening a TCP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortState {
+    /// The connection was accepted.
+    Open,
+    /// The connection was refused.
+    Closed,
+    /// The machine wasn't reached, or this server may not connect to it.
+    Unknown,
 }
 
 /// Runs probes on other servers. The scheduler's tests have their own implementation.

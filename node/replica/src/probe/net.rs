@@ -1,12 +1,12 @@
 //! Probes over the real or simulated network.
 
-use std::{sync::Arc, time::Duration};
+use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use spine_core::{CheckKind, GrpcProbe, HttpProbe, TcpProbe};
 use tokio::time::timeout;
 
-use super::{Guard, ProbeOptions, ProbeResult, Prober, grpc, http, tcp, tls::Tls};
+use super::{Guard, PortState, ProbeOptions, ProbeResult, Prober, grpc, http, tcp, tls::Tls};
 use crate::{
     connector::{self, DialError},
     limits::PROBE_TIME_MAX,
@@ -56,6 +56,16 @@ impl Prober for NetProber {
             CheckKind::External | CheckKind::Ttl(_) => {
                 ProbeResult::critical("servers don't probe checks of this kind")
             }
+        }
+    }
+
+    async fn connect(&self, address: SocketAddr) -> PortState {
+        match self.dial(&address.ip().to_string(), address.port()).await {
+            Ok(_) => PortState::Open,
+            Err(DialError::Connect(_, error)) if error.kind() == ErrorKind::ConnectionRefused => {
+                PortState::Closed
+            }
+            Err(_) => PortState::Unknown,
         }
     }
 }

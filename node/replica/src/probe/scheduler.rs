@@ -34,6 +34,7 @@ use super::{
     ProbeMetrics, ProbeOptions, ProbeResult, Prober, RemoteProber,
     assigned::{AssignedCheck, NextStep},
     follow::{CatalogUpdate, follow},
+    held,
     opinion::{self, Opinion},
     queue::{DueAction, Queue, QueueEntry},
 };
@@ -62,6 +63,7 @@ const UPDATES_MAX: usize = 16;
 #[derive(Debug)]
 pub struct Probes {
     _watcher: Task,
+    _held: Task,
     scheduler: Task,
 }
 
@@ -79,7 +81,7 @@ impl Probes {
         let scheduler = Scheduler {
             me: registry.status().name,
             registry: registry.clone(),
-            prober,
+            prober: prober.clone(),
             others,
             rng,
             metrics,
@@ -95,6 +97,7 @@ impl Probes {
             to_report: VecDeque::new(),
         };
         Self {
+            _held: Task::spawn(held::run(registry.clone(), prober)),
             _watcher: Task::spawn(follow(registry, updates)),
             scheduler: Task::spawn(scheduler.run(from_watcher)),
         }

@@ -14,6 +14,7 @@ mod node_end;
 mod peer_port;
 mod peer_tls;
 mod probe;
+mod probe_held;
 mod probe_opinion;
 mod probe_schedule;
 mod probe_support;
