@@ -59,7 +59,11 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     let body: SessionBody =
         if call.body.is_empty() { SessionBody::default() } else { body::decode(&call.body)? };
     let ttl = ttl(&body.ttl)?;
-    let terms = terms(&call, body)?;
+    let names_node = !body.node.is_empty();
+    let mut terms = terms(&call, body)?;
+    if !names_node && let Some(node) = node_of_checks(&call, &terms).await? {
+        terms.node = Some(node);
+    }
     for _ in 0..LEASE_ID_ATTEMPTS {
         let id = call.dialect.draw_lease();
         let open = LeaseOpen { id, ttl, terms: terms.clone() };
@@ -75,6 +79,18 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
         }
     }
     Err(Failure::Session("no session ID is free: try again".into()))
+}
+
+/// Node of another server that has the checks of a session, because their instance was first registered
+/// there.
+async fn node_of_checks(call: &Call, terms: &LeaseTerms) -> Result<Option<NodeName>, Failure> {
+    let mut named = terms.service_checks.iter().chain(&terms.node_checks);
+    let Some(id) = named.find(|id| id.as_str() != NODE_CHECK) else {
+        return Ok(None);
+    };
+    let mut checks = call.registered_here().await?.into_iter().flat_map(|endpoint| endpoint.checks);
+    let found = checks.find(|check| check.definition.id == *id && check.definition.service.is_some());
+    Ok(found.map(|check| check.node.clone()))
 }
 
 /// Converts a rejection to Consul's text with status 500.

@@ -1,6 +1,9 @@
 //! The catalog: registration, lists and resolution.
 
-use spine_core::{Command, Endpoint, Nodes, Outcome, ServiceHealth, ServicesAfter, Status as Health};
+use spine_core::{
+    Command, Endpoint, FindInstance, InstanceKey, Nodes, Outcome, ServiceHealth, ServicesAfter,
+    Status as Health,
+};
 use spine_proto::{
     v1::{self, catalog_server::Catalog},
     version::will_do,
@@ -19,7 +22,8 @@ impl Catalog for Api {
     ) -> Result<Response<v1::RegisterResponse>, Status> {
         let (cx, request) = self.open_numbered(request);
         let registration = decode::registration(request, self.name(), self.settings.default_service_ttl)?;
-        let node = registration.register.node.to_string();
+        let asked = registration.register.node.clone();
+        let id = registration.register.service.as_ref().map(|service| service.id.clone());
         let command = if registration.node.is_empty() && registration.service.is_empty() {
             registration.into_command(self.registry.rules())
         } else {
@@ -33,6 +37,12 @@ impl Catalog for Api {
             Outcome::Renewed(_) => false,
             other => return Err(Error::unexpected(&other).into()),
         };
+        // An instance that was registered through another server before stays on that one's node.
+        let found = id.and_then(|id| {
+            let query = FindInstance(InstanceKey { node: asked.clone(), id });
+            self.registry.newest_view(&cx).ask(&query).ok()?.value.ok()?
+        });
+        let node = found.map_or(asked, |key| key.node).to_string();
         Ok(Response::new(v1::RegisterResponse { index: index.0, node, changed }))
     }
 

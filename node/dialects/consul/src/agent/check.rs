@@ -2,8 +2,8 @@
 
 use http::{HeaderName, HeaderValue, StatusCode};
 use spine_core::{
-    CheckId, CheckUpdate, Command, Deregister, ExistingChecks, NodeChecks, Outcome, Register, Registration,
-    Status, Target, Ttl, UpdateSource,
+    CheckId, CheckUpdate, CheckView, Command, Deregister, Endpoint, ExistingChecks, NodeChecks, Outcome,
+    Register, Registration, Status, Target, Ttl, UpdateSource,
 };
 
 use super::{is_clusters_check, run_on_host};
@@ -23,7 +23,7 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     if body.name.is_empty() {
         return Err(Failure::MissingCheckName);
     }
-    let register = Register {
+    let mut register = Register {
         node: call.node()?,
         node_update: None,
         service: None,
@@ -34,6 +34,9 @@ pub(crate) async fn register(call: Call) -> HandlerResult {
     let mut check = definition::check(body)?;
     if call.host()?.is_some() {
         run_on_host(&mut check);
+    }
+    if let Some(id) = &check.0.service {
+        register.node = call.instance_called(id.clone()).await?.node;
     }
     let registration = Registration::from(register).with_checks([check]);
     call.register_checks(registration).await?;
@@ -117,7 +120,15 @@ fn check_id(call: &Call) -> Result<CheckId, Failure> {
 pub(crate) async fn all(call: Call) -> HandlerResult {
     let keep = call.filter(&CHECK)?;
     let query = NodeChecks(call.node()?);
-    let found = call.query_agent(&query).await?;
+    let mut found = call.query_agent(&query).await?;
+    for Endpoint { node, instance, checks, .. } in call.registered_here().await? {
+        let of_instance = checks.into_iter().filter(|check| check.definition.service.is_some());
+        let view = |check| CheckView { check, instance: Some(instance.clone()), node: node.clone() };
+        found.value.extend(of_instance.map(view));
+    }
+    // The sort is stable, so this server's own check wins if an ID is on two nodes.
+    found.value.sort_by(|a, b| a.check.definition.id.cmp(&b.check.definition.id));
+    found.value.dedup_by(|a, b| a.check.definition.id == b.check.definition.id);
     let own = found.value.iter().filter(|view| !is_clusters_check(&view.check.definition.id));
     let checks = own
         .map(|view| (view.check.definition.id.as_str(), CheckWire::of_view(view)))

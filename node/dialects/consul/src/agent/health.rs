@@ -1,9 +1,11 @@
 //! `/v1/agent/health/service/`: health of this server's services as JSON, as plain text, and as a status code
 //! for load balancers.
 
+use std::collections::BTreeSet;
+
 use http::{StatusCode, header};
 use serde::Serialize;
-use spine_core::{Endpoint, InstanceHealth, InstanceId, InstanceKey, ServiceHealth, ServiceName};
+use spine_core::{Endpoint, InstanceHealth, InstanceId, ServiceHealth, ServiceName};
 
 use crate::{
     call::{Call, HandlerResult},
@@ -15,7 +17,7 @@ use crate::{
 /// Reads the health of one instance.
 pub(crate) async fn by_id(call: Call) -> HandlerResult {
     let id = call.name_or(Failure::MissingServiceId)?;
-    let key = InstanceKey { node: call.node()?, id: InstanceId::parse(&id)? };
+    let key = call.instance_called(InstanceId::parse(&id)?).await?;
     let Some(endpoint) = call.query_local(&InstanceHealth(key)).await? else {
         return Ok(absent(&call, &format!("ServiceId {id} not found"), &None::<()>));
     };
@@ -28,7 +30,11 @@ pub(crate) async fn by_name(call: Call) -> HandlerResult {
     let node = call.node()?;
     let query = ServiceHealth(ServiceName::parse(&name)?);
     let mut endpoints = call.query_local(&query).await?;
-    endpoints.retain(|endpoint: &Endpoint| endpoint.node.name == node);
+    let others: BTreeSet<_> =
+        call.registered_here().await?.iter().map(|other| other.instance.key()).collect();
+    endpoints.retain(|endpoint: &Endpoint| {
+        endpoint.node.name == node || others.contains(&endpoint.instance.key())
+    });
     let statuses = endpoints.iter().map(aggregated);
     let Some(worst) = statuses.max_by_key(|status| code(status)) else {
         return Ok(absent(&call, &format!("ServiceName {name} not found"), &[(); 0]));

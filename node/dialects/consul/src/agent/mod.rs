@@ -11,6 +11,7 @@
 
 pub(super) mod check;
 pub(super) mod control;
+mod elsewhere;
 pub(super) mod health;
 pub(super) mod host;
 pub(super) mod maintenance;

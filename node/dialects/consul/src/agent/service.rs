@@ -5,8 +5,7 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue, StatusCode};
 use spine_core::{
     Answer, Command, Deregister, ExistingChecks, Instance, InstanceHealth, InstanceId, InstanceKey, Interest,
-    NodeServices, Outcome, PlanSidecar, Register, Registration, Scope, Service, SidecarSource, Status,
-    Target,
+    NodeServices, Outcome, PlanSidecar, Register, Registration, Service, SidecarSource, Status, Target,
 };
 use spine_registry::{
     mesh,
@@ -83,7 +82,7 @@ async fn register_with_sidecar(
 async fn register_sidecar(call: &Call, of: &InstanceId, sidecar: Registration) -> Result<(), Failure> {
     let plan = PlanSidecar {
         instance: InstanceKey { node: call.node()?, id: of.clone() },
-        scope: Scope::Node,
+        scope: call.scope(),
         source: SidecarSource::Instance(sidecar.into()),
     };
     mesh::register_sidecar(call.registry(), &call.context(Consistency::Linearizable), &plan).await?;
@@ -169,7 +168,9 @@ pub(crate) async fn all(call: Call) -> HandlerResult {
     let keep = call.filter(&SERVICE)?;
     let query = NodeServices { node: call.node()?.as_str().into() };
     let found = call.query_agent(&query).await?;
-    let instances: Vec<Arc<Instance>> = found.value.map(|node| node.instances).unwrap_or_default();
+    let mut instances: Vec<Arc<Instance>> = found.value.map(|node| node.instances).unwrap_or_default();
+    instances.extend(call.registered_here().await?.into_iter().map(|endpoint| endpoint.instance));
+    instances.sort_by(|a, b| a.service.id.cmp(&b.service.id));
     let registered_here = instances.iter().filter(|instance| !is_clusters_service(&instance.service.id));
     let services = registered_here
         .map(|instance| (instance.service.id.as_str(), AgentServiceWire::of(instance, call.datacenter())))
@@ -183,7 +184,7 @@ const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash")
 /// Reads one service. With `?hash`, waits until its content differs from what the client has.
 pub(crate) async fn one(call: Call) -> HandlerResult {
     let id = call.name_or(Failure::MissingServiceId)?;
-    let query = InstanceHealth(InstanceKey { node: call.node()?, id: InstanceId::parse(&id)? });
+    let query = InstanceHealth(call.instance_called(InstanceId::parse(&id)?).await?);
     let known = call.params.text("hash");
     let until = Instant::now() + call.spread(call.wait_asked()?);
     let is_known = |view: &View| -> Result<Option<Interest>, Error> {

@@ -1,5 +1,6 @@
 //! Tests of Consul's API on a registry in memory.
 
+mod any_server;
 mod bounds;
 mod certificates;
 mod scripts;
