@@ -263,11 +263,11 @@ async fn run(config: Config, resolve: impl Fn() -> Result<Config, ConfigError>) 
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
             _ = hangup.recv() => {
-                let _ = reload(&server, resolve());
+                let _ = reload(&server, resolve()).await;
                 continue;
             }
             Some(request) = reload_requests.recv() => {
-                request.answer(reload(&server, resolve()));
+                request.answer(reload(&server, resolve()).await);
                 continue;
             }
         }
@@ -295,12 +295,15 @@ fn signals() -> io::Result<[Signal; 3]> {
 
 /// Applies the settings that can change while a server runs: its certificates, its definition files and the
 /// log level. Logs the result, and returns what is wrong.
-fn reload(server: &Server, config: Result<Config, ConfigError>) -> Result<(), String> {
-    let reloaded = config.map_err(|error| error.to_string()).and_then(|config| {
-        telemetry::set_level(config.log_level);
-        let definitions = server.reload_definitions().map_err(|error| error.to_string());
-        server.reload_certificate(&config).map_err(|error| error.to_string()).and(definitions)
-    });
+async fn reload(server: &Server, config: Result<Config, ConfigError>) -> Result<(), String> {
+    let reloaded = match config {
+        Ok(config) => {
+            telemetry::set_level(config.log_level);
+            let certificates = server.reload_certificate(&config).map_err(|error| error.to_string());
+            certificates.and(server.apply_definitions().await)
+        }
+        Err(error) => Err(error.to_string()),
+    };
     match &reloaded {
         Ok(()) => tracing::info!(
             "the certificates, definition files and log level were read again; other settings wait for the next start"

@@ -42,6 +42,7 @@ mod split;
 mod tls;
 mod transfer;
 mod upgrade;
+mod validate;
 mod watch;
 
 use std::{
@@ -112,6 +113,8 @@ pub enum ClientCommand {
     Governance(governance::Governance),
     /// Check a cluster for problems and say how to solve them
     Doctor(doctor::Doctor),
+    /// Check definition files, or the file of a server, without starting anything
+    Validate(validate::Validate),
     /// Collect data for a bug report in a file, without secrets
     Debug(debug::Debug),
     /// Register, list and revoke the authorities whose grants the cluster accepts
@@ -336,6 +339,7 @@ async fn dispatch(
         ClientCommand::Health(health) => health.run(streams).await,
         ClientCommand::Governance(governance) => governance.run(streams).await,
         ClientCommand::Doctor(doctor) => doctor.run(streams).await,
+        ClientCommand::Validate(validate) => validate.run(streams),
         ClientCommand::Debug(debug) => debug.run(streams).await,
         ClientCommand::Authority(authority) => authority.run(streams).await,
         ClientCommand::Grant(grant) => grant.run(streams).await,

@@ -18,11 +18,12 @@ mod content;
 mod keys;
 mod memory;
 mod merge;
-pub mod registrar;
+pub(crate) mod registrar;
 mod release_0_4;
 mod settings;
 mod strict;
 mod syntax;
+mod validation;
 
 use std::{
     collections::BTreeMap,
@@ -34,10 +35,13 @@ use std::{
 use spine_consul::offer::{CheckOffer, ServiceOffer};
 use spine_core::CheckId;
 
-pub use self::settings::ClientSettings;
 use self::{
     memory::Memory,
     merge::{Merger, SourceFile},
+};
+pub use self::{
+    settings::ClientSettings,
+    validation::{DefinedItem, Validation},
 };
 use crate::config::{Secret, shown_path};
 

@@ -68,7 +68,7 @@ use crate::{
     ca::{self, CaError},
     config::{Config, Endpoint, HostPort, PortTls, shown_path},
     control::{ProcessControl, ReloadRequest},
-    definitions::{DefinitionError, registrar::DefinitionFiles},
+    definitions::DefinitionError,
     limits::UNSENT_BYTES_MAX,
     seal::{self, SealKeyError},
     telemetry::{
@@ -179,8 +179,7 @@ pub struct Server {
     etcd_tls: Option<Acceptor>,
     locations: ServerLocations,
     drain: Duration,
-    definitions: DefinitionFiles,
-    _registering: Task,
+    definitions: definitions::ServerFiles,
     _exporting: Option<Task>,
     /// Data directory of a `dev` server. It is removed when the server has stopped.
     temporary: Option<tempfile::TempDir>,
@@ -233,9 +232,9 @@ impl Server {
 
     async fn begin(config: Config, world: World) -> Result<Self, ServeError> {
         let seal_keys = seal::keys_of(&config, world.rng.clone())?;
-        let definitions = DefinitionFiles::open(config.definitions_dir.clone())?;
         let listeners = Listeners::open(&world, &config).await?;
         let (data_dir, temporary) = data_dir(&config)?;
+        let files = definitions::FilesAtStart::read(&config, &data_dir, &world)?;
         let locations = listeners.locations(data_dir);
         let (metrics, exporting) = start_telemetry(&config, &world)?;
         let wait_status = WaitStatus::default();
@@ -289,6 +288,7 @@ impl Server {
         }
         let (ready, http) = dialects::routers(&node, &config, &handles);
         routers.set_ready(ready);
+        let definitions = files.register(config.name.clone(), registry.clone(), http);
         Ok(Self {
             ports,
             node,
@@ -301,7 +301,6 @@ impl Server {
             etcd_tls,
             locations,
             _exporting: exporting,
-            _registering: definitions::keep_registered(definitions.clone(), http),
             definitions,
             drain: config.drain,
             temporary,
@@ -348,7 +347,15 @@ impl Server {
     /// # Errors
     /// The first error in a file. Everything then stays as it is.
     pub fn reload_definitions(&self) -> Result<(), DefinitionError> {
-        self.definitions.reload()
+        self.definitions.begin_reload()
+    }
+
+    /// Reads the definition files again, and returns when the catalog has what they define.
+    ///
+    /// # Errors
+    /// The text says which file is wrong or was refused. The former definitions then stay.
+    pub async fn apply_definitions(&self) -> Result<(), String> {
+        self.definitions.reload().await
     }
 
     /// Shows in the metrics when the certificates in use expire.

@@ -6,3 +6,4 @@ mod plain_text;
 mod process;
 mod sealing;
 mod support;
+mod validate;

@@ -216,7 +216,7 @@ async fn a_client_learns_what_is_wrong_with_new_settings() {
     let request = reload_requests.recv().await.unwrap();
     request.answer(Err("the key is missing".to_owned()));
     let (head, why) = reload.await.unwrap();
-    assert!(head.contains(" 400 "), "{head}");
+    assert!(head.contains(" 500 "), "{head}");
     assert_eq!(why, b"the key is missing");
     let unknown = send(address, "GET /v1/agent/monitor?loglevel=loud", b"").await;
     assert_eq!(unknown.1, b"Unknown log level: loud");

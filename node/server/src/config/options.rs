@@ -350,6 +350,11 @@ pub struct Options {
     #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR")]
     pub config_dir: Option<PathBuf>,
 
+    /// Read all definition files strictly, also those that release 0.4.0 read in this data directory [default:
+    /// false]
+    #[arg(long, env = "SPINE_STRICT_DEFINITIONS", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub strict_definitions: Option<bool>,
+
     /// Send traces to this OpenTelemetry collector, by OTLP over HTTP, which usually has port 4318 [default:
     /// none]
     #[arg(long, env = "SPINE_OTLP_ENDPOINT", value_name = "URL", hide_env_values = true)]
@@ -434,6 +439,7 @@ impl Options {
             old_seal_key: self.old_seal_key.or(other.old_seal_key),
             core_dumps: self.core_dumps.or(other.core_dumps),
             config_dir: self.config_dir.or(other.config_dir),
+            strict_definitions: self.strict_definitions.or(other.strict_definitions),
             otlp_endpoint: self.otlp_endpoint.or(other.otlp_endpoint),
         }
     }

@@ -51,6 +51,7 @@ impl Config {
             log_format,
             core_dumps,
             definitions_dir,
+            strict_definitions,
             otlp_endpoint,
         } = self;
         let https_endpoint = https.as_ref().map(|Https { endpoint, .. }| endpoint);
@@ -89,6 +90,7 @@ impl Config {
             ("old-seal-key", is_set(seal_keys.len() > 1)),
             ("core-dumps", core_dumps.to_string()),
             ("config-dir", is_set(definitions_dir.is_some())),
+            ("strict-definitions", strict_definitions.to_string()),
             ("otlp-endpoint", is_set(otlp_endpoint.is_some())),
             ("probe-allow", is_set(probe_allow.is_some())),
             ("drain", format!("{drain:?}")),

@@ -55,7 +55,11 @@ impl Memory {
 }
 
 /// Replaces a file in one step and flushes it. Only its owner may read it.
-pub(crate) fn write_private(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+#[expect(
+    clippy::disallowed_methods,
+    reason = "definition files are on the real disk, and so is their memory"
+)]
+pub(super) fn write_private(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     // A temporary file has the mode 0600.
     let mut file = tempfile::NamedTempFile::with_prefix_in(name, directory)?;

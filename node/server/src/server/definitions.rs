@@ -1,6 +1,13 @@
 //! Definition files of a server. They pass through its Consul dialect, so they are validated and authorized
 //! like the requests of any client.
 
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
 use async_trait::async_trait;
 use axum::{
     Router,
@@ -8,28 +15,175 @@ use axum::{
     extract::ConnectInfo,
 };
 use http::{Request, StatusCode};
-use spine_replica::Task;
+use spine_consul::offer::Put;
+use spine_core::{Dialect, InstanceId, NodeChecks, NodeName, NodeServices};
+use spine_registry::{Context, Error, Registry, read::Read};
+use spine_replica::{Task, World};
+use tokio::{
+    sync::{Notify, mpsc, oneshot},
+    time::sleep,
+};
 use tower::ServiceExt;
 
-use crate::definitions::registrar::{AgentEndpoints, DefinitionFiles};
+use crate::{
+    config::Config,
+    definitions::{
+        DefinitionError, DefinitionFiles, Definitions, FileOptions,
+        registrar::{OwnNode, Registrar, RowId},
+    },
+};
 
-/// Keeps the definitions registered on this server's node.
-pub(super) fn keep_registered(files: DefinitionFiles, http: Router) -> Task {
-    Task::spawn(async move { files.keep_registered(&http).await })
+/// Pause before registrations that got no answer are sent again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Files as they were read at the start, before the node runs.
+pub(super) struct FilesAtStart {
+    files: DefinitionFiles,
+    definitions: Definitions,
+    data_dir: PathBuf,
+    is_used: bool,
+}
+
+impl FilesAtStart {
+    pub(super) fn read(config: &Config, data_dir: &Path, world: &World) -> Result<Self, DefinitionError> {
+        let is_used = data_dir.join("checkpoint").exists();
+        let files = DefinitionFiles::new(FileOptions {
+            directory: config.definitions_dir.clone(),
+            data_dir: data_dir.to_owned(),
+            is_from_0_4: is_used,
+            is_strict: config.strict_definitions,
+            scripts: None,
+        });
+        let definitions = files.read_at_start()?;
+        // A first start may be interrupted while it waits for other servers. The next one must not take the
+        // directory for one of release 0.4.0. A used directory is written only under the node's lock.
+        if !is_used && world.files.create_dir(data_dir).is_ok() {
+            accept(&files, &definitions);
+        }
+        Ok(Self { files, definitions, data_dir: data_dir.to_owned(), is_used })
+    }
+
+    /// Begins to keep the definitions registered on this server's node.
+    pub(super) fn register(self, name: NodeName, registry: Arc<dyn Registry>, http: Router) -> ServerFiles {
+        let Self { files, definitions, data_dir, is_used } = self;
+        if is_used {
+            accept(&files, &definitions);
+        }
+        let registrar = Registrar::new(ServerNode { name, registry, http }, &data_dir, &definitions, is_used);
+        let (requests, received) = mpsc::channel(1);
+        let changed = Arc::new(Notify::new());
+        let task = Task::spawn(keep_registered(files.clone(), registrar, received, changed.clone()));
+        ServerFiles { files, requests, changed, _task: task }
+    }
+}
+
+/// Sender of the result of a reload.
+type Reloaded = oneshot::Sender<Result<(), String>>;
+
+/// Files of a running server.
+pub(super) struct ServerFiles {
+    files: DefinitionFiles,
+    requests: mpsc::Sender<Reloaded>,
+    /// Asks for a reload for which nobody waits.
+    changed: Arc<Notify>,
+    _task: Task,
+}
+
+impl ServerFiles {
+    pub(super) fn begin_reload(&self) -> Result<(), DefinitionError> {
+        self.files.read()?;
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    pub(super) async fn reload(&self) -> Result<(), String> {
+        const STOPPED: &str = "the server is stopping";
+        let (sender, reloaded) = oneshot::channel();
+        self.requests.send(sender).await.map_err(|_| STOPPED)?;
+        reloaded.await.map_err(|_| STOPPED)?
+    }
+}
+
+async fn keep_registered(
+    files: DefinitionFiles,
+    mut registrar: Registrar<ServerNode>,
+    mut requests: mpsc::Receiver<Reloaded>,
+    changed: Arc<Notify>,
+) {
+    loop {
+        let is_settled = registrar.settle().await;
+        tokio::select! {
+            Some(request) = requests.recv() => {
+                let _ = request.send(reload(&files, &mut registrar).await);
+            }
+            () = changed.notified() => {
+                if let Err(error) = reload(&files, &mut registrar).await {
+                    tracing::error!("the definitions stay as they were: {error}");
+                }
+            }
+            () = sleep(RETRY_DELAY), if !is_settled => {}
+        }
+    }
+}
+
+async fn reload(files: &DefinitionFiles, registrar: &mut Registrar<ServerNode>) -> Result<(), String> {
+    let definitions = files.read().map_err(|error| error.to_string())?;
+    registrar.replace(&definitions).await.map_err(|error| error.to_string())?;
+    accept(files, &definitions);
+    Ok(())
+}
+
+fn accept(files: &DefinitionFiles, definitions: &Definitions) {
+    let settings = definitions.settings.names();
+    if !settings.is_empty() {
+        tracing::warn!(
+            "these settings of the definition files have no effect on a server: {}",
+            settings.join(", ")
+        );
+    }
+    if let Err(error) = files.accept(definitions) {
+        tracing::warn!(%error, "can't remember the definition files in the data directory");
+    }
+}
+
+struct ServerNode {
+    name: NodeName,
+    registry: Arc<dyn Registry>,
+    http: Router,
+}
+
+impl ServerNode {
+    async fn read_rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, Error> {
+        let view = self.registry.consistent_view(&Context::new(Dialect::Internal)).await?;
+        let mut rows = BTreeMap::new();
+        let node = view.ask(&NodeServices { node: self.name.as_str().into() })?.value;
+        for instance in node.iter().flat_map(|node| &node.instances) {
+            rows.insert(RowId::Service(instance.service.id.clone()), None);
+        }
+        for found in view.ask(&NodeChecks(self.name.clone()))?.value {
+            let check = &found.check.definition;
+            rows.insert(RowId::Check(check.id.clone()), check.service.clone());
+        }
+        Ok(rows)
+    }
 }
 
 #[async_trait]
-impl AgentEndpoints for Router {
-    async fn put(&self, path: &str, body: String, token: Option<String>) -> Option<(StatusCode, String)> {
-        let request = Request::put(path)
+impl OwnNode for ServerNode {
+    async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String> {
+        self.read_rows().await.map_err(|error| error.to_string())
+    }
+
+    async fn put(&self, put: &Put, token: Option<&str>) -> (StatusCode, String) {
+        let request = Request::put(&put.target)
             .header("x-consul-token", token.unwrap_or_default())
             .extension(ConnectInfo("definition file"));
-        let Ok(request) = request.body(Body::from(body)) else {
-            return Some((StatusCode::BAD_REQUEST, "its token isn't valid text".to_owned()));
+        let Ok(request) = request.body(Body::from(put.body.clone())) else {
+            return (StatusCode::BAD_REQUEST, "its token isn't valid text".to_owned());
         };
-        let Ok(response) = self.clone().oneshot(request).await;
+        let Ok(response) = self.http.clone().oneshot(request).await;
         let status = response.status();
-        let text = to_bytes(response.into_body(), usize::MAX).await.ok()?;
-        Some((status, String::from_utf8_lossy(&text).into_owned()))
+        let text = to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
+        (status, String::from_utf8_lossy(&text).into_owned())
     }
 }

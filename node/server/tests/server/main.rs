@@ -4,6 +4,8 @@ mod backup;
 mod backup_schedule;
 mod client_tls;
 mod config;
+mod definition_files;
+mod definitions;
 mod fair_use;
 mod grpc_port;
 mod listeners;

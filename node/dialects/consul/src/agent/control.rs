@@ -177,11 +177,15 @@ async fn host(call: Call) -> HandlerResult {
     Ok(call.json(&process.machine()))
 }
 
-/// Reads the settings again that can change while the server runs.
+/// Reads the settings again that can change while the server runs, and answers when they are in effect.
 async fn reload(call: Call) -> HandlerResult {
     call.require_agent_write()?;
-    call.process()?.reload().await?;
-    Ok(Reply::empty(StatusCode::OK))
+    match call.process()?.reload().await {
+        Ok(()) => Ok(Reply::empty(StatusCode::OK)),
+        // As in Consul: the request is right, and the server's files are wrong.
+        Err(Error::Unsafe(why)) => Ok(Reply::text(StatusCode::INTERNAL_SERVER_ERROR, why.to_string())),
+        Err(other) => Err(other.into()),
+    }
 }
 
 /// Removes this server from its cluster and stops it.

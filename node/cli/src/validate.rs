@@ -1,0 +1,67 @@
+//! `spine validate`: reads definition files, or a server's own file, and starts nothing.
+
+use std::{io, path::PathBuf};
+
+use clap::Args;
+use spine_server::definitions::{DefinedItem, Validation};
+
+use crate::{Format, Printing, Streams, exit::Failure, print};
+
+/// Files to validate.
+#[derive(Args, Debug)]
+pub struct Validate {
+    /// Definition files (.json, .hcl) of one host, directories with them, or the file of a server (.toml)
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Read the files as an agent with this option does
+    #[arg(long)]
+    enable_local_script_checks: bool,
+    #[command(flatten)]
+    printing: Printing,
+}
+
+impl Validate {
+    pub(super) fn run(self, streams: &mut Streams<'_>) -> Result<(), Failure> {
+        if let Some(path) = self.paths.iter().find(|path| matches!(path.try_exists(), Ok(false))) {
+            return Err(Failure::NotFound(format!("{} doesn't exist", path.display())));
+        }
+        let validation = Validation::of(&self.paths, self.enable_local_script_checks);
+        let printed = match self.printing.output {
+            Format::Table => print_text(streams, &validation),
+            format @ (Format::Json | Format::Yaml) => print::data(streams, format, &validation),
+        };
+        // A closed pipe must not hide an error in the files.
+        match validation.errors.len() {
+            0 => Ok(printed?),
+            1 => Err(Failure::Other("1 file is wrong".to_owned())),
+            count => Err(Failure::Other(format!("{count} files are wrong"))),
+        }
+    }
+}
+
+fn print_text(streams: &mut Streams<'_>, validation: &Validation) -> io::Result<()> {
+    for error in &validation.errors {
+        writeln!(streams.err, "error: {error}")?;
+    }
+    for warning in &validation.warnings {
+        writeln!(streams.err, "warning: {warning}")?;
+    }
+    for DefinedItem { kind, id, file } in &validation.defined {
+        let file = file.as_ref().map(|file| format!(" ({file})")).unwrap_or_default();
+        writeln!(streams.out, "{kind} {id}{file}")?;
+    }
+    if !validation.changes.is_empty() {
+        writeln!(
+            streams.out,
+            "After an upgrade from 0.4.0, --strict-definitions or an edit of the file changes this:"
+        )?;
+    }
+    for change in &validation.changes {
+        writeln!(streams.out, "  {change}")?;
+    }
+    if validation.errors.is_empty() {
+        let verdict = if validation.defined.is_empty() { "valid, but nothing is defined" } else { "valid" };
+        writeln!(streams.out, "{verdict}")?;
+    }
+    Ok(())
+}

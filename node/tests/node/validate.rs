@@ -1,0 +1,78 @@
+//! `spine validate`: its output and its exit codes.
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use std::{fs, process::Command};
+
+/// Runs the command among these files. Returns its exit code, its errors and its output.
+fn validate(files: &[(&str, &str)], line: &str) -> String {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("conf")).unwrap();
+    for (name, text) in files {
+        fs::write(root.path().join(name), text).unwrap();
+    }
+    let mut command = Command::new(env!("CARGO_BIN_EXE_spine"));
+    let output = command.arg("validate").args(line.split(' ')).current_dir(root.path()).output().unwrap();
+    let (errors, out) =
+        (String::from_utf8(output.stderr).unwrap(), String::from_utf8(output.stdout).unwrap());
+    format!("exit {}\n{errors}{out}", output.status.code().unwrap())
+}
+
+#[test]
+fn valid_files_show_what_they_define_and_what_differs_from_0_4_0() {
+    let files = [
+        ("conf/db.hcl", r#"service { name = "db" check { args = ["/bin/true"] interval = "5s" } }"#),
+        ("conf/host.json", r#"{"node_name": "edge", "watches": []}"#),
+        ("conf/web.yaml", ""),
+    ];
+    let expected = "exit 0
+warning: conf/web.yaml is skipped, because its name doesn't end in .json or .hcl
+warning: these settings of the definition files have no effect: watches
+service db (conf/db.hcl)
+script check service:db (conf/db.hcl)
+setting node_name
+After an upgrade from 0.4.0, --strict-definitions or an edit of the file changes this:
+  conf/db.hcl: check service:db is added
+  conf/host.json: node_name takes effect on an agent
+valid
+";
+    assert_eq!(validate(&files, "conf conf/db.hcl --enable-local-script-checks"), expected);
+    let json = validate(&files, "conf -o json");
+    let json: serde_json::Value = serde_json::from_str(json.strip_prefix("exit 0").unwrap()).unwrap();
+    assert_eq!(json["defined"][1]["kind"], "check");
+}
+
+#[test]
+fn each_wrong_file_is_named() {
+    let files = [("a.hcl", "service {\n name = \"a\"\n prot = 80\n}"), ("b.json", "{"), ("c.txt", "")];
+    let expected = "exit 1
+error: c.txt is no directory, and its name doesn't end in .json, .hcl or .toml
+error: a.hcl: line 3: unknown key `prot`; the nearest known key is `port`
+error: b.json: EOF while parsing an object at line 1 column 1
+error: 3 files are wrong
+";
+    let said = validate(&files, "a.hcl b.json c.txt");
+    assert!(said.starts_with(expected), "{said}");
+    assert_eq!(validate(&[], "missing.hcl"), "exit 3\nerror: missing.hcl doesn't exist\n");
+}
+
+#[test]
+fn the_file_of_a_server_is_validated_with_its_definitions() {
+    let files = [
+        ("good.toml", "name = \"s1\"\ngovernance = \"open\"\nconfig-dir = \"conf\""),
+        ("wrong.toml", "name = \"s1\"\nhttp_addr = \"127.0.0.1:8500\""),
+        ("conf/a.hcl", r#"service { name = "a" }"#),
+    ];
+    let expected = "exit 0
+warning: good.toml: `data-dir` isn't set; spine serve then needs --data-dir
+server s1 (good.toml)
+service a (conf/a.hcl)
+valid
+";
+    assert_eq!(validate(&files, "good.toml"), expected);
+    let expected = "exit 1
+error: wrong.toml: line 2, column 1: unknown key `http_addr`; the nearest known key is `http-addr`
+error: 1 file is wrong
+";
+    assert_eq!(validate(&files, "wrong.toml"), expected);
+}
