@@ -1,5 +1,6 @@
 //! `spine connect`: runs sidecars, writes bootstraps, and shows what the proxies have acknowledged.
 
+mod agent;
 pub(super) mod envoy;
 mod servers;
 pub(super) mod status;
@@ -7,8 +8,9 @@ pub(super) mod status;
 use std::net::{IpAddr, Ipv4Addr};
 
 use clap::{Args, Subcommand};
-use spine_client::{Client, proto};
+use spine_client::{Client, Error, proto};
 use spine_core::{InstanceId, InstanceKey, NameError, NodeName};
+use spine_server::config::HostPort;
 use spine_xds::Identity;
 
 use self::envoy::EnvoyOptions;
@@ -45,9 +47,14 @@ struct Sidecar {
     /// Id of a proxy that is registered already. Nothing is written
     #[arg(long, value_name = "ID", conflicts_with_all = ["instance", "port", "upstreams"])]
     proxy_id: Option<String>,
-    /// Node of the instance [default: that of any server]
+    /// Node of the instance [default: that of this host's agent if it has the instance, or else that of any
+    /// server]
     #[arg(long)]
     node: Option<String>,
+    /// HTTP address of this host's agent, which is asked for the node [default: 127.0.0.1:8500, unless --addr
+    /// names other servers]
+    #[arg(long, env = "SPINE_AGENT_ADDR", value_name = "HOST:PORT")]
+    agent_addr: Option<HostPort>,
     /// Port for other proxies [default: the registered one, or the first free one from 21000]
     #[arg(long)]
     port: Option<u16>,
@@ -66,6 +73,10 @@ impl Connect {
         match command {
             ConnectCommand::Envoy(mut sidecar) => {
                 sidecar.envoy.find_binary()?;
+                if sidecar.node.is_none() {
+                    let id = sidecar.instance.as_deref().or(sidecar.proxy_id.as_deref()).unwrap_or_default();
+                    sidecar.node = agent::node_with(id, sidecar.agent_addr.as_ref(), &connection).await?;
+                }
                 let (identity, address) = sidecar.register(&client).await?;
                 sidecar.envoy.run(identity, address, &connection, &client, streams).await
             }
@@ -99,9 +110,23 @@ impl Sidecar {
             upstreams: self.upstreams.clone(),
             metrics_port: self.envoy.metrics_port.unwrap_or_default().into(),
         };
-        let sidecar = client.mesh.register_sidecar(request).await?;
+        let sidecar = client.mesh.register_sidecar(request).await.map_err(|error| self.explained(error))?;
         self.envoy.metrics_port = u16::try_from(sidecar.metrics_port).ok().filter(|port| *port != 0);
         Ok((identity(&sidecar.node, &sidecar.id)?, sidecar.address.parse().unwrap_or(any)))
+    }
+
+    /// Says where an unknown instance was looked for. It may be registered on another node.
+    fn explained(&self, mut error: Error) -> Error {
+        if let Error::Refused(refusal) = &mut error
+            && refusal.code == "unknown_instance"
+        {
+            let place =
+                self.node.as_ref().map_or("the node of a server".to_owned(), |node| format!("node {node}"));
+            refusal.message = format!("{} on {place}", refusal.message);
+            refusal.remedy =
+                format!("if it is on another node, name that with --node; otherwise {}", refusal.remedy);
+        }
+        error
     }
 }
 

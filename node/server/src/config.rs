@@ -10,13 +10,16 @@ mod clients;
 mod dns;
 mod etcd;
 mod governance;
+mod node_meta;
 mod options;
 mod shown;
 mod tls;
 
 use std::{
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -93,6 +96,8 @@ pub struct Config {
     pub name: NodeName,
     /// Name of the datacenter.
     pub datacenter: String,
+    /// Metadata of this server's node in the catalog.
+    pub node_meta: BTreeMap<Arc<str>, Arc<str>>,
     /// Directory of the log and the checkpoints. `None`: a temporary directory.
     pub data_dir: Option<PathBuf>,
     /// Storage engine of the log.
@@ -266,6 +271,7 @@ impl Config {
         let config = Self {
             mode,
             datacenter,
+            node_meta: node_meta::resolve(options.node_meta.as_deref())?,
             etcd: EtcdConfig::resolve(mode, &options, client_ports.etcd)?,
             data_dir: data_dir(mode, &options)?,
             log_engine: options.log_engine.unwrap_or_default(),

@@ -14,6 +14,7 @@
 mod authority;
 mod clients;
 mod corked;
+pub mod datagram;
 mod definitions;
 mod dialects;
 mod dns;
@@ -21,6 +22,7 @@ mod etcd;
 mod host;
 mod listen;
 mod login;
+mod node_meta;
 mod ops;
 mod port;
 mod router;
@@ -184,6 +186,7 @@ pub struct Server {
     /// Data directory of a `dev` server. It is removed when the server has stopped.
     temporary: Option<tempfile::TempDir>,
     _replacing_root: Task,
+    _keeping_meta: Task,
 }
 
 /// Addresses and data directory of a running server.
@@ -242,6 +245,7 @@ impl Server {
         let routers = PortRouters::default();
         let governance = config.governance.for_node(&*world.rng);
         let settings = settings::of_node(&config, &locations, listeners.peer.clone(), governance);
+        let host = settings.host.clone();
         let (stopping, stop) = watch::channel(false);
         let https_tls = listeners.https.as_ref().and_then(ClientListener::acceptor);
         let grpc_tls = listeners.grpc.as_ref().and_then(ClientListener::acceptor);
@@ -256,6 +260,7 @@ impl Server {
         let hint = peer_address_hint(&config);
         wait_until_ready(&node, &*registry, &wait_status, hint.as_deref()).await?;
         report_mode(governance, &registry.hub().newest());
+        let keeping_meta = Task::spawn(node_meta::keep(registry.clone(), host, config.node_meta.clone()));
         ca::ensure_root(&*registry, &world).await?;
         let replacing_root = Task::spawn(ca::replace_root(registry.clone(), world.clone()));
 
@@ -305,6 +310,7 @@ impl Server {
             drain: config.drain,
             temporary,
             _replacing_root: replacing_root,
+            _keeping_meta: keeping_meta,
         })
     }
 

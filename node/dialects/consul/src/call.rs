@@ -138,6 +138,9 @@ impl ElementFilter {
     }
 }
 
+/// Secret that Consul shows for the anonymous token, which has none. Clients send it to ask without a token.
+pub(crate) const NO_SECRET: &str = "anonymous";
+
 /// Token of the request. If there are several, the first of query parameter, `X-Consul-Token` and
 /// `Authorization` is used.
 pub(super) fn credential(params: &Params, headers: &HeaderMap) -> Option<Credential> {
@@ -148,7 +151,7 @@ pub(super) fn credential(params: &Params, headers: &HeaderMap) -> Option<Credent
     };
     let places = [params.text("token"), header("x-consul-token"), bearer()];
     let token = places.into_iter().flatten().find(|token| !token.is_empty())?;
-    Some(Credential(token.into()))
+    (token != NO_SECRET).then(|| Credential(token.into()))
 }
 
 #[cfg(test)]
@@ -172,5 +175,6 @@ mod tests {
         assert_eq!(token("", &all[1..]).as_deref(), Some("of-bearer"));
         assert_eq!(token("", &[("authorization", "Basic b2Y6YmFzaWM=")]), None);
         assert_eq!(token("", &[("x-consul-token", "")]), None);
+        assert_eq!(token("token=anonymous", &all), None);
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use spine_core::{
-    Command, Delete, GetKey, Guard, Index, Key, KeyNames, KeyRange, KvRow, LeaseId, ListKeys, Locking,
-    Outcome, Page, Put, Rejection, Repeat, Txn, TxnOp,
+    Command, Delete, FolderListing, GetKey, Guard, Index, Key, KeyNames, KeyRange, KeysAndFolders, KvRow,
+    LeaseId, ListKeys, Locking, Outcome, Page, Put, Rejection, Repeat, Txn, TxnOp,
 };
 
 use super::{
@@ -64,11 +64,11 @@ async fn names(call: Call, prefix: Key) -> HandlerResult {
     let separator = call.params.text("separator").or_else(|| call.params.text("seperator"));
     let separator = separator.map(|separator| Bytes::from(separator.to_owned()));
     let everything = prefix.is_empty();
-    let show = move |call: &Call, names: Vec<Key>| {
+    let show = move |call: &Call, FolderListing { names, .. }| {
         let names: Vec<_> = names.iter().map(key_text).collect();
         if names.is_empty() && !everything { Reply::empty(StatusCode::NOT_FOUND) } else { call.json(&names) }
     };
-    call.respond(KeyNames { prefix, separator }, show).await
+    call.respond(KeysAndFolders(KeyNames { prefix, separator }), show).await
 }
 
 /// Stores a value.

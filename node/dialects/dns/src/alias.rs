@@ -1,48 +1,86 @@
-//! Aliases: hosts of which the registry only knows another name.
+//! Aliases and targets of SRV records: hosts of which the registry only knows another name.
 
 use hickory_proto::{
     op::{Message, MessageType, OpCode, Query},
-    rr::{Name, RecordType},
+    rr::{Name, Record, RecordType},
 };
 
 use super::{
     encode::{self, Limits},
     lookup::{Found, Item},
 };
+use crate::limits::{DNS_ALIASES_MAX, DNS_PLAIN_ANSWERS_MAX};
 
-/// Answer that lacks the address behind an alias.
+/// Answer that lacks the address behind an alias, or the addresses of the targets of SRV records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unresolved {
-    question: Vec<u8>,
+    /// Names of the hosts, each with the question for its address. There is at least one.
+    hosts: Vec<(Name, Vec<u8>)>,
+    is_additional: bool,
     response: Message,
     found: Found,
     limits: Limits,
 }
 
 impl Unresolved {
-    pub(super) fn new(question: Vec<u8>, response: Message, found: Found, limits: Limits) -> Self {
-        Self { question, response, found, limits }
+    pub(super) fn new(
+        hosts: Vec<Name>,
+        wanted: RecordType,
+        response: Message,
+        found: Found,
+        limits: Limits,
+    ) -> Self {
+        let is_additional = wanted == RecordType::SRV;
+        let wanted = if is_additional { RecordType::A } else { wanted };
+        let hosts = hosts.into_iter().map(|host| (host.clone(), question(host, wanted))).collect();
+        Self { hosts, is_additional, response, found, limits }
     }
 
-    /// Message that asks a recursor for the address.
+    /// First of the [`questions`](Self::questions).
     pub fn question(&self) -> &[u8] {
-        &self.question
+        self.questions().next().unwrap_or_default()
     }
 
-    /// Message for the client, with what the recursor answered. Without its answer, the client gets only the
-    /// alias.
-    pub fn answer(mut self, resolved: Option<&[u8]>) -> Vec<u8> {
-        let resolved = resolved.and_then(|answer| Message::from_vec(answer).ok());
-        let is_address = |kind| matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME);
-        let records = resolved.into_iter().flat_map(|answer| answer.answers);
-        let records = records.filter(|record| is_address(record.record_type()));
-        self.found.items.extend(records.map(Item::from));
+    /// Messages that ask a recursor for the addresses.
+    pub fn questions(&self) -> impl Iterator<Item = &[u8]> {
+        self.hosts.iter().map(|(_, question)| &question[..])
+    }
+
+    /// True if the addresses only spare the client further questions.
+    pub fn is_additional(&self) -> bool {
+        self.is_additional
+    }
+
+    /// Message for the client, with what the recursor answered to the first question. Without its answer, the
+    /// client gets only the name.
+    pub fn answer(self, resolved: Option<&[u8]>) -> Vec<u8> {
+        self.answer_all([resolved])
+    }
+
+    /// The same with the answers to all questions, in their order.
+    pub fn answer_all<'a>(mut self, resolved: impl IntoIterator<Item = Option<&'a [u8]>>) -> Vec<u8> {
+        for ((host, _), resolved) in self.hosts.iter().zip(resolved) {
+            let records = addresses(resolved);
+            if self.is_additional {
+                self.found.add_to_target(host, records.take(DNS_ALIASES_MAX + DNS_PLAIN_ANSWERS_MAX));
+            } else {
+                self.found.items.extend(records.map(Item::from));
+            }
+        }
         encode::found(self.response, self.found, self.limits)
     }
 }
 
+/// Addresses in a recursor's answer, with the aliases that lead to them.
+fn addresses(resolved: Option<&[u8]>) -> impl Iterator<Item = Record> {
+    let resolved = resolved.and_then(|answer| Message::from_vec(answer).ok());
+    let is_address = |kind| matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME);
+    let records = resolved.into_iter().flat_map(|answer| answer.answers);
+    records.filter(move |record| is_address(record.record_type()))
+}
+
 /// Question for the address of a name.
-pub(super) fn question(name: Name, wanted: RecordType) -> Vec<u8> {
+fn question(name: Name, wanted: RecordType) -> Vec<u8> {
     let mut question = Message::new(0, MessageType::Query, OpCode::Query);
     question.metadata.recursion_desired = true;
     question.add_query(Query::query(name, wanted));

@@ -118,7 +118,7 @@ fn encoded(response: &Message, items: &[Item], limit: u16) -> Option<Vec<u8>> {
         &mut response.queries.iter(),
         &mut items.iter().map(|item| &item.answer),
         &mut response.authorities.iter(),
-        &mut items.iter().filter_map(|item| item.additional.as_ref()),
+        &mut items.iter().flat_map(|item| &item.additional),
         response.edns.as_ref(),
         None,
         &mut encoder,

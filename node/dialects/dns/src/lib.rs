@@ -11,17 +11,17 @@
 //!
 //! [`Dns::try_answer`] takes the bytes of a message and returns those of the answer. It needs no socket and
 //! never waits: it reads the newest state that this server has applied. `question.rs` reads names,
-//! `lookup.rs` asks the registry, and `encode.rs` makes the answer fit.
+//! `lookup.rs` asks the registry, `choice.rs` takes as many instances as needed, and `encode.rs` makes the answer fit.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
 
 mod alias;
 mod allowance;
+mod choice;
 mod encode;
 pub mod limits;
 mod lookup;
 mod message;
-mod names;
 mod question;
 mod records;
 mod settings;
@@ -32,7 +32,7 @@ use std::sync::{
 };
 
 use hickory_proto::{
-    op::ResponseCode,
+    op::{Message, ResponseCode},
     rr::{Name, RecordType},
 };
 use spine_core::{Dialect, NodeName, Rejection};
@@ -51,10 +51,9 @@ pub use self::{
 use self::{
     encode::Limits,
     lookup::{Found, Lookup},
-    names::AddressNames,
     question::Question,
 };
-use crate::limits::DNS_ALIASES_MAX;
+use crate::limits::{DNS_ALIASES_MAX, DNS_PLAIN_ANSWERS_MAX, DNS_TARGETS_MAX};
 
 /// DNS over a registry.
 pub struct Dns {
@@ -62,7 +61,6 @@ pub struct Dns {
     /// Node of this server.
     node: NodeName,
     settings: Settings,
-    names: AddressNames,
     /// Number of answers so far. Each one has another order of its records.
     answered: AtomicU64,
 }
@@ -113,13 +111,7 @@ pub enum Reply {
 impl Dns {
     /// Creates the DNS interface of a registry.
     pub fn new(registry: Arc<dyn Registry>, settings: Settings) -> Self {
-        Self {
-            node: registry.status().name,
-            registry,
-            settings,
-            names: AddressNames::default(),
-            answered: AtomicU64::new(0),
-        }
+        Self { node: registry.status().name, registry, settings, answered: AtomicU64::new(0) }
     }
 
     /// Answers a message. Takes any bytes. It may compile the template of a prepared query, so a thread that
@@ -184,13 +176,7 @@ impl Dns {
             Ok(query) => match self.find(query.name(), inquiry(query.query_type())) {
                 Some(Ok(found)) if found.needs_compiling => return None,
                 Some(Ok(found)) if !(found.is_foreign && self.settings.has_recursors) => {
-                    return Some(match found.alias(query.query_type()) {
-                        Some(target) if self.settings.has_recursors => {
-                            let question = alias::question(target.clone(), query.query_type());
-                            Reply::Resolve(Box::new(Unresolved::new(question, response, found, limits)))
-                        }
-                        Some(_) | None => Reply::Answer(encode::found(response, found, limits)),
-                    });
+                    return Some(self.reply_with(response, found, inquiry(query.query_type())));
                 }
                 Some(Err(error)) => response_code(&error),
                 _ if self.settings.has_recursors => return Some(Reply::Recurse),
@@ -199,6 +185,21 @@ impl Dns {
         };
         response.metadata.response_code = code;
         Some(Reply::Answer(encode::bytes(&response)))
+    }
+
+    /// Reply with what was found, unless it names hosts whose addresses a recursor knows.
+    fn reply_with(&self, response: Message, found: Found, inquiry: Inquiry<'_>) -> Reply {
+        let Inquiry { wanted, limits, .. } = inquiry;
+        let mut hosts = found.alias(wanted).map_or_else(|| found.bare_targets(), |alias| vec![alias.clone()]);
+        // Recursors must neither learn the names of these domains, nor answer for them.
+        hosts.retain(|host| {
+            self.settings.has_recursors && Question::of(host, wanted, &self.settings).is_none()
+        });
+        hosts.truncate(DNS_TARGETS_MAX);
+        if hosts.is_empty() {
+            return Reply::Answer(encode::found(response, found, limits));
+        }
+        Reply::Resolve(Box::new(Unresolved::new(hosts, wanted, response, found, limits)))
     }
 
     /// Finds the records of a name. If it is an alias of another name that is answered here, those of that
@@ -222,6 +223,15 @@ impl Dns {
                 Some(_) | None => break,
             }
         }
+        let mut of_target = Inquiry { wanted: RecordType::A, ..inquiry };
+        of_target.limits.items = DNS_PLAIN_ANSWERS_MAX;
+        for target in found.bare_targets().iter().take(DNS_TARGETS_MAX) {
+            match self.find(target, of_target) {
+                Some(Ok(next)) if next.needs_compiling => return Some(Ok(next)),
+                Some(Ok(next)) => found.add_to_target(target, next.items.into_iter().map(|item| item.answer)),
+                Some(Err(_)) | None => {}
+            }
+        }
         Some(Ok(found))
     }
 
@@ -230,8 +240,6 @@ impl Dns {
     fn look_up(&self, question: &Question, inquiry: Inquiry<'_>) -> Result<Found, Error> {
         let with_own = || self.look_up_with(self.settings.credential.as_ref(), question, inquiry);
         let credential = inquiry.host.and_then(|host| host.credential.as_ref());
-        // The names of addresses are shared between all who ask.
-        let credential = credential.filter(|_| !matches!(question.subject, question::Subject::Reverse(_)));
         let Some(Ok(found)) = credential.map(|hosts| self.look_up_with(Some(hosts), question, inquiry))
         else {
             return with_own();
@@ -259,7 +267,6 @@ impl Dns {
         let lookup = Lookup {
             view: &self.registry.newest_view(&cx),
             settings: &self.settings,
-            names: &self.names,
             agent: host.map_or(&self.node, |host| &host.node),
             domain: question.domain.clone(),
             name: question.name.clone(),

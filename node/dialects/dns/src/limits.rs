@@ -31,3 +31,7 @@ pub const DNS_IDLE_MAX: Duration = Duration::from_secs(10);
 pub const DNS_RECURSIONS_MAX: usize = 256;
 /// Longest time for the answer of one recursor.
 pub const DNS_RECURSION_TIME_MAX: Duration = Duration::from_secs(2);
+/// Host names in the SRV records of one answer whose addresses are looked up and added.
+pub const DNS_TARGETS_MAX: usize = 3;
+/// Longest time for which SRV records wait for these addresses. The client can do without them.
+pub const DNS_TARGET_TIME_MAX: Duration = Duration::from_millis(500);

@@ -1,28 +1,21 @@
 //! Answers of the registry to questions.
 
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use hickory_proto::rr::{Name, RData, Record, RecordType, rdata::CNAME};
 use spine_core::{
-    Endpoint, ExecutePreparedQuery, Members, Node, NodeName, NodeServices, ServiceHealth, ServiceName,
-    Status, Ttl, member::MemberStatus,
+    AddressHolder, AddressHolders, Endpoint, ExecutePreparedQuery, ExecutionPage, HasOnlyIpv4, Members, Node,
+    NodeName, NodeServices, ServiceName, ShuffledInstances, Status, Ttl, member::MemberStatus,
 };
 use spine_registry::{registry::Error, view::View};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{
-    names::{AddressNames, Holder},
-    question::Subject,
-    records,
-    settings::Settings,
-};
+use super::{choice::Choice, question::Subject, records, settings::Settings};
 use crate::limits::DNS_SERVERS_MAX;
 
 /// Question to the registry.
 pub(super) struct Lookup<'a> {
     pub(super) view: &'a View,
     pub(super) settings: &'a Settings,
-    pub(super) names: &'a AddressNames,
     /// Node of the asking host, or else of this server.
     pub(super) agent: &'a NodeName,
     /// Domain of the question, in which the names of the answer are.
@@ -60,12 +53,22 @@ pub(super) struct Found {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item {
     pub(super) answer: Record,
-    pub(super) additional: Option<Record>,
+    pub(super) additional: Vec<Record>,
+}
+
+impl Item {
+    /// Host of an SRV record.
+    fn target(&self) -> Option<&Name> {
+        match &self.answer.data {
+            RData::SRV(place) => Some(&place.target),
+            _ => None,
+        }
+    }
 }
 
 impl From<Record> for Item {
     fn from(answer: Record) -> Self {
-        Self { answer, additional: None }
+        Self { answer, additional: Vec::new() }
     }
 }
 
@@ -108,17 +111,30 @@ impl Lookup<'_> {
             return Ok(Found::default());
         };
         let ttl = self.settings.service_ttls.of(name);
-        let endpoints = self.view.ask(&ServiceHealth(service))?.value;
-        let served = endpoints.into_iter().filter(|endpoint| {
-            let tags = &endpoint.instance.service.tags;
-            self.is_served(endpoint.status())
-                && tag.is_none_or(|tag| tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
-        });
-        Ok(self.instances(&self.shuffled(served), ttl))
+        let (tag, mut choice) = (tag.map(Arc::from), Choice::new(self.items_max));
+        loop {
+            let positions = choice.next_page();
+            let query =
+                ShuffledInstances { service: service.clone(), tag: tag.clone(), seed: self.order, positions };
+            let page = self.view.ask(&query)?.value;
+            let served = page.endpoints.iter().filter(|endpoint| self.is_served(endpoint.status()));
+            choice.add(served.map(|endpoint| self.item(endpoint, ttl)));
+            if !page.has_more || self.is_complete(&choice, name)? {
+                return Ok(choice.found());
+            }
+        }
     }
 
-    /// Instances that a prepared query finds, in its order. The query decides which ones are healthy enough.
+    /// Instances that a prepared query finds. Resolvers mix the case of a name, so a template sees it in lower
+    /// case, as in Consul. One that expects capitals gets the name as it was written.
     fn prepared_query(&self, name: &str) -> Result<Found, Error> {
+        let lower = name.to_ascii_lowercase();
+        let found = self.execute(&lower)?;
+        if found.exists || found.needs_compiling || lower == name { Ok(found) } else { self.execute(name) }
+    }
+
+    /// Instances of a prepared query, in its order. The query decides which ones are healthy enough.
+    fn execute(&self, name: &str) -> Result<Found, Error> {
         let query = ExecutePreparedQuery {
             name: name.into(),
             near: "".into(),
@@ -137,25 +153,44 @@ impl Lookup<'_> {
                 return Ok(Found { needs_compiling: true, ..Found::default() });
             }
         }
-        let Some(execution) = self.view.ask(&query)?.value else {
-            return Ok(Found::default());
-        };
-        let service_ttl = || self.settings.service_ttls.of(&execution.query.target.service);
-        let ttl = execution.query.dns_ttl;
-        let ttl = ttl.map_or_else(service_ttl, |Ttl(ms)| Duration::from_millis(ms));
-        Ok(self.instances(&execution.endpoints, ttl))
+        let mut choice = Choice::new(self.items_max);
+        loop {
+            let page = ExecutionPage { of: query.clone(), positions: choice.next_page() };
+            let (Some(execution), has_more) = self.view.ask(&page)?.value else {
+                return Ok(Found::default());
+            };
+            let service = &execution.query.target.service;
+            let ttl = execution.query.dns_ttl;
+            let ttl = ttl
+                .map_or_else(|| self.settings.service_ttls.of(service), |Ttl(ms)| Duration::from_millis(ms));
+            choice.add(execution.endpoints.iter().map(|endpoint| self.item(endpoint, ttl)));
+            if !has_more || self.is_complete(&choice, service)? {
+                return Ok(choice.found());
+            }
+        }
     }
 
-    /// Records of these instances. Without any, the name doesn't exist.
-    fn instances(&self, endpoints: &[Endpoint], ttl: Duration) -> Found {
-        if endpoints.is_empty() {
-            return Found::default();
+    /// True if further instances of a service can't change the answer.
+    fn is_complete(&self, choice: &Choice, service: &str) -> Result<bool, Error> {
+        if !choice.lacks_records() {
+            return Ok(choice.is_full());
         }
-        let records = endpoints.iter().filter_map(|endpoint| match self.wanted {
+        Ok(match (self.wanted, ServiceName::parse(service)) {
+            (RecordType::A | RecordType::SRV | RecordType::ANY, _) => false,
+            (RecordType::AAAA | RecordType::CNAME, Ok(service)) => {
+                self.view.ask(&HasOnlyIpv4(service))?.value
+            }
+            // Instances have no other records.
+            _ => true,
+        })
+    }
+
+    /// Record of the wanted type for an instance.
+    fn item(&self, endpoint: &Endpoint, ttl: Duration) -> Option<Item> {
+        match self.wanted {
             RecordType::SRV => self.place(endpoint, ttl),
             _ => self.location(endpoint, ttl).map(Item::from),
-        });
-        self.distinct(records)
+        }
     }
 
     fn is_served(&self, status: Status) -> bool {
@@ -164,34 +199,6 @@ impl Lookup<'_> {
             Status::Warning => !self.settings.only_passing,
             Status::Critical => false,
         }
-    }
-
-    /// Puts the instances into an order that differs with each answer, so that clients that take the first
-    /// one are spread.
-    fn shuffled(&self, endpoints: impl Iterator<Item = Endpoint>) -> Vec<Endpoint> {
-        let mut numbered: Vec<_> = (0_u64..)
-            .zip(endpoints)
-            .map(|(number, endpoint)| (xxh3_64_with_seed(&number.to_le_bytes(), self.order), endpoint))
-            .collect();
-        numbered.sort_unstable_by_key(|(rank, _)| *rank);
-        numbered.into_iter().map(|(_, endpoint)| endpoint).collect()
-    }
-
-    /// Takes as many items as the answer may have. Instances with the same address, or with the same address
-    /// and port, give one.
-    fn distinct(&self, items: impl Iterator<Item = Item>) -> Found {
-        let mut seen = BTreeSet::new();
-        let mut items = items.filter(|item| seen.insert(item.answer.data.to_string()));
-        let is_alias = |item: &Item| item.answer.record_type() == RecordType::CNAME;
-        let mut taken: Vec<Item> = items.by_ref().take(self.items_max).collect();
-        let is_cut = items.next().is_some();
-        // A name has either one alias or other records.
-        if taken.iter().all(is_alias) {
-            taken.truncate(1);
-        } else {
-            taken.retain(|item| !is_alias(item));
-        }
-        Found { exists: true, items: taken, is_cut, ..Found::default() }
     }
 
     /// Address record of an instance.
@@ -223,7 +230,7 @@ impl Lookup<'_> {
             RecordType::AAAA => tagged("lan_ipv6"),
             _ => None,
         };
-        let of_family = of_family.and_then(|address| address.parse::<IpAddr>().ok());
+        let of_family = of_family.and_then(ip);
         let location = of_family.map(Location::Address).or_else(|| Location::of(address))?;
         match location {
             Location::Address(address) if self.wanted != RecordType::SRV => {
@@ -252,7 +259,7 @@ impl Lookup<'_> {
                 (node.or_else(|| self.address_name(address))?, Some(address))
             }
         };
-        let additional = address.map(|address| records::address(&target, ttl, address));
+        let additional = Vec::from_iter(address.map(|address| records::address(&target, ttl, address)));
         Some(Item {
             answer: records::place(&self.name, ttl, endpoint.weight(), service.port, target),
             additional,
@@ -299,10 +306,15 @@ impl Lookup<'_> {
     }
 
     fn reverse(&self, address: IpAddr) -> Result<Found, Error> {
-        let name = match self.names.holder(self.view, address)? {
-            Some(Holder::Node(node)) => self.node_name(node.as_str()),
+        let mut holders = self.view.ask(&AddressHolders { address, limit: 1 })?;
+        if holders.is_restricted {
+            // The reader may see another one.
+            holders = self.view.ask(&AddressHolders { address, limit: usize::MAX })?;
+        }
+        let name = match holders.value.first() {
+            Some(AddressHolder { node, service: None }) => self.node_name(node.as_str()),
             // The datacenter isn't part of this name, as in Consul.
-            Some(Holder::Service(service)) => {
+            Some(AddressHolder { service: Some(service), .. }) => {
                 let labels = [service.as_str().as_bytes(), b"service"];
                 let name = Name::from_labels(labels).ok();
                 name.and_then(|name| name.append_domain(&self.domain).ok())
@@ -330,8 +342,9 @@ impl Lookup<'_> {
                 let name = self.node_name(view.member.name.as_str())?;
                 let address = view.member.host.parse().ok();
                 Some(Item {
-                    additional: address
-                        .map(|address| records::address(&name, self.settings.node_ttl, address)),
+                    additional: Vec::from_iter(
+                        address.map(|address| records::address(&name, self.settings.node_ttl, address)),
+                    ),
                     answer: records::server(&self.domain, self.settings.node_ttl, name),
                 })
             });
@@ -350,6 +363,20 @@ impl Found {
         }
     }
 
+    /// Targets of SRV records for which the answer has no address, each once.
+    pub(super) fn bare_targets(&self) -> Vec<Name> {
+        let mut seen = BTreeSet::new();
+        let first = self.items.iter().filter(|item| item.target().is_some_and(|target| seen.insert(target)));
+        first.filter(|item| item.additional.is_empty()).filter_map(Item::target).cloned().collect()
+    }
+
+    /// Adds the addresses of a target to its first SRV record, which is the last to be cut.
+    pub(super) fn add_to_target(&mut self, target: &Name, addresses: impl Iterator<Item = Record>) {
+        if let Some(item) = self.items.iter_mut().find(|item| item.target() == Some(target)) {
+            item.additional.extend(addresses);
+        }
+    }
+
     /// Answer about a name that exists, with these records.
     fn existing(records: impl IntoIterator<Item = Record>) -> Self {
         Self { exists: true, items: records.into_iter().map(Item::from).collect(), ..Self::default() }
@@ -359,7 +386,7 @@ impl Found {
 impl Location {
     /// Reads a registered address. `None` if it is empty, or no host has such a name.
     fn of(address: &str) -> Option<Self> {
-        if let Ok(address) = address.parse() {
+        if let Some(address) = ip(address) {
             return Some(Self::Address(address));
         }
         let labels = address.trim_end_matches('.').split('.');
@@ -368,6 +395,11 @@ impl Location {
         }
         Name::from_labels(labels.map(str::as_bytes)).ok().map(Self::Name)
     }
+}
+
+/// Reads an IP address. `::ffff:10.0.0.1`, as a JVM may register it, is `10.0.0.1`.
+fn ip(address: &str) -> Option<IpAddr> {
+    address.parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
 /// Text of an attribute as in RFC 1464. That of a key that begins with `rfc1035-` is the value alone.

@@ -138,7 +138,8 @@ fn service(names: &[&str]) -> Subject {
     if let [name, tag] = names
         && let (Some(name), Some(tag)) = (name.strip_prefix('_'), tag.strip_prefix('_'))
     {
-        let is_protocol = ["tcp", "udp"].iter().any(|protocol| protocol.eq_ignore_ascii_case(tag));
+        // As in Consul, `_udp` is a tag like any other.
+        let is_protocol = tag.eq_ignore_ascii_case("tcp");
         return Subject::Service { name: name.to_owned(), tag: (!is_protocol).then(|| tag.to_owned()) };
     }
     match names {

@@ -21,6 +21,10 @@ pub struct Options {
     #[arg(long, env = "SPINE_DATACENTER", value_name = "NAME")]
     pub datacenter: Option<String>,
 
+    /// Metadata of this server's node in the catalog [default: none]
+    #[arg(long, env = "SPINE_NODE_META", value_name = "KEY=VALUE,…", value_delimiter = ',')]
+    pub node_meta: Option<Vec<String>>,
+
     /// Directory of the log and the checkpoints [dev: a temporary one, removed at the end]
     #[arg(long, env = "SPINE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -368,6 +372,7 @@ impl Options {
         Self {
             name: self.name.or(other.name),
             datacenter: self.datacenter.or(other.datacenter),
+            node_meta: self.node_meta.or(other.node_meta),
             data_dir: self.data_dir.or(other.data_dir),
             log_engine: self.log_engine.or(other.log_engine),
             http_addr: self.http_addr.or(other.http_addr),

@@ -14,14 +14,19 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use spine_consul::HostQuestion;
-use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport};
+use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport, Unresolved, limits::DNS_TARGET_TIME_MAX};
 use spine_registry::{Registry, registry::Credential};
 use spine_replica::{World, world::net::Listener};
-use tokio::{net::UdpSocket, sync::watch, time::Instant};
+use tokio::{
+    net::UdpSocket,
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 use self::recursor::Recursors;
-use super::{clients::ClientConnections, port::RunningPort};
+use super::{clients::ClientConnections, datagram::DatagramSocket, port::RunningPort};
 use crate::{config::DnsConfig, telemetry::metrics::Metrics};
 
 /// Attempts to find a port that is free for both protocols, if any will do.
@@ -29,7 +34,7 @@ const PORT_ATTEMPTS: usize = 16;
 
 /// Sockets of the port, bound but not answering yet.
 pub(super) struct DnsListener {
-    udp: UdpSocket,
+    udp: DatagramSocket,
     tcp: Arc<dyn Listener>,
 }
 
@@ -43,7 +48,7 @@ impl DnsListener {
         for attempt in 1.. {
             let tcp = world.net.listen(address).await?;
             match UdpSocket::bind(tcp.address()?).await {
-                Ok(udp) => return Ok(Self { udp, tcp }),
+                Ok(udp) => return Ok(Self { udp: DatagramSocket::new(udp)?, tcp }),
                 // The system chose a port for connections alone.
                 Err(_) if address.port() == 0 && attempt < PORT_ATTEMPTS => {}
                 Err(error) => return Err(error),
@@ -157,12 +162,26 @@ impl Parts {
                 Some(answer) => Reply::Answer(answer),
                 None => spine_dns::unavailable(message),
             },
-            Reply::Resolve(unresolved) => {
-                let resolved = self.recursors.ask(unresolved.question(), transport).await;
-                Reply::Answer(unresolved.answer(resolved.as_deref()))
-            }
+            Reply::Resolve(unresolved) => Reply::Answer(self.resolve(*unresolved, transport).await),
             Reply::Answer(_) | Reply::Silence => reply,
         }
+    }
+
+    /// Completes an answer with the addresses that recursors know.
+    async fn resolve(&self, unresolved: Unresolved, transport: Transport) -> Vec<u8> {
+        let mut asking = Vec::new();
+        for question in unresolved.questions() {
+            asking.push(async {
+                let answer = self.recursors.ask(question, transport);
+                if unresolved.is_additional() {
+                    timeout(DNS_TARGET_TIME_MAX, answer).await.ok()?
+                } else {
+                    answer.await
+                }
+            });
+        }
+        let resolved = join_all(asking).await;
+        unresolved.answer_all(resolved.iter().map(Option::as_deref))
     }
 
     /// Counts an answer.

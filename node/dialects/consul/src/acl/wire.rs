@@ -19,9 +19,6 @@ use super::{
 /// Text in place of a secret. Consul shows it to clients that may read tokens and not write them.
 pub(super) const HIDDEN: &str = "<hidden>";
 
-/// Secret that Consul shows for the anonymous token, which has none.
-const NO_SECRET: &str = "anonymous";
-
 type PolicyRow<'a> = &'a Arc<GovernanceRow<Policy>>;
 
 /// Policy.
@@ -148,7 +145,7 @@ impl<'a> TokenWire<'a> {
 /// Secret of a token if it is the given one, otherwise the text in its place.
 pub(super) fn shown_secret<'a>(token: &Token, secret: &'a str) -> &'a str {
     if *token.accessor == *ANONYMOUS {
-        NO_SECRET
+        crate::call::NO_SECRET
     } else if token.secret == hash_secret(secret) {
         secret
     } else {

@@ -4,25 +4,45 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use serde::Serialize;
 use serde_json::json;
-use spine_core::{MemberStatus, MemberView, Members, NodeName, NodeServices};
-use spine_registry::registry::{NodeStatus, Role};
+use spine_core::{Dialect, MemberStatus, MemberView, Members, NodeName, NodeServices};
+use spine_registry::{
+    read::Read,
+    registry::{Context, NodeStatus, Role},
+};
 
 use crate::{
-    CONSUL_VERSION,
+    CONSUL_VERSION, HOST,
     call::{Call, HandlerResult},
+    forbidden,
 };
 
 /// Describes this server. Clients depend on `Config.Version`, so it is the supported Consul release.
+///
+/// A client of a host agent learns the host's name from a header, also if it may not read the rest. A sidecar
+/// needs it, and has only the rights of its service. The refusal's text names it, too.
 pub(crate) async fn itself(call: Call) -> HandlerResult {
+    let Some(host) = call.headers.get(HOST).cloned() else {
+        return describe(&call).await;
+    };
+    let reply = describe(&call).await;
+    let reply = reply.unwrap_or_else(|failure| forbidden::explained(failure, call.registry()).reply());
+    Ok(reply.with(HOST, host))
+}
+
+async fn describe(call: &Call) -> HandlerResult {
     call.require_agent(&call.node()?)?;
     let members = call.query_local(&Members).await?;
     if let Some(host) = call.host()? {
-        return itself_as_host(&call, &host, members.len()).await;
+        return itself_as_host(call, &host, members.len()).await;
     }
     let status = call.registry().status();
     let name = &call.settings().node;
     let own = members.iter().find(|view| view.member.name == *name);
     let advertised = own.map_or("", |view| &view.member.peer_address);
+    // The right to read the agent covers the metadata of its node.
+    let view = call.registry().newest_view(&Context::new(Dialect::Internal));
+    let node = view.ask(&NodeServices { node: name.as_str().into() })?.value;
+    let meta = node.map(|found| found.node.definition.meta.clone()).unwrap_or_default();
     let wire = json!({
         "Config": {
             "Datacenter": call.datacenter(),
@@ -47,7 +67,7 @@ pub(crate) async fn itself(call: Call) -> HandlerResult {
         "Coord": null,
         "Member": own.map(|view| MemberWire::of(view, call.datacenter())),
         "Stats": stats(&status, &members),
-        "Meta": {},
+        "Meta": meta,
         "xDS": null,
     });
     Ok(call.json(&wire))

@@ -20,6 +20,9 @@ use super::tcp;
 
 /// Length of a message's header.
 const HEADER_BYTES: usize = 12;
+/// Response codes of a recursor that says nothing about the name.
+const SERVFAIL: u8 = 2;
+const REFUSED: u8 = 5;
 
 /// Recursors, in the order in which they are asked.
 pub(super) struct Recursors {
@@ -39,14 +42,15 @@ impl Recursors {
         }
     }
 
-    /// Passes a question on, and returns the first answer. `None` if no recursor answers, or if too many
-    /// questions are open.
+    /// Passes a question on, and returns the first answer that is neither `SERVFAIL` nor `REFUSED`, or else the
+    /// last of these. `None` if no recursor answers, or if too many questions are open.
     pub(super) async fn ask(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let _open = self.open.try_acquire().ok()?;
         let (id, rest) = question.split_first_chunk::<2>()?;
         // With an id and a port that nobody can guess, nobody else can answer in the recursor's name.
         let own_id = self.rng.bits().to_be_bytes();
         let question = [&own_id[..2], rest].concat();
+        let mut failure = None;
         for recursor in &self.addresses {
             let answer = async {
                 match transport {
@@ -57,13 +61,16 @@ impl Recursors {
             match timeout(DNS_RECURSION_TIME_MAX, answer).await {
                 Ok(Ok(mut answer)) => {
                     answer[..2].copy_from_slice(id);
-                    return Some(answer);
+                    if !matches!(answer[3] & 0x0f, SERVFAIL | REFUSED) {
+                        return Some(answer);
+                    }
+                    failure = Some(answer);
                 }
                 Ok(Err(error)) => tracing::warn!(%recursor, %error, "a recursor can't be asked"),
                 Err(_) => tracing::warn!(%recursor, "a recursor doesn't answer"),
             }
         }
-        None
+        failure
     }
 
     async fn ask_on_connection(&self, recursor: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {

@@ -1,12 +1,15 @@
 //! Datagrams.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use spine_dns::{Reply, Transport, limits::DNS_UDP_BYTES_MAX};
-use tokio::{net::UdpSocket, sync::watch, task::JoinSet, time::Instant};
+use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::Parts;
-use crate::server::port::stopped;
+use crate::server::{
+    datagram::{DatagramSender, DatagramSocket},
+    port::stopped,
+};
 
 /// Tasks that answer datagrams at the same time.
 const WORKERS: usize = 4;
@@ -14,7 +17,7 @@ const WORKERS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Answers datagrams until the stop signal.
-pub(super) async fn serve(port: Arc<Parts>, socket: UdpSocket, mut stop: watch::Receiver<bool>) {
+pub(super) async fn serve(port: Arc<Parts>, socket: DatagramSocket, mut stop: watch::Receiver<bool>) {
     let socket = Arc::new(socket);
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
@@ -23,7 +26,7 @@ pub(super) async fn serve(port: Arc<Parts>, socket: UdpSocket, mut stop: watch::
     stopped(&mut stop).await;
 }
 
-async fn work(port: Arc<Parts>, socket: Arc<UdpSocket>) {
+async fn work(port: Arc<Parts>, socket: Arc<DatagramSocket>) {
     let mut buffer = vec![0; DNS_UDP_BYTES_MAX.into()];
     // Questions that wait for a recursor or for the compilation of a template. They end with this task.
     let mut recursions = JoinSet::new();
@@ -64,14 +67,14 @@ async fn work(port: Arc<Parts>, socket: Arc<UdpSocket>) {
 /// Sends an answer. If the client has used up its allowance, it is told to ask over TCP instead.
 async fn send(
     port: &Parts,
-    socket: &UdpSocket,
-    client: SocketAddr,
+    socket: &DatagramSocket,
+    client: DatagramSender,
     message: &[u8],
     mut answer: Vec<u8>,
     began: Duration,
 ) {
     let now = Instant::now();
-    if !port.allowance.covers(client.ip(), message.len(), answer.len(), now) {
+    if !port.allowance.covers(client.address.ip(), message.len(), answer.len(), now) {
         port.metrics.client_refused("dns");
         let Reply::Answer(referral) = spine_dns::ask_over_tcp(message) else {
             return;
@@ -81,6 +84,6 @@ async fn send(
     port.answered(&answer, began);
     // A client that didn't get the answer asks again.
     if let Err(error) = socket.send_to(&answer, client).await {
-        tracing::debug!(%client, %error, "can't send a DNS answer");
+        tracing::debug!(client = %client.address, %error, "can't send a DNS answer");
     }
 }

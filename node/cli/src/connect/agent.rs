@@ -1,0 +1,68 @@
+//! Node of this host. The agent passes gRPC on without reading it, so a server can't tell from which host a
+//! call comes.
+
+use std::fs;
+
+use reqwest::{Response, StatusCode, Url};
+use serde_json::Value;
+use spine_server::config::{HostPort, defaults};
+
+use crate::{ADDR_DEFAULT, Connection, exit::Failure};
+
+/// Response header with the node of the agent. A client gets it without the right to read the agent, too.
+const HOST: &str = "x-spine-host";
+
+/// Asks the agent for its node. `None` if there is no agent, or if it doesn't have the instance with this id.
+///
+/// # Errors
+/// An agent whose address was `given` doesn't answer.
+pub(super) async fn node_with(
+    id: &str,
+    given: Option<&HostPort>,
+    connection: &Connection,
+) -> Result<Option<String>, Failure> {
+    let address = match given {
+        Some(given) => given.clone(),
+        None if connection.addr == ADDR_DEFAULT => HostPort::new("127.0.0.1", defaults::HTTP_PORT),
+        // The agent may belong to another cluster, and mustn't get this one's credential.
+        None => return Ok(None),
+    };
+    let url = Url::parse(&format!("http://{address}/v1/agent"));
+    let url = url.map_err(|error| Failure::Usage(format!("--agent-addr: {error}")))?;
+    let in_file = connection.token_file.as_ref().map(fs::read_to_string).transpose()?;
+    let token = connection.token.as_deref().or(in_file.as_deref().map(str::trim)).unwrap_or_default();
+    match ask(&url, token, id, connection).await {
+        Ok(node) => Ok(node),
+        Err(_) if given.is_none() => Ok(None),
+        Err(_) => Err(Failure::Other(format!(
+            "--agent-addr: no agent answers at {address}; start it, or give --node"
+        ))),
+    }
+}
+
+async fn ask(agent: &Url, token: &str, id: &str, connection: &Connection) -> reqwest::Result<Option<String>> {
+    // This fails if the process has a provider already, which works as well.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = reqwest::Client::builder().timeout(connection.timeout).no_proxy().tls_certs_only([]);
+    let client = client.redirect(reqwest::redirect::Policy::none()).build()?;
+    let get = |path: &[&str]| {
+        let mut url = agent.clone();
+        url.path_segments_mut().expect("an HTTP URL has a path").extend(path);
+        client.get(url).header("x-consul-token", token).send()
+    };
+    let Some(node) = host_of(get(&["self"]).await?).await else {
+        return Ok(None);
+    };
+    let is_elsewhere = get(&["service", id]).await?.status() == StatusCode::NOT_FOUND;
+    Ok((!is_elsewhere).then_some(node))
+}
+
+/// Node in the response to `agent/self`. `None` if a server has answered.
+async fn host_of(response: Response) -> Option<String> {
+    if let Some(host) = response.headers().get(HOST) {
+        return host.to_str().ok().map(str::to_owned);
+    }
+    let body: Value = serde_json::from_slice(&response.bytes().await.ok()?).ok()?;
+    let config = Some(&body["Config"]).filter(|config| config["Server"] == false)?;
+    config["NodeName"].as_str().map(str::to_owned)
+}
