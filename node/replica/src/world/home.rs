@@ -43,7 +43,9 @@ impl RaftHome {
                 let body = move || {
                     let _ = runtime.block_on(left);
                 };
-                let thread = thread::Builder::new().name(format!("raft-{name}")).spawn(body)?;
+                // openraft's messages can hold a state, and a debug build copies them in many frames.
+                let thread =
+                    thread::Builder::new().name(format!("raft-{name}")).stack_size(8 << 20).spawn(body)?;
                 Ok(RaftRuntime { home: self, handle, own: Some((leave, thread)) })
             }
             Self::Here => Ok(RaftRuntime { home: self, handle: Handle::current(), own: None }),
