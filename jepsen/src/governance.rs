@@ -17,7 +17,7 @@ pub const AUTHORITY_KEY: &str = "governance/root.key";
 const AUTHORITY: &str = "governance/root.pub";
 const ROOT_TOKEN: &str = "governance/root.token";
 /// Secret of the first management token. It protects nothing.
-const ROOT_SECRET: &str = "5ec2e700-0000-4000-8000-000000000001";
+pub(crate) const ROOT_SECRET: &str = "5ec2e700-0000-4000-8000-000000000001";
 const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);

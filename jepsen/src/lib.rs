@@ -18,6 +18,7 @@ pub mod endpoint;
 pub mod fault;
 pub mod governance;
 pub mod history;
+pub mod hosts;
 pub mod load;
 pub mod matrix;
 pub mod nemesis;

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program for people at a terminal")]
 
 use std::{
+    collections::BTreeSet,
     error::Error,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -14,6 +15,7 @@ use spine_jepsen::{
     db, doctor,
     endpoint::{Endpoint, Endpoints},
     history::{Dialect, Workload},
+    hosts::{self, HostFault, HostsPlan},
     matrix::MatrixRun,
     report,
     run::{self, RunPlan},
@@ -34,6 +36,8 @@ struct Arguments {
 enum Command {
     /// Start a cluster, run workloads and faults on it, and check the recorded history
     Run(Run),
+    /// Run services on ten hosts with agents under faults, and check which instances are listed
+    Hosts(Hosts),
     /// Check the history of an earlier run again, without a cluster
     Replay {
         /// Directory of the run
@@ -72,6 +76,19 @@ struct Run {
     /// Plant a defect: flushes of the servers do nothing. Power cuts must reveal it
     #[arg(long)]
     without_flushes: bool,
+}
+
+#[derive(Debug, Args)]
+struct Hosts {
+    /// Seed of the faults and of the services' changes
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Kinds of faults, in their order. Default: three that the seed chooses
+    #[arg(long, value_delimiter = ',')]
+    fault: Vec<HostFault>,
+    /// Directory of the run, which must not exist yet. Default: a new one in jepsen-results
+    #[arg(long)]
+    directory: Option<PathBuf>,
 }
 
 /// Options of a single run and of a matrix.
@@ -124,6 +141,7 @@ fn main() -> ExitCode {
     let Arguments { command } = Arguments::parse();
     match command {
         Command::Run(run) => conclude(run.run()),
+        Command::Hosts(hosts) => conclude(hosts.run()),
         Command::Replay { directory } => conclude(run::replay(&directory).map_err(Into::into)),
         Command::Matrix(matrix) => conclude(matrix.run()),
         Command::Doctor => examine(),
@@ -162,11 +180,7 @@ impl Run {
             namespace::enter()?;
         }
         // With the faults in their names, different runs may begin in the same second.
-        let name = format!("{}-{}-seed-{}", unix_seconds(), self.fault.join("-"), self.options.seed);
-        let directory = self.directory.unwrap_or_else(|| Path::new("jepsen-results").join(name));
-        if directory.exists() {
-            return Err(format!("{} exists already: choose another --directory", directory.display()).into());
-        }
+        let directory = new_directory(self.directory, &self.fault.join("-"), self.options.seed)?;
         let nodes = attached.as_ref().and_then(|cluster| u8::try_from(cluster.nodes.len()).ok());
         let plan = RunPlan {
             workloads: self.workload.into_iter().collect(),
@@ -188,6 +202,19 @@ impl Run {
         print!("{}", Schedule::draw(plan.seed, &plan.faults, plan.nodes, plan.time));
         println!("writing to {}", plan.directory.display());
         Ok(run::run(&plan)?)
+    }
+}
+
+impl Hosts {
+    fn run(self) -> Result<Vec<report::ReportRow>, Box<dyn Error>> {
+        let faults = if self.fault.is_empty() { HostFault::draw(self.seed) } else { self.fault };
+        if faults.iter().collect::<BTreeSet<_>>().len() < faults.len() {
+            return Err("--fault names a kind twice: name each once".into());
+        }
+        namespace::enter()?;
+        let directory = new_directory(self.directory, "hosts", self.seed)?;
+        println!("writing to {}", directory.display());
+        Ok(hosts::run(&HostsPlan { faults, seed: self.seed, directory, binary: db::binary()? })?)
     }
 }
 
@@ -217,6 +244,16 @@ impl Matrix {
         }
         Ok(rows)
     }
+}
+
+/// Returns the directory of a run, which doesn't exist yet.
+fn new_directory(chosen: Option<PathBuf>, name: &str, seed: u64) -> Result<PathBuf, String> {
+    let name = format!("{}-{name}-seed-{seed}", unix_seconds());
+    let directory = chosen.unwrap_or_else(|| Path::new("jepsen-results").join(name));
+    if directory.exists() {
+        return Err(format!("{} exists already: choose another --directory", directory.display()));
+    }
+    Ok(directory)
 }
 
 fn kinds(names: &[String]) -> Result<Vec<FaultKind>, String> {

@@ -25,7 +25,7 @@ pub enum Verdict {
     Fail,
     /// The checkers could not decide.
     Undecided,
-    /// Nothing was broken, but a fault had no effect, or no operation had a response. The run proves nothing.
+    /// Nothing was broken, but a fault had no effect, or too little happened. The run proves nothing.
     Void,
 }
 
@@ -132,7 +132,8 @@ fn row(
         | Workload::Cluster
         | Workload::Lock
         | Workload::Lease
-        | Workload::Mesh => false,
+        | Workload::Mesh
+        | Workload::Hosts => false,
     };
     ReportRow {
         workload,
@@ -177,6 +178,7 @@ fn verdict(
     match ineffective {
         Some(kind) => (Verdict::Void, format!("no {kind} fault took effect")),
         None if !proves => (Verdict::Void, "no operation had a response".to_owned()),
+        None if !findings.void.is_empty() => (Verdict::Void, findings.void.join("; ")),
         None => (Verdict::Ok, String::new()),
     }
 }
@@ -334,6 +336,8 @@ mod tests {
         assert_eq!(judge(true, &[], &clean), Verdict::Void);
         assert_eq!(judge(false, std::slice::from_ref(&bit), &clean), Verdict::Void);
         let mut found = Findings::default();
+        found.void.push("nothing died".to_owned());
+        assert_eq!(judge(true, std::slice::from_ref(&bit), &found), Verdict::Void);
         found.undecided("too long");
         assert_eq!(judge(true, std::slice::from_ref(&bit), &found), Verdict::Undecided);
         found.violation("lost", "7");

@@ -34,7 +34,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(20);
 const CAUGHT_UP_WITHIN: Duration = Duration::from_mins(1);
 
 /// Factor for all time limits of a run on an overloaded machine. The rows of such a run are marked.
-const OVERLOAD_FACTOR: u32 = 2;
+pub(crate) const OVERLOAD_FACTOR: u32 = 2;
 
 /// Parameters of a run.
 #[derive(Clone, Debug)]
@@ -270,7 +270,7 @@ fn wait_until(clock: Clock, moment: Duration) {
 }
 
 /// Reads the records of a run, checks them, and writes the report.
-fn check_records(directory: &Path, mut record: RunRecord) -> Result<Vec<ReportRow>, Error> {
+pub(crate) fn check_records(directory: &Path, mut record: RunRecord) -> Result<Vec<ReportRow>, Error> {
     let histories = History::read(&directory.join("history.jsonl"))?;
     let faults = read_faults(&directory.join("faults.jsonl"))?;
     let context = CheckContext {
@@ -278,7 +278,8 @@ fn check_records(directory: &Path, mut record: RunRecord) -> Result<Vec<ReportRo
         time_factor: if record.asked.noise.is_some() { OVERLOAD_FACTOR } else { 1 },
     };
     let mut findings = checker::check(&histories, context);
-    let cluster = findings.entry(Workload::Cluster).or_default();
+    let has_hosts = record.workloads.contains(&Workload::Hosts);
+    let cluster = findings.entry(if has_hosts { Workload::Hosts } else { Workload::Cluster }).or_default();
     for incident in &record.incidents {
         cluster.violation("incident", incident.clone());
     }
@@ -310,25 +311,25 @@ fn write_record(directory: &Path, record: &RunRecord) -> Result<(), Error> {
 }
 
 /// Writer for `faults.jsonl`. It keeps its first error until the end of the run.
-struct FaultsFile {
+pub(crate) struct FaultsFile {
     file: File,
     broken: Option<io::Error>,
 }
 
 impl FaultsFile {
-    fn create(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn create(directory: &Path) -> io::Result<Self> {
         let file = File::create_new(directory.join("faults.jsonl"))?;
         Ok(Self { file, broken: None })
     }
 
-    fn record(&mut self, fault: &Fault) {
+    pub(crate) fn record(&mut self, fault: &Fault) {
         let line = serde_json::to_string(fault).map_err(io::Error::from);
         if let Err(error) = line.and_then(|line| writeln!(self.file, "{line}")) {
             self.broken.get_or_insert(error);
         }
     }
 
-    fn end(self) -> io::Result<()> {
+    pub(crate) fn end(self) -> io::Result<()> {
         self.broken.map_or(Ok(()), Err)
     }
 }

@@ -23,6 +23,7 @@
 //! * [`backup`]: a restored snapshot holds the state of its index.
 //! * [`revocation`]: a revoked credential writes nothing.
 //! * [`mesh`]: no request through sidecars fails that a direct call would have served.
+//! * [`hosts`]: on hosts with agents living instances are listed, dead ones are not, and maintenance holds.
 //! * [`cluster`]: terms and indexes never fall, and the cluster recovers from all faults.
 
 pub mod append;
@@ -33,6 +34,7 @@ pub mod cluster;
 pub mod counters;
 pub mod coverage;
 pub mod graph;
+pub mod hosts;
 pub mod lease;
 pub mod ledger;
 pub mod linearizable;
@@ -81,6 +83,8 @@ pub struct Findings {
     pub count: usize,
     /// Questions that the checker could not answer, with the reasons.
     pub undecided: Vec<String>,
+    /// Promises that the run tested too little.
+    pub void: Vec<String>,
 }
 
 impl Findings {
@@ -101,6 +105,7 @@ impl Findings {
             self.keep(violation);
         }
         self.undecided.extend(other.undecided);
+        self.void.extend(other.void);
     }
 
     fn keep(&mut self, violation: Violation) {
@@ -110,9 +115,9 @@ impl Findings {
         }
     }
 
-    /// Returns whether every promise was kept: there is no violation, and nothing is undecided.
+    /// Returns whether every promise was kept: there is no violation, and nothing is undecided or untested.
     pub fn is_clean(&self) -> bool {
-        self.count == 0 && self.undecided.is_empty()
+        self.count == 0 && self.undecided.is_empty() && self.void.is_empty()
     }
 }
 
@@ -154,6 +159,7 @@ pub fn check(
             Workload::Backup => backup::check(history),
             Workload::Revocation => revocation::check(history),
             Workload::Mesh => mesh::check(history, context),
+            Workload::Hosts => hosts::check(history, context),
             Workload::Cluster => cluster::check(history, histories, context),
         };
         if workload.has_all_dialects() {

@@ -78,7 +78,9 @@ impl Consul {
             Call::Passing { service, stale } => self.passing(service, *stale).await,
             Call::Transact(transaction) => self.transact(transaction).await,
             Call::RevokeCredential { credential, .. } => self.delete_token(credential).await,
-            Call::Mesh { .. } => Err(Failure::Fail("the workload sends this itself".to_owned())),
+            Call::Mesh { .. } | Call::Hosts { .. } => {
+                Err(Failure::Fail("the workload sends this itself".to_owned()))
+            }
             Call::Save { .. } => {
                 Err(Failure::Fail("Consul's API has no snapshots here: use the native API".to_owned()))
             }

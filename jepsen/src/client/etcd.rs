@@ -75,6 +75,7 @@ impl Etcd {
             | Call::Passing { .. }
             | Call::RevokeCredential { .. }
             | Call::Mesh { .. }
+            | Call::Hosts { .. }
             | Call::Save { .. } => Err(Failure::Fail("etcd's API has no such call".to_owned())),
         }
     }

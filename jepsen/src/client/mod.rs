@@ -20,7 +20,7 @@ pub(crate) use self::{
 pub use self::{consul::Consul, native::Native};
 use crate::{
     endpoint::Endpoint,
-    history::{Call, Dialect, MeshAction, Process, Recorder, Response, Workload},
+    history::{Call, Dialect, HostAction, MeshAction, Process, Recorder, Response, Workload},
 };
 
 /// Deadline of a call. The servers' own deadline is 5 s, so the history records their response, and not a
@@ -128,6 +128,7 @@ impl Call {
             | Self::Save { .. } => true,
             Self::Transact(transaction) => transaction.is_read(),
             Self::Mesh { action } => matches!(action, MeshAction::Proxied | MeshAction::Direct),
+            Self::Hosts { action } => matches!(action, HostAction::Lookup { .. } | HostAction::Catalog),
             Self::Write { .. }
             | Self::Cas { .. }
             | Self::Delete { .. }

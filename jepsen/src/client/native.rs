@@ -94,7 +94,9 @@ impl Native {
             }
             Call::Transact(transaction) => self.transact(transaction).await,
             Call::RevokeCredential { credential, .. } => self.revoke_grant(credential).await,
-            Call::Mesh { .. } => Err(Failure::Fail("the workload sends this itself".to_owned())),
+            Call::Mesh { .. } | Call::Hosts { .. } => {
+                Err(Failure::Fail("the workload sends this itself".to_owned()))
+            }
             Call::Save { file, stale } => self.save(file, *stale).await,
             Call::Grant { .. }
             | Call::Renew { .. }

@@ -6,7 +6,11 @@ use std::{fmt, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{dialect::Dialect, transaction::Transaction};
+use super::{
+    dialect::Dialect,
+    hosts::{CatalogRow, HostAction},
+    transaction::Transaction,
+};
 use crate::clock::Micros;
 
 /// Number of a client process: a sequence of operations that don't overlap.
@@ -44,6 +48,9 @@ pub enum Workload {
     Mesh,
     /// Samples of every server. Runs beside all other workloads.
     Cluster,
+    /// Services on hosts with agents. Runs alone, with faults of its own.
+    #[value(skip)]
+    Hosts,
 }
 
 impl Workload {
@@ -58,7 +65,7 @@ impl Workload {
             | Self::Lock
             | Self::Lease
             | Self::Revocation => true,
-            Self::Catalog | Self::Outage | Self::Backup | Self::Mesh | Self::Cluster => false,
+            Self::Catalog | Self::Outage | Self::Backup | Self::Mesh | Self::Cluster | Self::Hosts => false,
         }
     }
 
@@ -77,6 +84,7 @@ impl Workload {
             Self::Revocation => "revocation",
             Self::Mesh => "mesh",
             Self::Cluster => "cluster",
+            Self::Hosts => "hosts",
         }
     }
 }
@@ -321,6 +329,11 @@ pub enum Call {
         /// The action.
         action: MeshAction,
     },
+    /// Change or look up the services of hosts with agents.
+    Hosts {
+        /// The action.
+        action: HostAction,
+    },
     /// Save a snapshot of the whole state in a file.
     Save {
         /// The file.
@@ -415,6 +428,16 @@ pub enum Response {
     Passing {
         /// Ids of the instances, sorted.
         ids: Vec<String>,
+    },
+    /// Response to a change of a host's services.
+    Accepted {
+        /// True if the agent has stored the change, and sends it later.
+        deferred: bool,
+    },
+    /// Response to a query for all instances.
+    Catalog {
+        /// The instances.
+        rows: Vec<CatalogRow>,
     },
     /// Response to a transaction.
     Transacted {
@@ -555,6 +578,10 @@ pub enum Observation {
         /// Checksum over all keys and registered instances.
         checksum: String,
     },
+    /// End of a host for good, with its agent and its instances.
+    HostLost,
+    /// Report of a server that a mass failure is held.
+    Held,
     /// End of the fault phase: every fault has been undone, and no other follows.
     FaultsOver,
 }

@@ -10,6 +10,7 @@
 //! continues under a new process number, because its last operation may still be in progress.
 
 mod dialect;
+mod hosts;
 mod line;
 mod read;
 mod transaction;
@@ -18,6 +19,7 @@ mod write;
 pub(crate) use self::transaction::{list_of, list_text};
 pub use self::{
     dialect::{Counter, Dialect},
+    hosts::{CatalogRow, CheckKind, HostAction, Offer},
     line::{
         Call, Expect, InstanceState, KeyEvent, Line, MeshAction, Observation, Process, Response, Row,
         StampedLine, Workload,

@@ -10,6 +10,9 @@ use std::{
 use super::{Call, Dialect, Line, Observation, Process, Response, StampedLine, Workload};
 use crate::clock::Micros;
 
+/// Error of an operation whose `invoke` line has no end.
+const NO_END: &str = "no end was recorded";
+
 /// Error while reading a history.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
@@ -118,7 +121,7 @@ impl History {
                         call,
                         start: t,
                         end: Micros::NEVER,
-                        outcome: Outcome::Unknown("no end was recorded".to_owned()),
+                        outcome: Outcome::Unknown(NO_END.to_owned()),
                     });
                     continue;
                 }
@@ -164,6 +167,11 @@ impl Operation {
     /// Returns whether it may have had an effect, or may still have one.
     pub fn is_unknown(&self) -> bool {
         matches!(self.outcome, Outcome::Unknown(_))
+    }
+
+    /// Returns whether it was still under way when its client ended.
+    pub fn is_unfinished(&self) -> bool {
+        matches!(&self.outcome, Outcome::Unknown(error) if error == NO_END)
     }
 
     /// Describes the operation for a report: process, server, dialect, time, call and outcome.

@@ -8,6 +8,7 @@ mod append;
 mod backup;
 mod etcd;
 mod good;
+mod hosts;
 mod lease;
 mod lock;
 mod mesh;
@@ -132,6 +133,7 @@ impl CheckerTest {
             trial.found += u64::from(!findings.is_clean());
             trial.rules.extend(findings.violations.iter().map(|violation| violation.rule));
             trial.rules.extend((!findings.undecided.is_empty()).then_some("undecided"));
+            trial.rules.extend((!findings.void.is_empty()).then_some("void"));
         }
         trial
     }
@@ -346,6 +348,36 @@ const CHECKER_TESTS: &[CheckerTest] = &[
         errors: &[
             ("request fails", mesh::request_fails),
             ("sidecar stands still", mesh::sidecar_stands_still),
+        ],
+    },
+    CheckerTest {
+        name: "hosts",
+        good: hosts::good,
+        check: hosts::check,
+        errors: &[
+            ("missing in DNS", hosts::missing_in_dns),
+            ("missing while a server hangs", |history, rng| hosts::flip(history, rng, "living", 30..39)),
+            ("missing after a restart", |history, rng| hosts::flip(history, rng, "living", 45..50)),
+            ("late after a partition", |history, rng| hosts::flip(history, rng, "living", 80..82)),
+            ("late after a restore", |history, rng| hosts::flip(history, rng, "living", 102..104)),
+            ("agent is blind", hosts::agent_is_blind),
+            ("dead instance stays", |history, rng| hosts::flip(history, rng, "dead", 18..20)),
+            ("dead one back in a partition", |history, rng| hosts::flip(history, rng, "dead", 60..75)),
+            ("dead one outlasts the hold", |history, rng| hosts::flip(history, rng, "dead", 118..120)),
+            ("dead host stays", |history, rng| hosts::flip(history, rng, "orphan", 21..23)),
+            ("restore revives a dead host", |history, rng| hosts::flip(history, rng, "orphan", 105..106)),
+            ("deregistered and listed", |history, rng| hosts::flip(history, rng, "deregistered", 10..90)),
+            ("unknown instance listed", |history, rng| hosts::flip(history, rng, "ghost", 0..130)),
+            ("restart ends maintenance", |history, rng| hosts::flip(history, rng, "drained", 45..50)),
+            ("hold ends maintenance", |history, rng| hosts::flip(history, rng, "drained", 110..115)),
+            ("row missing at the end", |history, _| hosts::at_the_end(history, |rows| drop(rows.remove(1)))),
+            ("row left at the end", hosts::row_stays),
+            ("critical at the end", |history, _| hosts::at_the_end(history, |rows| rows[0].passing = false)),
+            ("maintenance lost at the end", |history, _| {
+                hosts::at_the_end(history, |rows| rows[2].maintenance = false)
+            }),
+            ("change never accepted", hosts::change_is_refused),
+            ("too little happens", hosts::too_little_happens),
         ],
     },
     CheckerTest {

@@ -70,6 +70,7 @@ impl Store {
             | Call::Release { .. }
             | Call::RevokeCredential { .. }
             | Call::Mesh { .. }
+            | Call::Hosts { .. }
             | Call::Save { .. } => unreachable!("made without the store"),
         }
     }

@@ -25,7 +25,7 @@ const REBIND_PAUSE: Duration = Duration::from_millis(20);
 
 /// The service. Dropping it stops it.
 #[derive(Debug)]
-pub(super) struct Instance {
+pub(crate) struct Instance {
     address: SocketAddr,
     state: watch::Sender<InstanceState>,
     task: AbortHandle,
@@ -33,7 +33,7 @@ pub(super) struct Instance {
 
 impl Instance {
     /// Starts a healthy service on a free port of `host`.
-    pub(super) async fn start(host: IpAddr) -> io::Result<Self> {
+    pub(crate) async fn start(host: IpAddr) -> io::Result<Self> {
         let listener = TcpListener::bind((host, 0)).await?;
         let address = listener.local_addr()?;
         let (state, changes) = watch::channel(InstanceState::Up);
@@ -41,12 +41,12 @@ impl Instance {
         Ok(Self { address, state, task })
     }
 
-    pub(super) fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Sets the behaviour from now on. Existing connections are closed.
-    pub(super) fn set(&self, state: InstanceState) {
+    pub(crate) fn set(&self, state: InstanceState) {
         self.state.send_replace(state);
     }
 }

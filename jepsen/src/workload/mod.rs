@@ -25,7 +25,7 @@ use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::{sync::watch as channel, task::JoinSet, time::sleep};
 
-pub(crate) use self::append::transaction;
+pub(crate) use self::{append::transaction, instance::Instance};
 pub use self::{
     backup::BACKUPS,
     cluster::{await_caught_up, await_same_content},
@@ -221,6 +221,7 @@ pub fn start(workload: Workload, context: &Context) -> RunningWorkload {
         Workload::Revocation => running.revocation = Some(revocation::start(context, workers)),
         Workload::Mesh => mesh::start(context, workers),
         Workload::Cluster => cluster::start(context, workers),
+        Workload::Hosts => unreachable!("it has a run of its own: `hosts::run`"),
     }
     running
 }

@@ -71,7 +71,7 @@ fn faults(workspace: &Workspace) -> Plan {
         lane(workspace, Lane::Alone),
         Parallel(vec![
             vec![keys, stages::jepsen_on_services(workspace)].into(),
-            stages::jepsen_on_mesh(workspace).into(),
+            vec![stages::jepsen_on_mesh(workspace), stages::jepsen_on_hosts(workspace, 4)].into(),
         ]),
     ])
 }

@@ -111,6 +111,7 @@ pub(crate) fn faults(workspace: &Workspace) -> Vec<Stage> {
     stages.extend(jepsen_itself(workspace));
     stages.extend(jepsen_on_keys(workspace));
     stages.extend([jepsen_on_services(workspace), jepsen_on_mesh(workspace)]);
+    stages.extend((1..=5).map(|seed| jepsen_on_hosts(workspace, seed)));
     stages
 }
 
@@ -140,6 +141,11 @@ fn jepsen_on_keys(workspace: &Workspace) -> Vec<Stage> {
 /// The harness's workloads on services. Whether dead instances are removed shows only after some time.
 pub(crate) fn jepsen_on_services(workspace: &Workspace) -> Stage {
     jepsen(workspace, "route", "catalog,outage", "32s")
+}
+
+/// Services on ten hosts with agents, under the three faults of a seed. Five seeds have every kind.
+pub(crate) fn jepsen_on_hosts(workspace: &Workspace, seed: u64) -> Stage {
+    harness(&format!("jepsen, hosts, seed {seed}"), workspace, &["hosts", "--seed", &seed.to_string()])
 }
 
 /// One run of the harness.

@@ -1,0 +1,271 @@
+//! Recorded requests of the workload: changes, lookups over HTTP and DNS, and samples of the hold.
+
+use std::{
+    net::Ipv4Addr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU16, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde_json::Value;
+use tokio::{
+    net::UdpSocket,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use super::fleet::{DNS, GRPC, HTTP, Machine};
+use crate::{
+    checker::hosts::ANSWERED_WITHIN,
+    client::{Failure, Native, http_builder},
+    history::{Call, CatalogRow, Dialect, HostAction, Observation, Recorder, Response, Workload},
+    net::Host,
+    run::OVERLOAD_FACTOR,
+};
+
+/// Lookups at all agents and servers together.
+pub(super) const LOOKUPS_PER_SECOND: u32 = 5;
+/// The services. A mass failure is held for the whole cluster only if it has several.
+pub(super) const SERVICES: [&str; 2] = ["web", "db"];
+const LOOKUP_TIMEOUT: Duration = ANSWERED_WITHIN.saturating_mul(OVERLOAD_FACTOR);
+/// Timeout of other requests: more than that of an agent's own request to a server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+const HOLD_SAMPLE_EVERY: Duration = Duration::from_secs(1);
+
+/// Clients of all agents and servers. Clones share their state.
+#[derive(Clone)]
+pub(super) struct Clients {
+    pub(super) recorder: Recorder,
+    http: reqwest::Client,
+    /// Servers and agents that get lookups.
+    machines: Arc<Mutex<Vec<Machine>>>,
+    instances: Arc<AtomicU16>,
+    changes_ended: Arc<AtomicBool>,
+}
+
+impl Clients {
+    pub(super) fn new(recorder: Recorder) -> Self {
+        // Without idle connections no request meets one that a fault has broken.
+        let http = http_builder().pool_max_idle_per_host(0).timeout(REQUEST_TIMEOUT).build();
+        Self {
+            recorder,
+            http: http.expect("a client without special settings can be built"),
+            machines: Arc::default(),
+            instances: Arc::default(),
+            changes_ended: Arc::default(),
+        }
+    }
+
+    pub(super) fn set_machines(&self, machines: Vec<Machine>) {
+        *self.machines.lock() = machines;
+    }
+
+    /// Tells the programs to begin no further change.
+    pub(super) fn end_changes(&self) {
+        self.changes_ended.store(true, Relaxed);
+    }
+
+    pub(super) fn have_changes_ended(&self) -> bool {
+        self.changes_ended.load(Relaxed)
+    }
+
+    /// Returns the address of a new instance. Nobody calls it: it tells the instances in a DNS answer apart.
+    pub(super) fn new_address(&self) -> Ipv4Addr {
+        let [high, low] = (self.instances.fetch_add(1, Relaxed) + 1).to_be_bytes();
+        Ipv4Addr::new(10, 78, high, low)
+    }
+
+    pub(super) fn request(&self, method: Method, at: Machine, path: &str, secret: &str) -> RequestBuilder {
+        let request = self.http.request(method, format!("http://{}/v1/{path}", at.address(HTTP)));
+        if secret.is_empty() { request } else { request.header("x-consul-token", secret) }
+    }
+
+    /// Sends a change once. Returns whether it was accepted.
+    pub(super) async fn change(
+        &self,
+        at: Machine,
+        action: HostAction,
+        request: impl Future<Output = Result<Response, Failure>>,
+    ) -> bool {
+        let (process, call) = (self.recorder.process(), Call::Hosts { action });
+        let invocation = self.recorder.invoke(process, Workload::Hosts, &at.name(), Dialect::Consul, call);
+        invocation.end(request.await).0.is_some()
+    }
+
+    async fn read(
+        &self,
+        at: Machine,
+        action: HostAction,
+        read: impl Future<Output = Result<Response, String>>,
+    ) {
+        let read = async {
+            let read = timeout(LOOKUP_TIMEOUT, read).await;
+            read.unwrap_or_else(|_| Err("no response in time".to_owned())).map_err(Failure::Fail)
+        };
+        self.change(at, action, read).await;
+    }
+
+    /// Looks services up for ever. A lookup that hangs delays no other.
+    pub(super) async fn look_up(self, mut rng: StdRng) {
+        let mut lookups = JoinSet::new();
+        loop {
+            sleep(Duration::from_secs(1) / LOOKUPS_PER_SECOND).await;
+            let machines = self.machines(rng.random_bool(0.4));
+            let at = *machines.choose(&mut rng).expect("there are servers and agents");
+            let (service, dns) = (SERVICES[rng.random_range(0..SERVICES.len())], rng.random_bool(0.5));
+            let clients = self.clone();
+            lookups.spawn(async move {
+                let lookup = async {
+                    let mut ids = if dns {
+                        resolve(at, service).await?
+                    } else {
+                        let rows = clients.rows(at, &format!("{service}?passing")).await?;
+                        rows.into_iter().map(|row| row.id).collect()
+                    };
+                    ids.sort();
+                    Ok(Response::Passing { ids })
+                };
+                clients.read(at, HostAction::Lookup { service: service.to_owned(), dns }, lookup).await;
+            });
+        }
+    }
+
+    /// Asks every server for ever whether a mass failure is held.
+    pub(super) async fn sample_holds(self) {
+        let mut samples = JoinSet::new();
+        loop {
+            for server in self.machines(true) {
+                let recorder = self.recorder.clone();
+                samples.spawn(async move {
+                    let native = Native::new(server.address(GRPC), HOLD_SAMPLE_EVERY, None);
+                    if native.client().health.hold().await.is_ok_and(|hold| hold.suspects.is_some()) {
+                        recorder.saw(Workload::Hosts, &server.name(), Observation::Held);
+                    }
+                });
+                sleep(HOLD_SAMPLE_EVERY / 2).await;
+            }
+        }
+    }
+
+    /// Reads all instances at every server.
+    pub(super) async fn read_catalogs(&self) {
+        for server in self.machines(true) {
+            let read = async {
+                let mut rows = Vec::new();
+                for service in SERVICES {
+                    rows.extend(self.rows(server, service).await?);
+                }
+                Ok(Response::Catalog { rows })
+            };
+            self.read(server, HostAction::Catalog, read).await;
+        }
+    }
+
+    fn machines(&self, servers: bool) -> Vec<Machine> {
+        let machines = self.machines.lock();
+        machines.iter().copied().filter(|one| matches!(one, Machine::Server(_)) == servers).collect()
+    }
+
+    /// Reads the health of a service. An answer that an agent has kept counts as none.
+    async fn rows(&self, at: Machine, query: &str) -> Result<Vec<CatalogRow>, String> {
+        let request = self.request(Method::GET, at, &format!("health/service/{query}"), "");
+        let response = request.send().await.map_err(|error| format!("{error:?}"))?;
+        if response.headers().get("x-cache").is_some_and(|value| value == "HIT") {
+            return Err("a kept answer".to_owned());
+        }
+        if !response.status().is_success() {
+            return Err(refusal(response).await);
+        }
+        let entries: Vec<Value> = response.json().await.map_err(|error| format!("{error:?}"))?;
+        Ok(entries.iter().map(row).collect())
+    }
+}
+
+/// Sends a change. Only a refusal of the request itself certainly had no effect.
+pub(super) async fn send(request: RequestBuilder) -> Result<Response, Failure> {
+    let response = request.send().await.map_err(|error| {
+        if error.is_connect() {
+            Failure::Fail(error.to_string())
+        } else {
+            Failure::Unknown(error.to_string())
+        }
+    })?;
+    match response.status() {
+        StatusCode::OK => {
+            Ok(Response::Accepted { deferred: response.headers().contains_key("x-spine-deferred") })
+        }
+        status if status.is_client_error() => Err(Failure::Fail(refusal(response).await)),
+        _ => Err(Failure::Unknown(refusal(response).await)),
+    }
+}
+
+async fn refusal(response: reqwest::Response) -> String {
+    format!("{} {}", response.status().as_u16(), response.text().await.unwrap_or_default().trim())
+}
+
+/// Returns the id of the instance with this address.
+pub(super) fn id_of(address: Ipv4Addr) -> String {
+    let [.., high, low] = address.octets();
+    format!("i{}", u16::from_be_bytes([high, low]))
+}
+
+fn row(entry: &Value) -> CatalogRow {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let checks = entry["Checks"].as_array().map_or(&[][..], Vec::as_slice);
+    CatalogRow {
+        id: text(&entry["Service"]["ID"]),
+        host: text(&entry["Node"]["Node"]),
+        maintenance: checks.iter().any(|check| text(&check["CheckID"]).starts_with("_service_maintenance")),
+        passing: checks.iter().all(|check| check["Status"] == "passing"),
+    }
+}
+
+/// Asks for the A records of a service over UDP, and returns the ids of their instances.
+async fn resolve(at: Machine, service: &str) -> Result<Vec<String>, String> {
+    // One question, and one additional record.
+    let mut question = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
+    for label in [service, "service", "consul", ""] {
+        question.push(u8::try_from(label.len()).expect("the labels are short"));
+        question.extend(label.bytes());
+    }
+    question.extend([0, 1, 0, 1]);
+    let records_start = question.len();
+    // EDNS with 4,096 bytes. Without it an answer has only three instances.
+    question.extend([0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0]);
+    let mut answer = vec![0; 4096];
+    let exchange = async {
+        let socket = UdpSocket::bind((Host::Clients.address(), 0)).await?;
+        socket.connect(at.address(DNS)).await?;
+        socket.send(&question).await?;
+        socket.recv(&mut answer).await
+    };
+    let length = exchange.await.map_err(|error| error.to_string())?;
+    let addresses = addresses(&answer[..length], records_start);
+    let header = &answer[..length.min(12)];
+    Ok(addresses.ok_or_else(|| format!("DNS header {header:?}"))?.into_iter().map(id_of).collect())
+}
+
+/// Returns the addresses in a whole DNS answer; `None` for every error but `NXDOMAIN`.
+fn addresses(answer: &[u8], mut at: usize) -> Option<Vec<Ipv4Addr>> {
+    let &[_, _, flags, code, _, _, high, low] = answer.first_chunk()?;
+    let is_truncated = flags & 2 != 0;
+    if is_truncated || !matches!(code & 15, 0 | 3) {
+        return None;
+    }
+    let mut addresses = Vec::new();
+    for _ in 0..u16::from_be_bytes([high, low]) {
+        // A name is labels up to an empty one or a pointer. Type, class, TTL and length follow in 10 bytes.
+        while matches!(answer.get(at)?, 1..64) {
+            at += 1 + usize::from(answer[at]);
+        }
+        at += if answer[at] == 0 { 11 } else { 12 };
+        addresses.push(Ipv4Addr::from(*answer.get(at..)?.first_chunk::<4>()?));
+        at += 4;
+    }
+    Some(addresses)
+}
