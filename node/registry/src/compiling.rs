@@ -4,6 +4,7 @@
 use std::{
     fmt,
     sync::{Arc, LazyLock},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use spine_core::{
     access::{Access, Need, Resource},
     stored::ConfigKey,
 };
-use tokio::{sync::Semaphore, task::JoinError};
+use tokio::{sync::Semaphore, task::JoinError, time::timeout};
 
 use crate::{
     access::{Demand, precheck},
@@ -45,6 +46,8 @@ pub struct WorkQueue {
     places: Semaphore,
     limit: usize,
     threads: Arc<Semaphore>,
+    /// Longest wait for a thread.
+    patience: Duration,
 }
 
 impl WorkQueue {
@@ -55,12 +58,19 @@ impl WorkQueue {
             places: Semaphore::new(COSTLY_REQUESTS_MAX),
             limit: COSTLY_REQUESTS_MAX,
             threads: Arc::new(Semaphore::new(threads)),
+            patience: Duration::MAX,
         }
+    }
+
+    /// The same queue, which refuses a request that has waited this long.
+    #[must_use]
+    pub fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
     }
 
     /// Another queue for the same threads, with a limit of its own.
     pub fn beside(&self, limit: usize) -> Self {
-        Self { what: self.what, places: Semaphore::new(limit), limit, threads: self.threads.clone() }
+        Self { places: Semaphore::new(limit), limit, threads: self.threads.clone(), ..*self }
     }
 
     /// Runs `work` on another thread, once it is its turn.
@@ -71,11 +81,10 @@ impl WorkQueue {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let _place = self
-            .places
-            .try_acquire()
-            .map_err(|_| Error::Overloaded { what: self.what.into(), limit: self.limit as u64 })?;
-        Ok(run_in_turn(self.threads.clone().acquire_owned().await, work).await)
+        let overloaded = || Error::Overloaded { what: self.what.into(), limit: self.limit as u64 };
+        let _place = self.places.try_acquire().map_err(|_| overloaded())?;
+        let turn = timeout(self.patience, self.threads.clone().acquire_owned()).await;
+        Ok(run_in_turn(turn.map_err(|_| overloaded())?, work).await)
     }
 }
 

@@ -61,6 +61,8 @@ pub mod secrets;
 pub mod snapshot_file;
 pub mod upgrade;
 pub mod view;
+#[doc(hidden)]
+pub mod workers;
 
 pub use self::{
     read::{Blocking, Read},

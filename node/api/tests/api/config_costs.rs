@@ -14,7 +14,11 @@ use spine_core::{
     access::{Access, AccessSettings, Mode, NamePattern, Policy, Resource, Rule, RuleSet},
     limits::{CHAIN_TARGETS_MAX, QUERY_NAME_BYTES_MAX},
 };
-use spine_fixtures::{consul::settings, governed::Governed};
+use spine_fixtures::{
+    consul::settings,
+    governed::Governed,
+    worker::{occupy_worker, with_one_worker},
+};
 use tower::ServiceExt;
 
 async fn send(server: &Governed, method: &str, path: &str, body: &Value) -> (StatusCode, String) {
@@ -95,13 +99,10 @@ async fn explain_compiles_no_template_without_the_right_to_it() {
 
 #[test]
 fn a_limited_number_of_costly_filters_wait() {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();
-    runtime.block_on(async {
+    with_one_worker(async {
         let server = Governed::start(Mode::Open, false).await;
         // No filter is compiled while this occupies the only thread.
-        let (release, released) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || released.recv());
+        let release = occupy_worker();
         let get = || server.get("/v1/catalog/nodes?filter=Node+matches+queued", None);
         let mut waiting = Vec::new();
         for _ in 0..limits::COSTLY_REQUESTS_MAX {
@@ -121,12 +122,9 @@ fn a_limited_number_of_costly_filters_wait() {
 
 #[test]
 fn a_simple_filter_and_a_route_without_filters_do_not_wait_behind_costly_filters() {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();
-    runtime.block_on(async {
+    with_one_worker(async {
         let server = Governed::start(Mode::Open, false).await;
-        let (release, released) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || released.recv());
+        let release = occupy_worker();
         let comparisons = vec!["Node+!%3D+x"; 30].join("+and+");
         let get = async |path: String| server.get(&path, None).await.0;
         let costly = |name| get(format!("/v1/catalog/nodes?filter=Node+!%3D+n{name}+and+{comparisons}"));
@@ -150,9 +148,7 @@ fn a_simple_filter_and_a_route_without_filters_do_not_wait_behind_costly_filters
 
 #[test]
 fn only_a_request_that_a_change_has_woken_passes_a_full_queue_of_filters() {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();
-    runtime.block_on(async {
+    with_one_worker(async {
         let server = Governed::start(Mode::Open, false).await;
         let register = async |name: &str| {
             send(&server, "PUT", "/v1/catalog/register", &json!({"Node": name, "Address": "10.0.0.1"})).await
@@ -169,8 +165,7 @@ fn only_a_request_that_a_change_has_woken_passes_a_full_queue_of_filters() {
         let mut woken = Box::pin(get(0, &current));
         assert!(futures::poll!(&mut woken).is_pending());
 
-        let (release, released) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || released.recv());
+        let release = occupy_worker();
         let mut waiting = Vec::new();
         for name in 1..=limits::COSTLY_REQUESTS_MAX {
             let mut request = Box::pin(get(name, ""));

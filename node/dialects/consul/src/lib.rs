@@ -180,7 +180,7 @@ impl ConsulService {
             root_encoding,
             cache: Cache::default(),
             answers: SharedResponses::default(),
-            sending: Arc::new(Semaphore::new(shared::half_of_the_processors())),
+            sending: Arc::new(Semaphore::new(spine_registry::workers::half_of_the_processors())),
             drawn: AtomicU64::new(0),
             leases: LeaseIdGenerator::default(),
             leaves: Leaves::default(),

@@ -25,6 +25,7 @@ use spine_registry::{
     read::Read,
     registry::{Consistency, Error},
     view::View,
+    workers::half_of_the_processors,
 };
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -126,8 +127,8 @@ pub(super) struct SharedResponses {
     making: Arc<Semaphore>,
     /// The same for costly filters. Anybody may send them, so they don't wait in the same queue.
     filtering: FilterQueues,
-    /// The same for compiling filters, and for simple ones on short lists. These take milliseconds, and must
-    /// not wait for a filter that takes seconds.
+    /// The same for compiling filters, and for simple ones on short lists. These usually take milliseconds,
+    /// and must not wait for a filter that takes seconds.
     quick_filtering: FilterQueues,
 }
 
@@ -162,12 +163,6 @@ impl Default for SharedResponses {
             quick_filtering: queues(),
         }
     }
-}
-
-/// Number of threads that may create or send long responses.
-pub(super) fn half_of_the_processors() -> usize {
-    let all = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    (all / 2).max(1)
 }
 
 impl SharedResponses {

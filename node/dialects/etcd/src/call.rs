@@ -17,6 +17,7 @@ use spine_registry::{
     access::{Demand, precheck},
     caller::Caller,
     registry::Credential,
+    workers::{Effort, Workers, return_to_task},
 };
 use tokio::sync::Semaphore;
 
@@ -29,7 +30,6 @@ use crate::{
     methods::MethodId,
     metrics::Counters,
     status::{self, CallError, Result},
-    workers::{Workers, return_to_task},
 };
 
 /// Interval between two checks of a condition that wakes no waiter.
@@ -62,7 +62,7 @@ impl Api {
             settings,
             counters: Counters::default(),
             logins: Logins::default(),
-            workers: Workers::new(),
+            workers: Workers::default(),
             watchers: Semaphore::new(limits::WATCHERS_MAX),
             snapshots: Semaphore::new(spine_registry::limits::SNAPSHOTS_SENT_MAX),
             cluster_id: xxhash_rust::xxh3::xxh3_64(status.cluster_id.as_bytes()).max(1),
@@ -86,7 +86,7 @@ impl Api {
         if !encoding.is_long(message.encoded_len()) {
             return Responses::one(&encoding, &message);
         }
-        Box::pin(self.workers.make(move || Responses::one(&encoding, &message))).await
+        Box::pin(self.workers.make(Effort::Costly, move || Responses::one(&encoding, &message))).await
     }
 
     pub(crate) fn store(&self) -> StoreStatusView {
@@ -197,7 +197,7 @@ impl Call {
         let view = self.consistent_view().await?;
         let revision = view.revision();
         let answer = if view.is_large(&query) {
-            self.api.workers.make(move || view.ask(&query)).await
+            self.api.workers.make(Effort::Costly, move || view.ask(&query)).await
         } else {
             view.ask(&query)
         };

@@ -18,6 +18,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 use spine_core::etcd::EtcdRejection;
+use spine_registry::workers::Effort;
 use tonic::{Code, Status};
 
 use crate::{
@@ -25,10 +26,9 @@ use crate::{
     call::Api,
     encoding::{Encoding, to_json},
     limits,
-    messages::{Deframer, Requests},
+    messages::{Deframer, Requests, in_task},
     methods::{MethodId, Shape},
     status::{CallError, Result},
-    workers::in_task,
 };
 
 static DEFINITIONS: LazyLock<DescriptorPool> =
@@ -167,7 +167,8 @@ async fn streamed_json(api: Arc<Api>, definition: MessageDescriptor, message: By
     if message.len() <= limits::INLINE_JSON_BYTES_MAX {
         return to_json(&definition, message);
     }
-    in_task(async move { api.workers.make(move || to_json(&definition, message)).await }).await?
+    in_task(async move { api.workers.make(Effort::Costly, move || to_json(&definition, message)).await })
+        .await?
 }
 
 /// Response with an error. Clients for etcd 3.5 and older read the field `error`.

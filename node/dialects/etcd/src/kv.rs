@@ -8,7 +8,7 @@ use spine_core::{
     limits::VALUE_BYTES_MAX,
 };
 use spine_etcd_proto::etcdserverpb::{self as pb, response_op::Response};
-use spine_registry::Error;
+use spine_registry::{Error, workers::Effort};
 use tonic::Status;
 
 use crate::{
@@ -49,7 +49,7 @@ impl RangePieces {
         encode: impl FnOnce(pb::RangeResponse) -> T + Send + 'static,
     ) -> Option<(T, Self)> {
         self.header?;
-        api.workers.make(move || Some((encode(self.next()?), self))).await
+        api.workers.make(Effort::Brief, move || Some((encode(self.next()?), self))).await
     }
 }
 
@@ -89,7 +89,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Respo
     let headless = |piece| pb::RangeResponse { header: None, ..piece };
     let opening = {
         let encoding = encoding.clone();
-        api.workers.make(move || -> Result<_> {
+        api.workers.make(Effort::Costly, move || -> Result<_> {
             let rest: usize = pieces.clone().map(|piece| headless(piece).encoded_len()).sum();
             let prefix = encoding.prefix(first.encoded_len() + rest)?;
             Ok(([prefix, encoding.range_piece(&first)?].concat(), pieces))
@@ -168,14 +168,17 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Responses
         let view = call.consistent_view().await?;
         if view.is_large(&txn) {
             // One turn for all steps, so that no rows wait between them.
-            return api.workers.make(move || txn_response(&call, &view.ask(&txn)?.value?)).await;
+            return api
+                .workers
+                .make(Effort::Costly, move || txn_response(&call, &view.ask(&txn)?.value?))
+                .await;
         }
         view.ask(&txn)?.value?
     } else {
         execute(&call, txn).await?
     };
     if call.encoding.is_long(result_bytes(&result)) {
-        return api.workers.make(move || txn_response(&call, &result)).await;
+        return api.workers.make(Effort::Costly, move || txn_response(&call, &result)).await;
     }
     txn_response(&call, &result)
 }

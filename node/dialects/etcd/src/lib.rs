@@ -34,7 +34,6 @@ mod settings;
 mod status;
 mod stream_login;
 mod watch;
-mod workers;
 
 use std::{
     convert::Infallible,

@@ -18,7 +18,6 @@ use crate::{
     encoding::Encoding,
     limits,
     status::{CallError, Result},
-    workers::in_task,
 };
 
 const PREFIX_BYTES: usize = 5;
@@ -192,6 +191,14 @@ async fn handle_large<T: Send + 'static>(
 ) -> Result<T> {
     call.precheck(&call.method.demand()).await?;
     call.api.workers.begin(handling).await?
+}
+
+/// Runs a future that waits for a turn in a task, which ends when this is dropped. A stream isn't polled
+/// while its client doesn't read, and would keep its turn from all others.
+pub(crate) async fn in_task<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T> {
+    let task = tokio::spawn(work);
+    let _abort = scopeguard::guard(task.abort_handle(), |task| task.abort());
+    Ok(task.await.map_err(|_| spine_registry::Error::ShuttingDown)?)
 }
 
 fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {

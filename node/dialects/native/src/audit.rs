@@ -8,6 +8,7 @@ use spine_core::{
     audit::{AuditRetention, LinkedRecord, ReadableItem, ReadableRecord},
 };
 use spine_proto::v1::{self, audit_server::Audit};
+use spine_registry::workers::Effort;
 use spine_registry::{
     read::Read,
     registry::{Context, Error, Registry},
@@ -35,7 +36,8 @@ impl Audit for Api {
             from: Index(request.from_index),
             limit: page::limit(request.limit),
         };
-        let (page, header) = self.answer(&cx, query, |page, header| (page, header)).await?;
+        let (page, header) =
+            self.answer_with(Effort::Costly, &cx, query, |page, header| (page, header)).await?;
         Ok(Response::new(v1::ListAuditRecordsResponse {
             header: Some(header),
             records: page.records.iter().map(record).collect(),

@@ -6,6 +6,7 @@ use spine_core::{
 };
 use spine_proto::v1::{self, kv_server::Kv};
 use spine_registry::registry::Error;
+use spine_registry::workers::Effort;
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -133,8 +134,9 @@ impl Kv for Api {
         cx.consistency = consistency(request.consistency);
         let txn = txn::decode(request)?;
         let (index, outcome) = if txn.is_read_only() {
-            let (outcome, header) =
-                self.answer(&cx, ReadTxn(txn), |outcome, header| (outcome, header)).await?;
+            let (outcome, header) = self
+                .answer_with(Effort::Costly, &cx, ReadTxn(txn), |outcome, header| (outcome, header))
+                .await?;
             (header.applied_index, outcome.map_err(Error::from)?)
         } else {
             let (index, outcome) = self.propose(&cx, Command::Txn(txn)).await?;

@@ -32,7 +32,6 @@ mod session;
 mod txn;
 mod unread;
 mod watch;
-mod workers;
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
@@ -47,12 +46,12 @@ use spine_registry::{
     read::Read,
     registry::{Consistency, Context, Credential, Error, Registry},
     view::View,
+    workers::{self, Effort, Workers},
 };
 use tokio::time::Instant;
 use tonic::{Request, Status, metadata::MetadataMap, service::Routes};
 
 pub use self::status::{client_limit, not_ready, tls_required};
-use self::workers::Workers;
 
 /// Functions of the server process that the native API needs: those that concern the process and its machine,
 /// not the registry.
@@ -107,7 +106,7 @@ pub fn services(registry: Arc<dyn Registry>, settings: Settings) -> Routes {
         settings: Arc::new(settings),
         draw: Arc::default(),
         leaves: Arc::default(),
-        workers: Arc::new(Workers::new()),
+        workers: Arc::default(),
     };
     let administration = v1::admin_server::AdminServer::new(admin::Administration::new(api.clone()));
     macro_rules! bounded {
@@ -203,11 +202,22 @@ impl Api {
         query: Q,
         respond: impl FnOnce(Q::Value, v1::ReadHeader) -> T + Send + 'static,
     ) -> Result<T, Error> {
+        self.answer_with(Effort::Brief, cx, query, respond).await
+    }
+
+    /// The same on the threads for this effort.
+    async fn answer_with<Q: Query + 'static, T: Send + 'static>(
+        &self,
+        effort: Effort,
+        cx: &Context,
+        query: Q,
+        respond: impl FnOnce(Q::Value, v1::ReadHeader) -> T + Send + 'static,
+    ) -> Result<T, Error> {
         let view = self.registry.consistent_view(cx).await?;
         let is_large = view.is_large(&query);
         let api = self.clone();
         let work = move || api.ask_view(&view, &query).map(|(value, header)| respond(value, header));
-        if is_large { self.workers.make(work).await } else { work() }
+        if is_large { self.workers.make(effort, work).await } else { work() }
     }
 
     /// Runs a query that visits at most a page of rows on one up-to-date state.

@@ -89,7 +89,10 @@ impl RequestFilter {
     /// True if the filter is short, and its regular expressions are small.
     pub(crate) fn is_simple(&self) -> bool {
         self.compiled.as_ref().is_ok_and(|(tokens, patterns)| {
-            let steps = patterns.values().fold(0, |sum, pattern| pattern.steps_per_byte.saturating_add(sum));
+            // An expression counts as often as it is used.
+            let used = patterns::texts(tokens).unwrap_or_default();
+            let used = used.iter().filter_map(|text| patterns.get(text));
+            let steps = used.fold(0, |sum, pattern| pattern.steps_per_byte.saturating_add(sum));
             tokens.len() <= CHEAP_TOKENS && steps <= SIMPLE_STEPS_PER_BYTE
         })
     }

@@ -1,56 +1,19 @@
 //! Large requests and long responses, which must not occupy the serving threads.
 
-use std::sync::mpsc;
-
 use base64::{Engine, prelude::BASE64_STANDARD};
-use futures::{FutureExt, StreamExt, TryStreamExt, future::join_all, stream};
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use serde_json::{Value, json};
 use spine_etcd::limits::{INLINE_JSON_BYTES_MAX, INLINE_PROTOBUF_BYTES_MAX};
 use spine_etcd_proto::etcdserverpb::{
     self as pb, request_op::Request, watch_client::WatchClient, watch_request::RequestUnion,
 };
+use spine_fixtures::worker::{needs_worker, occupy_worker, served_alone, with_one_worker};
 use spine_registry::limits::{COSTLY_REQUESTS_MAX, UNCHECKED_BYTES_MAX};
 
 use crate::{
     ranges::{everything, filled},
     server::{TestServer, put, text},
 };
-
-/// Runs a test on a runtime with one thread for long work.
-fn with_one_worker(test: impl Future<Output = ()>) {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_all().max_blocking_threads(1).build().unwrap().block_on(test);
-}
-
-/// Occupies that thread until the result is dropped.
-fn occupy_worker() -> mpsc::Sender<()> {
-    let (release, released) = mpsc::channel();
-    tokio::task::spawn_blocking(move || released.recv());
-    release
-}
-
-/// Result of a call, if the serving thread reaches it alone.
-async fn served_alone<T>(call: &mut (impl Future<Output = T> + Unpin)) -> Option<T> {
-    for _ in 0..1_000 {
-        if let Some(result) = (&mut *call).now_or_never() {
-            return Some(result);
-        }
-        tokio::task::yield_now().await;
-    }
-    None
-}
-
-/// Completes a call. Returns true if it needed the thread for long work.
-async fn needs_worker<T>(call: impl Future<Output = T>) -> bool {
-    let occupied = occupy_worker();
-    let mut call = Box::pin(call);
-    let waits = served_alone(&mut call).await.is_none();
-    drop(occupied);
-    if waits {
-        call.await;
-    }
-    waits
-}
 
 #[test]
 fn only_long_responses_of_the_gateway_are_converted_on_other_threads() {
