@@ -29,7 +29,7 @@ use spine_core::{
     NodeName,
     access::{AccessSettings, Mode},
 };
-use spine_dns::{Allowance, Dns, Reply, ServiceTtls, Settings, Transport};
+use spine_dns::{Allowance, AskingHost, Dns, Reply, ServiceTtls, Settings, Transport};
 use spine_fixtures::echo::Echo;
 use spine_registry::{Context as Call, Registry, local::Local, registry::Credential};
 use tokio::{runtime::Runtime, time::Instant};
@@ -53,7 +53,7 @@ struct Script {
     local: Arc<Local>,
     http: Router,
     settings: Settings,
-    dns: Dns,
+    dns: Arc<Dns>,
 }
 
 impl Default for Script {
@@ -67,7 +67,7 @@ impl Default for Script {
                 .build()
                 .unwrap(),
             http: router(local.clone(), spine_fixtures::consul::settings()),
-            dns: Dns::new(local.clone(), settings.clone()),
+            dns: Arc::new(Dns::new(local.clone(), settings.clone())),
             settings,
             local,
         };
@@ -85,6 +85,7 @@ impl Runner for Script {
         let mut args = command.consume_args();
         let shown = match command.name.as_str() {
             // Asks a question: dig NAME [TYPE] [tcp=yes] [edns=BYTES] [subnet=NETWORK] [class=CH]
+            // [host=NODE] [token=SECRET]
             "dig" => self.dig(&mut args)?,
             // Changes settings: set NAME=VALUE…
             "set" => self.set(&mut args)?,
@@ -152,7 +153,13 @@ impl Script {
             Some(_) => Transport::Tcp,
             None => Transport::Udp,
         };
-        Ok(shown(&self.dns.answer(&request.to_vec()?, transport)))
+        let message = request.to_vec()?;
+        let Some(host) = args.take_key("host") else {
+            return Ok(shown(&self.dns.answer(&message, transport)));
+        };
+        let credential = args.take_key("token").map(|token| Credential(token.into()));
+        let host = AskingHost { node: NodeName::parse(host)?, credential };
+        Ok(shown(&self.runtime.block_on(self.dns.clone().answer_host(&message, transport, host))))
     }
 
     fn set(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
@@ -172,7 +179,7 @@ impl Script {
                 _ => return Err(format!("unknown setting {name}").into()),
             }
         }
-        self.dns = Dns::new(self.local.clone(), settings.clone());
+        self.dns = Arc::new(Dns::new(self.local.clone(), settings.clone()));
         Ok(String::new())
     }
 
@@ -281,7 +288,7 @@ fn a_template_is_compiled_in_turn_and_once() {
     }
     let question = |name| request(name, RecordType::A).to_vec().unwrap();
     let (direct, by_alias) = (question("of-web.query.consul."), question("alias.node.consul."));
-    let dns = Arc::new(script.dns);
+    let dns = script.dns.clone();
     for message in [&direct, &by_alias, &direct] {
         assert_eq!(dns.try_answer(message, Transport::Udp), None);
     }
@@ -347,6 +354,93 @@ fn the_order_of_the_answers_spreads_clients() {
     firsts.sort();
     let counts: Vec<_> = firsts.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
     assert!(counts.len() == 4 && counts.iter().all(|count| (60..140).contains(count)), "{counts:?}");
+}
+
+impl Script {
+    fn send(&self, method: &str, path: &str, body: &str) {
+        let request = Request::builder().method(method).uri(path).body(Body::from(body.to_owned()));
+        let response = self.runtime.block_on(self.http.clone().oneshot(request.unwrap()));
+        assert!(response.unwrap().status().is_success(), "{body}");
+    }
+
+    /// Data of the records that a host gets in a datagram, in their order.
+    fn records(&self, name: &str, kind: RecordType, host: &str) -> Vec<String> {
+        let host = AskingHost { node: NodeName::parse(host).unwrap(), credential: None };
+        let message = request(name, kind).to_vec().unwrap();
+        let reply = self.runtime.block_on(self.dns.clone().answer_host(&message, Transport::Udp, host));
+        let Reply::Answer(answer) = reply else { panic!("{reply:?}") };
+        let answer = Message::from_vec(&answer).unwrap();
+        assert_eq!(answer.metadata.response_code, ResponseCode::NoError, "{name}");
+        answer.answers.iter().map(|record| record.data.to_string()).collect()
+    }
+}
+
+#[test]
+fn one_instance_among_many_is_always_found() {
+    let script = with_instances(100);
+    let always = |name, kind, expected: &[&str]| {
+        for _ in 0..20 {
+            assert_eq!(script.records(name, kind, "w0"), expected);
+        }
+    };
+    let register = |node: &str, service: &str| {
+        let body = format!(r#"{{"Node":"odd",{node},"Service":{{"Service":"web",{service}}}}}"#);
+        script.send("PUT", "/v1/catalog/register", &body);
+    };
+    let ipv4 = r#""Address":"10.2.0.1""#;
+    register(ipv4, r#""Tags":["rare"]"#);
+    always("RARE.web.service.consul.", RecordType::A, &["10.2.0.1"]);
+    always("web.service.consul.", RecordType::AAAA, &[]);
+    for (node, service) in [
+        (r#""Address":"fd00::1""#, r#""Port":1"#),
+        (r#""Address":"10.2.0.1","TaggedAddresses":{"lan_ipv6":"fd00::1"}"#, r#""Port":1"#),
+        (ipv4, r#""Address":"fd00::1""#),
+        (ipv4, r#""Address":"10.2.0.2","TaggedAddresses":{"lan_ipv6":{"Address":"fd00::1"}}"#),
+    ] {
+        register(node, service);
+        always("web.service.consul.", RecordType::AAAA, &["fd00::1"]);
+    }
+}
+
+#[test]
+fn a_prepared_query_begins_with_the_asking_host() {
+    let script = with_instances(100);
+    script.send("POST", "/v1/query", r#"{"Name":"local","Service":{"Service":"web","Near":"_agent"}}"#);
+    let mut others = std::collections::BTreeSet::new();
+    for _ in 0..20 {
+        let records = script.records("local.query.consul.", RecordType::A, "W41");
+        assert_eq!((records.len(), &*records[0]), (3, "10.1.0.42"));
+        others.extend(records);
+    }
+    assert!(others.len() > 20, "{others:?}");
+}
+
+#[test]
+fn the_addresses_of_some_targets_come_from_a_recursor() {
+    let mut script = Script::default();
+    script.settings.has_recursors = true;
+    for number in 0..=spine_dns::limits::DNS_TARGETS_MAX {
+        let body = format!(
+            r#"{{"Node":"d{number}","Address":"d{number}.example.com","Service":{{"Service":"db"}}}}"#
+        );
+        script.send("PUT", "/v1/catalog/register", &body);
+    }
+    let dns = Dns::new(script.local.clone(), script.settings.clone());
+    let message = request("db.service.consul.", RecordType::SRV).to_vec().unwrap();
+    let Reply::Resolve(unresolved) = dns.answer(&message, Transport::Tcp) else {
+        panic!("the registry has no address");
+    };
+    let resolve = |question| {
+        let mut resolved = Message::from_vec(question).unwrap();
+        let name = resolved.queries[0].name().clone();
+        resolved.add_answer(Record::from_rdata(name, 60, RData::A(A::new(192, 0, 2, 1))));
+        resolved.to_vec().unwrap()
+    };
+    let resolved: Vec<_> = unresolved.questions().map(resolve).collect();
+    let answer =
+        Message::from_vec(&unresolved.answer_all(resolved.iter().map(|bytes| Some(&bytes[..])))).unwrap();
+    let targets = spine_dns::limits::DNS_TARGETS_MAX;
+    assert_eq!((answer.answers.len(), answer.additionals.len()), (targets + 1, targets));
 }
 
 #[test]

@@ -380,13 +380,17 @@ fn id_and_code(answer: &[u8]) -> (u16, u8) {
 const SERVER_FAILURE: u8 = 2;
 const NO_SUCH_NAME: u8 = 3;
 
+fn with_http() -> Options {
+    Options { http_addr: Some(free()), ..options() }
+}
+
 async fn with_dns(recursors: &[&UdpSocket]) -> (Server, UdpSocket) {
     let addresses = recursors.iter().map(|recursor| recursor.local_addr().unwrap().to_string());
     let recursors: Vec<_> = addresses.map(|address| address.parse().unwrap()).collect();
     let server = start(Options {
         dns_addr: Some(free()),
         dns_recursors: (!recursors.is_empty()).then_some(recursors),
-        ..options()
+        ..with_http()
     })
     .await;
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -468,5 +472,187 @@ async fn questions_that_no_recursor_answers_fail() {
         began.elapsed() >= 2 * spine_dns::limits::DNS_RECURSION_TIME_MAX,
         "the others wait for both recursors"
     );
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_recursor_is_asked_after_a_failure_or_a_refusal() {
+    let mut recursors = Vec::new();
+    for code in [SERVER_FAILURE, 5, NO_SUCH_NAME] {
+        recursors.push((UdpSocket::bind("127.0.0.1:0").await.unwrap(), code));
+    }
+    let (server, client) = with_dns(&recursors.iter().map(|(socket, _)| socket).collect::<Vec<_>>()).await;
+    client.send(&question(7, "example.com")).await.unwrap();
+    for (recursor, code) in &recursors {
+        let mut message = vec![0; 512];
+        let received = tokio::time::timeout(PATIENCE, recursor.recv_from(&mut message)).await;
+        let (length, from) = received.expect("it is asked").unwrap();
+        message[2] |= 0x80;
+        message[3] |= code;
+        recursor.send_to(&message[..length], from).await.unwrap();
+    }
+    assert_eq!(id_and_code(&receive(&client).await), (7, NO_SUCH_NAME));
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dns_on_all_addresses_answers_from_the_one_that_was_asked() {
+    let all = OrOff::On(HostPort::new("0.0.0.0", 0));
+    let server = start(Options { dns_addr: Some(all), ..with_http() }).await;
+    for asked in ["127.0.0.1", "127.0.0.3"] {
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        client.connect((asked, server.locations().dns.unwrap().port())).await.unwrap();
+        client.send(&question(7, "none.service.consul")).await.unwrap();
+        assert_eq!(id_and_code(&receive(&client).await), (7, NO_SUCH_NAME));
+    }
+    server.stop().await.unwrap();
+}
+
+/// Sends a request of the host `web1`. Returns the status, the headers and the body of the response.
+async fn ask_as_host(
+    server: &Server,
+    (method, path): (http::Method, &str),
+    agent_token: &str,
+    body: Vec<u8>,
+) -> (u16, http::HeaderMap, Vec<u8>) {
+    let _ = ring::default_provider().install_default();
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    let request = client.request(method, format!("http://{}{path}", server.locations().http.unwrap()));
+    let request = request.header(spine_consul::HOST, "web1").header(spine_consul::AGENT_TOKEN, agent_token);
+    let response = request.body(body).send().await.unwrap();
+    (response.status().as_u16(), response.headers().clone(), response.bytes().await.unwrap().into())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proven_agent_gets_dns_over_http_without_a_port_for_dns() {
+    const TOKEN: &str = "7d4b0f5c-0a35-4a0b-9c52-0c1f5a5e9a11";
+    let server = start(Options {
+        dns_addr: Some(OrOff::Off),
+        dns_domain: Some(vec!["sd".into()]),
+        governance: Some("writes".into()),
+        initial_management_token: Some(TOKEN.parse().unwrap()),
+        ..with_http()
+    })
+    .await;
+    let registry = server.registry();
+    let is_bootstrapped = async || registry.hub().newest().governance().bootstrapped().is_some();
+    until_true("the first token exists", PATIENCE, is_bootstrapped).await;
+    let post = async |transport: &str, token, body| {
+        let path = format!("/v1/spine/host/dns?transport={transport}");
+        ask_as_host(&server, (http::Method::POST, &path), token, body).await
+    };
+    let good = || question(7, "none.service.sd");
+    for transport in ["udp", "tcp"] {
+        let (status, _, answer) = post(transport, TOKEN, good()).await;
+        assert_eq!((status, id_and_code(&answer)), (200, (7, NO_SUCH_NAME)));
+    }
+    assert_eq!(post("udp", "", good()).await.0, 403);
+    assert_eq!(post("quic", TOKEN, good()).await.0, 400);
+    assert_eq!(post("udp", TOKEN, vec![1]).await.0, 400);
+    // A large body needs a credential of its own to be looked at.
+    let own = format!("tcp&token={TOKEN}");
+    assert_eq!(post(&own, TOKEN, vec![0; spine_consul::limits::HOST_DNS_BYTES_MAX + 1]).await.0, 413);
+
+    let (status, headers, _) =
+        ask_as_host(&server, (http::Method::GET, "/v1/agent/self"), "", Vec::new()).await;
+    assert_eq!(
+        (status, headers[spine_consul::HOST].as_bytes()),
+        (403, &b"web1"[..]),
+        "a sidecar needs the name"
+    );
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn places_do_not_wait_long_for_the_addresses_of_their_targets() {
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (server, client) = with_dns(&[&silent]).await;
+    let body = r#"{"Node":"out","Address":"db.example.com","Service":{"Service":"db"}}"#;
+    assert_eq!(
+        ask_as_host(&server, (http::Method::PUT, "/v1/catalog/register"), "", body.into()).await.0,
+        200
+    );
+    let mut places = question(7, "db.service.consul");
+    let kind = places.len() - 3;
+    places[kind] = 33;
+    let began = Instant::now();
+    client.send(&places).await.unwrap();
+    assert_eq!(id_and_code(&receive(&client).await), (7, 0));
+    let bounds = spine_dns::limits::DNS_TARGET_TIME_MAX..spine_dns::limits::DNS_RECURSION_TIME_MAX;
+    assert!(bounds.contains(&began.elapsed()), "{:?}", began.elapsed());
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_shows_its_metadata_also_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let with = |pair: &str| Options {
+        node_meta: Some(vec![pair.into()]),
+        data_dir: Some(directory.path().into()),
+        ..with_http()
+    };
+    for rack in ["r1", "r2"] {
+        let server = start(with(&format!("rack={rack}"))).await;
+        for request in ["GET /v1/agent/self", "GET /v1/catalog/nodes"] {
+            let is_shown = async || {
+                let stream = TcpStream::connect(server.locations().http.unwrap()).await.unwrap();
+                ask(stream, request).await.contains(&format!(r#""rack":"{rack}""#))
+            };
+            until_true(request, PATIENCE, is_shown).await;
+        }
+        server.stop().await.unwrap();
+    }
+    for wrong in ["rack", "=r1", "a b=c"] {
+        let error = Config::resolve(Mode::Dev, with(wrong), None).unwrap_err();
+        assert!(error.to_string().starts_with("--node-meta"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn near_the_agent_is_near_the_asking_host() {
+    let server = start(with_http()).await;
+    let send = async |method, path: &str, body: &str| {
+        let (status, _, answer) = ask_as_host(&server, (method, path), "", body.into()).await;
+        assert_eq!(status, 200, "{path}");
+        String::from_utf8(answer).unwrap()
+    };
+    for node in ["web0", "web1", "web2"] {
+        let body = format!(r#"{{"Node":"{node}","Address":"10.0.0.1","Service":{{"Service":"logs"}}}}"#);
+        send(http::Method::PUT, "/v1/catalog/register", &body).await;
+    }
+    send(http::Method::POST, "/v1/query", r#"{"Name":"q","Service":{"Service":"logs","Near":"_agent"}}"#)
+        .await;
+    for path in ["/v1/health/service/logs?near=_agent", "/v1/query/q/execute"].repeat(10) {
+        let answer = send(http::Method::GET, path, "").await;
+        assert_eq!(answer.find("web"), answer.find("web1"), "{answer}");
+    }
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_anonymous_token_sees_the_folders_that_lead_to_its_keys() {
+    const TOKEN: &str = "7d4b0f5c-0a35-4a0b-9c52-0c1f5a5e9a11";
+    let token = Some(TOKEN.parse().unwrap());
+    let server =
+        start(Options { governance: Some("all".into()), initial_management_token: token, ..with_http() })
+            .await;
+    let registry = server.registry();
+    let is_bootstrapped = async || registry.hub().newest().governance().bootstrapped().is_some();
+    until_true("the first token exists", PATIENCE, is_bootstrapped).await;
+    for (path, body) in [
+        ("kv/team/blue/x", ""),
+        ("kv/team/red/x", ""),
+        ("kv/other/x", ""),
+        ("acl/policy", r#"{"Name":"k","Rules":"key_prefix \"team/blue/\" { policy = \"read\" }"}"#),
+        ("acl/token/00000000-0000-0000-0000-000000000002", r#"{"Policies":[{"Name":"k"}]}"#),
+    ] {
+        let path = format!("/v1/{path}?token={TOKEN}");
+        assert_eq!(ask_as_host(&server, (http::Method::PUT, &path), "", body.into()).await.0, 200, "{path}");
+    }
+    for (prefix, expected) in [("", r#"["team/"]"#), ("team/", r#"["team/blue/"]"#)] {
+        let path = format!("/v1/kv/{prefix}?keys&separator=/&token=anonymous");
+        let (_, _, names) = ask_as_host(&server, (http::Method::GET, &path), "", Vec::new()).await;
+        assert_eq!(String::from_utf8(names).unwrap().trim(), expected);
+    }
     server.stop().await.unwrap();
 }
