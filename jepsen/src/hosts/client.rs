@@ -113,11 +113,12 @@ impl Clients {
     /// Looks services up for ever. A lookup that hangs delays no other.
     pub(super) async fn look_up(self, mut rng: StdRng) {
         let mut lookups = JoinSet::new();
-        loop {
+        // The four ways to read take turns, so that each is judged even in a short time without faults.
+        for turn in (0..4).cycle() {
             sleep(Duration::from_secs(1) / LOOKUPS_PER_SECOND).await;
-            let machines = self.machines(rng.random_bool(0.4));
+            let machines = self.machines(turn % 2 == 0);
             let at = *machines.choose(&mut rng).expect("there are servers and agents");
-            let (service, dns) = (SERVICES[rng.random_range(0..SERVICES.len())], rng.random_bool(0.5));
+            let (service, dns) = (SERVICES[rng.random_range(0..SERVICES.len())], turn < 2);
             let clients = self.clone();
             lookups.spawn(async move {
                 let lookup = async {

@@ -25,8 +25,8 @@ use crate::{
     run::{self, Error, FaultsFile, OVERLOAD_FACTOR, RunRecord},
 };
 
-/// Time for which reads go on after the last bound has passed.
-const LAST_READS: Duration = Duration::from_secs(4);
+/// Time for which reads go on after the last bound has passed. It is enough for a run that isn't void.
+const LAST_READS: Duration = Duration::from_secs(7);
 
 /// Parameters of a run.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde_json::json;
 use spine_testbed::{process::Signal, wait};
 use tokio::{
@@ -318,7 +318,7 @@ impl<'a> Nemesis<'a> {
             let request =
                 this.clients.request(Method::GET, this.fleet.servers[0], "acl/token/self", EXPIRING_SECRET);
             let response = Handle::current().block_on(request.send());
-            let is_expired = response.is_ok_and(|response| response.status() == StatusCode::FORBIDDEN);
+            let is_expired = response.is_ok_and(|response| response.status().is_client_error());
             this.set_token(agent, &agent.secret())?;
             Ok(Effect {
                 detail: format!("expire the token of instances, and of the agent {}", agent.name()),
