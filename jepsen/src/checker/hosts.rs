@@ -268,7 +268,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Programs repeat a change until it is accepted. One that never is leaves its instance without a verdict.
+    /// Programs repeat a change until it is accepted. Until then its instance gets no verdict.
     fn check_changes_end(&self, history: &History, findings: &mut Findings) {
         let over = history.observations.iter().find(|record| record.observation == Observation::FaultsOver);
         let due = over.map_or(Micros::NEVER, |over| self.after(over.at, RETURNS_WITHIN));
