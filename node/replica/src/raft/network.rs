@@ -269,7 +269,7 @@ impl NetSnapshot<Types> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let SnapshotData(state) = snapshot.snapshot;
+        let state = *snapshot.snapshot.0;
         let offers = self.network.offers.clone();
         let sending = snapshot::send(self.clone(), vote, snapshot.meta, state, offers);
         // A `JoinSet`, because it aborts its tasks when it is dropped.

@@ -178,9 +178,10 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<ExistingSnapshot> {
         let checkpointed = self.checkpointed.borrow().clone();
         match checkpointed {
-            Some(meta) => {
-                Some(ExistingSnapshot { meta, data: SnapshotData(self.applied.borrow().state.clone()) })
-            }
+            Some(meta) => Some(ExistingSnapshot {
+                meta,
+                data: SnapshotData(self.applied.borrow().state.clone().into()),
+            }),
             None if force => Some(self.get_snapshot_builder().await),
             None => None,
         }
@@ -188,7 +189,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> ExistingSnapshot {
         let applied = self.applied.borrow();
-        ExistingSnapshot { meta: applied.meta(), data: SnapshotData(applied.state.clone()) }
+        ExistingSnapshot { meta: applied.meta(), data: SnapshotData(applied.state.clone().into()) }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
@@ -196,7 +197,7 @@ impl RaftStateMachine<Types> for StateMachine {
         self.run_on_applier(ApplierTask::ReplaceState(Box::new(Applied {
             position: meta.last_log_id,
             membership: Arc::new(meta.last_membership.clone()),
-            state: snapshot.0,
+            state: *snapshot.0,
         })))
         .await
     }
@@ -208,7 +209,7 @@ impl RaftStateMachine<Types> for StateMachine {
         }
         let purged = self.log.state().purged.map(|purged| purged.index);
         let applied = self.offers.offer(&newest, purged);
-        Ok(Some(openraft::Snapshot { meta: applied.meta(), snapshot: SnapshotData(applied.state) }))
+        Ok(Some(openraft::Snapshot { meta: applied.meta(), snapshot: SnapshotData(applied.state.into()) }))
     }
 }
 

@@ -43,7 +43,7 @@ impl RaftHome {
                 let body = move || {
                     let _ = runtime.block_on(left);
                 };
-                // openraft's messages can hold a state, and a debug build copies them in many frames.
+                // In a debug build, openraft's frames alone come close to the default of 2 MiB.
                 let thread =
                     thread::Builder::new().name(format!("raft-{name}")).stack_size(8 << 20).spawn(body)?;
                 Ok(RaftRuntime { home: self, handle, own: Some((leave, thread)) })

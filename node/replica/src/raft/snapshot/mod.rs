@@ -47,7 +47,7 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Content of a snapshot.
 #[derive(Clone)]
-pub(super) struct SnapshotData(pub State);
+pub(super) struct SnapshotData(pub Box<State>);
 
 impl fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

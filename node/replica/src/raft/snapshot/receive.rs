@@ -114,7 +114,7 @@ impl SnapshotReceiver {
         let Announced { vote, meta, .. } = announced;
         self.write(&meta, &state, answers).await?;
         tracing::info!(index = %state.index(), bytes, "a snapshot has come and is durable");
-        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData(state) };
+        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData(state.into()) };
         let install = Box::pin(server.raft().install_full_snapshot(vote, snapshot));
         let installed = server.scoped(install).await;
         let response = installed.map_err(ended)?;
