@@ -1,5 +1,5 @@
-//! DNS for the host's programs. Questions go to the servers through the pool, and the last response to each is
-//! kept for the time when none answers.
+//! DNS for the host's programs. Questions go to the servers through the pool, and the last response to each
+//! is kept for the time when none answers.
 
 mod forward;
 mod message;
@@ -10,9 +10,8 @@ use http::Method;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spine_replica::world::net::{Listener, Net, Stream};
-use spine_server::config::HostPort;
+use spine_server::{config::HostPort, server::datagram::DatagramSocket};
 use tokio::{
-    net::UdpSocket,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::timeout,
@@ -24,7 +23,7 @@ use self::{
 };
 use super::{
     host::{Host, Waiting},
-    listen::bind,
+    listen::{accept, bind},
     memory::Memory,
     options::{DNS_PORT, DnsSettings},
     servers::{Lane, ServerRequest},
@@ -49,7 +48,8 @@ pub(super) type QuestionKey = (Transport, Box<[u8]>);
 pub(super) struct DnsRelay {
     host: Arc<Host>,
     memory: Arc<Memory>,
-    /// DNS ports of the servers. They are asked if the options name them, or if the servers are of release 0.4.0.
+    /// DNS ports of the servers. They are asked if the options name them, or if the servers are of release
+    /// 0.4.0.
     ports: Forwarders,
     prefers_ports: bool,
     recursors: Option<Forwarders>,
@@ -61,16 +61,15 @@ pub(super) struct DnsRelay {
 
 /// Bound ports of a relay.
 pub(super) struct DnsPorts {
-    udp: Arc<UdpSocket>,
+    udp: Arc<DatagramSocket>,
     tcp: Arc<dyn Listener>,
 }
 
 impl DnsPorts {
     /// Binds an address for UDP and TCP.
-    #[expect(clippy::disallowed_methods, reason = "World's network has no datagrams")]
     pub(super) async fn bind(net: &dyn Net, at: &HostPort) -> io::Result<Self> {
         let tcp = bind(net, at).await?;
-        let udp = Arc::new(UdpSocket::bind(tcp.address()?).await?);
+        let udp = Arc::new(DatagramSocket::bind(tcp.address()?)?);
         Ok(Self { udp, tcp })
     }
 
@@ -100,6 +99,7 @@ impl DnsRelay {
     /// Answers questions until it is dropped.
     pub(super) async fn serve(self: Arc<Self>, ports: DnsPorts) {
         let mut tasks = JoinSet::new();
+        let mut connections = JoinSet::new();
         let mut buffer = vec![0; MESSAGE_BYTES_MAX];
         loop {
             tokio::select! {
@@ -114,16 +114,15 @@ impl DnsRelay {
                         if let Some(response) = relay.answer(Transport::Udp, &question).await
                             && let Err(error) = udp.send_to(&response, client).await
                         {
-                            tracing::debug!(%error, %client, "can't send a DNS response");
+                            tracing::debug!(%error, client = %client.address, "can't send a DNS response");
                         }
                         drop(permit);
                     });
                 }
-                accepted = ports.tcp.accept() => {
-                    let Ok((stream, _)) = accepted else { continue };
+                (stream, _) = accept(&*ports.tcp, &mut connections, AGENT_DNS_QUESTIONS_MAX) => {
                     let Some(permit) = self.admit() else { continue };
                     let relay = self.clone();
-                    tasks.spawn(async move {
+                    connections.spawn(async move {
                         // The client has left, or sent no DNS message.
                         let _ = relay.converse(stream).await;
                         drop(permit);
@@ -196,15 +195,15 @@ impl DnsRelay {
         let request = ServerRequest::own(Method::POST, target, question.to_vec());
         let token = self.host.tokens.get(TokenKind::Default);
         let request = ServerRequest { lane: Lane::Programs, ..request };
-        let answer = self.host.call_as(token.as_ref(), request).await.ok()?;
-        if answer.status.is_success() {
-            return Some(answer.body.into());
-        }
-        if answer.is_passing_failure() {
-            return None;
-        }
-        if !answer.is_unknown_route() {
-            self.refusal.lock().because("the servers refuse this agent's DNS questions", answer.text());
+        match self.host.call_as(token.as_ref(), request).await {
+            Ok(answer) if answer.status.is_success() => return Some(answer.body.into()),
+            Ok(answer) if answer.is_unknown_route() => {}
+            Ok(answer) if !answer.is_transient_failure() => {
+                self.refusal.lock().because("the servers refuse this agent's DNS questions", answer.text());
+            }
+            // Only servers of release 0.4.0 name no members, and their DNS doesn't depend on HTTP.
+            Ok(_) | Err(_) if self.host.servers.members.borrow().is_empty() => {}
+            Ok(_) | Err(_) => return None,
         }
         self.ports.ask(transport, question).await
     }

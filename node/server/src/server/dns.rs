@@ -20,7 +20,6 @@ use spine_dns::{Allowance, AskingHost, Dns, Reply, Transport, Unresolved, limits
 use spine_registry::{Registry, registry::Credential};
 use spine_replica::{World, world::net::Listener};
 use tokio::{
-    net::UdpSocket,
     sync::watch,
     time::{Instant, timeout},
 };
@@ -40,15 +39,11 @@ pub(super) struct DnsListener {
 
 impl DnsListener {
     /// Binds the address for both protocols.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "World's network has no datagrams, and a simulated server no DNS"
-    )]
     pub(super) async fn bind(world: &World, address: SocketAddr) -> io::Result<Self> {
         for attempt in 1.. {
             let tcp = world.net.listen(address).await?;
-            match UdpSocket::bind(tcp.address()?).await {
-                Ok(udp) => return Ok(Self { udp: DatagramSocket::new(udp)?, tcp }),
+            match DatagramSocket::bind(tcp.address()?) {
+                Ok(udp) => return Ok(Self { udp, tcp }),
                 // The system chose a port for connections alone.
                 Err(_) if address.port() == 0 && attempt < PORT_ATTEMPTS => {}
                 Err(error) => return Err(error),
