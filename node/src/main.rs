@@ -185,6 +185,7 @@ fn run_agent(options: spine_agent::Options) -> Exit {
         }
         tracing::info!("stopping");
         systemd::stopping();
+        agent.stop().await;
         Exit::Ok
     })
 }
@@ -197,6 +198,9 @@ fn print_agent(agent: &Agent) {
     }
     if let Some(dns) = agent.dns {
         println!("  DNS              {dns}");
+    }
+    if let Some(grpc) = agent.grpc {
+        println!("  gRPC and xDS     {grpc}");
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     host::Host,
     offers::{Origin, Row},
-    reports::Finding,
+    reports::CheckResult,
     script,
 };
 use crate::limits::AGENT_PROBE_RUNS_MAX;
@@ -67,7 +67,7 @@ impl HostChecks {
                 ended.insert(id);
             }
             let (stored, known) = (host.store.get(), host.known_catalog());
-            host.findings.retain(|id| !ended.contains(id) && stored.offers.check(id, &known).is_some());
+            host.results.retain(|id| !ended.contains(id) && stored.offers.check(id, &known).is_some());
             for (id, job) in jobs {
                 running.entry(id).or_insert_with(|| {
                     // Checks that were registered together don't run together.
@@ -97,7 +97,7 @@ fn jobs(host: &Host) -> BTreeMap<CheckId, Job> {
         let service = offer.content.definition.service.clone().map(Row::Service);
         let is_refused =
             service.into_iter().chain([Row::Check(id.clone())]).any(|row| refused.contains(&row));
-        if is_refused && offer.source.accepted_on.is_none() {
+        if is_refused && !offer.source.is_authorized() {
             continue;
         }
         let script = scripts.get(id).filter(|_| offer.source.origin == Origin::File).cloned();
@@ -143,20 +143,26 @@ impl Job {
         let mut last = None;
         sleep(delay).await;
         loop {
-            let (began, result) = runner.run(&self).await;
+            let (began, run) = runner.run(&self).await;
             let (before, output) = last.unwrap_or_else(|| {
                 let row = host.known_catalog().checks.get(id).unwrap_or(&self.row).clone();
                 (row.status, row.output.clone())
             });
-            let status = counter.record(thresholds, result.status, before);
+            let status = counter.record(thresholds, run.status, before);
             // A result below its threshold doesn't change the output.
-            let output = if status == result.status || status != before { result.output } else { output };
+            let output = if status == run.status || status != before { run.output } else { output };
             last = Some((status, output.clone()));
-            let finding = Finding::new(status, output);
+            if status != Status::Critical
+                && self.row.definition.deregister_after.is_some()
+                && !host.servers.may_have_leader()
+            {
+                host.store.change(|stored| stored.offers.mark_alive(id));
+            }
+            let result = CheckResult::new(status, output, Instant::now());
             match kind {
                 // Each run of a script is a heartbeat.
-                CheckKind::Ttl(_) => host.findings.set(id.clone(), finding, false),
-                probe => host.findings.set(id.clone(), finding.of_probe(probe.clone()), true),
+                CheckKind::Ttl(_) => host.results.set(id.clone(), result, false),
+                probe => host.results.set(id.clone(), result.of_probe(probe.clone()), true),
             }
             sleep_until(began + self.interval()).await;
         }

@@ -1,8 +1,6 @@
 //! Calls that concern the agent itself. They aren't passed on: `agent/leave` would make a server leave its
 //! cluster.
 
-use std::sync::Arc;
-
 use axum::body::Body;
 use http::{Method, Response, StatusCode, request::Parts};
 use serde_json::json;
@@ -75,18 +73,13 @@ pub(super) enum Reloaded {
 }
 
 impl Host {
-    /// Answers a call of a client with this token. It ends also if the client leaves.
+    /// Answers a call of a client with this token.
     pub(super) async fn control(
-        self: Arc<Self>,
+        &self,
         call: LocalCall,
-        token: Option<Token>,
-        body: bytes::Bytes,
+        token: Option<&Token>,
+        body: &[u8],
     ) -> Response<Body> {
-        let answered = tokio::spawn(async move { self.control_now(call, token.as_ref(), &body).await }).await;
-        answered.unwrap_or_else(|_| response(Err(NoAnswer::Unknown("the agent is stopping".to_owned()))))
-    }
-
-    async fn control_now(&self, call: LocalCall, token: Option<&Token>, body: &[u8]) -> Response<Body> {
         if matches!(call, LocalCall::Reload | LocalCall::SetToken(Some(_)))
             && let Some(refusal) = self.refusal_of_control(token).await
         {
@@ -145,21 +138,25 @@ impl Host {
                 self.store.change(|stored| stored.rights.grant(&hash, &[Right::Agent]));
                 None
             }
-            Ok(answer) if !answer.is_passing_failure() => {
+            Ok(answer) if !answer.is_transient_failure() => {
                 self.store.change(|stored| stored.rights.refuse(&hash, &[Right::Agent]));
                 Some(response(Ok(answer)))
             }
             Ok(_) | Err(_) if was_allowed => None,
             Ok(answer) => Some(response(Ok(answer))),
-            Err(NoAnswer::Unknown(reason) | NoAnswer::Unreachable(reason)) => {
-                Some(response(Err(NoAnswer::Unreachable(reason))))
-            }
+            Err(error) => Some(response(Err(NoAnswer::Unreachable(error.into_reason())))),
         }
     }
 
     /// Removes the host's node with everything on it. After that the agent registers nothing.
     pub(super) async fn remove_node(&self, token: Option<&Token>) -> Result<Answer, NoAnswer> {
-        let _turn = self.turn.write().await;
+        // This read needs the same right. A stranger must not get the locks, for which everything else waits.
+        let allowed =
+            self.call_as(token, ServerRequest::own(Method::GET, "/v1/spine/host/checks", "")).await?;
+        if !allowed.status.is_success() {
+            return Ok(allowed);
+        }
+        let _lock = self.sync_lock.write().await;
         let _leaving = self.leaving.lock().await;
         if let Presence::Refused { status, reason } = &*self.presence.borrow()
             && *status != StatusCode::FORBIDDEN
@@ -180,19 +177,19 @@ impl Host {
         &self,
         definitions: Definitions,
     ) -> Result<Reloaded, DefinitionError> {
-        let turn = self.turn.write().await;
+        let lock = self.sync_lock.write().await;
         let before = self.store.get();
         self.store.change(|stored| stored.offers.apply_files(&file_offers(&definitions)));
         self.pauses.lock().end_all();
         let round = if self.servers.may_have_leader() {
-            sync::round(self, &turn, Removals::UnlessFileRefused).await.ok()
+            sync::round(self, &lock, Removals::UnlessFileRefused).await.ok()
         } else {
             None
         };
         if let Some(Some((row, reason))) = round {
             self.store.change(|stored| stored.offers.roll_back(&before.offers));
             // What this round can't send, the next one does.
-            let _ = sync::round(self, &turn, Removals::Always).await;
+            let _ = sync::round(self, &lock, Removals::Always).await;
             let problem = format!("the cluster refuses the {row}: {reason}");
             return Err(DefinitionError::Invalid { path: file_of(&definitions, &row), problem });
         }

@@ -1,7 +1,7 @@
 //! Passes the native API and xDS through to a server, so that the host's programs need no address.
 //!
-//! The agent reads nothing of a connection. If its server falls silent, the connection is closed, and the client
-//! opens a new one, which leads to another server.
+//! The agent reads nothing of a connection. If its server falls silent, the connection is closed, and the
+//! client opens a new one, which leads to another server.
 
 use std::{net::IpAddr, sync::Arc};
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderValue, Method, Uri};
 use parking_lot::Mutex;
 use spine_consul::{AGENT_TOKEN, HOST, offer::Put};
 use spine_core::{NodeDefinition, NodeName};
@@ -13,11 +13,11 @@ use tokio::sync::{Notify, RwLock, watch};
 use super::{
     catalog::Catalog,
     lease::Presence,
-    reports::Findings,
+    reports::CheckResults,
     servers::{Answer, Lane, NoAnswer, ServerRequest, Servers, X_CONSUL_TOKEN},
     store::Store,
     sync::Pauses,
-    tokens::{Token, Tokens},
+    tokens::{Token, TokenHash, Tokens},
 };
 
 /// Time for the response to a call: the server's deadline plus 1 s for the network.
@@ -47,11 +47,11 @@ pub(super) struct Host {
     pub(super) files: DefinitionFiles,
     /// Definition files as they were last accepted.
     pub(super) definitions: watch::Sender<Arc<Definitions>>,
-    pub(super) findings: Findings,
+    pub(super) results: CheckResults,
     pub(super) pauses: Mutex<Pauses>,
     /// Programs hold it for reading while their changes are under way. A comparison with the catalog holds it
     /// for writing, so the catalog that it reads has every change that the store has.
-    pub(super) turn: RwLock<()>,
+    pub(super) sync_lock: RwLock<()>,
 }
 
 impl Host {
@@ -77,7 +77,19 @@ impl Host {
         if let Some(token) = token.and_then(Token::header) {
             request.headers.insert(X_CONSUL_TOKEN, token);
         }
-        self.servers.send(&request).await
+        self.send(&request).await
+    }
+
+    /// Sends any request. A token that has ended loses what it was allowed without a server.
+    pub(super) async fn send(&self, request: &ServerRequest) -> Result<Answer, NoAnswer> {
+        let outcome = self.servers.send(request).await;
+        if outcome.as_ref().is_ok_and(Answer::says_credential_ended) {
+            let token = TokenHash::of(Token::of(&Uri::default(), &request.headers).as_ref());
+            if self.store.get().rights.knows(&token) {
+                self.store.change(|stored| stored.rights.end(&token));
+            }
+        }
+        outcome
     }
 
     pub(super) fn name_header(&self) -> HeaderValue {

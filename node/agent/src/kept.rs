@@ -12,9 +12,6 @@ use super::{cache::Cache, read::Question, servers::Answer};
 /// Bytes that an entry takes beside its texts.
 const ENTRY_BYTES: usize = 512;
 
-/// Beginning of the refusal of a credential that is deleted, revoked or expired.
-const UNKNOWN_CREDENTIAL: &[u8] = b"ACL not found";
-
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
@@ -74,7 +71,7 @@ impl KeptAnswers {
     pub(super) fn forget_refused(&mut self, question: &Question, refusal: &Answer) -> bool {
         let before = self.0.keys().len();
         self.0.remove(question);
-        if refusal.body.starts_with(UNKNOWN_CREDENTIAL) {
+        if refusal.says_credential_ended() {
             let ended = self.0.keys().filter(|kept| kept.credential == question.credential);
             for kept in ended.cloned().collect::<Vec<_>>() {
                 self.0.remove(&kept);
@@ -217,7 +214,7 @@ mod tests {
         for (refusal, expected) in
             [("Permission denied", [false, true, true, true]), ("ACL not found", [false, false, false, true])]
         {
-            kept.forget_refused(&asked[0], &answer(refusal));
+            kept.forget_refused(&asked[0], &Answer { status: StatusCode::FORBIDDEN, ..answer(refusal) });
             let there = asked.each_ref().map(|question| kept.find(question, now).is_some());
             assert_eq!(there, expected, "{refusal}");
         }

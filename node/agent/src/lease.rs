@@ -5,7 +5,7 @@ use std::{fs, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use http::{Method, StatusCode};
 use serde_json::json;
 use spine_replica::world::rng::Rng;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     disk,
@@ -56,7 +56,7 @@ impl Presence {
 }
 
 /// Registers the host and renews its lease, until it is dropped or the host leaves.
-pub(super) async fn keep(host: Arc<Host>, duration: Duration) {
+pub(super) async fn run(host: Arc<Host>, duration: Duration) {
     let mut lease = Lease { host: &host, duration, is_described: false };
     let mut tokens = host.tokens.subscribe();
     let mut waiting = Waiting::default();
@@ -96,7 +96,8 @@ pub(super) async fn keep(host: Arc<Host>, duration: Duration) {
             () = host.node_is_lost.notified() => {
                 lease.is_described = false;
                 lease.report(Presence::Unknown);
-                sleep(Duration::from_millis(100)).await;
+                // Below feature level 8, a clone and its original take the node from each other.
+                sleep_until(began + RETRY_DELAY).await;
             }
         }
     }
@@ -119,11 +120,14 @@ impl Lease<'_> {
             let answer = self.put("/v1/spine/host", body).await;
             // Below feature level 8, a full quota refuses even the registration that the catalog has.
             if !answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::TOO_MANY_REQUESTS) {
-                let outcome = renewal_outcome(&answer);
+                let outcome = match (renewal_outcome(&answer), answer) {
+                    (Renewal::Missing, Ok(answer)) => Renewal::Refused(answer.status, answer.text()),
+                    (outcome, _) => outcome,
+                };
                 self.is_described = outcome == Renewal::Done;
                 if self.is_described {
-                    // A server of release 0.4.0 doesn't say which of them it has.
-                    self.host.store.change(|stored| stored.offers.doubt_files());
+                    // A server of release 0.4.0 doesn't say which services of the host it has.
+                    self.host.store.change(|stored| stored.offers.mark_files_pending());
                 }
                 return outcome;
             }
@@ -187,7 +191,7 @@ fn renewal_outcome(answer: &Result<Answer, NoAnswer>) -> Renewal {
     match answer {
         Ok(answer) if answer.status.is_success() => Renewal::Done,
         Ok(answer) if answer.status == StatusCode::NOT_FOUND => Renewal::Missing,
-        Ok(answer) if answer.is_passing_failure() => Renewal::Failed(answer.text()),
+        Ok(answer) if answer.is_transient_failure() => Renewal::Failed(answer.text()),
         Ok(answer) => Renewal::Refused(answer.status, answer.text()),
         Err(error) => Renewal::Failed(error.to_string()),
     }

@@ -9,10 +9,10 @@
 //!  programs ──► dns ─────────┘          └──► checks ──► reports
 //! ```
 //!
-//! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which `sync`
-//! keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool through which
-//! everything reaches the cluster. While no server answers, `programs` keeps changes for later, `offline` answers
-//! reads about the host, and `memory` has the last responses to other reads.
+//! The agent owns what its host offers: `offers`, kept on disk by `store`. The catalog is a copy, which
+//! `sync` keeps equal to them. `lease` registers the node and renews its lease. `servers` is the one pool
+//! through which everything reaches the cluster. While no server answers, `programs` keeps changes for later,
+//! `offline` answers reads about the host, and `memory` has the last responses to other reads.
 //!
 //! `offers`, `read` and `kept` decide and change nothing outside. Everything runs on one thread, except for
 //! writes to the disk.
@@ -165,17 +165,20 @@ impl Agent {
 
         let mut tasks = JoinSet::new();
         tasks.spawn(host.servers.clone().watch());
-        tasks.spawn(lease::keep(host.clone(), settings.lease));
+        tasks.spawn(lease::run(host.clone(), settings.lease));
         let is_registered = first_answer(&host, is_first_start).await?;
         if is_registered {
-            // A program that starts with the agent finds the services of the files. `sync` repeats what fails.
-            let _ =
-                timeout(FIRST_ANSWER_TIME, sync::round(&host, &host.turn.write().await, Removals::Always))
-                    .await;
+            // A program that starts with the agent finds the services of the files. `sync` repeats what
+            // fails.
+            let _ = timeout(
+                FIRST_ANSWER_TIME,
+                sync::round(&host, &host.sync_lock.write().await, Removals::Always),
+            )
+            .await;
         }
         tasks.spawn(sync::follow(host.clone()));
-        tasks.spawn(sync::keep(host.clone()));
-        tasks.spawn(reports::keep(host.clone()));
+        tasks.spawn(sync::run(host.clone()));
+        tasks.spawn(reports::run(host.clone()));
         tasks.spawn(memory.clone().keep_saved(host.servers.clone()));
         // Through the port for gRPC, a probe would reach a server with the agent's certificate.
         let grpc_port = if settings.grpc.is_none() {
@@ -215,8 +218,8 @@ impl Agent {
         })
     }
 
-    /// Reads the definition files again, and begins to apply them. If one is wrong, or the cluster refuses one,
-    /// everything stays as it is. A refusal is logged.
+    /// Reads the definition files again, and begins to apply them. If one is wrong, or the cluster refuses
+    /// one, everything stays as it is. A refusal is logged.
     ///
     /// # Errors
     /// The first error in a file.
@@ -239,7 +242,8 @@ impl Agent {
         let _ = self.host.has_left.subscribe().wait_for(|has_left| *has_left).await;
     }
 
-    /// Ends the agent in order. With `--leave-on-stop` it removes its node, and keeps its store for the next start.
+    /// Ends the agent in order. With `--leave-on-stop` it removes its node, and keeps its store for the next
+    /// start.
     pub async fn stop(self) {
         if self.leaves_on_stop && *self.host.presence.borrow() != Presence::Left {
             let token = self.host.tokens.of_agent().ok().flatten();
@@ -275,7 +279,8 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         Ok(()) => {}
     }
     let id = lease::node_id(directory, &*world.rng).map_err(unusable)?;
-    let servers = Servers::new(dialer, settings.name.clone(), settings.servers.clone(), directory);
+    let own_port = settings.http.as_ref().map(|at| at.port);
+    let servers = Servers::new(dialer, settings.name.clone(), settings.servers.clone(), own_port, directory);
     let node = NodeDefinition {
         id: id.into(),
         address: own_address(settings, &servers.addresses(), world).await?.into(),
@@ -301,9 +306,9 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
         has_left: watch::Sender::default(),
         files: settings.files.clone(),
         definitions: watch::Sender::new(definitions.into()),
-        findings: reports::Findings::default(),
+        results: reports::CheckResults::default(),
         pauses: parking_lot::Mutex::default(),
-        turn: tokio::sync::RwLock::default(),
+        sync_lock: tokio::sync::RwLock::default(),
     })
 }
 
@@ -313,8 +318,8 @@ fn bound<T>(option: &'static str, at: &HostPort, bound: io::Result<T>) -> Result
 
 /// Waits until a server has registered the host. Returns false if none does in time.
 ///
-/// A refusal ends only a first start, at which somebody reads the error. Later the host's programs depend on the
-/// agent, and an agent without a token waits for one.
+/// A refusal ends only a first start, at which somebody reads the error. Later the host's programs depend on
+/// the agent, and an agent without a token waits for one.
 async fn first_answer(host: &Host, is_first_start: bool) -> Result<bool, AgentError> {
     let mut presence = host.presence.subscribe();
     let all_lost = async {

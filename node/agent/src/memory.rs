@@ -1,5 +1,5 @@
-//! Last responses of the servers, over HTTP and DNS. Those for discovery are on disk too, so that an agent that
-//! starts while all servers are away still resolves names.
+//! Last responses of the servers, over HTTP and DNS. Those for discovery are on disk too, so that an agent
+//! that starts while all servers are away still resolves names.
 
 use std::{
     path::{Path, PathBuf},

@@ -21,7 +21,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
-use spine_core::{CheckId, Index, InstanceId};
+use spine_core::{CheckId, Index, InstanceId, mesh::SIDECAR_SUFFIX};
 
 pub(super) use self::{
     plan::{Reason, Step},
@@ -54,8 +54,32 @@ pub(super) struct Source {
     pub(super) origin: Origin,
     /// Token that registered it.
     pub(super) token: Option<Token>,
-    /// Creation index of the node on which a server accepted it, or 0 if that isn't known. `None` while it is pending.
+    /// Creation index of the node on which a server accepted it, or 0 if that isn't known. `None` while it is
+    /// pending.
     pub(super) accepted_on: Option<Index>,
+    /// True if it is pending again, and a server has accepted the same content with the same token before.
+    was_accepted: bool,
+}
+
+impl Source {
+    pub(super) fn new(origin: Origin, token: Option<Token>, accepted_on: Option<Index>) -> Self {
+        Self { origin, token, accepted_on, was_accepted: false }
+    }
+
+    /// True if a server has found that its token may register it.
+    pub(super) fn is_authorized(&self) -> bool {
+        self.accepted_on.is_some() || self.was_accepted
+    }
+
+    fn accept(&mut self, node_created: Index) {
+        self.accepted_on = Some(node_created);
+        self.was_accepted = false;
+    }
+
+    fn make_pending(&mut self) {
+        self.was_accepted = self.is_authorized();
+        self.accepted_on = None;
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,10 +147,10 @@ impl Offers {
         }
     }
 
-    /// Makes the offers from files equal to these, and pending, so that no tombstone counts. Maintenances and checks that programs added stay.
+    /// Makes the offers from files equal to these, and pending, so that no tombstone counts. Maintenances and
+    /// checks that programs added stay.
     pub(super) fn apply_files(&mut self, files: &FileOffers) {
-        let source =
-            |token: &Option<Token>| Source { origin: Origin::File, token: token.clone(), accepted_on: None };
+        let source = |token: &Option<Token>| Source::new(Origin::File, token.clone(), None);
         let mut undefined: BTreeMap<_, _> = self
             .sources()
             .filter(|(_, source)| source.origin == Origin::File && files.is_complete)
@@ -152,25 +176,38 @@ impl Offers {
         }
     }
 
-    /// Makes the offers from files pending again, because their node was lost.
-    pub(super) fn doubt_files(&mut self) {
+    /// Makes the offers from files pending again, because the catalog may have lost them.
+    pub(super) fn mark_files_pending(&mut self) {
         let services = self.services.values_mut().map(|offer| &mut offer.source);
-        for source in services.chain(self.checks.values_mut().map(|offer| &mut offer.source)) {
-            source.accepted_on.take_if(|_| source.origin == Origin::File);
+        let sources = services.chain(self.checks.values_mut().map(|offer| &mut offer.source));
+        sources.filter(|source| source.origin == Origin::File).for_each(Source::make_pending);
+    }
+
+    /// Records that a check has passed while no server could learn that. The servers may remove its service
+    /// meanwhile for being critical too long, and that tombstone must not count.
+    pub(super) fn mark_alive(&mut self, check: &CheckId) {
+        let definition = self.checks.get(check).map(|offer| &offer.content.definition);
+        let service =
+            definition.filter(|it| it.deregister_after.is_some()).and_then(|it| it.service.as_ref());
+        if let Some(offer) = service.and_then(|id| self.services.get_mut(id)) {
+            offer.source.make_pending();
         }
     }
 
-    /// Returns to earlier offers. Rows that were added since then are retired.
+    /// Returns to the offers before a reload. Rows that its files have added are retired.
     pub(super) fn roll_back(&mut self, before: &Self) {
-        let sidecars = |offers: &Self| -> Vec<_> {
-            offers.services.keys().filter_map(|id| offers.sidecar_of(id)).map(Row::Service).collect()
+        let of_files = |offers: &Self| -> Vec<_> {
+            let rows =
+                offers.sources().filter(|(_, source)| source.origin == Origin::File).map(|(row, _)| row);
+            let sidecar = |row: &Row| if let Row::Service(id) = row { offers.sidecar_of(id) } else { None };
+            rows.flat_map(|row| [sidecar(&row).map(Row::Service), Some(row)]).flatten().collect()
         };
-        let known: Vec<_> = before.sources().map(|(row, _)| row).chain(sidecars(before)).collect();
-        let rows = self.sources().map(|(row, _)| row).chain(sidecars(self));
-        let added: Vec<_> = rows.filter(|row| !known.contains(row)).collect();
+        let known: Vec<_> = before.sources().map(|(row, _)| row).chain(of_files(before)).collect();
+        let added: Vec<_> = of_files(self).into_iter().filter(|row| !known.contains(row)).collect();
         *self = before.clone();
+        self.mark_files_pending();
         for row in added {
-            self.mark_retired(row, &Source { origin: Origin::File, token: None, accepted_on: None });
+            self.mark_retired(row, &Source::new(Origin::File, None, None));
         }
     }
 
@@ -185,15 +222,23 @@ impl Offers {
             self.mark_retired(gone, &source);
         }
         let own = Row::Service(id.clone());
-        self.retired.retain(|retired| retired.row != own && Some(&retired.row) != sidecar.as_ref());
-        self.services.insert(id, Offer { content: service.into(), source });
+        // A sidecar that went with this service may now register itself at a server.
+        let usual_sidecar = InstanceId::parse(&format!("{id}{SIDECAR_SUFFIX}")).ok().map(Row::Service);
+        self.retired.retain(|Retired { row, pending }| {
+            *row != own
+                && Some(row) != sidecar.as_ref()
+                && (pending.is_some() || Some(row) != usual_sidecar.as_ref())
+        });
+        let offer = Offer::replacing(self.services.get(&id), service, source);
+        self.services.insert(id, offer);
     }
 
     fn put_check(&mut self, check: CheckOffer, source: Source) {
         let id = check.definition.id.clone();
         let own = Row::Check(id.clone());
         self.retired.retain(|retired| retired.row != own);
-        self.checks.insert(id, Offer { content: check.into(), source });
+        let offer = Offer::replacing(self.checks.get(&id), check, source);
+        self.checks.insert(id, offer);
     }
 
     /// Ends the offer of a row, and of everything that depends on it.
@@ -265,6 +310,18 @@ impl Offers {
     /// True if the row was offered once, and isn't now.
     pub(super) fn is_retired(&self, row: &Row) -> bool {
         self.retired.iter().any(|retired| retired.row == *row)
+    }
+}
+
+impl<T: PartialEq> Offer<T> {
+    fn replacing(before: Option<&Self>, content: T, mut source: Source) -> Self {
+        source.was_accepted = source.accepted_on.is_none()
+            && before.is_some_and(|before| {
+                before.source.is_authorized()
+                    && before.source.token == source.token
+                    && *before.content == content
+            });
+        Self { content: content.into(), source }
     }
 }
 

@@ -23,8 +23,8 @@ pub(super) fn is_about_host(request: &Parts) -> bool {
 }
 
 impl Host {
-    /// Answers such a read. In the mode `all`, the client sees what it was allowed to write. `None` if the agent
-    /// knows no right of the client.
+    /// Answers such a read. In the mode `all`, the client sees what it was allowed to write. `None` if the
+    /// agent knows no right of the client.
     pub(super) async fn answer_offline(&self, request: &Parts) -> Option<Response<Body>> {
         let stored = self.store.get();
         let (offers, rights) = (&stored.offers, &stored.rights);
@@ -85,10 +85,10 @@ impl Host {
     /// Row with the status that the host knows now.
     fn present_form(&self, row: &Check, shows_secrets: bool) -> Check {
         let mut row = row.clone();
-        match self.findings.get(&row.definition.id) {
-            Some(finding) if finding.holds_for(&row.definition.kind, Instant::now()) => {
-                row.status = finding.status;
-                row.output = finding.output;
+        match self.results.get(&row.definition.id) {
+            Some(result) if result.holds_for(&row.definition.kind, Instant::now()) => {
+                row.status = result.status;
+                row.output = result.output;
             }
             _ if matches!(row.definition.kind, CheckKind::Ttl(_)) => {
                 row.status = Status::Critical;

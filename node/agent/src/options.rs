@@ -26,8 +26,8 @@ const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 /// Options of the agent on a host.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// HTTP addresses of the servers. The port is 8500 unless one is given, and `https://` stands for TLS. The
-    /// agent learns the other servers from these [default: retry_join of the files in --config-dir]
+    /// HTTP addresses of the servers. The port is 8500 unless one is given, and `https://` stands for TLS.
+    /// The agent learns the other servers from these [default: `retry_join` of the files in --config-dir]
     #[arg(long, env = "SPINE_AGENT_JOIN", value_name = "HOST[:PORT],…", value_delimiter = ',')]
     join: Vec<ServerAddress>,
     /// Name of this host's node in the catalog [default: the machine's host name]
@@ -53,7 +53,8 @@ pub struct Options {
     /// Domains of the cluster, which never go to --recursors [default: consul]
     #[arg(long, env = "SPINE_AGENT_DNS_DOMAIN", value_name = "DOMAIN,…", value_delimiter = ',')]
     dns_domain: Vec<String>,
-    /// DNS ports of the servers, which are then asked directly [default: questions use the connections of HTTP]
+    /// DNS ports of the servers, which are then asked directly [default: questions use the connections of
+    /// HTTP]
     #[arg(long, env = "SPINE_AGENT_DNS_SERVERS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     dns_servers: Option<Vec<HostPort>>,
     /// Directory with definitions of this host's services and checks, as Consul's agents read them: files in
@@ -90,8 +91,8 @@ pub struct Options {
     /// own token has ended
     #[arg(long, env = "SPINE_AGENT_REGISTRATION_TOKEN_FILE", value_name = "FILE")]
     registration_token_file: Option<PathBuf>,
-    /// Credential for DNS, and for the HTTP requests of programs that send none. Every program of this host then has its
-    /// rights
+    /// Credential for DNS, and for the HTTP requests of programs that send none. Every program of this host
+    /// then has its rights
     #[arg(long, env = "SPINE_AGENT_DEFAULT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     default_token: Option<Secret>,
     /// File with the CAs that sign the certificates of the servers [default: the CAs of this machine]

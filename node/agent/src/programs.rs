@@ -1,22 +1,22 @@
 //! Changes that programs make to their host's services and checks.
 //!
-//! A change goes to a server, and is stored once that has accepted it. If no server decides, a change that its
-//! token was allowed before is stored as pending, and [`sync`](crate::sync) sends it later.
+//! A change goes to a server, and is stored once that has accepted it. If no server decides, a change that
+//! its token was allowed before is stored as pending, and [`sync`](crate::sync) sends it later.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use axum::body::Body;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use spine_consul::offer::{CheckOffer, HostWrite, ServiceOffer};
-use spine_core::{CheckId, CheckKind};
-use tokio::time::timeout;
+use spine_core::{CheckId, CheckKind, Status};
+use tokio::time::{Instant, timeout};
 
 use super::{
     host::Host,
     lease::Presence,
     offers::{Origin, Right, Row, Source},
     proxy::{refusal, response},
-    reports::Finding,
+    reports::CheckResult,
     servers::{NoAnswer, ServerRequest},
     tokens::{Token, TokenHash},
 };
@@ -44,28 +44,31 @@ impl Host {
         }
     }
 
-    /// Makes a change. It ends also if its client leaves, so that the store learns what the server did.
-    pub(super) async fn write(self: Arc<Self>, write: ProgramWrite) -> Response<Body> {
-        let written = tokio::spawn(async move { self.write_now(write).await }).await;
-        written.unwrap_or_else(|_| response(Err(NoAnswer::Unknown("the agent is stopping".to_owned()))))
-    }
-
-    async fn write_now(&self, ProgramWrite { write, token, mut request }: ProgramWrite) -> Response<Body> {
+    /// Makes a change.
+    pub(super) async fn write(
+        &self,
+        ProgramWrite { write, token, mut request }: ProgramWrite,
+    ) -> Response<Body> {
+        let began = Instant::now();
         if let Some(refusal) = self.own_refusal(&write) {
             return refusal;
         }
         self.await_presence().await;
         // A heartbeat changes no offer, and must not wait for a round.
         let is_report = matches!(write, HostWrite::Report { .. });
-        let _turn = if is_report { None } else { Some(self.turn.read().await) };
+        let _lock = if is_report { None } else { Some(self.sync_lock.read().await) };
         let stored = self.store.get();
         let catalog = self.known_catalog();
         let hash = TokenHash::of(token.as_ref());
         let rights = stored.offers.rights_for(&write, &catalog);
         let may_defer =
             rights.as_ref().is_some_and(|all| all.iter().all(|it| stored.rights.allows(&hash, it)));
-        let source = Source { origin: Origin::Api, token, accepted_on: None };
+        let source = Source::new(Origin::Api, token, None);
         let presence = self.presence.borrow().clone();
+        if presence == Presence::Left {
+            return refusal(StatusCode::INTERNAL_SERVER_ERROR, "this host has left its cluster");
+        }
+        // A host that is refused may only wait for the end of its lease at an earlier address.
         if may_defer && (!presence.is_registered() || !self.servers.may_have_leader()) {
             return self.defer(&write, &source).await;
         }
@@ -86,11 +89,16 @@ impl Host {
         }
         // If two servers execute it and the order gets mixed up, a round mends that.
         request.is_repeatable = may_defer;
-        let outcome = self.servers.send(&request).await;
+        let outcome = self.send(&request).await;
         let rights = rights.unwrap_or_default();
         match &outcome {
             Ok(answer) if answer.status.is_success() => {
-                self.record(&write, &Source { accepted_on: Some(catalog.node_created), ..source }, &rights);
+                self.record(
+                    &write,
+                    &Source::new(Origin::Api, source.token, Some(catalog.node_created)),
+                    &rights,
+                    began,
+                );
                 // The catalog has the change in any case. A failure is logged, and shown by `doctor`.
                 let _ = self.store.flush().await;
             }
@@ -98,10 +106,14 @@ impl Host {
                 self.store.change(|stored| stored.rights.refuse(&hash, &rights));
             }
             // The host has the row, so the catalog has lost it, or doesn't have it yet.
-            Ok(answer) if answer.status == StatusCode::NOT_FOUND && may_defer && self.is_offered(&write) => {
+            Ok(answer)
+                if answer.status == StatusCode::NOT_FOUND
+                    && (may_defer && self.is_offered(&write) || self.removes_refused(&write)) =>
+            {
                 return self.defer(&write, &source).await;
             }
-            Ok(answer) if !answer.is_passing_failure() || answer.status == StatusCode::TOO_MANY_REQUESTS => {}
+            Ok(answer)
+                if !answer.is_transient_failure() || answer.status == StatusCode::TOO_MANY_REQUESTS => {}
             Ok(_) | Err(_) if may_defer => return self.defer(&write, &source).await,
             Ok(_) | Err(_) => {}
         }
@@ -159,6 +171,21 @@ impl Host {
         }
     }
 
+    /// True for the removal of an offer that no server has ever accepted, and that one has refused. Its token
+    /// may have ended, and nobody else could remove it.
+    fn removes_refused(&self, write: &HostWrite) -> bool {
+        let row = match write {
+            HostWrite::RemoveService(id) => Row::Service(id.clone()),
+            HostWrite::RemoveCheck(id) => Row::Check(id.clone()),
+            _ => return false,
+        };
+        let is_unauthorized = |(offered, source): (Row, &Source)| {
+            offered == row && source.origin == Origin::Api && !source.is_authorized()
+        };
+        self.pauses.lock().refusals().any(|refused| *refused == row)
+            && self.store.get().offers.sources().any(is_unauthorized)
+    }
+
     async fn defer(&self, write: &HostWrite, source: &Source) -> Response<Body> {
         if let HostWrite::Report { check, .. } = write
             && let Some(check) =
@@ -168,7 +195,7 @@ impl Host {
             let text = format!("CheckID {:?} does not have associated TTL", check.id.as_str());
             return refusal(StatusCode::BAD_REQUEST, &text);
         }
-        self.record(write, source, &[]);
+        self.record(write, source, &[], Instant::now());
         match self.store.flush().await {
             Ok(()) => deferred(),
             Err(error) => response(Err(NoAnswer::Unknown(format!(
@@ -177,12 +204,19 @@ impl Host {
         }
     }
 
-    /// Records a change. A server has granted `rights` for it.
-    fn record(&self, write: &HostWrite, source: &Source, rights: &[Right]) {
+    /// Records a change that arrived at this time. A server has granted `rights` for it.
+    fn record(&self, write: &HostWrite, source: &Source, rights: &[Right], at: Instant) {
         let hash = TokenHash::of(source.token.as_ref());
         if let HostWrite::Report { check, status, output } = write {
-            let finding = Finding::new(*status, output.clone());
-            self.findings.set(self.reported_check(check), finding, source.accepted_on.is_some());
+            let check = self.reported_check(check);
+            if source.accepted_on.is_none() && *status != Status::Critical {
+                self.store.change(|stored| stored.offers.mark_alive(&check));
+            }
+            self.results.set(
+                check,
+                CheckResult::new(*status, output.clone(), at),
+                source.accepted_on.is_some(),
+            );
             if rights.iter().all(|right| self.store.get().rights.allows(&hash, right)) {
                 return;
             }
@@ -193,7 +227,7 @@ impl Host {
         });
         // A check that is registered anew must not get the status of its predecessor.
         let offers = &self.store.get().offers;
-        self.findings
+        self.results
             .retain(|id| offers.checks.contains_key(id) || !offers.is_retired(&Row::Check(id.clone())));
     }
 }

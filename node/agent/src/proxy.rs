@@ -2,8 +2,8 @@
 //!
 //! - Clients that wait for the same change share one request to a server.
 //! - While no server can be reached, or there is no leader, reads get the last response, with its age.
-//! - Changes of the host's services go through `programs`. Only a server answers other writes. If its response
-//!   is lost, the client is told that the outcome is unknown.
+//! - Changes of the host's services go through `programs`. Only a server answers other writes. If its
+//!   response is lost, the client is told that the outcome is unknown.
 //! - A probe is no program of the host: anybody who may register a check can send one. It only reads, and
 //!   gets no default token.
 
@@ -92,13 +92,18 @@ impl Proxy {
         };
         let token = Token::of(&parts.uri, &parts.headers);
         if let Some(call) = local {
-            return self.host.clone().control(call, token, body).await;
+            return uncancelled(async move { self.host.control(call, token.as_ref(), &body).await }).await;
         }
         let datacenter = self.host.store.get().rights.datacenter.clone();
         let write = HostWrite::decode(&parts.method, &parts.uri, &body, datacenter.as_deref());
         let request = self.request(&parts, body);
         match write {
-            Ok(Some(write)) => return self.host.clone().write(ProgramWrite { write, token, request }).await,
+            Ok(Some(write)) => {
+                return uncancelled(
+                    async move { self.host.write(ProgramWrite { write, token, request }).await },
+                )
+                .await;
+            }
             Err(invalid) if self.host.servers.are_lost() => return refusal(invalid.status, &invalid.text),
             // A newer server may accept what this agent doesn't understand.
             Ok(None) | Err(_) => {}
@@ -106,14 +111,14 @@ impl Proxy {
         if acts_on_node(&parts) {
             self.host.await_presence().await;
         }
-        response(self.host.servers.send(&request).await)
+        response(self.host.send(&request).await)
     }
 
     async fn get(self: Arc<Self>, parts: &Parts) -> Response<Body> {
         let is_about_host = super::offline::is_about_host(parts);
         let host = self.host.clone();
         if is_about_host
-            && host.servers.are_lost()
+            && !host.servers.may_have_leader()
             && let Some(response) = host.answer_offline(parts).await
         {
             return response;
@@ -176,7 +181,7 @@ impl Proxy {
         loop {
             let asks = !self.host.servers.are_lost() || self.last_answer(&read).is_none();
             let failure = if asks {
-                let outcome = self.host.servers.send(&request).await;
+                let outcome = self.host.send(&request).await;
                 if let Ok(answer) = &outcome
                     && !answer.has_no_leader()
                 {
@@ -301,6 +306,14 @@ pub(super) fn response(outcome: Outcome) -> Response<Body> {
         response.headers_mut().insert(X_SPINE_OUTCOME, HeaderValue::from_static("unknown"));
     }
     response
+}
+
+/// Makes a response in a task, which goes on if the client leaves. So the agent learns what a server did.
+pub(super) async fn uncancelled(
+    response: impl Future<Output = Response<Body>> + Send + 'static,
+) -> Response<Body> {
+    let stopping = |_| self::response(Err(NoAnswer::Unknown("the agent is stopping".to_owned())));
+    tokio::spawn(response).await.unwrap_or_else(stopping)
 }
 
 /// Plain text response of the agent itself.

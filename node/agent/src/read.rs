@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, Uri, header};
 use serde::{Deserialize, Serialize};
-use spine_consul::limits::WAIT_DEFAULT;
+use spine_consul::limits::{WAIT_DEFAULT, WAIT_MAX};
 
 use super::{
     host::ANSWER_TIME,
@@ -86,7 +86,7 @@ impl Read {
             },
             target: joined(path, parameters().filter(|part| name(part) != "token")),
             seen,
-            wait: waits.then(|| asked.unwrap_or(WAIT_DEFAULT)),
+            wait: waits.then(|| asked.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX)),
             may_be_old: is_kept && value("consistent").is_none(),
         }
     }
@@ -180,6 +180,7 @@ mod tests {
         let minute = Duration::from_mins(1);
         let wait = read("/v1/kv/a?index=1&wait=1m").answered_within();
         assert!(wait > minute + minute / 16 && wait < 2 * minute);
+        assert_eq!(read("/v1/kv/a?index=1&wait=300000000000y").wait, Some(WAIT_MAX));
         let endless = read("/v1/kv/a?index=1");
         assert!(endless.answered_within() > WAIT_DEFAULT);
         assert_eq!(endless.target_with(minute), "/v1/kv/a?index=1&wait=60000ms");

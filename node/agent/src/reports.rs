@@ -18,6 +18,7 @@ use tokio::{
 
 use super::{
     catalog::Catalog,
+    checks::row_of,
     host::{Host, RETRY_DELAY, Waiting},
     servers::{Answer, NoAnswer},
     tokens::TokenKind,
@@ -28,7 +29,7 @@ const CONCURRENT_REPORTS: usize = 4;
 
 /// Result of a probe or a script, or a program's report.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Finding {
+pub(super) struct CheckResult {
     pub(super) status: Status,
     pub(super) output: Arc<str>,
     at: Instant,
@@ -36,10 +37,10 @@ pub(super) struct Finding {
     probe: Option<CheckKind>,
 }
 
-impl Finding {
+impl CheckResult {
     /// Report to a TTL check.
-    pub(super) fn new(status: Status, output: Arc<str>) -> Self {
-        Self { status, output, at: Instant::now(), probe: None }
+    pub(super) fn new(status: Status, output: Arc<str>, at: Instant) -> Self {
+        Self { status, output, at, probe: None }
     }
 
     pub(super) fn of_probe(self, probe: CheckKind) -> Self {
@@ -55,15 +56,15 @@ impl Finding {
     }
 }
 
-/// Findings by check.
+/// Newest result of each check.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct CheckResults {
     entries: Mutex<BTreeMap<CheckId, Entry>>,
     news: Notify,
 }
 
 struct Entry {
-    finding: Finding,
+    result: CheckResult,
     /// False for a heartbeat that no server has got.
     is_sent: bool,
     /// Time until which the same status isn't sent again. The catalog that shows it is still on its way.
@@ -72,50 +73,50 @@ struct Entry {
     output_at: Instant,
 }
 
-impl Findings {
-    pub(super) fn set(&self, id: CheckId, finding: Finding, is_sent: bool) {
+impl CheckResults {
+    pub(super) fn set(&self, id: CheckId, result: CheckResult, is_sent: bool) {
         let now = Instant::now();
         let mut entries = self.entries.lock();
         let before = entries.get(&id);
-        let is_news = before.is_none_or(|before| before.finding.status != finding.status) || !is_sent;
+        let is_news = before.is_none_or(|before| before.result.status != result.status) || !is_sent;
         let quiet_until = match before {
-            _ if is_sent && finding.probe.is_none() => now + RETRY_DELAY,
+            _ if is_sent && result.probe.is_none() => now + RETRY_DELAY,
             Some(before) if !is_news => before.quiet_until,
             Some(_) | None => now,
         };
         let output_at = before.map_or(now + OUTPUT_REPORT_INTERVAL, |before| before.output_at);
-        entries.insert(id, Entry { finding, is_sent, quiet_until, output_at });
+        entries.insert(id, Entry { result, is_sent, quiet_until, output_at });
         if is_news {
             self.news.notify_one();
         }
     }
 
-    pub(super) fn get(&self, id: &CheckId) -> Option<Finding> {
-        self.entries.lock().get(id).map(|entry| entry.finding.clone())
+    pub(super) fn get(&self, id: &CheckId) -> Option<CheckResult> {
+        self.entries.lock().get(id).map(|entry| entry.result.clone())
     }
 
     pub(super) fn retain(&self, is_kept: impl Fn(&CheckId) -> bool) {
         self.entries.lock().retain(|id, _| is_kept(id));
     }
 
-    /// Findings that the catalog lacks, with their rows.
-    fn due(&self, catalog: &Catalog, now: Instant) -> Vec<(Arc<Check>, Finding)> {
+    /// Results that the catalog lacks, with their rows.
+    fn due(&self, catalog: &Catalog, now: Instant) -> Vec<(Arc<Check>, CheckResult)> {
         let entries = self.entries.lock();
         let due = entries.iter().filter_map(|(id, entry)| {
             let row = catalog.checks.get(id)?;
-            entry.is_due(row, now).then(|| (row.clone(), entry.finding.clone()))
+            entry.is_due(row, now).then(|| (row.clone(), entry.result.clone()))
         });
         due.collect()
     }
 
-    fn record_attempt(&self, id: &CheckId, sent: &Finding, is_accepted: bool) {
+    fn record_attempt(&self, id: &CheckId, sent: &CheckResult, is_accepted: bool) {
         let now = Instant::now();
         if let Some(entry) =
-            self.entries.lock().get_mut(id).filter(|entry| entry.finding.status == sent.status)
+            self.entries.lock().get_mut(id).filter(|entry| entry.result.status == sent.status)
         {
             entry.quiet_until = now + RETRY_DELAY;
             if is_accepted {
-                entry.is_sent |= entry.finding == *sent;
+                entry.is_sent |= entry.result == *sent;
                 entry.output_at = now + OUTPUT_REPORT_INTERVAL;
             }
         }
@@ -124,60 +125,76 @@ impl Findings {
 
 impl Entry {
     fn is_due(&self, row: &Check, now: Instant) -> bool {
-        let Finding { status, output, probe, .. } = &self.finding;
+        let CheckResult { status, output, probe, .. } = &self.result;
         let has_new_output = row.output != *output && (row.output.is_empty() || now >= self.output_at);
-        self.finding.holds_for(&row.definition.kind, now)
+        self.result.holds_for(&row.definition.kind, now)
             && now >= self.quiet_until
             && (row.status != *status || !self.is_sent || (probe.is_some() && has_new_output))
     }
 }
 
-/// Reports findings while the host is registered, until it is dropped.
-pub(super) async fn keep(host: Arc<Host>) {
+/// Reports results while the host is registered, until it is dropped.
+pub(super) async fn run(host: Arc<Host>) {
     let mut catalog = host.catalog.subscribe();
     let mut waiting = Waiting::default();
     loop {
         let can_report = host.presence.borrow().is_registered() && !host.servers.are_lost();
         let due =
-            if can_report { host.findings.due(&host.known_catalog(), Instant::now()) } else { Vec::new() };
+            if can_report { host.results.due(&reported_rows(&host), Instant::now()) } else { Vec::new() };
         let sent =
-            stream::iter(due).map(async |(row, finding)| (send(&host, &row, &finding).await, row, finding));
+            stream::iter(due).map(async |(row, result)| (send(&host, &row, &result).await, row, result));
         let mut sent = sent.buffer_unordered(CONCURRENT_REPORTS);
-        while let Some((answer, row, finding)) = sent.next().await {
+        while let Some((answer, row, result)) = sent.next().await {
             let is_accepted = answer.as_ref().is_ok_and(|answer| answer.status.is_success());
-            host.findings.record_attempt(&row.definition.id, &finding, is_accepted);
+            host.results.record_attempt(&row.definition.id, &result, is_accepted);
             match answer {
                 Ok(answer) if answer.status == http::StatusCode::FORBIDDEN => {
                     waiting.because("can't report the status of a check", answer.text());
                 }
                 // The check has another definition now, or it is gone. The next catalog will say so.
-                Ok(answer) if !answer.is_passing_failure() => {}
+                Ok(answer) if !answer.is_transient_failure() => {}
                 Ok(_) | Err(_) => break,
             }
         }
         drop(sent);
         tokio::select! {
             _ = catalog.changed() => {}
-            () = host.findings.news.notified() => {}
+            () = host.results.news.notified() => {}
             () = sleep(RETRY_DELAY) => {}
         }
     }
 }
 
-async fn send(host: &Host, row: &Check, finding: &Finding) -> Result<Answer, NoAnswer> {
+/// Rows to which results are reported. A server of release 0.4.0 lists no TTL checks, so the offered ones are
+/// assumed to be there with their last status.
+fn reported_rows(host: &Host) -> Arc<Catalog> {
+    let mut catalog = host.known_catalog();
+    if catalog.is_complete {
+        return catalog;
+    }
+    for (id, offer) in &host.store.get().offers.checks {
+        if let Some(last) = host.results.get(id).filter(|last| last.probe.is_none()) {
+            let row = Check { status: last.status, ..row_of(&host.name, &offer.content) };
+            Arc::make_mut(&mut catalog).checks.entry(id.clone()).or_insert(row.into());
+        }
+    }
+    catalog
+}
+
+async fn send(host: &Host, row: &Check, result: &CheckResult) -> Result<Answer, NoAnswer> {
     let id = &row.definition.id;
-    if finding.probe.is_some() {
+    if result.probe.is_some() {
         let body = json!({
             "Check": id.as_str(),
             "Since": row.definition_index.0,
-            "Status": finding.status.as_str(),
-            "Output": &*finding.output,
+            "Status": result.status.as_str(),
+            "Output": &*result.output,
         });
         return host
             .call(Put { target: "/v1/spine/host/report".to_owned(), body: body.to_string() }.into())
             .await;
     }
-    let report = Put::report(id, finding.status, &finding.output);
+    let report = Put::report(id, result.status, &result.output);
     let answer = host.call(report.clone().into()).await?;
     if answer.status != http::StatusCode::FORBIDDEN {
         return Ok(answer);
@@ -195,7 +212,6 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::checks::row_of;
 
     fn catalog(check: &str, status: Status) -> Catalog {
         let offer = CheckOffer::decode(check.as_bytes()).unwrap();
@@ -210,12 +226,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_heartbeat_is_sent_once_and_again_after_a_restore_but_never_after_its_time() {
         let check = r#"{"Name": "c", "TTL": "10s"}"#;
-        let (id, findings) = (CheckId::parse("c").unwrap(), Findings::default());
-        let due = |status| findings.due(&catalog(check, status), Instant::now()).len();
-        let heartbeat = Finding::new(Status::Passing, "ok".into());
-        findings.set(id.clone(), heartbeat.clone(), false);
+        let (id, results) = (CheckId::parse("c").unwrap(), CheckResults::default());
+        let due = |status| results.due(&catalog(check, status), Instant::now()).len();
+        let heartbeat = CheckResult::new(Status::Passing, "ok".into(), Instant::now());
+        results.set(id.clone(), heartbeat.clone(), false);
         assert_eq!(due(Status::Passing), 1);
-        findings.record_attempt(&id, &heartbeat, true);
+        results.record_attempt(&id, &heartbeat, true);
         assert_eq!(due(Status::Critical), 0, "the catalog may be outdated");
         advance(RETRY_DELAY).await;
         assert_eq!([due(Status::Passing), due(Status::Critical)], [0, 1]);
@@ -226,10 +242,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_probe_reports_only_to_its_own_definition_and_a_new_output_seldom() {
         let check = r#"{"Name": "c", "TCP": "localhost:80", "Interval": "1s"}"#;
-        let (id, findings) = (CheckId::parse("c").unwrap(), Findings::default());
-        let due = |check: &str, status| findings.due(&catalog(check, status), Instant::now()).len();
+        let (id, results) = (CheckId::parse("c").unwrap(), CheckResults::default());
+        let due = |check: &str, status| results.due(&catalog(check, status), Instant::now()).len();
         let probe = CheckOffer::decode(check.as_bytes()).unwrap().definition.kind;
-        findings.set(id, Finding::new(Status::Passing, "new".into()).of_probe(probe), true);
+        results.set(
+            id,
+            CheckResult::new(Status::Passing, "new".into(), Instant::now()).of_probe(probe),
+            true,
+        );
         assert_eq!([due(check, Status::Critical), due(check, Status::Passing)], [1, 0]);
         assert_eq!(due(&check.replace("80", "81"), Status::Critical), 0);
         advance(OUTPUT_REPORT_INTERVAL).await;

@@ -1,8 +1,8 @@
 //! The pool of servers, for HTTP, DNS, gRPC, checks and the lease.
 //!
-//! A request goes to the first healthy server in this host's order. If that one can't be reached, the next one
-//! gets it. A request that may have reached a server is sent again only if it is repeatable. `watchdog` finds
-//! out which servers are healthy, and learns the members from them.
+//! A request goes to the first healthy server in this host's order. If that one can't be reached, the next
+//! one gets it. A request that may have reached a server is sent again only if it is repeatable. `watchdog`
+//! finds out which servers are healthy, and learns the members from them.
 
 mod address;
 mod connection;
@@ -50,16 +50,18 @@ pub(super) struct Servers {
     pub(super) dialer: Dialer,
     host: NodeName,
     joined: Vec<ServerAddress>,
+    /// Port of the agent's own HTTP API.
+    own_port: Option<u16>,
     file: PathBuf,
     pub(super) members: watch::Sender<Vec<ServerEntry>>,
     /// In the order of [`address::ranked`].
-    list: Mutex<Vec<Known>>,
+    list: Mutex<Vec<PoolEntry>>,
     /// Asks the watchdog to look at once.
-    doubt: Notify,
+    recheck: Notify,
 }
 
 #[derive(Clone)]
-struct Known {
+struct PoolEntry {
     server: Arc<Server>,
     health: Health,
 }
@@ -119,8 +121,13 @@ impl Answer {
         self.status == StatusCode::INTERNAL_SERVER_ERROR && self.body == NO_LEADER
     }
 
+    /// True if the request's credential is deleted, revoked or expired.
+    pub(super) fn says_credential_ended(&self) -> bool {
+        self.status == StatusCode::FORBIDDEN && self.body.starts_with(b"ACL not found")
+    }
+
     /// True if the same request may succeed later, without an operator's help.
-    pub(super) fn is_passing_failure(&self) -> bool {
+    pub(super) fn is_transient_failure(&self) -> bool {
         self.status == StatusCode::TOO_MANY_REQUESTS
             || (self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED)
     }
@@ -146,15 +153,36 @@ pub(super) enum NoAnswer {
     Unknown(String),
 }
 
+impl NoAnswer {
+    pub(super) fn into_reason(self) -> String {
+        let (Self::Unknown(reason) | Self::Unreachable(reason)) = self;
+        reason
+    }
+}
+
 impl Servers {
     /// Creates the pool from `--join` and the members that an earlier run has learned.
-    pub(super) fn new(dialer: Dialer, host: NodeName, joined: Vec<ServerAddress>, directory: &Path) -> Self {
+    pub(super) fn new(
+        dialer: Dialer,
+        host: NodeName,
+        joined: Vec<ServerAddress>,
+        own_port: Option<u16>,
+        directory: &Path,
+    ) -> Self {
         let file = directory.join(FILE);
         let before: Remembered = disk::read_or_default(&file);
         let is_same_cluster = joined.iter().any(|server| before.joined.contains(&server.to_string()));
         let members = watch::Sender::new(if is_same_cluster { before.members } else { Vec::new() });
-        let servers =
-            Self { dialer, host, joined, file, members, list: Mutex::default(), doubt: Notify::new() };
+        let servers = Self {
+            dialer,
+            host,
+            joined,
+            own_port,
+            file,
+            members,
+            list: Mutex::default(),
+            recheck: Notify::new(),
+        };
         servers.rank();
         servers
     }
@@ -164,9 +192,12 @@ impl Servers {
         let mut list = self.list.lock();
         let known = |address| match list.iter().find(|known| known.server.address == address) {
             Some(known) => known.clone(),
-            None => Known { server: Server::new(address).into(), health: Health::Untried },
+            None => PoolEntry { server: Server::new(address).into(), health: Health::Untried },
         };
-        let ranked = address::ranked(&self.host, &self.joined, &self.members.borrow());
+        let mut ranked = address::ranked(&self.host, &self.joined, &self.members.borrow());
+        // Through a tunnel, a server may advertise the loopback address at which this agent listens.
+        let is_own = |it: &ServerAddress| it.at.is_loopback() && Some(it.at.port) == self.own_port;
+        ranked.retain(|it| !is_own(it) || self.joined.contains(it));
         let ranked: Vec<_> = ranked.into_iter().map(known).collect();
         // The watchdog no longer asks the others, so nothing else would end their requests.
         for gone in
@@ -215,24 +246,27 @@ impl Servers {
         let is_read = request.method.is_safe();
         let mut reasons = Vec::new();
         let mut may_have_arrived = false;
+        let mut leaderless = None;
         let mut servers = self.in_order();
         while !servers.is_empty() {
             let server = servers.remove(0);
             let began = Instant::now();
             match server.exchange(&self.dialer, request).await {
-                Ok(answer) => {
-                    if answer.has_no_leader() {
-                        // A server that is cut off from the others finds no leader, while they may have one.
-                        self.set_health(&server, Health::NotReady);
-                    }
-                    if answer.has_no_leader() || self.are_lost() {
-                        self.doubt.notify_one();
-                    }
-                    if !(answer.has_no_leader() && may_have_arrived) {
+                Ok(answer) if answer.has_no_leader() => {
+                    // A server that is cut off from the others finds no leader, while they may have one.
+                    self.set_health(&server, Health::NotReady);
+                    self.recheck.notify_one();
+                    if !self.may_have_leader() && !may_have_arrived {
                         return Ok(answer);
                     }
                     reasons.push(answer.text());
-                    break;
+                    leaderless = Some(answer);
+                }
+                Ok(answer) => {
+                    if self.are_lost() {
+                        self.recheck.notify_one();
+                    }
+                    return Ok(answer);
                 }
                 Err(NoAnswer::Unreachable(reason)) => reasons.push(reason),
                 Err(NoAnswer::Unknown(reason)) => {
@@ -243,8 +277,9 @@ impl Servers {
                     }
                 }
             }
-            self.doubt.notify_one();
-            // The watchdog may have found meanwhile that others are silent, too. The client waits for one only.
+            self.recheck.notify_one();
+            // The watchdog may have found meanwhile that others are silent, too. The client waits for one
+            // only.
             let has_waited = began.elapsed() > QUICK_FAILURE;
             let known = self.list.lock().clone();
             let is_silent = |server: &Arc<Server>| {
@@ -256,7 +291,11 @@ impl Servers {
             }
         }
         let reasons = reasons.join("; ");
-        Err(if may_have_arrived { NoAnswer::Unknown(reasons) } else { NoAnswer::Unreachable(reasons) })
+        if may_have_arrived {
+            Err(NoAnswer::Unknown(reasons))
+        } else {
+            leaderless.ok_or(NoAnswer::Unreachable(reasons))
+        }
     }
 
     /// Sends a request with a body that can be read once, and returns the response without reading its body.

@@ -132,12 +132,12 @@ mod tests {
     fn register(store: &Store, body: &str) {
         let uri = "/v1/agent/service/register".parse().unwrap();
         let write = HostWrite::decode(&http::Method::PUT, &uri, body.as_bytes(), None).unwrap().unwrap();
-        let source = Source { origin: Origin::Api, token: Some("secret".into()), accepted_on: None };
+        let source = Source::new(Origin::Api, Some("secret".into()), None);
         store.change(|stored| stored.offers.apply(&write, &source));
     }
 
     /// Later releases must read this.
-    const FIRST: &str = r#"{"spine-agent-1":{"offers":{"services":{"web":{"content":{"name":"web","port":80},"source":{"origin":"api","token":"secret","accepted_on":null}}},"checks":{"service:web":{"content":{"body":{"checkid":"service:web","name":"Service 'web' check","serviceid":"web","ttl":"5s"}},"source":{"origin":"api","token":"secret","accepted_on":null}}},"retired":[],"has_adopted":false},"rights":{"mode":null,"datacenter":null,"granted":[]}}}"#;
+    const FIRST: &str = r#"{"spine-agent-1":{"offers":{"services":{"web":{"content":{"name":"web","port":80},"source":{"origin":"api","token":"secret","accepted_on":null,"was_accepted":false}}},"checks":{"service:web":{"content":{"body":{"checkid":"service:web","name":"Service 'web' check","serviceid":"web","ttl":"5s"}},"source":{"origin":"api","token":"secret","accepted_on":null,"was_accepted":false}}},"retired":[],"has_adopted":false},"rights":{"mode":null,"datacenter":null,"granted":[]}}}"#;
 
     #[tokio::test]
     async fn the_first_format_is_written_and_read() {

@@ -1,8 +1,8 @@
 //! Keeps the catalog equal to what the host offers.
 //!
-//! [`follow`] holds a blocking query for the host's rows. [`keep`] compares them with the offers after each
-//! change of either. If they differ, it stops the programs' changes for a round: it reads the rows afresh, and
-//! sends what [`Offers::plan`] says.
+//! [`follow`] holds a blocking query for the host's rows. [`run`] compares them with the offers after each
+//! change of either. If they differ, it stops the programs' changes for a round: it reads the rows afresh,
+//! and sends what [`Offers::plan`] says.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use super::{
     host::{ANSWER_TIME, Host, REFUSED_DELAY, RETRY_DELAY, Waiting},
     kept::index_of,
     lease::Presence,
-    offers::{Offers, Origin, Reason, Row, Source, Step},
+    offers::{Offers, Origin, Reason, Row, Step},
     servers::{Answer, ServerRequest},
     tokens::{Token, TokenKind},
 };
@@ -113,7 +113,7 @@ async fn fetch(host: &Host, seen: u64) -> Result<(Arc<Catalog>, u64), Interrupti
 }
 
 fn decoded<T: serde::de::DeserializeOwned>(answer: &Answer) -> Result<T, Interruption> {
-    if answer.is_passing_failure() {
+    if answer.is_transient_failure() {
         Err(Interruption::Failed(answer.text()))
     } else if !answer.status.is_success() {
         Err(Interruption::Refused(answer.text()))
@@ -124,13 +124,17 @@ fn decoded<T: serde::de::DeserializeOwned>(answer: &Answer) -> Result<T, Interru
 }
 
 /// Compares the offers with the catalog, until it is dropped.
-pub(super) async fn keep(host: Arc<Host>) {
+pub(super) async fn run(host: Arc<Host>) {
     let mut catalog = host.catalog.subscribe();
     let mut store = host.store.subscribe();
     let mut tokens = host.tokens.subscribe();
     loop {
         let mut again = Instant::now() + INTERVAL;
-        if has_work(&host) && round(&host, &host.turn.write().await, Removals::Always).await.is_err() {
+        // Nothing wakes this task when a server returns.
+        if has_work(&host)
+            && (!host.servers.may_have_leader()
+                || round(&host, &host.sync_lock.write().await, Removals::Always).await.is_err())
+        {
             again = Instant::now() + RETRY_DELAY;
         }
         // A failure is logged, and shown by `doctor`.
@@ -154,9 +158,8 @@ fn has_work(host: &Host) -> bool {
     offers.learn(&catalog);
     let steps = offers.plan(&catalog);
     let mut pauses = host.pauses.lock();
-    pauses.keep_refusals_of(steps.iter().flatten());
-    !host.servers.are_lost()
-        && (offers != before.offers || steps.iter().flatten().any(|step| !pauses.holds(step)))
+    pauses.keep_refusals_of(&steps);
+    offers != before.offers || steps.iter().flatten().any(|step| !pauses.holds(step))
 }
 
 /// Condition under which a round removes rows.
@@ -170,7 +173,7 @@ pub(super) enum Removals {
 /// Reads the catalog and sends what differs. Returns the first definition of a file that was refused.
 pub(super) async fn round(
     host: &Host,
-    _turn: &RwLockWriteGuard<'_, ()>,
+    _lock: &RwLockWriteGuard<'_, ()>,
     removals: Removals,
 ) -> Result<Option<(Row, String)>, Interruption> {
     // The blocking query alone publishes, because this catalog may be older than its next one.
@@ -188,7 +191,10 @@ pub(super) async fn round(
         let sent = stream::iter(due).map(async |step| (send(host, &step).await, step));
         let mut sent = sent.buffer_unordered(CONCURRENT_STEPS);
         while let Some((answer, step)) = sent.next().await {
-            let answer = answer?;
+            let answer = match answer {
+                Err(_) if refused.is_some() && removals == Removals::UnlessFileRefused => return Ok(refused),
+                answer => answer?,
+            };
             let is_gone = step.reason == Reason::Retired && answer.status == StatusCode::NOT_FOUND;
             if answer.status.is_success() || is_gone {
                 host.store.change(|stored| stored.offers.confirm(&step, catalog.node_created));
@@ -204,6 +210,8 @@ pub(super) async fn round(
                 refused.get_or_insert((step.row.clone(), reason));
             }
             refused_services.push(step.row);
+            // Wakes the checks, which don't run what is refused.
+            host.catalog.send_modify(|_| {});
         }
     }
     Ok(refused)
@@ -224,7 +232,7 @@ async fn send(host: &Host, step: &Step) -> Result<Answer, Interruption> {
         match answer.status {
             StatusCode::FORBIDDEN => _ = first_refusal.get_or_insert(answer),
             // A full quota refuses only this step.
-            status if status != StatusCode::TOO_MANY_REQUESTS && answer.is_passing_failure() => {
+            status if status != StatusCode::TOO_MANY_REQUESTS && answer.is_transient_failure() => {
                 return Err(Interruption::Failed(answer.text()));
             }
             _ => return Ok(answer),
@@ -238,16 +246,20 @@ fn tokens_for(host: &Host, step: &Step) -> Vec<Option<Token>> {
     let own = step.source.as_ref().and_then(|source| source.token.clone());
     let kinds = [TokenKind::Registrations, TokenKind::Agent, TokenKind::Default];
     let [registrations, agent, default] = kinds.map(|kind| host.tokens.get(kind));
-    let tokens = match &step.source {
-        _ if step.reason == Reason::Retired => [agent, own, registrations, default],
-        // No server has authorized this yet, so the operator's tokens must not stand in for its own.
-        Some(Source { accepted_on: None, origin, .. }) if own.is_some() || *origin == Origin::Api => {
-            return vec![own];
+    let of_program = step.source.as_ref().is_some_and(|source| source.origin == Origin::Api);
+    // A program may have needed no token.
+    let mut tokens: Vec<_> = (own.is_some() || of_program).then_some(own).into_iter().collect();
+    if step.reason == Reason::Retired {
+        tokens.insert(0, agent.clone());
+    } else if !tokens.is_empty() && step.source.as_ref().is_some_and(|source| !source.is_authorized()) {
+        // The operator's tokens must not stand in for one that no server has accepted.
+        return tokens;
+    }
+    for token in [registrations, agent, default] {
+        if token.is_some() && !tokens.contains(&token) {
+            tokens.push(token);
         }
-        _ => [own, registrations, agent, default],
-    };
-    let mut tokens: Vec<_> = tokens.into_iter().filter(Option::is_some).collect();
-    tokens.dedup();
+    }
     if tokens.is_empty() { vec![None] } else { tokens }
 }
 
@@ -297,9 +309,9 @@ impl Pauses {
     }
 
     /// Forgets the pauses that have ended, and the refusals of rows that no longer differ.
-    fn keep_refusals_of<'a>(&mut self, steps: impl Iterator<Item = &'a Step> + Clone) {
+    fn keep_refusals_of(&mut self, steps: &[Vec<Step>]) {
         self.0.retain(|row, pause| match pause.refusal {
-            Some(_) => steps.clone().any(|step| step.row == *row),
+            Some(_) => steps.iter().flatten().any(|step| step.row == *row),
             None => Instant::now() < pause.until,
         });
     }

@@ -23,10 +23,11 @@ use super::{
     message::{self, HEADER_BYTES, MESSAGE_BYTES_MAX, REFUSED, SERVFAIL, read_message, write_message},
 };
 
-/// Time after which the next server is asked, too. The earlier ones may still answer, as a slow recursion does.
+/// Time after which the next server is asked, too. The earlier ones may still answer, as a slow recursion
+/// does.
 const NEXT_AFTER: Duration = Duration::from_millis(300);
 /// Time for a response. Resolvers ask again after 5 s.
-const ANSWER_TIME: Duration = Duration::from_millis(4_500);
+const LOOKUP_TIME: Duration = Duration::from_millis(4_500);
 
 /// Servers that give the same answers.
 pub(super) struct Forwarders {
@@ -59,19 +60,19 @@ impl Forwarders {
                 };
                 match response {
                     Ok(response) if matches!(message::code(&response), SERVFAIL | REFUSED) => {
-                        refusal = Some(response)
+                        refusal = Some(response);
                     }
                     Ok(response) => {
                         self.preferred.store(at, Ordering::Relaxed);
                         return Some(response);
                     }
                     Err(error) => {
-                        tracing::debug!(server = %self.servers[at], %error, "a DNS question failed")
+                        tracing::debug!(server = %self.servers[at], %error, "a DNS question failed");
                     }
                 }
             }
         };
-        let response = timeout(ANSWER_TIME, asking).await.ok().flatten();
+        let response = timeout(LOOKUP_TIME, asking).await.ok().flatten();
         response.or(refusal)
     }
 

@@ -56,7 +56,7 @@ impl Offers {
                 gone.push(Row::Check(id.clone()));
             }
         }
-        let done = Source { origin: Origin::Api, token: None, accepted_on: Some(catalog.node_created) };
+        let done = Source::new(Origin::Api, None, Some(catalog.node_created));
         for row in gone {
             self.retire(&row, &done);
         }
@@ -69,21 +69,22 @@ impl Offers {
                 offer.content = ServiceOffer::clone(&offer.content).with_tags(&row.service.tags).into();
             }
         }
-        self.accept_listed_files(catalog);
+        self.accept_listed(catalog);
         for retired in self.retired.iter_mut().filter(|retired| !catalog.has(&retired.row)) {
             retired.pending = None;
         }
     }
 
-    /// A definition that the catalog has already needs no request, and so no token.
-    fn accept_listed_files(&mut self, catalog: &Catalog) {
+    /// An offer that the catalog has already needs no request, and so no token. Only a program's registration
+    /// that no server has authorized is still sent.
+    fn accept_listed(&mut self, catalog: &Catalog) {
         let services =
             self.services.values_mut().map(|it| (service_is_listed(&it.content, catalog), &mut it.source));
         let checks =
             self.checks.values_mut().map(|it| (check_is_listed(&it.content, catalog), &mut it.source));
         for (is_listed, source) in services.chain(checks) {
-            if source.origin == Origin::File && is_listed == Some(true) {
-                source.accepted_on = Some(catalog.node_created);
+            if is_listed == Some(true) && (source.origin == Origin::File || source.is_authorized()) {
+                source.accept(catalog.node_created);
             }
         }
     }
@@ -91,7 +92,7 @@ impl Offers {
     /// Makes offers of the rows that an earlier agent registered. An instance with a check that can't be
     /// offered belongs to somebody else, and would come back without that check.
     fn adopt(&mut self, catalog: &Catalog) {
-        let source = Source { origin: Origin::Adopted, token: None, accepted_on: Some(catalog.node_created) };
+        let source = Source::new(Origin::Adopted, None, Some(catalog.node_created));
         let mut checks = BTreeMap::<_, Vec<_>>::new();
         for row in catalog.checks.values().filter(|row| !row.implicit && !row.details.host_lease) {
             checks.entry(row.definition.service.clone()).or_default().push(CheckOffer::of_row(row));
@@ -121,8 +122,8 @@ impl Offers {
     }
 
     /// Requests that make the catalog equal to the offers, in groups that must follow each other: checks of
-    /// the host, so that its maintenance holds from the start; services; their other checks; removals, so that
-    /// a service under a new id is never absent.
+    /// the host, so that its maintenance holds from the start; services; their other checks; removals, so
+    /// that a service under a new id is never absent.
     pub(crate) fn plan(&self, catalog: &Catalog) -> [Vec<Step>; 4] {
         let services: Vec<_> =
             self.services.values().filter_map(|it| self.service_step(it, catalog)).collect();
@@ -135,7 +136,16 @@ impl Offers {
                 of_services.push(step);
             }
         }
-        let is_there = |row, is_pending| catalog.has(row) || (is_pending && !catalog.is_complete);
+        // A heartbeat to a service without checks creates one, whose id may have been offered once.
+        let is_implicit =
+            |row: &Row| matches!(row, Row::Check(id) if catalog.checks.get(id).is_some_and(|it| it.implicit));
+        let is_there = |row, is_pending: bool| {
+            if catalog.has(row) {
+                is_pending || !is_implicit(row)
+            } else {
+                is_pending && !catalog.is_complete
+            }
+        };
         let removals =
             self.retired.iter().filter(|retired| is_there(&retired.row, retired.pending.is_some()));
         let removals = removals.map(|retired| Step {
@@ -154,13 +164,13 @@ impl Offers {
     fn service_step(&self, offer: &Offer<ServiceOffer>, catalog: &Catalog) -> Option<Step> {
         let service = &offer.content.service;
         let reason = reason(&offer.source, catalog, service_is_listed(&offer.content, catalog))?;
-        // A check that no server has authorized must not travel under the token of another client.
+        // A check that no server has authorized must not be sent with the token of another client.
         let Source { origin, token, .. } = &offer.source;
-        let may_travel = |check: &&Offer<CheckOffer>| {
-            check.source.accepted_on.is_some()
-                || (check.source.origin == *origin && check.source.token == *token)
+        let may_share_request = |check: &&Offer<CheckOffer>| {
+            check.source.is_authorized() || (check.source.origin == *origin && check.source.token == *token)
         };
-        let checks: Vec<_> = self.checks_of(&service.id).filter(may_travel).map(|it| &*it.content).collect();
+        let checks: Vec<_> =
+            self.checks_of(&service.id).filter(may_share_request).map(|it| &*it.content).collect();
         // A server of release 0.4.0 ignores a maintenance in a registration.
         let sent = checks.iter().filter(|check| !check.is_maintenance());
         Some(Step {
@@ -180,7 +190,7 @@ impl Offers {
                 Row::Check(id) => self.checks.get_mut(id).map(|offer| &mut offer.source),
             };
             if let Some(source) = source {
-                source.accepted_on = Some(node_created);
+                source.accept(node_created);
             } else if let Some(retired) = self.retired.iter_mut().find(|retired| retired.row == *row) {
                 retired.pending = None;
             }

@@ -51,6 +51,11 @@ impl KnownRights {
         self.granted.drain(..self.granted.len().saturating_sub(AGENT_KNOWN_RIGHTS_MAX));
     }
 
+    /// Records that a token is deleted, revoked or expired.
+    pub(crate) fn end(&mut self, token: &TokenHash) {
+        self.granted.retain(|(known, _)| known != token);
+    }
+
     /// Records that a server has refused a write.
     pub(crate) fn refuse(&mut self, token: &TokenHash, rights: &[Right]) {
         self.granted.retain(|(known, right)| known != token || !rights.contains(right));

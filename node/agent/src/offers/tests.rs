@@ -154,7 +154,7 @@ async fn play(events: Vec<Event>) {
                 if is_known {
                     let is_accepted = is_online && cluster.send("PUT", &target, &body).await.0 == 200;
                     let accepted_on = is_accepted.then_some(cluster.catalog().await.node_created);
-                    offers.apply(&write, &Source { origin: Origin::Api, token: None, accepted_on });
+                    offers.apply(&write, &Source::new(Origin::Api, None, accepted_on));
                     sent.push((target, body));
                 }
             }
@@ -170,7 +170,7 @@ async fn play(events: Vec<Event>) {
             Event::Late(_) if sent.is_empty() => {}
             Event::Late(which) => _ = cluster.send("PUT", &which.get(&sent).0, &which.get(&sent).1).await,
             Event::Restart => {
-                offers = serde_json::from_str(&serde_json::to_string(&offers).unwrap()).unwrap()
+                offers = serde_json::from_str(&serde_json::to_string(&offers).unwrap()).unwrap();
             }
         }
     }
@@ -258,7 +258,7 @@ async fn overridden_tags_outlast_a_restart_and_a_wiped_cluster() {
 #[test]
 fn a_pending_check_does_not_travel_under_the_token_of_its_service() {
     let mut offers = Offers::default();
-    let source = |token: &str| Source { origin: Origin::Api, token: Some(token.into()), accepted_on: None };
+    let source = |token: &str| Source::new(Origin::Api, Some(token.into()), None);
     offers
         .apply(&decode("/v1/agent/service/register", r#"{"Name":"a","Check":{"TTL":"1s"}}"#), &source("own"));
     let check = r#"{"Name":"c","ServiceID":"a","TTL":"1s"}"#;
@@ -276,7 +276,7 @@ fn retired_rows_and_known_rights_are_bounded_but_no_pending_removal_is_dropped()
     let token = |number: usize| TokenHash::of(Some(&number.to_string().as_str().into()));
     for number in 0..=AGENT_RETIRED_MAX {
         let accepted_on = (number > 0).then_some(Index(1));
-        offers.mark_retired(row(number), &Source { origin: Origin::Api, token: None, accepted_on });
+        offers.mark_retired(row(number), &Source::new(Origin::Api, None, accepted_on));
     }
     assert_eq!([0, 1, 2].map(|number| offers.is_retired(&row(number))), [true, false, true]);
     for number in 0..=AGENT_KNOWN_RIGHTS_MAX {
@@ -284,4 +284,24 @@ fn retired_rows_and_known_rights_are_bounded_but_no_pending_removal_is_dropped()
     }
     assert_eq!([0, 1].map(|number| rights.allows(&token(number), &Right::Node)), [false, true]);
     assert!(!rights.allows(&token(1), &Right::Agent));
+}
+
+#[tokio::test]
+async fn a_service_that_lives_through_a_partition_outlasts_its_tombstone() {
+    let (cluster, mut offers) = (Cluster::new().await, Offers::default());
+    for name in ["alive", "dead"] {
+        let body = json!({"Name": name, "Check": {"TTL": "1h", "DeregisterCriticalServiceAfter": "1m"}});
+        let write = decode("/v1/agent/service/register", &body.to_string());
+        offers.apply(&write, &Source::new(Origin::Api, Some("expired".into()), None));
+        cluster.round(&mut offers).await;
+    }
+    for name in ["alive", "dead"] {
+        cluster
+            .send("PUT", "/v1/catalog/deregister", &json!({"Node": "h", "ServiceID": name}).to_string())
+            .await;
+    }
+    offers.mark_alive(&CheckId::parse("service:alive").unwrap());
+    assert!(offers.sources().all(|(_, source)| source.is_authorized()), "the operator's tokens may send it");
+    cluster.round(&mut offers).await;
+    assert_eq!(ids(&cluster).await, ["alive"]);
 }

@@ -53,8 +53,9 @@ pub(crate) const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 /// Pool that prefers the servers in this order.
 pub(crate) fn servers(addresses: Vec<ServerAddress>) -> Servers {
     let dialer = Dialer { net: Arc::new(OsNet), tls: None };
-    let servers = Servers::new(dialer, NodeName::parse("web7").unwrap(), Vec::new(), Path::new("/nowhere"));
-    let known = |address| Known { server: Server::new(address).into(), health: Health::Ready };
+    let servers =
+        Servers::new(dialer, NodeName::parse("web7").unwrap(), Vec::new(), None, Path::new("/nowhere"));
+    let known = |address| PoolEntry { server: Server::new(address).into(), health: Health::Ready };
     *servers.list.lock() = addresses.into_iter().map(known).collect();
     servers
 }
@@ -84,14 +85,19 @@ async fn only_a_read_is_sent_again_after_a_server_may_have_received_it() {
 }
 
 #[tokio::test]
-async fn the_next_request_goes_to_another_server_if_one_has_no_leader() {
+async fn a_request_goes_to_another_server_if_one_has_no_leader() {
     let alone = "HTTP/1.1 500 Oops\r\ncontent-length: 17\r\n\r\nNo cluster leader";
-    let servers = servers(vec![server(alone).await, server(OK).await]);
+    let cut_off = MockServer::start(alone).await;
+    let servers = servers(vec![cut_off.address, server(OK).await]);
     let mut found = Vec::new();
     for _ in 0..3 {
         found.push(servers.send(&request(Method::PUT)).await.unwrap().has_no_leader());
     }
-    assert_eq!(found, [true, false, false]);
+    assert_eq!(found, [false; 3]);
+    assert_eq!(cut_off.requests.load(Ordering::Relaxed), 1);
+    assert!(
+        self::servers(vec![server(alone).await]).send(&request(Method::PUT)).await.unwrap().has_no_leader()
+    );
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! Finds out which servers answer, and learns the members from them.
 //!
 //! A blocking query may be silent for minutes, so only a separate request shows that its server hangs. Each
-//! server that is in use gets one at every tick. The others are asked when the best one fails, and now and then,
-//! so that a host returns to the server that it prefers.
+//! server that is in use gets one at every tick. The others are asked when the best one fails, and now and
+//! then, so that a host returns to the server that it prefers.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep_until};
 use super::{Health, Remembered, Server, ServerRequest, Servers};
 use crate::disk;
 
-/// Interval of the requests. With [`ANSWER_TIME`], a silent server is noticed within 3 s.
+/// Interval of the requests. With [`PING_TIME`], a silent server is noticed within 3 s.
 const TICK: Duration = Duration::from_millis(1_250);
-const ANSWER_TIME: Duration = Duration::from_millis(1_500);
+const PING_TIME: Duration = Duration::from_millis(1_500);
 /// Shortest interval, however many requests fail.
 const TICK_MIN: Duration = Duration::from_millis(200);
 /// Interval in which servers that aren't in use are asked.
@@ -72,28 +72,27 @@ impl Servers {
             sleep_until(began + TICK_MIN).await;
             tokio::select! {
                 () = sleep_until(began + TICK) => {}
-                () = self.doubt.notified() => {}
+                () = self.recheck.notified() => {}
             }
         }
     }
 
     /// Records the health of a server. Returns its members if it is ready and knows this route.
     async fn ask(&self, server: &Arc<Server>) -> Result<Option<Vec<ServerEntry>>, String> {
-        let request = ServerRequest::own(Method::GET, "/v1/spine/host/servers", "");
-        let answer =
-            match server.exchange(&self.dialer, &ServerRequest { within: ANSWER_TIME, ..request }).await {
-                Ok(answer) => answer,
-                Err(super::NoAnswer::Unknown(reason) | super::NoAnswer::Unreachable(reason)) => {
-                    self.set_health(server, Health::Silent);
-                    server.abandon();
-                    return Err(reason);
-                }
-            };
+        let get = async |path| {
+            let request = ServerRequest { within: PING_TIME, ..ServerRequest::own(Method::GET, path, "") };
+            server.exchange(&self.dialer, &request).await.map_err(|error| {
+                self.set_health(server, Health::Silent);
+                server.abandon();
+                error.into_reason()
+            })
+        };
+        let mut answer = get("/v1/spine/host/servers").await?;
+        if answer.is_unknown_route() {
+            answer = get("/readyz").await?;
+        }
         let list = serde_json::from_slice::<ServerList>(&answer.body).ok();
-        if list
-            .as_ref()
-            .map_or(answer.status.is_server_error() && !answer.is_unknown_route(), |it| !it.is_ready)
-        {
+        if list.as_ref().map_or(answer.status.is_server_error(), |list| !list.is_ready) {
             self.set_health(server, Health::NotReady);
             if self.best_health() == Health::Ready {
                 // Its blocking queries would miss what the others see.
@@ -111,7 +110,7 @@ impl Servers {
         }
         self.members.send_replace(members.clone());
         self.rank();
-        self.doubt.notify_one();
+        self.recheck.notify_one();
         let joined = self.joined.iter().map(ToString::to_string).collect();
         let content = serde_json::to_vec(&Remembered { joined, members }).expect("it has only texts");
         if let Err(error) = disk::replace(self.file.clone(), content).await {

@@ -236,12 +236,14 @@ async fn a_server_registers_definition_files_and_reads_them_again() {
     };
     read_until(http(&server), "/v1/health/service/web", is_at(80)).await;
 
+    assert!(server.reload_definitions().unwrap_err().to_string().contains("a.hcl"));
+    write("a.hcl", "");
     write("web.json", "{");
     assert!(server.reload_definitions().unwrap_err().to_string().contains("web.json"));
     write("web.json", r#"{"service": {"name": "web", "port": 81}}"#);
     server.reload_definitions().unwrap();
     read_until(http(&server), "/v1/health/service/web", is_at(81)).await;
-    assert_eq!(ask(http(&server), "GET /v1/agent/service/old", "").await.status, 404);
+    read_until(http(&server), "/v1/agent/service/old", |answer| answer.status == 404).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
