@@ -251,7 +251,7 @@ impl<'a> Run<'a> {
             let row = rows.iter().find(|row| row.id == offer.id);
             match (self.is_registered(instance, Duration::ZERO, read), row) {
                 (Some(true), None) if !self.may_be_lost(instance, read) => {
-                    differs(format!("{offer:?} is missing"))
+                    differs(format!("{offer:?} is missing"));
                 }
                 (Some(false), Some(_)) => differs(format!("{offer:?} was deregistered")),
                 (Some(true), Some(row)) => {

@@ -130,7 +130,7 @@ impl Program {
         let url = format!("http://{}/health", self.listener.address());
         match check {
             CheckKind::Probe => {
-                definition["check"] = json!({ "http": url, "interval": interval, "timeout": interval })
+                definition["check"] = json!({ "http": url, "interval": interval, "timeout": interval });
             }
             CheckKind::Ttl => definition["check"] = json!({ "ttl": ttl }),
             CheckKind::None => {}

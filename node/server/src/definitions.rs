@@ -11,8 +11,8 @@
 //!
 //! Invariants:
 //! - No error or warning quotes a value of a file, because it could be a token.
-//! - A service whose check isn't run, or may be missing, has a critical check in its place. Only the reading of
-//!   release 0.4.0 drops checks.
+//! - A service whose check isn't run, or may be missing, has a critical check in its place. Only the reading
+//!   of release 0.4.0 drops checks.
 
 mod content;
 mod keys;
@@ -136,8 +136,8 @@ impl DefinitionFiles {
         Self { options }
     }
 
-    /// Reads the files at a start. A wrong file gives its last good form, or as much as can be read of it, and
-    /// a warning. Writes nothing.
+    /// Reads the files at a start. A wrong file gives its last good form, or as much as can be read of it,
+    /// and a warning. Writes nothing.
     ///
     /// # Errors
     /// The directory can't be read, and no file is remembered.

@@ -499,7 +499,7 @@ fn restored(mut command: Command) -> Command {
     command
 }
 
-fn config_entries(f: &Fixture) -> [Case; 5] {
+fn config_entries(f: &Fixture) -> Vec<Case> {
     let narrow = |n| {
         let others = (1..limits::SMALL_CHAIN_WORK_MAX / 40).map(|at| format!("s{at}"));
         router(&format!("r{n}"), others.chain([SERVICE.into()]))
@@ -515,7 +515,7 @@ fn config_entries(f: &Fixture) -> [Case; 5] {
     };
     let resolvers = (1..f.scaled(limits::CONFIG_ENTRIES_MAX)).map(|n| resolver(&format!("s{n}"), 2));
     let removal = config(ConfigChange::Remove(ConfigKey::new(ConfigKind::ServiceResolver, SERVICE)));
-    [
+    vec![
         f.case("router to 996 services", routers(0), (0..).map(|n| widest(&format!("r{n}")))),
         f.case(
             "resolver with 6,000 targets behind 7 such routers",

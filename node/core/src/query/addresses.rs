@@ -52,8 +52,8 @@ impl Query for AddressHolders {
     }
 }
 
-/// True if it is certain that all instances of a service have only IPv4 addresses. Resolvers ask for IPv6 with
-/// each lookup, and the empty answer mustn't cost a look at every instance.
+/// True if it is certain that all instances of a service have only IPv4 addresses. Resolvers ask for IPv6
+/// with each lookup, and the empty answer mustn't cost a look at every instance.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct HasOnlyIpv4(pub ServiceName);

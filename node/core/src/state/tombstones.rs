@@ -1,4 +1,5 @@
-//! Rules for the [tombstones of hosts](crate::catalog::HostRowId): which removals leave one, and when it goes.
+//! Rules for the [tombstones of hosts](crate::catalog::HostRowId): which removals leave one, and when it
+//! goes.
 
 use super::State;
 use crate::{

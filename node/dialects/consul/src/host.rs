@@ -1,5 +1,5 @@
-//! Bodies of the routes below `/v1/spine/host`, which servers send and host agents read. Agents of every later
-//! release read them, so fields are only added.
+//! Bodies of the routes below `/v1/spine/host`, which servers send and host agents read. Agents of every
+//! later release read them, so fields are only added.
 
 use std::{collections::BTreeSet, sync::Arc};
 

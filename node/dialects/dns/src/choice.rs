@@ -35,8 +35,8 @@ impl Choice {
         start..self.read
     }
 
-    /// Adds served instances, each with its record if it has one. Instances with the same address, or with the
-    /// same address and port, give one.
+    /// Adds served instances, each with its record if it has one. Instances with the same address, or with
+    /// the same address and port, give one.
     pub(super) fn add(&mut self, mut instances: impl Iterator<Item = Option<Item>>) {
         while !self.is_full()
             && let Some(item) = instances.next()

@@ -11,7 +11,8 @@
 //!
 //! [`Dns::try_answer`] takes the bytes of a message and returns those of the answer. It needs no socket and
 //! never waits: it reads the newest state that this server has applied. `question.rs` reads names,
-//! `lookup.rs` asks the registry, `choice.rs` takes as many instances as needed, and `encode.rs` makes the answer fit.
+//! `lookup.rs` asks the registry, `choice.rs` takes as many instances as needed, and `encode.rs` makes the
+//! answer fit.
 //!
 //! The crate depends on `spine-registry` and `spine-core`, and on nothing that implements the registry.
 

@@ -125,8 +125,8 @@ impl Lookup<'_> {
         }
     }
 
-    /// Instances that a prepared query finds. Resolvers mix the case of a name, so a template sees it in lower
-    /// case, as in Consul. One that expects capitals gets the name as it was written.
+    /// Instances that a prepared query finds. Resolvers mix the case of a name, so a template sees it in
+    /// lower case, as in Consul. One that expects capitals gets the name as it was written.
     fn prepared_query(&self, name: &str) -> Result<Found, Error> {
         let lower = name.to_ascii_lowercase();
         let found = self.execute(&lower)?;

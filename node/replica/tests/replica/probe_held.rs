@@ -1,6 +1,8 @@
 //! Probes of instances that are held with their host: the addresses that are tried, and the results that
 //! count.
 
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,

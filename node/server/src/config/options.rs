@@ -354,8 +354,8 @@ pub struct Options {
     #[arg(long, env = "SPINE_CONFIG_DIR", value_name = "DIR")]
     pub config_dir: Option<PathBuf>,
 
-    /// Read all definition files strictly, also those that release 0.4.0 read in this data directory [default:
-    /// false]
+    /// Read all definition files strictly, also those that release 0.4.0 read in this data directory
+    /// [default: false]
     #[arg(long, env = "SPINE_STRICT_DEFINITIONS", value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub strict_definitions: Option<bool>,
 

@@ -49,7 +49,8 @@ impl Content {
         self.checks.iter().find(|check| check.offer.definition.id == *id)
     }
 
-    /// Changes that this strict reading makes to the reading of release 0.4.0. They name ids, which are values.
+    /// Changes that this strict reading makes to the reading of release 0.4.0. They name ids, which are
+    /// values.
     pub(super) fn changes_from(&self, old: &Self) -> Vec<String> {
         let mut changes = Vec::new();
         if !self.errors.is_empty() {

@@ -179,7 +179,8 @@ impl<'a> Merger<'a> {
                         .to_owned(),
                 );
             }
-            // The check that was registered last replaced the other: a separate one, or that of a later service.
+            // The check that was registered last replaced the other: a separate one, or that of a later
+            // service.
             for other in self.contents.values_mut() {
                 other.checks.retain(|it| content.check(&it.offer.definition.id).is_none());
             }

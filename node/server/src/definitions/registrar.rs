@@ -27,7 +27,8 @@ const FILE_NAME: &str = "definition-rows.json";
 /// Node to which the definitions belong.
 #[async_trait]
 pub(crate) trait OwnNode: Send + Sync {
-    /// Its services, and its checks with their services. The error is the reason why the cluster gave no answer.
+    /// Its services, and its checks with their services. The error is the reason why the cluster gave no
+    /// answer.
     async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String>;
 
     /// Sends a request to Consul's agent endpoints. Returns the status and the text of the response.
@@ -178,8 +179,8 @@ impl<N: OwnNode> Registrar<N> {
         let mut obsolete = self.owned.clone();
         obsolete.retain(|id, _| !wanted.contains_key(id) && !kept.contains(id));
         for (id, token) in obsolete {
-            // A removal looks at the nodes of other servers for an id that this node lacks, and each removal of
-            // a service takes other rows with it. So the node is read again each time.
+            // A removal looks at the nodes of other servers for an id that this node lacks, and each removal
+            // of a service takes other rows with it. So the node is read again each time.
             let present = self.node.rows().await.map_err(RegistrationError::Unavailable)?;
             if let Some(service) = present.get(&id) {
                 let service = service.clone().map(RowId::Service);

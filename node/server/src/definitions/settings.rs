@@ -142,7 +142,7 @@ fn apply(name: &str, member: &Member, content: &mut Content) -> Result<(), &'sta
         }
         // Whoever can write a definition file must not be able to allow its programs, too.
         "enablelocalscriptchecks" | "enablescriptchecks" => {
-            unusable("only --enable-local-script-checks counts")
+            unusable("only --enable-local-script-checks counts");
         }
         _ => ignored.push(name.to_owned()),
     }

@@ -1,7 +1,7 @@
 //! Syntax of definition files: HCL 1, the language of Consul's configuration, and JSON.
 //!
-//! The result keeps repeated keys and the line of each key. After an error it holds what came before, so that a
-//! damaged file still names its services.
+//! The result keeps repeated keys and the line of each key. After an error it holds what came before, so that
+//! a damaged file still names its services.
 
 use serde_json::{Map, Number, Value};
 use spine_consul::hcl::{Lexer, SyntaxError, Token};
@@ -61,8 +61,8 @@ fn json(text: &str) -> Document {
     }
 }
 
-/// `${` is ordinary text, as in release 0.4.0, if it would otherwise make the file invalid or swallow the values
-/// after it. Of two errors, that of the reading which came further counts.
+/// `${` is ordinary text, as in release 0.4.0, if it would otherwise make the file invalid or swallow the
+/// values after it. Of two errors, that of the reading which came further counts.
 fn hcl(text: &str) -> Document {
     let read = |lexer| {
         let mut parser = Parser { lexer, has_null: false, error: None };
@@ -229,8 +229,8 @@ impl Object {
     }
 }
 
-/// Adds a field. If its key is repeated, lists are joined, objects are merged, and any other value replaces the
-/// earlier one.
+/// Adds a field. If its key is repeated, lists are joined, objects are merged, and any other value replaces
+/// the earlier one.
 pub(super) fn add(fields: &mut Map<String, Value>, key: &str, value: Value) {
     match (fields.get_mut(key), value) {
         (Some(Value::Array(before)), Value::Array(more)) => before.extend(more),

@@ -7,7 +7,8 @@
 //!
 //! Heartbeats, repeated registrations and renewals of leases are never refused: without them, a healthy
 //! service would be removed or a lock lost. Other servers use another port, so their requests aren't limited
-//! either. An address that has all its connections gets a few more on the HTTP ports, for these requests only.
+//! either. An address that has all its connections gets a few more on the HTTP ports, for these requests
+//! only.
 
 mod connections;
 mod requests;

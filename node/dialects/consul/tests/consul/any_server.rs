@@ -1,5 +1,7 @@
 //! An instance that is registered through two servers is one, and its client finds it on both.
 
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
 use std::sync::Arc;
 
 use axum::{Router, body::Body};

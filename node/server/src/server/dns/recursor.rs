@@ -42,8 +42,8 @@ impl Recursors {
         }
     }
 
-    /// Passes a question on, and returns the first answer that is neither `SERVFAIL` nor `REFUSED`, or else the
-    /// last of these. `None` if no recursor answers, or if too many questions are open.
+    /// Passes a question on, and returns the first answer that is neither `SERVFAIL` nor `REFUSED`, or else
+    /// the last of these. `None` if no recursor answers, or if too many questions are open.
     pub(super) async fn ask(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let _open = self.open.try_acquire().ok()?;
         let (id, rest) = question.split_first_chunk::<2>()?;
