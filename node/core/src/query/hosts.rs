@@ -165,7 +165,7 @@ impl Query for HostProblems {
 }
 
 /// Everything on the node of a host, for its agent. It needs the right to write the node, and no other. The
-/// checks keep their secrets. The node of a server is no host's, so it isn't found.
+/// checks keep their secrets. So a node without a host's lease isn't found, nor that of a server.
 #[derive(Clone, Debug)]
 pub struct HostRows(pub NodeName);
 
@@ -189,7 +189,8 @@ impl Query for HostRows {
 
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let is_server = |node: &Node| state.members().any(|member| member.name == node.name);
-        let node = state.catalog().node_called(&self.0).filter(|node| !is_server(node));
+        let is_host = |node: &Node| state.host_lease(&node.name).is_some() && !is_server(node);
+        let node = state.catalog().node_called(&self.0).filter(|node| is_host(node));
         let settings = &state.governance().settings().content;
         self.head(state).with(node.map(|node| HostView {
             node: node.clone(),

@@ -114,7 +114,7 @@ impl State {
         if check.details.host_lease && removes_node {
             self.remove_node(w, &key.node);
         } else if let Some(id) = check.definition.service.clone() {
-            self.remove_expired_instance(w, &InstanceKey { node: key.node.clone(), id });
+            self.remove_critical_instance(w, &InstanceKey { node: key.node.clone(), id });
             self.remove_node_if_unused(w, &key.node);
         }
     }

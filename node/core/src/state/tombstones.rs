@@ -4,6 +4,7 @@
 use super::State;
 use crate::{
     catalog::HostRowId,
+    command::Status,
     deadline::DeadlineKey,
     event::{Change, Delta, Event},
     feature::Feature,
@@ -22,6 +23,16 @@ impl State {
             self.add_tombstone(w, &key.node, HostRowId::Instance(key.id.clone()));
         }
         self.remove_instance(w, key)
+    }
+
+    /// Removes an instance that was critical for too long. While the lease of its host has ended, nobody runs
+    /// or reports its checks. So it may be alive, and the agent registers it again when it is back.
+    pub(super) fn remove_critical_instance(&mut self, w: &mut Writer, key: &InstanceKey) {
+        if self.host_lease(&key.node).is_some_and(|lease| lease.status == Status::Critical) {
+            self.remove_instance(w, key);
+        } else {
+            self.remove_expired_instance(w, key);
+        }
     }
 
     /// Removes an instance that was critical or silent for too long. The deadlines of a restored host come
