@@ -23,7 +23,7 @@ const SENDERS: [ConfigKind; 3] =
     [ConfigKind::ServiceRouter, ConfigKind::ServiceSplitter, ConfigKind::ServiceResolver];
 
 /// Names of services, in lower case.
-type Services = BTreeSet<Arc<str>>;
+pub(super) type Services = BTreeSet<Arc<str>>;
 
 /// State of the check of several chains.
 #[derive(Default)]
@@ -160,6 +160,16 @@ impl ConfigEntries {
             }
         }
         Ok(())
+    }
+
+    /// Services whose entries the check of a changed entry may read. `None` if that is all of them.
+    pub(super) fn services_read_for(&self, changed: &ConfigKey) -> Option<Services> {
+        if changed.kind == ConfigKind::ProxyDefaults {
+            return None;
+        }
+        let check = &mut ChainCheck::default();
+        let chains = self.with_senders([changed.name.clone()].into(), check).ok()?;
+        self.with_destinations(chains, check).ok()
     }
 
     /// Adds the services in whose chains the given ones may be.

@@ -4,7 +4,10 @@
 //! changes on a copy. For some there is none: two resolvers may fail over to each other's subsets. These come
 //! last, as changes that aren't checked. Their chains compile again after the last of them.
 
-use super::config_entry::{ConfigChange, ConfigEntries, ConfigKind};
+use super::{
+    chain_check::Services,
+    config_entry::{ConfigChange, ConfigEntries, ConfigKind},
+};
 use crate::{id::Index, limits};
 
 /// Kinds of config entries on which others depend, each before those that depend on it.
@@ -35,7 +38,7 @@ impl ConfigEntries {
 
         let ordered = self.clone().take_possible(&mut left);
         let mut steps = vec![other_removals];
-        steps.extend(ordered.into_iter().map(|change| vec![change]));
+        steps.extend(self.clone().group_independent(ordered));
         // Removals come first, because the number of entries has a limit.
         let (writes, removals) = left.into_iter().map(unchecked).partition(|change| change.entry().is_some());
         steps.extend([removals, writes, other_writes]);
@@ -58,13 +61,43 @@ impl ConfigEntries {
         ordered
     }
 
+    /// Groups consecutive changes whose chains share no service, because each step waits for a commit.
+    /// Removals and writes stay apart, because the number of entries has a limit.
+    fn group_independent(mut self, ordered: Vec<ConfigChange>) -> Vec<Vec<ConfigChange>> {
+        let mut steps: Vec<Vec<ConfigChange>> = Vec::new();
+        // Services of the last step. `None` stands for all.
+        let mut taken: Option<Services> = None;
+        for change in ordered {
+            let before = self.services_read_for(&change.key());
+            self.make_change(&change);
+            let after = self.services_read_for(&change.key());
+            let read = before.zip(after).map(|(before, after)| &before | &after);
+            let step = steps.last_mut().filter(|step| step[0].entry().is_some() == change.entry().is_some());
+            match (step, &mut taken, read) {
+                (Some(step), Some(taken), Some(read)) if taken.is_disjoint(&read) => {
+                    taken.extend(read);
+                    step.push(change);
+                }
+                (_, taken, read) => {
+                    *taken = read;
+                    steps.push(vec![change]);
+                }
+            }
+        }
+        steps
+    }
+
+    fn make_change(&mut self, change: &ConfigChange) {
+        match change.entry() {
+            Some(entry) => self.put(entry, Index(0)),
+            None => drop(self.remove(&change.key())),
+        }
+    }
+
     fn try_change(&mut self, change: &ConfigChange) -> bool {
         // The clone shares all rows.
         let mut next = self.clone();
-        match change.entry() {
-            Some(entry) => next.put(entry, Index(0)),
-            None => drop(next.remove(&change.key())),
-        }
+        next.make_change(change);
         let is_possible = next.rows.len() <= limits::CONFIG_ENTRIES_MAX
             && (!self.changes_chains(change) || next.check_chains(&change.key()).is_ok());
         if is_possible {

@@ -75,3 +75,13 @@ fn resolvers_that_need_too_many_passes_are_restored_without_checks() {
     assert!(matches!(refused, Err(Rejection::RulesTooLow { .. })), "{refused:?}");
     assert_eq!(restore(state_after(8, &[]), &state_after(7, &lines)), Ok(()));
 }
+
+#[test]
+fn independent_config_entries_are_restored_in_one_step() {
+    let defaults = (0..20).map(|n| format!("config_entry set service-defaults s{n} protocol=http"));
+    let resolvers = (0..20).map(|n| format!("config_entry set service-resolver s{n} subsets=v1"));
+    let saved = state_after(7, &defaults.chain(resolvers).collect::<Vec<_>>());
+    let steps = state_after(7, &[]).restoration(&saved).expect("a plan").steps;
+    let sizes: Vec<_> = steps.iter().map(Vec::len).filter(|size| *size > 0).collect();
+    assert_eq!(sizes, [20, 20]);
+}
