@@ -229,7 +229,8 @@ impl Query for KeysAndFolders {
         let KeyNames { prefix, separator } = &self.0;
         let separator = separator.as_ref().filter(|separator| !separator.is_empty());
         let is_folder = |name: &Key| separator.is_some_and(|end| name[prefix.len()..].ends_with(end));
-        let leads_on = |name: &Key| keys.names(name, None).iter().any(|key| reader.may_read_key(key));
+        let leads_on =
+            |name: &Key| keys.rows(&KeyRange::prefix(name.clone())).any(|(key, _)| reader.may_read_key(key));
         names.retain(|name| reader.sees(reader.may_read_key(name) || is_folder(name) && leads_on(name)));
         Ok(FolderListing { names, keys })
     }

@@ -7,7 +7,6 @@ use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks};
 use crate::{
     access::{Need, Reader},
     catalog::Instance,
-    command::Status,
     event::Topic,
     id::ServiceName,
     state::State,
@@ -81,7 +80,7 @@ impl State {
         instances: impl Iterator<Item = &'a Arc<Instance>>,
     ) -> Vec<Endpoint> {
         let endpoints: Vec<_> = instances.map(|instance| Endpoint::of(self, instance)).collect();
-        if self.hold().is_none() || endpoints.iter().all(|endpoint| endpoint.status() != Status::Critical) {
+        if self.hold().is_none() || !endpoints.iter().any(|endpoint| self.has_held_check(endpoint)) {
             return endpoints;
         }
         // The health of all the others decides whether a suspect is shown as passing.

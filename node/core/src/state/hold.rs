@@ -237,6 +237,15 @@ impl State {
         self.is_suspect(&check.key()) || self.is_held_with_host(instance) && self.is_silenced(check)
     }
 
+    /// True if [`apply_hold`](Self::apply_hold) may show a check of this instance as passing.
+    pub(crate) fn has_held_check(&self, endpoint: &Endpoint) -> bool {
+        let instance = endpoint.instance.key();
+        endpoint.checks.iter().any(|check| {
+            self.is_held_check(check, &instance)
+                || self.is_held_with_host(&instance) && self.copies_suspect(check)
+        })
+    }
+
     /// True if a check's instance is a suspect, so that it isn't deregistered for being critical.
     pub(super) fn is_suspect(&self, check: &CheckKey) -> bool {
         self.settings.held_since.is_some()
