@@ -63,7 +63,7 @@ pub use self::{
     },
     queue::{FirstInQueue, KeyQueue, PlaceInQueue, QueueFront, QueuePlace, QueuePosition, RoomInQueue},
     secrets::{ListSecrets, OneSecret, SealedKeys, SealedKeysView, SecretWithKeys},
-    servers::RegisteredThrough,
+    servers::{NodeOfInstanceCheck, RegisteredThrough, ServiceThrough},
     shuffled::{ShuffledInstances, ShuffledPage},
     sidecar::{PlanSidecar, SidecarChanges, SidecarSource},
     transactions::{ReadCatalogTxn, ReadTxn},

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Answer, Endpoint, HoldsChecks, Query, VisitChecks, has_many_rows};
+use super::{Answer, Endpoint, HoldsChecks, Query, ServiceHealth, VisitChecks, has_many_rows};
 use crate::{
     access::{Need, Reader},
+    command::Scope,
     event::Topic,
-    id::{InstanceKey, NodeName},
+    id::{CheckKey, InstanceKey, NodeName},
     state::State,
 };
 
@@ -41,5 +42,59 @@ impl Query for RegisteredThrough {
 
     fn checks(&self) -> Option<VisitChecks<Self::Value>> {
         Some(HoldsChecks::visit_checks)
+    }
+}
+
+/// Instances of one service that are on a server's node, or that [`RegisteredThrough`] lists for it. Like
+/// that, it is not for blocking queries.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct ServiceThrough {
+    /// Query for all instances of the service.
+    pub all: ServiceHealth,
+    /// The server.
+    pub server: NodeName,
+}
+
+impl Query for ServiceThrough {
+    type Value = Vec<Endpoint>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let mut answer = self.all.ask(state);
+        answer.value.retain(|endpoint| state.is_listed_by(&endpoint.instance, &self.server));
+        answer
+    }
+
+    fn is_large(&self, state: &State) -> bool {
+        self.all.is_large(state)
+    }
+
+    fn restrict(&self, endpoints: Self::Value, reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        self.all.restrict(endpoints, reader)
+    }
+
+    fn checks(&self) -> Option<VisitChecks<Self::Value>> {
+        Some(HoldsChecks::visit_checks)
+    }
+}
+
+/// Node of the check that a call by id means at a server. `None` if it is missing or ambiguous, or if it is
+/// the check of a node: that never moves to another server.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct NodeOfInstanceCheck(pub CheckKey);
+
+impl Query for NodeOfInstanceCheck {
+    type Value = Option<NodeName>;
+
+    fn ask(&self, state: &State) -> Answer<Self::Value> {
+        let found = state.locate_check(&self.0.node, &self.0.id, Scope::Servers).ok().flatten();
+        let instance = found.and_then(|key| state.health().check(&key)?.instance_key());
+        Answer::new(state, vec![Topic::Checks, Topic::Members], instance.map(|key| key.node))
+    }
+
+    fn restrict(&self, node: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {
+        // The caller knows the id, and learns only on which server it is registered.
+        Ok(node)
     }
 }

@@ -85,13 +85,21 @@ impl State {
                 || self.was_registered_through(&key, asked);
             return is_free.then_some(&followed.node);
         }
+        let is_living = |row: &&Arc<Instance>| self.liveness_of(&row.node).status == MemberStatus::Alive;
         let elsewhere = || {
             let twins = self.members().filter(|member| member.name != *asked);
             let twins = twins.filter_map(|member| twin(&member.name));
-            let living = twins.filter(|row| self.liveness_of(&row.node).status == MemberStatus::Alive);
-            living.min_by_key(|row| row.create_index)
+            twins.filter(is_living).min_by_key(|row| row.create_index)
         };
-        twin(asked).or_else(elsewhere).map(|row| &row.node)
+        // The process has restarted on another port. At another address it may be a second living one.
+        let restarted = || {
+            self.known_to(asked, &service.id).filter(is_living).filter(|row| {
+                row.service.name == service.name
+                    && self.effective_address(&row.node, &row.service)
+                        == self.effective_address(asked, service)
+            })
+        };
+        twin(asked).or_else(elsewhere).or_else(restarted).map(|row| &row.node)
     }
 
     /// Instance with this id that is on a server's node, or was registered through that server.
@@ -171,6 +179,24 @@ impl State {
     /// True if an instance on another node was registered through this server.
     pub(super) fn was_registered_through(&self, key: &InstanceKey, server: &NodeName) -> bool {
         self.servers_of(key).any(|recorded| recorded == server)
+    }
+
+    /// True if a server lists an instance: it is on its node, or it was registered through that server, or it
+    /// is the sidecar of one that was.
+    pub(crate) fn is_listed_by(&self, row: &Instance, server: &NodeName) -> bool {
+        if self.catalog.instance(&InstanceKey { node: server.clone(), id: row.service.id.clone() }).is_some()
+        {
+            return row.node == *server;
+        }
+        let proxied = row.details.proxy.as_ref().and_then(|proxy| {
+            let id = InstanceId::parse(&proxy.destination_id).ok()?;
+            self.catalog.instance(&InstanceKey { node: row.node.clone(), id })
+        });
+        self.was_registered_through(&row.key(), server)
+            || proxied.is_some_and(|proxied| {
+                self.is_settled(&proxied.key(), server)
+                    && self.catalog.sidecars_of(proxied).any(|sidecar| sidecar.service.id == row.service.id)
+            })
     }
 
     /// Instances that [`registered_through`](Self::registered_through) has to look at.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::{State, member::SERVER_INSTANCE};
 use crate::{
     catalog::Instance,
-    command::{ExistingChecks, Register, Service},
+    command::{CheckKind, ExistingChecks, Register, Service, Status},
     feature::Feature,
     health::Check,
     id::{InstanceKey, NodeName},
@@ -80,8 +80,8 @@ impl State {
         own.or(address).cloned()
     }
 
-    /// Copies the checks of a previous registration to the new instance, unless it has checks with these ids.
-    /// The registration that follows finds them and keeps their status.
+    /// Copies the checks of a previous registration to the new instance. The registration that follows finds
+    /// them and keeps their status. A check that is there already gets at most a better report.
     pub(super) fn take_over_checks(
         &mut self,
         w: &mut Writer,
@@ -100,7 +100,13 @@ impl State {
                 modify_index: w.index,
                 ..Check::clone(check)
             })
-            .filter(|check| self.health.check(&check.key()).is_none())
+            .filter_map(|copy| match self.health.check(&copy.key()) {
+                None => Some(copy),
+                Some(present) => self.has_missed_reports(present, &copy).then(|| Check {
+                    modify_index: w.index,
+                    ..Check::clone(present).with_report(w, copy.status, &copy.output)
+                }),
+            })
             .collect();
         for check in checks {
             self.put_check(w, check);
@@ -110,6 +116,15 @@ impl State {
         {
             self.heartbeats.put(to.clone(), heartbeat);
         }
+    }
+
+    /// True if a TTL check is critical while its twin isn't. Each report has reached only one of the two.
+    fn has_missed_reports(&self, check: &Check, twin: &Check) -> bool {
+        self.has(Feature::ServersShareInstances)
+            && check.definition.service == twin.definition.service
+            && [check, twin].iter().all(|check| matches!(check.definition.kind, CheckKind::Ttl(_)))
+            && check.status == Status::Critical
+            && twin.status != Status::Critical
     }
 }
 

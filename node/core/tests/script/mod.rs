@@ -261,9 +261,9 @@ impl Script {
                 found.as_ref().map_or("none".into(), show::host)
             }),
             "services" => show::answer(&Services.ask(state), show::services),
-            "service" => show::answer(&ServiceHealth(service(args)?).ask(state), |all| {
-                show::lines(all, show::endpoint)
-            }),
+            "service" => {
+                show::answer(&service_health(state, &service(args)?), |all| show::lines(all, show::endpoint))
+            }
             "endpoints" => show::answer(&AllEndpoints.ask(state), |all| show::lines(all, show::endpoint)),
             "instance" => {
                 let answer = InstanceHealth(instance(args)?).ask(state);
@@ -273,6 +273,15 @@ impl Script {
                 let found = spine_core::RegisteredThrough(node(args)?).ask(state).value;
                 let keys = found.iter().map(|row| format!("{}/{}", row.node.name, row.instance.service.id));
                 format!("[{}]", keys.collect::<Vec<_>>().join(" "))
+            }
+            "service_through" => {
+                let query =
+                    spine_core::ServiceThrough { server: node(args)?, all: ServiceHealth(service(args)?) };
+                format!("[{}]", show::lines(&query.ask(state).value, show::endpoint).trim_end())
+            }
+            "node_of_check" => {
+                let found = spine_core::NodeOfInstanceCheck(check_key(args)?).ask(state).value;
+                found.map_or("none".into(), |node| node.to_string())
             }
             "held_checks" => {
                 let checks = state.checks_of_held_hosts();
@@ -426,4 +435,25 @@ pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     }
     found.sort();
     found
+}
+
+/// Health of a service. Asserts that its pages show the same, also during a hold.
+fn service_health(
+    state: &State,
+    service: &spine_core::ServiceName,
+) -> spine_core::Answer<Vec<spine_core::Endpoint>> {
+    let all = ServiceHealth(service.clone()).ask(state);
+    for at in 0..all.value.len() {
+        let page = spine_core::ShuffledInstances {
+            service: service.clone(),
+            tag: None,
+            seed: 1,
+            positions: at..at + 1,
+        };
+        assert!(
+            page.ask(state).value.endpoints.iter().all(|endpoint| all.value.contains(endpoint)),
+            "{page:?}"
+        );
+    }
+    all
 }

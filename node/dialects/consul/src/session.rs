@@ -81,16 +81,14 @@ pub(crate) async fn create(call: Call) -> HandlerResult {
     Err(Failure::Session("no session ID is free: try again".into()))
 }
 
-/// Node of another server that has the checks of a session, because their instance was first registered
+/// Node that has the checks of a session. It is that of another server if their instance was first registered
 /// there.
 async fn node_of_checks(call: &Call, terms: &LeaseTerms) -> Result<Option<NodeName>, Failure> {
     let mut named = terms.service_checks.iter().chain(&terms.node_checks);
     let Some(id) = named.find(|id| id.as_str() != NODE_CHECK) else {
         return Ok(None);
     };
-    let mut checks = call.registered_here().await?.into_iter().flat_map(|endpoint| endpoint.checks);
-    let found = checks.find(|check| check.definition.id == *id && check.definition.service.is_some());
-    Ok(found.map(|check| check.node.clone()))
+    call.node_of_check(id.clone()).await
 }
 
 /// Converts a rejection to Consul's text with status 500.

@@ -1,7 +1,10 @@
 //! Instances on the nodes of other servers. An instance that is registered through several servers is on the
 //! node of one, but its client expects it on each of them.
 
-use spine_core::{Endpoint, FindInstance, InstanceId, InstanceKey, RegisteredThrough, Scope};
+use spine_core::{
+    CheckId, CheckKey, Endpoint, FindInstance, InstanceId, InstanceKey, NodeName, NodeOfInstanceCheck,
+    RegisteredThrough, Scope, ServiceHealth, ServiceName, ServiceThrough,
+};
 
 use crate::{call::Call, error::Failure};
 
@@ -15,6 +18,26 @@ impl Call {
             return Ok(Vec::new());
         }
         self.query_local(&RegisteredThrough(self.node()?)).await
+    }
+
+    /// Instances of a service that are on the client's node, or were registered through this server.
+    pub(super) async fn instances_here(&self, service: ServiceName) -> Result<Vec<Endpoint>, Failure> {
+        let (all, node) = (ServiceHealth(service), self.node()?);
+        if self.scope() == Scope::Servers {
+            return self.query_local(&ServiceThrough { all, server: node }).await;
+        }
+        let mut endpoints = self.query_local(&all).await?;
+        endpoints.retain(|endpoint| endpoint.node.name == node);
+        Ok(endpoints)
+    }
+
+    /// Node of the server that has an instance's check with this ID. This server comes first.
+    pub(crate) async fn node_of_check(&self, id: CheckId) -> Result<Option<NodeName>, Failure> {
+        if self.scope() != Scope::Servers {
+            return Ok(None);
+        }
+        let query = NodeOfInstanceCheck(CheckKey { node: self.node()?, id });
+        self.query_local(&query).await
     }
 
     /// Instance that a call by ID means. It is on the client's own node if no other has it, or several do.

@@ -1,11 +1,9 @@
 //! `/v1/agent/health/service/`: health of this server's services as JSON, as plain text, and as a status code
 //! for load balancers.
 
-use std::collections::BTreeSet;
-
 use http::{StatusCode, header};
 use serde::Serialize;
-use spine_core::{Endpoint, InstanceHealth, InstanceId, ServiceHealth, ServiceName};
+use spine_core::{InstanceHealth, InstanceId, ServiceName};
 
 use crate::{
     call::{Call, HandlerResult},
@@ -27,14 +25,7 @@ pub(crate) async fn by_id(call: Call) -> HandlerResult {
 /// Reads the health of all instances of a service on this server.
 pub(crate) async fn by_name(call: Call) -> HandlerResult {
     let name = call.name_or(Failure::MissingServiceName)?;
-    let node = call.node()?;
-    let query = ServiceHealth(ServiceName::parse(&name)?);
-    let mut endpoints = call.query_local(&query).await?;
-    let others: BTreeSet<_> =
-        call.registered_here().await?.iter().map(|other| other.instance.key()).collect();
-    endpoints.retain(|endpoint: &Endpoint| {
-        endpoint.node.name == node || others.contains(&endpoint.instance.key())
-    });
+    let endpoints = call.instances_here(ServiceName::parse(&name)?).await?;
     let statuses = endpoints.iter().map(aggregated);
     let Some(worst) = statuses.max_by_key(|status| code(status)) else {
         return Ok(absent(&call, &format!("ServiceName {name} not found"), &[(); 0]));

@@ -80,13 +80,31 @@ impl Model {
         let is_alive =
             |key: &RowKey| self.members.iter().any(|(name, row)| name.as_str() == key.0 && !row.failed);
         let twins = self.previous_registrations(register, service).into_iter().filter(is_alive);
-        let home = twins.min_by_key(|key| self.instances[key].created)?;
+        let restarted = || self.on_former_port(register, service).filter(is_alive);
+        let home = twins.min_by_key(|key| self.instances[key].created).or_else(restarted)?;
         let is_own = |check: &CheckDefinition| {
             let present = self.checks.get(&(home.0.clone(), check.id.to_string()));
             check.service.as_ref() == Some(&service.id)
                 && present.is_none_or(|row| row.definition.service == check.service)
         };
         register.checks.iter().all(is_own).then_some(home)
+    }
+
+    /// Finds the instance that the asked server knows on another node, if only the port may differ.
+    fn on_former_port(&self, register: &Register, service: &Service) -> Option<RowKey> {
+        let place = |node: &NodeName| (node.to_string(), service.id.to_string());
+        if register.existing == ExistingChecks::Overwrite
+            || !self.members.contains_key(&register.node)
+            || self.instances.contains_key(&place(&register.node))
+        {
+            return None;
+        }
+        let (node, row) = self.members.keys().find_map(|node| {
+            let row = self.instances.get(&place(node))?;
+            row.through.contains(&register.node).then_some((node, row))
+        })?;
+        let former = Service { port: row.service.port, ..service.clone() };
+        self.is_same_process(node, register, &former).then(|| place(node))
     }
 
     fn add_servers(&mut self, key: &RowKey, servers: Vec<NodeName>) {
@@ -242,7 +260,7 @@ impl Model {
         for from in self.checks_of(old) {
             let named = register.checks.iter().any(|check| check.id.as_str() == from.1);
             let place = (to.0.clone(), from.1.clone());
-            if (named || register.existing == ExistingChecks::Keep) && !self.checks.contains_key(&place) {
+            if named || register.existing == ExistingChecks::Keep {
                 let row = self.checks[&from].clone();
                 self.take_over_check(place, row);
             }

@@ -142,8 +142,22 @@ impl Model {
     /// Adds a check that is taken over from another node.
     pub(super) fn take_over_check(&mut self, key: RowKey, row: Check) {
         let index = Index(self.index);
-        let row = Check { defined: index, created: index, ..row };
-        self.store(key, row);
+        let Some(present) = self.checks.get(&key).cloned() else {
+            return self.store(key, Check { defined: index, created: index, ..row });
+        };
+        let is_ttl = |check: &Check| matches!(check.definition.kind, CheckKind::Ttl(_));
+        let are_twins =
+            is_ttl(&present) && is_ttl(&row) && present.definition.service == row.definition.service;
+        if self.level() >= 8
+            && are_twins
+            && present.status == Status::Critical
+            && row.status != Status::Critical
+        {
+            self.store(
+                key,
+                Check { status: row.status, output: row.output, critical_since: None, ..present },
+            );
+        }
     }
 
     pub(super) fn store(&mut self, key: RowKey, mut row: Check) {
