@@ -26,14 +26,14 @@ mod syntax;
 mod validation;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use spine_consul::offer::{CheckOffer, ServiceOffer};
-use spine_core::CheckId;
+use spine_core::{CheckId, InstanceId};
 
 use self::{
     memory::Memory,
@@ -77,14 +77,18 @@ pub struct Definitions {
     pub scripts: BTreeMap<CheckId, Script>,
     /// Settings of a Consul client that have an equivalent.
     pub settings: ClientSettings,
-    /// False if a definition may be missing. Nothing may be removed then.
+    /// False if a definition may be missing. Only checks of `whole_services` may be removed then. A wrong file
+    /// that has its last good form leaves nothing missing.
     pub is_complete: bool,
+    /// Services that a correct file defines. Checks that files gave them may be removed in any case.
+    pub whole_services: BTreeSet<InstanceId>,
     /// Messages for the operator, errors included.
     pub warnings: Vec<String>,
     has_errors: bool,
     needs_strict_option: bool,
-    /// Texts to remember once these definitions are accepted.
-    memory: Memory,
+    /// Texts to remember once these definitions are accepted. `None` if the stored ones couldn't be read, and
+    /// must stay.
+    memory: Option<Memory>,
 }
 
 /// Service or check of a file.
@@ -157,7 +161,7 @@ impl DefinitionFiles {
     /// Reads the files for a reload: all or nothing. Writes nothing.
     ///
     /// # Errors
-    /// The errors of the first wrong file.
+    /// The errors of the first wrong file, or the remembered texts can't be read.
     pub fn read(&self) -> Result<Definitions, DefinitionError> {
         let mut merger = self.merger();
         let files = self.list(&mut merger)?;
@@ -175,7 +179,7 @@ impl DefinitionFiles {
         for warning in &definitions.warnings {
             tracing::warn!("{warning}");
         }
-        definitions.memory.store(&self.options.data_dir)
+        definitions.memory.as_ref().map_or(Ok(()), |memory| memory.store(&self.options.data_dir))
     }
 
     fn merger(&self) -> Merger<'_> {

@@ -15,6 +15,9 @@ pub(super) struct Content {
     pub(super) services: Vec<Defined<ServiceOffer>>,
     pub(super) checks: Vec<Defined<CheckOffer>>,
     pub(super) scripts: BTreeMap<CheckId, Script>,
+    /// Place of each check's definition in the order in which release 0.4.0 registered: whether it is a
+    /// separate check, then its id or that of its service. Empty in the strict reading.
+    pub(super) check_order: BTreeMap<CheckId, (bool, String)>,
     pub(super) settings: ClientSettings,
     /// Names of the settings that have no effect.
     pub(super) ignored: Vec<String>,

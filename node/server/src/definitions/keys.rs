@@ -162,7 +162,7 @@ fn value(member: &Member, shape: Shape, errors: &mut Vec<String>) -> Result<Valu
         Tenancy if plain == "" || plain == "default" => return Ok(Value::Null),
         Tenancy => return Err("can only be \"default\": Spine has no namespaces and no partitions"),
         Refused(reason) => return Err(reason),
-        Block(keys) => return Ok(block(keys, &objects()?)),
+        Block(keys) => return Ok(with_one_list_of_checks(block(keys, &objects()?))),
         Blocks(keys) => return Ok(objects()?.into_iter().map(|object| block(keys, &[object])).collect()),
         Open => {
             for inner in objects()?.into_iter().flat_map(|object| &object.members) {
@@ -177,6 +177,20 @@ fn value(member: &Member, shape: Shape, errors: &mut Vec<String>) -> Result<Valu
         }
     }
     Ok(Value::Object(fields))
+}
+
+/// A file may repeat `check` in a nested service, but a registration has only one. So all go into `checks`.
+fn with_one_list_of_checks(mut block: Value) -> Value {
+    if let Value::Object(fields) = &mut block
+        && let Some(Value::Array(mut checks)) = fields.remove("check")
+    {
+        if let Some(Value::Array(more)) = fields.remove("checks") {
+            checks.extend(more);
+        }
+        checks.retain(|check| check.as_object().is_some_and(|check| !check.is_empty()));
+        fields.insert("checks".to_owned(), checks.into());
+    }
+    block
 }
 
 /// Key without case and underscores.

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt, fs,
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
@@ -31,17 +31,25 @@ impl fmt::Debug for GoodText {
     }
 }
 
+/// Reason why the stored memory can't be used.
+#[derive(Debug)]
+pub(super) enum MemoryError {
+    /// Its content is lost, so it may be replaced.
+    Damaged(PathBuf),
+    /// It may be intact, so it must not be replaced.
+    Unreadable(PathBuf, io::Error),
+}
+
 impl Memory {
-    /// Reads the memory. `None` if there is none yet. The error is a warning for the operator.
-    pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, String> {
+    /// Reads the memory. `None` if there is none yet.
+    pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, MemoryError> {
         let path = data_dir.join(FILE_NAME);
-        let lost = |reason: &dyn fmt::Display| {
-            format!("can't read {}: {reason}; the last good definition files are lost", path.display())
-        };
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|_| lost(&"it is damaged")),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(lost(&error)),
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|_| MemoryError::Damaged(path)),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Ok(None)
+            }
+            Err(error) => Err(MemoryError::Unreadable(path, error)),
         }
     }
 

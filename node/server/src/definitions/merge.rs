@@ -9,7 +9,7 @@ use std::{
 use super::{
     DefinitionError, Definitions, FileOptions,
     content::Content,
-    memory::{GoodText, Memory},
+    memory::{GoodText, Memory, MemoryError},
     release_0_4,
     settings::extend_unique,
     strict,
@@ -31,7 +31,7 @@ impl SourceFile {
 pub(super) struct Merger<'a> {
     options: &'a FileOptions,
     remembered: Memory,
-    /// True at the first start after an upgrade from release 0.4.0.
+    /// True at the first start after an upgrade from release 0.4.0, or if that can't be ruled out.
     is_upgrade: bool,
     contents: BTreeMap<PathBuf, Content>,
     errors: Vec<DefinitionError>,
@@ -45,12 +45,40 @@ struct Reading {
 }
 
 impl<'a> Merger<'a> {
-    pub(super) fn new(options: &'a FileOptions, memory: Result<Option<Memory>, String>) -> Self {
-        let mut result = Definitions::default();
-        let is_upgrade = options.is_from_0_4 && matches!(memory, Ok(None));
-        let remembered =
-            memory.map_err(|warning| result.warnings.push(warning)).ok().flatten().unwrap_or_default();
-        Self { options, remembered, is_upgrade, contents: BTreeMap::new(), errors: Vec::new(), result }
+    pub(super) fn new(options: &'a FileOptions, memory: Result<Option<Memory>, MemoryError>) -> Self {
+        let mut merger = Self {
+            options,
+            remembered: Memory::default(),
+            is_upgrade: false,
+            contents: BTreeMap::new(),
+            errors: Vec::new(),
+            result: Definitions {
+                is_complete: true,
+                memory: Some(Memory::default()),
+                ..Definitions::default()
+            },
+        };
+        match memory {
+            Ok(Some(memory)) => merger.remembered = memory,
+            Ok(None) => merger.is_upgrade = options.is_from_0_4,
+            Err(MemoryError::Damaged(path)) => merger.warn(format!(
+                "can't read {}: it is damaged; the last good definition files are lost",
+                path.display()
+            )),
+            Err(MemoryError::Unreadable(path, source)) => {
+                // The right reading of each file is unknown. The lenient one takes no service down.
+                let error = DefinitionError::Unreadable { path, source };
+                let reading = if options.is_strict { "strictly" } else { "as in release 0.4.0" };
+                merger.warn(format!(
+                    "{error}. The definition files are read {reading}, and nothing is removed"
+                ));
+                merger.errors.push(error);
+                merger.is_upgrade = true;
+                merger.result.is_complete = false;
+                merger.result.memory = None;
+            }
+        }
+        merger
     }
 
     pub(super) fn remembers_nothing(&self) -> bool {
@@ -85,6 +113,11 @@ impl<'a> Merger<'a> {
             let duplicates = self.duplicates(&reading);
             reading.content.errors.extend(duplicates);
             if reading.content.errors.is_empty() {
+                // Without the memory the reading may be the wrong one, which drops checks.
+                if self.result.memory.is_some() {
+                    let services = reading.content.services.iter().map(|it| it.offer.service.id.clone());
+                    self.result.whole_services.extend(services);
+                }
                 self.add_good(path, reading);
             } else {
                 let problem = reading.content.errors.join("; ");
@@ -96,6 +129,7 @@ impl<'a> Merger<'a> {
                 self.warn(format!("{error}. The last good form of the file stays in use"));
             } else {
                 self.warn(format!("{error}. The file is used as far as it can be read"));
+                self.result.is_complete = false;
                 self.add(path, readable);
             }
             self.errors.push(error);
@@ -106,6 +140,7 @@ impl<'a> Merger<'a> {
     pub(super) fn add_remembered(&mut self, directory: &Path, error: DefinitionError) {
         self.warn(format!("{error}. The last good files stay in use"));
         self.errors.push(error);
+        self.result.is_complete = false;
         for (name, text) in self.remembered.files.clone() {
             let path = directory.join(name);
             let reading = self.read(&path, text);
@@ -132,8 +167,6 @@ impl<'a> Merger<'a> {
             ));
         }
         result.has_errors = !self.errors.is_empty();
-        // Even with the last good form of a file: a service may have moved into the part that is wrong.
-        result.is_complete = self.errors.is_empty();
         (result, self.errors)
     }
 
@@ -179,13 +212,18 @@ impl<'a> Merger<'a> {
                         .to_owned(),
                 );
             }
-            // The check that was registered last replaced the other: a separate one, or that of a later
-            // service.
+            // The check that was registered last replaced the other, whichever file had it.
             for other in self.contents.values_mut() {
+                content.checks.retain(|it| {
+                    let id = &it.offer.definition.id;
+                    other.check(id).is_none() || other.check_order.get(id) < content.check_order.get(id)
+                });
                 other.checks.retain(|it| content.check(&it.offer.definition.id).is_none());
             }
         }
-        self.result.memory.files.insert(name_of(&path), text);
+        if let Some(memory) = &mut self.result.memory {
+            memory.files.insert(name_of(&path), text);
+        }
         self.add(path, content);
     }
 

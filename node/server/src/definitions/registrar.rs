@@ -5,6 +5,7 @@
 //! - Only rows that a file has defined are removed. A maintenance and the checks of clients stay.
 //! - A row is recorded on disk before it is sent, so it is removed even if its file goes while the server is
 //!   stopped.
+//! - A row that a client has removed from this node returns only at a reload or a start.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +17,7 @@ use async_trait::async_trait;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use spine_consul::offer::Put;
-use spine_core::{CheckId, InstanceId};
+use spine_core::{CheckId, InstanceId, Service};
 
 use super::{Defined, Definitions, memory::write_private};
 use crate::unquoted::response_without_values;
@@ -30,6 +31,9 @@ pub(crate) trait OwnNode: Send + Sync {
     /// Its services, and its checks with their services. The error is the reason why the cluster gave no
     /// answer.
     async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String>;
+
+    /// True if the node of another server has an instance with the name, id, address and port of a service.
+    async fn has_twin(&self, service: &Service) -> Result<bool, String>;
 
     /// Sends a request to Consul's agent endpoints. Returns the status and the text of the response.
     async fn put(&self, put: &Put, token: Option<&str>) -> (StatusCode, String);
@@ -59,12 +63,18 @@ pub(crate) struct Registrar<N> {
     accepted: Rows,
     /// Owned rows that stay although no file defines them, because a file is wrong.
     kept: BTreeSet<RowId>,
+    /// Services whose checks are removed even then.
+    whole_services: BTreeSet<InstanceId>,
     /// Rows that a file has defined, each with its token.
     owned: BTreeMap<RowId, Option<String>>,
     /// True until the checks that release 0.4.0 has registered are owned.
     is_adoption_due: bool,
     /// Last accepted registration of each row.
     sent: Rows,
+    /// Services of the files that were last seen on the node of another server.
+    elsewhere: BTreeSet<RowId>,
+    /// Rows whose refusal was logged.
+    logged: BTreeSet<RowId>,
     is_settled: bool,
 }
 
@@ -74,17 +84,30 @@ type Rows = BTreeMap<RowId, Row>;
 struct Row {
     /// `None` if it is registered together with its service.
     put: Option<Put>,
+    /// Instance that `put` registers. `None` for a check or a sidecar.
+    instance: Option<Service>,
     /// Service of a check or a sidecar.
     service: Option<InstanceId>,
     token: Option<String>,
     file: PathBuf,
 }
 
-/// Consequence of a refused call.
+/// Reason for which registrations are sent.
 #[derive(Clone, Copy, PartialEq)]
-enum OnRefusal {
-    Stop,
-    Log,
+enum Occasion {
+    /// A start, or the return to the accepted definitions. A refusal is logged.
+    Start,
+    /// A refusal ends it.
+    Reload,
+    /// Periodic round. It sends only what was refused, and what the node of another server has lost.
+    Repair,
+}
+
+/// Refusal of one row by the cluster.
+struct Refusal {
+    reason: String,
+    /// True if the cluster is full, so the row itself isn't wrong.
+    is_full: bool,
 }
 
 impl<N: OwnNode> Registrar<N> {
@@ -97,21 +120,41 @@ impl<N: OwnNode> Registrar<N> {
         let kept = owned.keys().filter(|_| !definitions.is_complete).cloned().collect();
         let accepted = rows(definitions);
         let is_settled = accepted.is_empty() && owned.is_empty();
-        let data_dir = data_dir.to_owned();
-        Self { node, data_dir, accepted, kept, owned, is_adoption_due, sent: Rows::new(), is_settled }
+        Self {
+            node,
+            data_dir: data_dir.to_owned(),
+            accepted,
+            kept,
+            whole_services: definitions.whole_services.clone(),
+            owned,
+            is_adoption_due,
+            sent: Rows::new(),
+            elsewhere: BTreeSet::new(),
+            logged: BTreeSet::new(),
+            is_settled,
+        }
     }
 
     /// Makes the node equal to the accepted definitions, as far as they aren't refused. Returns false if the
     /// cluster gave no answer, so that it must be called again.
     pub(crate) async fn settle(&mut self) -> bool {
         if !self.is_settled {
-            let (accepted, kept) = (self.accepted.clone(), self.kept.clone());
-            self.is_settled = self.converge(&accepted, &kept, OnRefusal::Log).await.is_ok();
+            self.is_settled = self.converge(Occasion::Start).await.is_ok();
         }
         self.is_settled
     }
 
-    /// Accepts new definitions if all of them can be registered.
+    /// Repeats refused calls, and registers the services that have gone from the node of another server.
+    pub(crate) async fn repair(&mut self) {
+        if self.accepted.is_empty() && self.owned.is_empty() {
+            return;
+        }
+        if let Err(error) = self.converge(Occasion::Repair).await {
+            tracing::debug!("{error}");
+        }
+    }
+
+    /// Accepts new definitions if all of them can be registered. Removals that fail are repeated later.
     ///
     /// # Errors
     /// After a refusal the former definitions are back. Otherwise [`settle`](Self::settle) brings them back.
@@ -121,84 +164,166 @@ impl<N: OwnNode> Registrar<N> {
             self.accepted = wanted;
             return Ok(());
         }
-        let mut foreign = self.node.rows().await.map_err(RegistrationError::Unavailable)?;
+        let mut foreign = self.present().await?;
         foreign.retain(|id, _| !self.owned.contains_key(id));
-        let result = self.converge(&wanted, &BTreeSet::new(), OnRefusal::Stop).await;
-        self.is_settled = result.is_ok();
-        let Err(error) = &result else {
-            self.accepted = wanted;
-            self.kept.clear();
-            return result;
-        };
-        // A client had registered these ids. Going back must not remove them.
-        self.owned.retain(|id, _| !foreign.contains_key(id));
-        if matches!(error, RegistrationError::Refused(_)) {
-            self.settle().await;
+        match self.register(&wanted, Occasion::Reload).await {
+            Ok(refused) => {
+                self.accepted = wanted;
+                self.kept.clear();
+                self.is_settled = self.remove_obsolete(&refused).await.is_ok();
+                Ok(())
+            }
+            Err(error) => {
+                self.is_settled = false;
+                // A client had registered these ids. Going back must not remove them.
+                self.owned.retain(|id, _| !foreign.contains_key(id));
+                self.store();
+                if matches!(error, RegistrationError::Refused(_)) {
+                    self.settle().await;
+                }
+                Err(error)
+            }
         }
-        result
     }
 
-    async fn converge(
+    async fn converge(&mut self, occasion: Occasion) -> Result<(), RegistrationError> {
+        let refused = self.register(&self.accepted.clone(), occasion).await?;
+        self.remove_obsolete(&refused).await
+    }
+
+    async fn present(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, RegistrationError> {
+        self.node.rows().await.map_err(RegistrationError::Unavailable)
+    }
+
+    /// Sends the rows that have changed or are missing. Returns those whose refusal was only logged.
+    async fn register(
         &mut self,
         wanted: &Rows,
-        kept: &BTreeSet<RowId>,
-        on_refusal: OnRefusal,
-    ) -> Result<(), RegistrationError> {
-        let present = self.node.rows().await.map_err(RegistrationError::Unavailable)?;
+        occasion: Occasion,
+    ) -> Result<BTreeSet<RowId>, RegistrationError> {
+        let present = self.present().await?;
+        let before = self.owned.clone();
         if std::mem::take(&mut self.is_adoption_due) {
             self.adopt(wanted, &present);
         }
-        let before = self.owned.clone();
         for (id, row) in wanted {
             self.owned.entry(id.clone()).or_insert_with(|| row.token.clone());
         }
         if self.owned != before {
             self.store();
         }
+        if occasion == Occasion::Repair {
+            self.forget_lost(&present).await?;
+        }
 
+        let before = self.owned.clone();
         let mut refused = BTreeSet::new();
         for (id, row) in wanted {
             let Some(put) = &row.put else { continue };
-            let is_part = |part: &Row| {
-                part.put.is_none() && part.service.clone().map(RowId::Service).as_ref() == Some(id)
-            };
-            let parts = wanted.iter().filter(|(_, part)| is_part(part)).map(|(id, _)| id);
-            let ids: Vec<_> = parts.chain([id]).collect();
-            if self.sent.get(id) != Some(row) || !ids.iter().all(|id| present.contains_key(id)) {
+            let parts = wanted.iter().filter(|(_, part)| part.put.is_none() && part.belongs_to(id));
+            let ids: Vec<_> = parts.map(|(id, _)| id).chain([id]).collect();
+            let is_missing = occasion != Occasion::Repair && !ids.iter().all(|id| present.contains_key(id));
+            if self.sent.get(id) != Some(row) || is_missing {
                 self.sent.remove(id);
-                let what = format!("{}: a definition was refused", row.file.display());
-                if !self.send(put, row.token.as_deref(), &what, on_refusal).await? {
+                if let Some(refusal) = self.send(put, row.token.as_deref()).await? {
+                    let text =
+                        format!("{}: a definition was refused: {}", row.file.display(), refusal.reason);
+                    // An unchanged row that waits for room must not stop the reload that makes room.
+                    let is_waiting = refusal.is_full && self.accepted.get(id) == Some(row);
+                    if occasion == Occasion::Reload && !is_waiting {
+                        return Err(RegistrationError::Refused(text));
+                    }
+                    self.log_once(id, &text);
                     refused.insert(id.clone());
                     continue;
                 }
+                self.logged.remove(id);
                 self.sent.insert(id.clone(), row.clone());
+                // The cluster may have put it on the node of a twin. The node is read again below.
+                self.elsewhere.extend(row.instance.is_some().then(|| id.clone()));
             }
             self.owned.extend(ids.into_iter().map(|id| (id.clone(), row.token.clone())));
         }
-
-        let mut obsolete = self.owned.clone();
-        obsolete.retain(|id, _| !wanted.contains_key(id) && !kept.contains(id));
-        for (id, token) in obsolete {
-            // A removal looks at the nodes of other servers for an id that this node lacks, and each removal
-            // of a service takes other rows with it. So the node is read again each time.
-            let present = self.node.rows().await.map_err(RegistrationError::Unavailable)?;
-            if let Some(service) = present.get(&id) {
-                let service = service.clone().map(RowId::Service);
-                // The service still has its former definition, which needs its checks.
-                if service.as_ref().is_some_and(|service| refused.contains(service)) {
-                    continue;
-                }
-                let token = service.and_then(|service| wanted.get(&service)?.token.clone()).or(token);
-                let what = "the removal of a former definition was refused";
-                if !self.send(&removal(&id), token.as_deref(), what, on_refusal).await? {
-                    continue;
-                }
-            }
-            self.owned.remove(&id);
-            self.sent.remove(&id);
+        if self.owned != before {
+            self.store();
         }
-        self.store();
+        if !self.elsewhere.is_empty()
+            && let Ok(present) = self.present().await
+        {
+            self.elsewhere.retain(|id| !present.contains_key(id));
+        }
+        Ok(refused)
+    }
+
+    /// Marks the services that have gone from the node of another server as not sent, with their checks. That
+    /// server removes the shared instance when its own file goes.
+    async fn forget_lost(
+        &mut self,
+        present: &BTreeMap<RowId, Option<InstanceId>>,
+    ) -> Result<(), RegistrationError> {
+        for (id, row) in self.accepted.iter().filter(|(id, _)| !present.contains_key(id)) {
+            let Some(instance) = &row.instance else { continue };
+            if self.node.has_twin(instance).await.map_err(RegistrationError::Unavailable)? {
+                self.elsewhere.insert(id.clone());
+            } else if self.elsewhere.remove(id) {
+                self.sent.retain(|sent, row| sent != id && !row.belongs_to(id));
+            }
+        }
         Ok(())
+    }
+
+    /// Removes the owned rows that aren't defined any more. One whose removal is refused stays owned.
+    async fn remove_obsolete(&mut self, refused: &BTreeSet<RowId>) -> Result<(), RegistrationError> {
+        let mut obsolete = self.owned.clone();
+        obsolete.retain(|id, _| !self.accepted.contains_key(id));
+        let count = self.owned.len();
+        let mut result = Ok(());
+        for (id, token) in obsolete {
+            result = self.remove(&id, token, refused).await;
+            if result.is_err() {
+                break;
+            }
+        }
+        if self.owned.len() != count {
+            self.store();
+        }
+        result
+    }
+
+    async fn remove(
+        &mut self,
+        id: &RowId,
+        token: Option<String>,
+        refused: &BTreeSet<RowId>,
+    ) -> Result<(), RegistrationError> {
+        // A removal looks at the nodes of other servers for an id that this node lacks, and each removal of a
+        // service takes other rows with it. So the node is read again each time.
+        if let Some(service) = self.present().await?.remove(id) {
+            let is_whole = service.as_ref().is_some_and(|service| self.whole_services.contains(service));
+            let service = service.map(RowId::Service);
+            // A refused service still has its former definition, which needs its checks.
+            if (self.kept.contains(id) && !is_whole)
+                || service.as_ref().is_some_and(|it| refused.contains(it))
+            {
+                return Ok(());
+            }
+            let token = service.and_then(|service| self.accepted.get(&service)?.token.clone()).or(token);
+            if let Some(Refusal { reason, .. }) = self.send(&removal(id), token.as_deref()).await? {
+                self.log_once(id, &format!("the removal of a former definition was refused: {reason}"));
+                return Ok(());
+            }
+        }
+        self.owned.remove(id);
+        self.sent.remove(id);
+        self.elsewhere.remove(id);
+        self.logged.remove(id);
+        Ok(())
+    }
+
+    fn log_once(&mut self, id: &RowId, text: &str) {
+        if self.logged.insert(id.clone()) {
+            tracing::error!("{text}; it is tried again each minute");
+        }
     }
 
     /// Owns the checks whose ids were generated for a service of the files. Their numbers may change.
@@ -215,29 +340,20 @@ impl<N: OwnNode> Registrar<N> {
         }
     }
 
-    /// Returns false after a refusal that is only logged.
-    async fn send(
-        &self,
-        put: &Put,
-        token: Option<&str>,
-        what: &str,
-        on_refusal: OnRefusal,
-    ) -> Result<bool, RegistrationError> {
+    /// Returns `None` if the call was accepted.
+    async fn send(&self, put: &Put, token: Option<&str>) -> Result<Option<Refusal>, RegistrationError> {
         let (status, reason) = self.node.put(put, token).await;
+        let is_full = status == StatusCode::TOO_MANY_REQUESTS && says_full(&reason);
         let reason = match status.as_u16() {
-            200..300 => return Ok(true),
-            429 | 500 | 502.. => {
+            200..300 => return Ok(None),
+            429 | 500 | 502.. if !is_full => {
                 return Err(RegistrationError::Unavailable(response_without_values(&reason)));
             }
             // A missing right is named with its service. Other reasons may quote any value of the file.
             403 => reason,
             _ => response_without_values(&reason),
         };
-        if on_refusal == OnRefusal::Stop {
-            return Err(RegistrationError::Refused(format!("{what}: {reason}")));
-        }
-        tracing::error!("{what}: {reason}");
-        Ok(false)
+        Ok(Some(Refusal { reason, is_full }))
     }
 
     fn store(&self) {
@@ -248,11 +364,22 @@ impl<N: OwnNode> Registrar<N> {
     }
 }
 
+impl Row {
+    fn belongs_to(&self, id: &RowId) -> bool {
+        matches!(id, RowId::Service(id) if self.service.as_ref() == Some(id))
+    }
+}
+
+/// True if the text of a 429 names the quota or a limit of rows. Other ones are about load, which passes.
+fn says_full(reason: &str) -> bool {
+    reason.contains("state holds") || reason.contains("are allowed")
+}
+
 /// A check with the token of its service is registered with it, so that the service is never listed without.
 fn rows(definitions: &Definitions) -> Rows {
     fn row<T>(defined: &Defined<T>, put: Option<Put>, service: Option<InstanceId>) -> Row {
         let token = defined.token.as_ref().map(|token| token.expose().to_owned());
-        Row { put, service, token, file: defined.file.clone() }
+        Row { put, instance: None, service, token, file: defined.file.clone() }
     }
     let mut rows = Rows::new();
     for check in &definitions.checks {
@@ -276,7 +403,8 @@ fn rows(definitions: &Definitions) -> Rows {
             rows.entry(RowId::Service(sidecar.id.clone()))
                 .or_insert_with(|| row(service, None, Some(id.clone())));
         }
-        rows.insert(RowId::Service(id.clone()), row(service, Some(service.offer.registration(checks)), None));
+        let own = row(service, Some(service.offer.registration(checks)), None);
+        rows.insert(RowId::Service(id.clone()), Row { instance: Some(service.offer.service.clone()), ..own });
     }
     rows
 }
@@ -287,3 +415,6 @@ fn removal(id: &RowId) -> Put {
         RowId::Check(id) => Put::check_removal(id),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -42,8 +42,8 @@ pub(super) fn read(file: &Path, text: &str) -> Option<Content> {
         return None;
     }
     let mut content = Content::default();
-    for ((is_check, _), fields) in entries {
-        if let Err(reason) = add(&mut content, file, is_check, fields) {
+    for ((is_check, id), fields) in entries {
+        if let Err(reason) = add(&mut content, file, is_check, &id, fields) {
             let kind = if is_check { "check" } else { "service" };
             content.warnings.push(format!("a {kind} stays out, as in release 0.4.0: {reason}"));
         }
@@ -55,6 +55,7 @@ fn add(
     content: &mut Content,
     file: &Path,
     is_check: bool,
+    id: &str,
     mut fields: Map<String, Value>,
 ) -> Result<(), String> {
     let token = field_text(&fields, "token");
@@ -78,6 +79,7 @@ fn add(
     }
     for check in checks {
         content.checks.retain(|before| before.offer.definition.id != check.definition.id);
+        content.check_order.insert(check.definition.id.clone(), (is_check, id.to_owned()));
         content.checks.push(defined(check, token.as_deref(), file));
     }
     Ok(())

@@ -203,7 +203,10 @@ impl Reader<'_> {
             let id = ["check_id", "id", "name"].iter().find_map(|key| body.text(key)).ok_or(())?;
             let service = body.text("service_id").and_then(|id| InstanceId::parse(id).ok()).ok_or(())?;
             let name = body.text("name").unwrap_or(id);
-            let offer = placeholder(id, name, service.as_str(), &wrong_file_notes(self.file));
+            // A program goes on with its heartbeats, which would make a placeholder under this id pass.
+            let is_probe = body.fields.contains_key("interval") && !body.fields.contains_key("ttl");
+            let id = if is_probe { id.to_owned() } else { format!("{id}:definition") };
+            let offer = placeholder(&id, name, service.as_str(), &wrong_file_notes(self.file));
             offer.map(|offer| (offer, None)).map_err(drop)
         });
         let Ok((offer, script)) = decoded else {

@@ -16,7 +16,9 @@ use axum::{
 };
 use http::{Request, StatusCode};
 use spine_consul::offer::Put;
-use spine_core::{Dialect, InstanceId, NodeChecks, NodeName, NodeServices};
+use spine_core::{
+    Dialect, InstanceHealth, InstanceId, InstanceKey, Members, NodeChecks, NodeName, NodeServices, Service,
+};
 use spine_registry::{Context, Error, Registry, read::Read};
 use spine_replica::{Task, World};
 use tokio::{
@@ -35,6 +37,8 @@ use crate::{
 
 /// Pause before registrations that got no answer are sent again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which refused calls are repeated, and shared instances are looked for.
+const REPAIR_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Files as they were read at the start, before the node runs.
 pub(super) struct FilesAtStart {
@@ -122,6 +126,7 @@ async fn keep_registered(
                 }
             }
             () = sleep(RETRY_DELAY), if !is_settled => {}
+            () = sleep(REPAIR_INTERVAL), if is_settled => registrar.repair().await,
         }
     }
 }
@@ -166,12 +171,36 @@ impl ServerNode {
         }
         Ok(rows)
     }
+
+    async fn find_twin(&self, service: &Service) -> Result<bool, Error> {
+        let view = self.registry.consistent_view(&Context::new(Dialect::Internal)).await?;
+        let Some(own) = view.ask(&NodeServices { node: self.name.as_str().into() })?.value else {
+            return Ok(false);
+        };
+        let identity = |service: &Service, node_address: &Arc<str>| {
+            let address = if service.address.is_empty() { node_address } else { &service.address };
+            (service.name.clone(), address.clone(), service.port)
+        };
+        let wanted = identity(service, &own.node.definition.address);
+        for server in view.ask(&Members)?.value.iter().filter(|it| it.member.name != self.name) {
+            let key = InstanceKey { node: server.member.name.clone(), id: service.id.clone() };
+            let found = view.ask(&InstanceHealth(key))?.value;
+            if found.is_some_and(|it| identity(&it.instance.service, &it.node.definition.address) == wanted) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 #[async_trait]
 impl OwnNode for ServerNode {
     async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String> {
         self.read_rows().await.map_err(|error| error.to_string())
+    }
+
+    async fn has_twin(&self, service: &Service) -> Result<bool, String> {
+        self.find_twin(service).await.map_err(|error| error.to_string())
     }
 
     async fn put(&self, put: &Put, token: Option<&str>) -> (StatusCode, String) {

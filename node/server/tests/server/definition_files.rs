@@ -241,13 +241,15 @@ fn a_wrong_file_without_a_good_form_is_critical_only_where_a_check_may_be_missin
             r#"service { name = "a" check { tcp = "a:1" interval = "15" status = "passing" } }"#,
             "a service:a!",
         ),
+        // Heartbeats to `service:a` must not reach the placeholder.
+        (r#"service { name = "a" check { ttl = "9" } }"#, "a service:a:definition!"),
         (r#"service { name = "a" check = "ttl" }"#, "a service:a:definition!"),
         (r#"service { name = "a" } chek { name = "c" service_id = "a" }"#, "a service:a:definition!"),
         (
             r#"service { name = "a" } check { name = "c" servce_id = "a" ttl = "9s" }"#,
             "a service:a:definition!",
         ),
-        (r#"service { name = "a" } check { name = "c" service_id = "a" ttl = "9" }"#, "a c!"),
+        (r#"service { name = "a" } check { name = "c" service_id = "a" ttl = "9" }"#, "a c:definition!"),
         (r#"service { name = "a" } check { name = "of-the-host" ttl = "9" }"#, "a"),
     ];
     for (text, expected) in cases {
@@ -271,7 +273,7 @@ fn the_last_good_form_goes_on() {
     host.write("b.hcl", "service {");
     for _ in 0..2 {
         let read = host.start();
-        assert_eq!((ids(&read).as_str(), read.is_complete), ("web1 service:web1", false));
+        assert_eq!((ids(&read).as_str(), read.is_complete), ("web1 service:web1", true));
     }
     fs::remove_dir_all(host.path("")).unwrap();
     for _ in 0..2 {
@@ -281,6 +283,59 @@ fn the_last_good_form_goes_on() {
     assert!(host.read().unwrap_err().starts_with("can't read"));
     fs::remove_dir_all(&host.options.data_dir).unwrap();
     assert!(host.files().read_at_start().is_err());
+}
+
+#[test]
+fn a_sidecar_may_have_check_blocks() {
+    let text = r#"service { name = "a" port = 1 connect { sidecar_service {
+        checks = [{ name = "third" ttl = "3s" }]
+        check { name = "first" ttl = "1s" }
+        check { name = "second" ttl = "2s" }
+    } } }"#;
+    let read = Host::with(&[("a.hcl", text)]).read().unwrap();
+    let body: serde_json::Value =
+        serde_json::from_str(&read.services[0].offer.registration([]).body).unwrap();
+    let checks = body["connect"]["sidecarservice"]["checks"].as_array().unwrap();
+    let names: Vec<_> = checks.iter().map(|check| check["name"].as_str().unwrap()).collect();
+    assert_eq!(names, ["first", "second", "third"]);
+}
+
+#[test]
+fn services_of_correct_files_are_whole_while_another_file_is_wrong() {
+    let files = [("a.hcl", r#"service { name = "a" }"#), ("b.hcl", r#"service { name = "b" prot = 1 }"#)];
+    let read = Host::with(&files).start();
+    let whole: Vec<_> = read.whole_services.iter().map(ToString::to_string).collect();
+    assert_eq!((whole, read.is_complete), (vec!["a".to_owned()], false));
+}
+
+#[test]
+fn an_unreadable_memory_fails_a_reload_and_is_not_replaced() {
+    let mut host = Host::with(&[("a.hcl", r#"service { name = "a" chekc { ttl = "9s" } }"#)]);
+    host.options.is_from_0_4 = true;
+    host.start();
+    // A link to itself can't be read, even by root, but can be replaced.
+    let memory = host.options.data_dir.join("definition-files.json");
+    fs::remove_file(&memory).unwrap();
+    std::os::unix::fs::symlink(&memory, &memory).unwrap();
+    assert!(host.read().unwrap_err().contains("definition-files.json"));
+    let read = host.start();
+    assert_eq!((ids(&read).as_str(), read.is_complete, read.whole_services.len()), ("a", false, 0));
+    assert!(memory.is_symlink());
+}
+
+#[test]
+fn a_shared_check_id_goes_to_the_definition_that_0_4_0_registered_last() {
+    let within = |name| format!(r#"service {{ name = "{name}" check {{ id = "c" ttl = "9s" }} }}"#);
+    let separate = r#"check { id = "c" name = "c" service_id = "api" ttl = "9s" }"#.to_owned();
+    for (last, expected) in [(within("z"), "z"), (separate, "api")] {
+        for [one, other] in [["a.hcl", "b.hcl"], ["b.hcl", "a.hcl"]] {
+            let mut host = Host::with(&[(one, last.as_str()), (other, within("m").as_str())]);
+            host.options.is_from_0_4 = true;
+            let read = host.start();
+            let services = read.checks.iter().filter_map(|it| it.offer.definition.service.as_ref());
+            assert_eq!(services.map(ToString::to_string).collect::<Vec<_>>(), [expected], "{one}");
+        }
+    }
 }
 
 #[test]

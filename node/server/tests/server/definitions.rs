@@ -138,6 +138,23 @@ async fn maintenance_and_checks_of_clients_outlast_reloads_and_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_corrected_file_loses_its_placeholder_while_another_file_is_wrong() {
+    let root = directories(r#"service { name = "a" chekc { ttl = "1h" } }"#);
+    fs::write(root.path().join("conf/b.hcl"), r#"service { name = "b" }"#).unwrap();
+    let server = start(&root, Options::default()).await;
+    until_rows(&server, "a=0 b=0 service:a:definition").await;
+    server.stop().await.unwrap();
+
+    // The wrong file has no good form, and may be the new place of `b`.
+    write(&root, r#"service { name = "a" check { ttl = "1h" } }"#);
+    fs::remove_file(root.path().join("conf/b.hcl")).unwrap();
+    fs::write(root.path().join("conf/c.hcl"), "service {").unwrap();
+    let server = start(&root, Options::default()).await;
+    until_rows(&server, "a=0 b=0 service:a").await;
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_goes_with_its_definition() {
     let root = directories(r#"service { name = "web" port = 1 connect { sidecar_service { port = 2 } } }"#);
     let server = start(&root, Options::default()).await;

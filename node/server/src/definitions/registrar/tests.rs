@@ -1,0 +1,118 @@
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::json;
+use spine_core::Rejection;
+use tempfile::TempDir;
+
+use super::*;
+use crate::definitions::content::{decode_service, defined};
+
+/// Services of a cluster, as one server sees them.
+#[derive(Default)]
+struct Cluster {
+    own: BTreeSet<String>,
+    twins: BTreeSet<String>,
+    /// Responses to the calls that are refused.
+    refusals: BTreeMap<&'static str, (StatusCode, String)>,
+    /// Calls: `+id` registers, `-id` removes.
+    calls: Vec<String>,
+}
+
+type Node = Arc<Mutex<Cluster>>;
+
+#[async_trait]
+impl OwnNode for Node {
+    async fn rows(&self) -> Result<BTreeMap<RowId, Option<InstanceId>>, String> {
+        Ok(self.lock().own.iter().map(|id| (RowId::Service(InstanceId::parse(id).unwrap()), None)).collect())
+    }
+
+    async fn has_twin(&self, service: &Service) -> Result<bool, String> {
+        Ok(self.lock().twins.contains(service.id.as_str()))
+    }
+
+    async fn put(&self, put: &Put, _: Option<&str>) -> (StatusCode, String) {
+        let mut cluster = self.lock();
+        let removed = put.target.strip_prefix("/v1/agent/service/deregister/");
+        let body: serde_json::Value = serde_json::from_str(&put.body).unwrap_or_default();
+        let id = removed.or(body["name"].as_str()).unwrap();
+        let call = format!("{}{id}", if removed.is_some() { '-' } else { '+' });
+        cluster.calls.push(call.clone());
+        if let Some(refusal) = cluster.refusals.get(call.as_str()) {
+            return refusal.clone();
+        }
+        if removed.is_some() {
+            cluster.own.remove(id);
+        } else if !cluster.twins.contains(id) {
+            cluster.own.insert(id.to_owned());
+        }
+        (StatusCode::OK, String::new())
+    }
+}
+
+fn services(names: &[&str]) -> Definitions {
+    let offers = names.iter().map(|name| decode_service(&json!({ "name": name })).unwrap().0);
+    let services = offers.map(|offer| defined(offer, None, Path::new("a.hcl"))).collect();
+    Definitions { services, is_complete: true, ..Definitions::default() }
+}
+
+async fn start(node: &Node, names: &[&str]) -> (Registrar<Node>, TempDir) {
+    let data = tempfile::tempdir().unwrap();
+    let mut registrar = Registrar::new(node.clone(), data.path(), &services(names), false);
+    assert!(registrar.settle().await);
+    node.lock().calls.clear();
+    (registrar, data)
+}
+
+fn calls(node: &Node) -> String {
+    std::mem::take(&mut node.lock().calls).join(" ")
+}
+
+#[tokio::test]
+async fn a_refused_removal_fails_no_reload_and_is_repeated() {
+    let node = Node::default();
+    let (mut registrar, _data) = start(&node, &["a", "b"]).await;
+    node.lock().refusals.insert("-b", (StatusCode::FORBIDDEN, "Permission denied".to_owned()));
+    registrar.replace(&services(&["c"])).await.unwrap();
+    assert_eq!(calls(&node), "+c -a -b");
+    registrar.replace(&services(&["c", "d"])).await.unwrap();
+    assert_eq!(calls(&node), "+d -b");
+    node.lock().refusals.clear();
+    registrar.repair().await;
+    registrar.repair().await;
+    assert_eq!(calls(&node), "-b");
+}
+
+#[tokio::test]
+async fn a_full_quota_refuses_one_row_and_stops_no_removal() {
+    let node = Node::default();
+    let full = Rejection::QuotaExceeded { used: 9, limit: 8 }.to_string();
+    node.lock().refusals.insert("+a", (StatusCode::TOO_MANY_REQUESTS, full));
+    let (mut registrar, _data) = start(&node, &["a", "b"]).await;
+    registrar.replace(&services(&["a"])).await.unwrap();
+    assert_eq!(calls(&node), "+a -b");
+    node.lock().refusals.clear();
+    registrar.repair().await;
+    registrar.repair().await;
+    assert_eq!(calls(&node), "+a");
+
+    assert!(says_full(&Rejection::TooMany { what: "checks".into(), limit: 8 }.to_string()));
+    assert!(!says_full(&spine_registry::Error::Overloaded { what: "writes".into(), limit: 8 }.to_string()));
+}
+
+#[tokio::test]
+async fn a_service_returns_if_its_twin_goes_but_not_if_a_client_removes_it_here() {
+    let node = Node::default();
+    node.lock().twins.insert("shared".to_owned());
+    let (mut registrar, _data) = start(&node, &["own", "shared"]).await;
+    node.lock().own.clear();
+    registrar.repair().await;
+    assert_eq!(calls(&node), "");
+
+    node.lock().twins.clear();
+    registrar.repair().await;
+    assert_eq!(calls(&node), "+shared");
+    node.lock().own.clear();
+    registrar.repair().await;
+    assert_eq!(calls(&node), "");
+}
