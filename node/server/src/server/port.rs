@@ -67,7 +67,7 @@ pub(super) struct BoundPort {
 /// Parts that decide about the requests of one connection.
 struct Client {
     router: PortRouter,
-    counted: ClientConnection,
+    counted: Arc<ClientConnection>,
     metrics: Arc<Metrics>,
 }
 
@@ -116,7 +116,7 @@ impl BoundPort {
                 Protocol::Http1 => self.clients.open_with_reserve(accepted.peer),
                 Protocol::Http2 | Protocol::Etcd => self.clients.open(accepted.peer),
             };
-            let Some(counted) = counted else {
+            let Some(counted) = counted.map(Arc::new) else {
                 self.metrics.client_refused("connections");
                 continue;
             };
@@ -125,15 +125,20 @@ impl BoundPort {
             let metrics = self.metrics.clone();
             let watcher = graceful.watcher();
             let server = server.clone();
-            let client = Client { router: self.router.clone(), counted, metrics: metrics.clone() };
+            let client =
+                Client { router: self.router.clone(), counted: counted.clone(), metrics: metrics.clone() };
             let stop = stop.clone();
             let serve = move |backlog| connection(server, protocol, client, accepted, stop, watcher, backlog);
             let unsent = self.unsent.clone();
             connections.spawn(async move {
                 let _open = open;
-                if let Err(reason) = Backlog::watch(unsent, peer.ip(), serve).await {
-                    metrics.client_refused(reason.limit());
-                    tracing::info!(%peer, "closed a connection: {reason}");
+                tokio::select! {
+                    biased;
+                    served = Backlog::watch(unsent, peer.ip(), serve) => if let Err(reason) = served {
+                        metrics.client_refused(reason.limit());
+                        tracing::info!(%peer, "closed a connection: {reason}");
+                    },
+                    () = counted.wastes_reserve() => metrics.client_refused("connections"),
                 }
             });
         }
@@ -239,7 +244,7 @@ async fn connection(
             Either::Right(answer(router, request, peer, etcd.clone()))
         };
         response.map_ok(move |mut response| {
-            if admission != Admission::Serve {
+            if admission.closes_after(response.status()) {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             let counted = CountedBody::around(response, backlog);

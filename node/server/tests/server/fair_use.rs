@@ -12,7 +12,7 @@ use spine_proto::v1::{
 use spine_replica::World;
 use spine_server::{
     config::{Config, HostPort, Mode, Options, OrOff},
-    limits::RESERVE_CONNECTIONS_MAX,
+    limits::{HOST_QUERIES_MAX, RESERVE_CONNECTIONS_MAX, RESERVE_SILENCE_MAX},
     server::Server,
 };
 use tokio::{
@@ -29,6 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Addresses of two clients on this machine.
 const GREEDY: &str = "127.0.0.1:0";
 const MODEST: &str = "127.0.0.2:0";
+const SERVERS: &str = "GET /v1/spine/host/servers";
 
 async fn start(options: Options) -> Server {
     let free = || Some(OrOff::On(HostPort::new("127.0.0.1", 0)));
@@ -118,7 +119,9 @@ async fn an_address_has_a_limited_number_of_connections() {
     let held = connect(GREEDY, &server).await;
     let mut reserve = Vec::new();
     for _ in 0..RESERVE_CONNECTIONS_MAX {
-        reserve.push(connect(GREEDY, &server).await);
+        let mut agent = connect(GREEDY, &server).await;
+        assert!(ask_as_host(&mut agent, SERVERS, "").await.starts_with("HTTP/1.1 200"));
+        reserve.push(agent);
     }
     assert_eq!(ask(GREEDY, &server, "GET /livez").await, "", "closed without an answer");
     assert!(ask(MODEST, &server, "GET /livez").await.starts_with("HTTP/1.1 200"));
@@ -156,13 +159,64 @@ async fn a_host_at_all_its_limits_renews_its_lease() {
         assert!(head.starts_with("HTTP/1.1 200") && !head.contains("connection: close"), "{head}");
     }
 
-    for (request, status) in [("PUT /v1/agent/check/pass/web", 404), ("GET /v1/catalog/services", 429)] {
+    for (request, status) in [
+        ("PUT /v1/agent/check/pass/web", 404),
+        ("GET /v1/catalog/services", 429),
+        ("POST /v1/spine/host/dns", 429),
+        ("PUT /v1/spine/host", 400),
+    ] {
         let mut program = connect(GREEDY, &server).await;
         let head = ask_as_host(&mut program, request, "").await;
         assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{head}");
         assert!(timeout(PATIENCE, program.read_u8()).await.unwrap().is_err(), "it can't hold the reserve");
     }
     drop((held, agent));
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_connection_loses_the_reserve_and_an_idle_agent_keeps_it() {
+    let server = start(Options { client_connections_max: Some(1), ..Options::default() }).await;
+    let held = connect(GREEDY, &server).await;
+    let mut agent = connect(GREEDY, &server).await;
+    assert!(ask_as_host(&mut agent, SERVERS, "").await.starts_with("HTTP/1.1 200"));
+    let mut silent = connect(GREEDY, &server).await;
+    assert!(timeout(10 * RESERVE_SILENCE_MAX, silent.read_u8()).await.unwrap().is_err());
+    assert!(ask_as_host(&mut agent, SERVERS, "").await.starts_with("HTTP/1.1 200"));
+    drop((held, agent));
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_few_blocking_queries_of_hosts_are_exempt() {
+    let server = start(Options { client_requests_max: Some(1), ..Options::default() }).await;
+    let mut agent = connect(MODEST, &server).await;
+    ask_as_host(&mut agent, "PUT /v1/spine/host", r#"{"Address":"127.0.0.1","Lease":"1h"}"#).await;
+    let head = ask_as_host(&mut agent, "GET /v1/spine/host/state", "").await;
+    let index = head.split("x-consul-index: ").nth(1).unwrap().lines().next().unwrap();
+    let blocking = format!(
+        "GET /v1/spine/host/state?index={index}&wait=5m HTTP/1.1\r\nhost: spine\r\nx-spine-host: web1\r\n\r\n"
+    );
+    // One more takes the only ordinary place, and the last is refused.
+    let mut waiting = Vec::new();
+    for _ in 0..HOST_QUERIES_MAX + 2 {
+        let mut connection = connect(GREEDY, &server).await;
+        connection.write_all(blocking.as_bytes()).await.unwrap();
+        waiting.push(Box::pin(async move {
+            let mut status = [0; 12];
+            connection.read_exact(&mut status).await.unwrap();
+            status
+        }));
+    }
+    let (status, _, waiting) = timeout(PATIENCE, futures::future::select_all(waiting)).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 429");
+    for (request, is_limited) in
+        [("PUT /v1/spine/host/control", true), ("POST /v1/spine/host/dns", false), (SERVERS, false)]
+    {
+        let answer = ask(GREEDY, &server, request).await;
+        assert_eq!(answer.starts_with("HTTP/1.1 429"), is_limited, "{request}: {answer}");
+    }
+    drop((waiting, agent));
     server.stop().await.unwrap();
 }
 

@@ -10,22 +10,18 @@ use std::{
     time::Duration,
 };
 
+use http::StatusCode;
 use parking_lot::Mutex;
 use spine_registry::excess::Excess;
 
-use super::{counted_address, requests::is_exempt};
-use crate::{limits::RESERVE_CONNECTIONS_MAX, server::listen::ClientAddress};
-
-/// Paths after which a connection of the reserve stays open. Only a host's agent asks them, and on its own
-/// behalf, so the traffic of programs can't hold the reserve.
-const KEPT_OPEN: [&str; 6] = [
-    "/v1/spine/host",
-    "/v1/spine/host/lease",
-    "/v1/spine/host/servers",
-    "/v1/spine/host/state",
-    "/v1/spine/host/checks",
-    "/v1/spine/host/report",
-];
+use super::{
+    counted_address,
+    requests::{HOST_CALLS, HOST_QUERIES, is_exempt},
+};
+use crate::{
+    limits::{RESERVE_CONNECTIONS_MAX, RESERVE_SILENCE_MAX},
+    server::listen::ClientAddress,
+};
 
 /// Open connections by network address, on all ports together. There are no more addresses than connections,
 /// which the ports limit.
@@ -51,6 +47,8 @@ pub(in crate::server) struct ClientConnection {
     address: Option<IpAddr>,
     /// True while it belongs to the reserve. It changes only under the lock of the numbers.
     is_reserve: AtomicBool,
+    /// True once it has sent a request.
+    has_asked: AtomicBool,
 }
 
 /// Treatment of a request on a connection.
@@ -58,10 +56,23 @@ pub(in crate::server) struct ClientConnection {
 pub(in crate::server) enum Admission {
     /// It is answered.
     Serve,
+    /// It is answered, and the connection stays open only after a success.
+    ServeAndCloseOnError,
     /// It is answered, and the connection is closed then.
     ServeAndClose,
     /// It is refused, and the connection is closed.
     Refuse(Excess),
+}
+
+impl Admission {
+    /// True if the connection is closed after a response with this status.
+    pub(in crate::server) fn closes_after(self, status: StatusCode) -> bool {
+        match self {
+            Self::Serve => false,
+            Self::ServeAndCloseOnError => !status.is_success(),
+            Self::ServeAndClose | Self::Refuse(_) => true,
+        }
+    }
 }
 
 impl ClientConnections {
@@ -85,6 +96,7 @@ impl ClientConnections {
             connections: self.clone(),
             address,
             is_reserve: AtomicBool::new(is_reserve),
+            has_asked: AtomicBool::new(false),
         };
         let (Some(limit), ClientAddress::Address(address)) = (self.limit, client) else {
             return Some(connection(None, false));
@@ -107,9 +119,13 @@ impl ClientConnections {
 impl ClientConnection {
     /// Decides about a request to a path.
     pub(in crate::server) fn admit(&self, path: &str) -> Admission {
+        self.has_asked.store(true, Ordering::Relaxed);
         match self.exceeded_limit() {
             None => Admission::Serve,
-            Some(_) if KEPT_OPEN.contains(&path) => Admission::Serve,
+            // Only a host's agent asks these, and on its own behalf, so programs can't hold the reserve.
+            Some(_) if HOST_CALLS.contains(&path) || HOST_QUERIES.contains(&path) => {
+                Admission::ServeAndCloseOnError
+            }
             Some(_) if is_exempt(path) => Admission::ServeAndClose,
             Some(limit) => Admission::Refuse(Excess {
                 name: "connections",
@@ -118,6 +134,18 @@ impl ClientConnection {
                 retry_after: Duration::from_secs(1),
             }),
         }
+    }
+
+    /// Returns if this connection holds a place of the reserve and sends no first request in time. After that
+    /// it may be idle: an agent renews a long lease rarely.
+    pub(in crate::server) async fn wastes_reserve(&self) {
+        if self.is_reserve.load(Ordering::Relaxed) {
+            tokio::time::sleep(RESERVE_SILENCE_MAX).await;
+            if !self.has_asked.load(Ordering::Relaxed) && self.exceeded_limit().is_some() {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
     }
 
     /// Limit beyond which this connection is. It leaves the reserve if its address has room again.

@@ -14,15 +14,26 @@ use spine_core::Dialect;
 use spine_registry::{Registry, access::Sender, excess::Excess};
 
 use super::{
-    GuardedBody, counted_address,
+    ClientConnection, ClientConnections, GuardedBody, counted_address,
     usage::{Client, ClientUsage},
 };
-use crate::{config::ClientLimits, server::ops::ServerHandles};
+use crate::{
+    config::ClientLimits,
+    limits::HOST_QUERIES_MAX,
+    server::{listen::ClientAddress, ops::ServerHandles},
+};
+
+/// Paths of the calls that a host agent makes on its own behalf, and that wait for nothing.
+pub(super) const HOST_CALLS: [&str; 4] =
+    ["/v1/spine/host", "/v1/spine/host/lease", "/v1/spine/host/servers", "/v1/spine/host/report"];
+/// Paths of its blocking queries. Anybody may ask them, so an address has only a few exempt ones.
+pub(super) const HOST_QUERIES: [&str; 2] = ["/v1/spine/host/state", "/v1/spine/host/checks"];
+/// Path of the DNS questions that an agent passes on. They have no limit, like those at the DNS port.
+const HOST_DNS: &str = "/v1/spine/host/dns";
 
 /// Beginnings of the paths that are never refused: heartbeats, registrations, which services repeat as
-/// heartbeats, renewals of leases and sessions, the calls of host agents, and what monitoring asks.
-const EXEMPT: [&str; 17] = [
-    "/v1/spine/host",
+/// heartbeats, renewals of leases and sessions, and what monitoring asks.
+const EXEMPT: [&str; 16] = [
     "/v1/agent/service/register",
     "/v1/agent/check/pass/",
     "/v1/agent/check/warn/",
@@ -43,7 +54,7 @@ const EXEMPT: [&str; 17] = [
 
 /// True if no limit for clients refuses the requests to a path.
 pub(super) fn is_exempt(path: &str) -> bool {
-    EXEMPT.iter().any(|exempt| path.starts_with(exempt))
+    HOST_CALLS.contains(&path) || EXEMPT.iter().any(|exempt| path.starts_with(exempt))
 }
 
 /// Limits for the requests of each client, in all dialects together.
@@ -51,6 +62,8 @@ pub(super) fn is_exempt(path: &str) -> bool {
 pub(in crate::server) struct ClientRequests {
     limits: ClientLimits,
     usage: Arc<Mutex<ClientUsage>>,
+    /// Exempt blocking queries of hosts. They are counted by address, like connections.
+    host_queries: ClientConnections,
     handles: ServerHandles,
 }
 
@@ -75,7 +88,12 @@ impl Drop for OpenRequest {
 
 impl ClientRequests {
     pub(in crate::server) fn new(limits: ClientLimits, handles: &ServerHandles) -> Self {
-        Self { limits, usage: Arc::new(Mutex::new(ClientUsage::new(limits))), handles: handles.clone() }
+        Self {
+            limits,
+            usage: Arc::new(Mutex::new(ClientUsage::new(limits))),
+            host_queries: ClientConnections::new(Some(HOST_QUERIES_MAX)),
+            handles: handles.clone(),
+        }
     }
 
     pub(in crate::server) fn has_limits(&self) -> bool {
@@ -93,9 +111,19 @@ impl ClientRequests {
 }
 
 impl LimitedDialect {
+    /// Takes one of the exempt places for a blocking query of a host. `None` if the request counts as usual.
+    fn begin_host_query(&self, request: &Request) -> Option<ClientConnection> {
+        if !HOST_QUERIES.contains(&request.uri().path()) {
+            return None;
+        }
+        let ConnectInfo(address) = request.extensions().get::<ConnectInfo<SocketAddr>>()?;
+        self.requests.host_queries.open(ClientAddress::Address(*address))
+    }
+
     /// Counts a request. `None` if it is exempt.
     fn begin(&self, request: &Request) -> Result<Option<OpenRequest>, Excess> {
-        if is_exempt(request.uri().path()) {
+        let path = request.uri().path();
+        if is_exempt(path) || path == HOST_DNS {
             return Ok(None);
         }
         let ClientRequests { usage, handles, .. } = &self.requests;
@@ -115,6 +143,9 @@ impl LimitedDialect {
 }
 
 async fn answer(State(limited): State<LimitedDialect>, request: Request, next: Next) -> Response {
+    if let Some(_query) = limited.begin_host_query(&request) {
+        return next.run(request).await;
+    }
     let open = match limited.begin(&request) {
         Ok(open) => open,
         Err(excess) => return limited.refuse(&request, &excess),
