@@ -3,7 +3,7 @@
 //! 1. A living instance is listed while its agent reaches a quorum, and [`RETURNS_WITHIN`] after it does
 //!    again or the catalog has lost the instance.
 //! 2. A dead or deregistered instance is gone within its bound. A dead one may stay while a mass failure is
-//!    held.
+//!    held, unless its death was due before the hold began.
 //! 3. An instance in maintenance is never listed.
 //! 4. After the faults the catalog equals what the hosts offer.
 //!
@@ -79,6 +79,10 @@ pub fn check(history: &History, context: CheckContext<'_>) -> Findings {
                 has_catalog = true;
                 run.check_catalog(operation, rows, &mut findings);
             }
+            (Some(HostAction::Catalog), _) => {
+                findings
+                    .undecided(format!("a read of the catalog at the end failed: {}", operation.describe()));
+            }
             _ => {}
         }
     }
@@ -143,7 +147,7 @@ struct Run<'a> {
     faults: Vec<(HostFault, &'a Fault)>,
     /// Times at which hosts ended for good.
     lost_hosts: BTreeMap<&'a str, Micros>,
-    /// Times at which a mass failure was held.
+    /// Times at which a mass failure was held, in order.
     holds: Vec<Micros>,
     time_factor: u32,
 }
@@ -189,6 +193,7 @@ impl<'a> Run<'a> {
         let faults = context.faults.iter().filter_map(|fault| Some((HostFault::named(&fault.fault)?, fault)));
         let mut faults: Vec<_> = faults.collect();
         faults.sort_by_key(|(_, fault)| fault.from);
+        holds.sort_unstable();
         Self { instances, faults, lost_hosts, holds, time_factor: context.time_factor }
     }
 
@@ -285,7 +290,7 @@ impl<'a> Run<'a> {
         let lost = self.lost_hosts.get(host).filter(|lost| **lost <= read.end);
         if let Some(lost) = lost {
             // No agent removes what a restore brings back, and a hold may list it.
-            let is_gone = self.is_due(host, *lost, LEASE + EXPIRY_SLACK, read) && !self.is_held(read);
+            let is_gone = self.is_due(host, *lost, LEASE + EXPIRY_SLACK, self.before_hold(read));
             return is_gone.then_some(Expected::Dead);
         }
         let first_report = if check == CheckKind::None { Duration::ZERO } else { PROBED_WITHIN };
@@ -296,13 +301,14 @@ impl<'a> Run<'a> {
             Some((alive, at)) => {
                 let expires = check == CheckKind::Ttl && !alive;
                 let bound = if expires { CHECK_TTL + EXPIRY_SLACK } else { PROBED_WITHIN };
+                let read = if *alive { read } else { self.before_hold(read) };
                 self.is_due(host, *at, bound, read).then_some(*alive)
             }
         };
         match (registered, maintenance, alive) {
             (Some(false), ..) => Some(Expected::Deregistered),
             (_, Some(true), _) => Some(Expected::InMaintenance),
-            (.., Some(false)) if !self.is_held(read) => Some(Expected::Dead),
+            (.., Some(false)) => Some(Expected::Dead),
             (Some(true), Some(false), Some(true)) if !self.may_be_missing(instance, read) => {
                 Some(Expected::Living)
             }
@@ -389,11 +395,26 @@ impl<'a> Run<'a> {
         !is_lost && !self.faults.iter().any(disturbs)
     }
 
-    fn is_held(&self, read: Span) -> bool {
-        self.holds.iter().any(|at| {
-            *at <= self.after(read.end, HOLD_SAMPLED_WITHIN)
-                && read.start <= self.after(*at, HOLD_SAMPLED_WITHIN)
-        })
+    /// Moves the start of a read back to the earliest begin of the hold during it, if there is one. The read
+    /// must show the deaths that were due by then.
+    fn before_hold(&self, read: Span) -> Span {
+        let near = |from: Micros, to: Micros| to <= self.after(from, HOLD_SAMPLED_WITHIN);
+        let Some(mut first) = self.holds.iter().position(|at| near(read.end, *at) && near(*at, read.start))
+        else {
+            return read;
+        };
+        // A fault may keep the samples from being taken while the hold lasts.
+        let is_one_hold = |earlier: Micros, later: Micros| {
+            let hides = |(_, fault): &(HostFault, &Fault)| {
+                near(earlier, fault.from) && later <= self.after(fault.until, RETURNS_WITHIN)
+            };
+            near(earlier, later) || self.faults.iter().any(hides)
+        };
+        while first > 0 && is_one_hold(self.holds[first - 1], self.holds[first]) {
+            first -= 1;
+        }
+        let began = Micros(0).after(self.holds[first].since(self.after(Micros(0), HOLD_SAMPLED_WITHIN)));
+        Span { start: read.start.min(began), end: read.end }
     }
 
     /// Returns whether a read overlaps a fault, or the time `after` it.

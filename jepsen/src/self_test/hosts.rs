@@ -8,7 +8,8 @@
 //! | 45 to 46 | the agent of `h1` restarts, which nobody may notice |
 //! | 60 to 69 | `h1` reaches no server; its instances are missing from 66 to 75 |
 //! | 90 to 91 | a restore: until 99 the catalog is that of second 9 without `living` |
-//! | 110 to 115 | a mass failure is held, so dead instances are listed |
+//! | 105 | `held` dies |
+//! | 110 to 115 | a mass failure is held, so `held` is still listed |
 //! | 130 | the catalog is read |
 
 use std::ops::Range;
@@ -29,7 +30,7 @@ use crate::{
     hosts::HostFault,
 };
 
-const IDS: [&str; 5] = ["living", "dead", "deregistered", "drained", "orphan"];
+const IDS: [&str; 6] = ["living", "dead", "deregistered", "drained", "orphan", "held"];
 
 pub(super) fn check(history: &History) -> Findings {
     let faults = [
@@ -65,21 +66,27 @@ pub(super) fn good(seed: u64) -> History {
         let at = quarter * 250 + rng.random_range(10..240);
         let ids: &[&str] = match at / 1_000 {
             0..10 => &IDS,
-            10..16 | 110..115 => &["living", "dead", "orphan"],
+            10..16 => &["living", "dead", "orphan", "held"],
             66..75 => &[],
             90..99 => &IDS[1..],
-            _ => &["living"],
+            115.. => &["living"],
+            _ => &["living", "held"],
         };
         let (node, dns) = (if quarter % 2 == 0 { "h1" } else { "n1" }, quarter % 4 < 2);
         let ids = ids.iter().map(ToString::to_string).collect();
         add(rng, at, node, HostAction::Lookup { service: "web".to_owned(), dns }, Response::Passing { ids });
     }
-    let rows = ["living", "dead", "drained"].map(row).into();
+    let rows = ["living", "dead", "drained", "held"].map(row).into();
     add(rng, 130_000, "n1", HostAction::Catalog, Response::Catalog { rows });
     let (history, state) = (&mut builder.history, InstanceState::Failing);
     history.saw(ms(10_000), "", Observation::Instance { id: "dead".to_owned(), state });
     history.saw(ms(10_000), "h2", Observation::HostLost);
     history.saw(ms(91_000), "", Observation::FaultsOver);
+    history.saw(
+        ms(105_000),
+        "",
+        Observation::Instance { id: "held".to_owned(), state: InstanceState::Failing },
+    );
     for second in 110..115 {
         history.saw(ms(second * 1_000), "n1", Observation::Held);
     }
@@ -135,7 +142,7 @@ pub(super) fn agent_is_blind(history: &mut History, rng: &mut StdRng) -> Option<
     Some(())
 }
 
-/// Changes the catalog at the end. Its rows are `living`, `dead` and `drained`.
+/// Changes the catalog at the end. Its rows are `living`, `dead`, `drained` and `held`.
 pub(super) fn at_the_end(history: &mut History, change: fn(&mut Vec<CatalogRow>)) -> Option<()> {
     let Outcome::Ok(Response::Catalog { rows }) = &mut history.operations.last_mut()?.outcome else {
         return None;
@@ -146,6 +153,14 @@ pub(super) fn at_the_end(history: &mut History, change: fn(&mut Vec<CatalogRow>)
 
 pub(super) fn row_stays(history: &mut History, _: &mut StdRng) -> Option<()> {
     at_the_end(history, |rows| rows.push(row("deregistered")))
+}
+
+/// One server doesn't answer at the end, and another one does.
+pub(super) fn catalog_is_unread(history: &mut History, rng: &mut StdRng) -> Option<()> {
+    let read = lookup(history, rng, "n1", false, 125..129)?;
+    read.call = Call::Hosts { action: HostAction::Catalog };
+    read.outcome = Outcome::Fail("500".to_owned());
+    Some(())
 }
 
 pub(super) fn change_is_refused(history: &mut History, rng: &mut StdRng) -> Option<()> {
