@@ -212,6 +212,7 @@ pub(super) fn file_offers(definitions: &Definitions) -> FileOffers {
         services: definitions.services.iter().map(|it| (it.offer.clone(), token(&it.token))).collect(),
         checks: definitions.checks.iter().map(|it| (it.offer.clone(), token(&it.token))).collect(),
         is_complete: definitions.is_complete,
+        whole_services: definitions.whole_services.clone(),
     }
 }
 

@@ -14,7 +14,7 @@ mod rights;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
     sync::Arc,
 };
@@ -113,8 +113,10 @@ struct Retired {
 pub(super) struct FileOffers {
     pub(super) services: Vec<(ServiceOffer, Option<Token>)>,
     pub(super) checks: Vec<(CheckOffer, Option<Token>)>,
-    /// False if a file couldn't be read. Nothing is removed then.
+    /// False if a file couldn't be read. Its definitions are then not removed.
     pub(super) is_complete: bool,
+    /// Services whose checks are all known even then.
+    pub(super) whole_services: BTreeSet<InstanceId>,
 }
 
 impl Offers {
@@ -151,9 +153,14 @@ impl Offers {
     /// checks that programs added stay.
     pub(super) fn apply_files(&mut self, files: &FileOffers) {
         let source = |token: &Option<Token>| Source::new(Origin::File, token.clone(), None);
+        let is_known = |row: &Row| {
+            let Row::Check(id) = row else { return files.is_complete };
+            let service = self.checks.get(id).and_then(|check| check.content.definition.service.as_ref());
+            files.is_complete || service.is_some_and(|service| files.whole_services.contains(service))
+        };
         let mut undefined: BTreeMap<_, _> = self
             .sources()
-            .filter(|(_, source)| source.origin == Origin::File && files.is_complete)
+            .filter(|(row, source)| source.origin == Origin::File && is_known(row))
             .map(|(row, before)| (row, source(&before.token)))
             .collect();
         for (service, token) in &files.services {

@@ -209,7 +209,9 @@ impl Host {
         let hash = TokenHash::of(source.token.as_ref());
         if let HostWrite::Report { check, status, output } = write {
             let check = self.reported_check(check);
-            if source.accepted_on.is_none() && *status != Status::Critical {
+            // If a server says that the check is gone, its tombstone decides.
+            if source.accepted_on.is_none() && *status != Status::Critical && !self.servers.may_have_leader()
+            {
                 self.store.change(|stored| stored.offers.mark_alive(&check));
             }
             self.results.set(

@@ -63,7 +63,7 @@ impl Offers {
         for (id, offer) in &mut self.services {
             if let Some(row) = catalog.instances.get(id)
                 && offer.content.service.enable_tag_override
-                && (offer.source.accepted_on.is_some() || offer.source.origin == Origin::File)
+                && (offer.source.is_authorized() || offer.source.origin == Origin::File)
                 && offer.content.service.tags != row.service.tags
             {
                 offer.content = ServiceOffer::clone(&offer.content).with_tags(&row.service.tags).into();

@@ -305,3 +305,14 @@ async fn a_service_that_lives_through_a_partition_outlasts_its_tombstone() {
     cluster.round(&mut offers).await;
     assert_eq!(ids(&cluster).await, ["alive"]);
 }
+
+#[test]
+fn a_corrected_file_loses_its_old_check_while_another_file_is_wrong() {
+    let mut offers = Offers::default();
+    let service = |name: &str| json!({"Name": name, "Check": {"TTL": "1s"}});
+    offers.apply_files(&files(&[service("a"), service("b")], true));
+    let mut corrected = files(&[json!({"Name": "a"})], false);
+    corrected.whole_services.insert(InstanceId::parse("a").unwrap());
+    offers.apply_files(&corrected);
+    assert!(offers.checks.keys().map(CheckId::as_str).eq(["service:b"]));
+}
