@@ -129,9 +129,10 @@ impl<'a> Merger<'a> {
                 self.warn(format!("{error}. The last good form of the file stays in use"));
             } else {
                 self.warn(format!("{error}. The file is used as far as it can be read"));
-                self.result.is_complete = false;
                 self.add(path, readable);
             }
+            // Even with the last good form: a service may have moved into the part that is wrong.
+            self.result.is_complete = false;
             self.errors.push(error);
         }
     }

@@ -273,7 +273,7 @@ fn the_last_good_form_goes_on() {
     host.write("b.hcl", "service {");
     for _ in 0..2 {
         let read = host.start();
-        assert_eq!((ids(&read).as_str(), read.is_complete), ("web1 service:web1", true));
+        assert_eq!((ids(&read).as_str(), read.is_complete), ("web1 service:web1", false));
     }
     fs::remove_dir_all(host.path("")).unwrap();
     for _ in 0..2 {
