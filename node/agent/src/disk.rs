@@ -4,11 +4,33 @@
 use std::{
     fs,
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
 use serde::de::DeserializeOwned;
+
+/// Creates the directory, and keeps other agents out of it until the result is dropped.
+#[expect(clippy::disallowed_methods, reason = "agents aren't simulated")]
+pub(super) fn lock(directory: &Path) -> io::Result<DirectoryLock> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let handle = fs::File::open(directory)?;
+    match handle.try_lock() {
+        Err(fs::TryLockError::WouldBlock) => Err(io::Error::other("another agent uses this directory")),
+        // Some network file systems have no locks.
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(DirectoryLock(handle)),
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct DirectoryLock(fs::File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing isn't enough: a script that is just being started has a copy of the handle.
+        let _ = self.0.unlock();
+    }
+}
 
 /// Replaces a file, and returns once that is durable.
 pub(super) async fn replace(path: PathBuf, content: Vec<u8>) -> io::Result<()> {
@@ -55,6 +77,14 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn only_one_agent_uses_a_directory() {
+        let place = tempfile::tempdir().unwrap();
+        let directory = place.path().join("new/directory");
+        let _first = lock(&directory).unwrap();
+        assert_eq!(lock(&directory).unwrap_err().to_string(), "another agent uses this directory");
+    }
 
     #[test]
     fn a_file_is_private_and_its_errors_quote_nothing() {

@@ -214,6 +214,7 @@ mod tests {
     use spine_replica::World;
 
     use super::*;
+    use crate::limits::AGENT_DNS_QUESTIONS_MAX;
 
     #[tokio::test]
     async fn questions_above_the_limit_are_dropped_and_responses_are_not_answered() {

@@ -46,7 +46,7 @@ mod store;
 mod sync;
 mod tokens;
 
-use std::{fs, io, net::SocketAddr, os::unix::fs::DirBuilderExt, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use http::StatusCode;
 use rustls::ClientConfig;
@@ -86,7 +86,7 @@ const FIRST_ANSWER_TIME: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AgentError {
-    /// The id of the node can't be read or written.
+    /// The data directory can't be used, or another agent uses it.
     #[error("--data-dir: can't keep the id of this host's node in {}: {source}", .directory.display())]
     DataDir {
         /// The directory.
@@ -135,6 +135,7 @@ pub struct Agent {
     host: Arc<Host>,
     memory: Arc<Memory>,
     leaves_on_stop: bool,
+    _directory_lock: disk::DirectoryLock,
     tasks: parking_lot::Mutex<JoinSet<()>>,
 }
 
@@ -159,6 +160,9 @@ impl Agent {
             Some(OrOff::Off) | None => None,
         };
         let is_first_start = !lease::has_node_id(&settings.data_dir);
+        let directory = settings.data_dir.clone();
+        let directory_lock =
+            disk::lock(&directory).map_err(|source| AgentError::DataDir { directory, source })?;
         let host = Arc::new(open_host(&settings, &world).await?);
         let memory = Arc::new(Memory::open(&settings.data_dir, world.clock.clone()));
         let grpc_address = grpc.as_ref().and_then(|grpc| grpc.address().ok());
@@ -214,6 +218,7 @@ impl Agent {
             host,
             memory,
             leaves_on_stop: settings.leaves_on_stop,
+            _directory_lock: directory_lock,
             tasks: tasks.into(),
         })
     }
@@ -271,7 +276,7 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
     let unusable = |source| AgentError::DataDir { directory: directory.clone(), source };
     let dialer = Dialer { net: world.net.clone(), tls: client_tls(settings)? };
     let definitions = settings.files.read_at_start()?;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(unusable)?;
+
     // The files come first: a directory with nothing but an id counts as one of release 0.4.0.
     match settings.files.accept(&definitions) {
         Err(error) if !lease::has_node_id(directory) => return Err(unusable(error)),
@@ -291,6 +296,16 @@ async fn open_host(settings: &Settings, world: &World) -> Result<Host, AgentErro
             .collect(),
         tagged_addresses: std::collections::BTreeMap::new(),
     };
+    if node.address.parse::<SocketAddr>().is_ok()
+        || node.address.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
+    {
+        tracing::warn!(address = %node.address, "no client can use --advertise-addr; give one address, without a port");
+    }
+    for (kind, credential) in &settings.credentials {
+        if let Err(error) = credential.token() {
+            tracing::warn!(?kind, %error, "can't read the file of a token");
+        }
+    }
     let store = Store::open(directory);
     store.change(|stored| stored.offers.apply_files(&control::file_offers(&definitions)));
     Ok(Host {

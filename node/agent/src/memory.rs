@@ -166,6 +166,7 @@ mod tests {
 
     use super::*;
     use crate::dns::Transport;
+    use crate::limits::AGENT_DNS_KEPT_BYTES_MAX;
 
     #[tokio::test]
     async fn kept_responses_of_dns_have_a_limit_and_survive_a_restart() {

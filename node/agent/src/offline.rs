@@ -12,6 +12,7 @@ use super::{
     checks::row_of,
     host::Host,
     offers::{Right, Row},
+    reports::TTL_EXPIRED,
     tokens::{Token, TokenHash},
 };
 
@@ -92,7 +93,7 @@ impl Host {
             }
             _ if matches!(row.definition.kind, CheckKind::Ttl(_)) => {
                 row.status = Status::Critical;
-                row.output = "TTL expired".into();
+                row.output = TTL_EXPIRED.into();
             }
             _ => {}
         }

@@ -99,8 +99,14 @@ impl Host {
                     &rights,
                     began,
                 );
-                // The catalog has the change in any case. A failure is logged, and shown by `doctor`.
-                let _ = self.store.flush().await;
+                // A registration holds without the store. A removal would be undone at the next start.
+                if let Err(error) = self.store.flush().await
+                    && is_removal(&write)
+                {
+                    let text =
+                        format!("the agent can't write its store, so its next start undoes this: {error}");
+                    return response(Err(NoAnswer::Unknown(text)));
+                }
             }
             Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
                 self.store.change(|stored| stored.rights.refuse(&hash, &rights));
@@ -136,10 +142,12 @@ impl Host {
             HostWrite::Check(check) => !check.is_maintenance() && is_new_check(check),
             HostWrite::Report { check, .. } => {
                 let id = self.reported_check(check);
-                let text =
-                    format!("CheckID {:?} does not have associated TTL: a script sets it", id.as_str());
-                let is_script = self.definitions.borrow().scripts.contains_key(&id);
-                return is_script.then(|| refusal(StatusCode::BAD_REQUEST, &text));
+                let text = format!(
+                    "CheckID {:?} does not have associated TTL: its definition file decides its status",
+                    id.as_str()
+                );
+                let is_closed = self.definitions.borrow().takes_no_reports(&id);
+                return is_closed.then(|| refusal(StatusCode::BAD_REQUEST, &text));
             }
             HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_) | HostWrite::EndMaintenance { .. } => {
                 false
@@ -227,11 +235,24 @@ impl Host {
             stored.offers.apply(write, source);
             stored.rights.grant(&hash, rights);
         });
-        // A check that is registered anew must not get the status of its predecessor.
         let offers = &self.store.get().offers;
+        if let HostWrite::Service { service, .. } = write {
+            // A file may have a check that has waited for this service.
+            for check in offers.checks_of(&service.service.id).filter(|it| it.source.origin == Origin::File) {
+                self.pauses.lock().end(&Row::Check(check.content.definition.id.clone()));
+            }
+        }
+        // A check that is registered anew must not get the status of its predecessor.
         self.results
             .retain(|id| offers.checks.contains_key(id) || !offers.is_retired(&Row::Check(id.clone())));
     }
+}
+
+fn is_removal(write: &HostWrite) -> bool {
+    matches!(
+        write,
+        HostWrite::RemoveService(_) | HostWrite::RemoveCheck(_) | HostWrite::EndMaintenance { .. }
+    )
 }
 
 /// Response to a change that waits for a server.

@@ -19,11 +19,13 @@ use tokio::{
 use super::{
     catalog::Catalog,
     checks::row_of,
-    host::{Host, RETRY_DELAY, Waiting},
+    host::{ANSWER_TIME, Host, RETRY_DELAY, Waiting},
     servers::{Answer, NoAnswer},
     tokens::TokenKind,
 };
 
+/// Output of a TTL check without a heartbeat.
+pub(super) const TTL_EXPIRED: &str = "TTL expired";
 /// Reports that are sent at the same time.
 const CONCURRENT_REPORTS: usize = 4;
 
@@ -50,7 +52,9 @@ impl CheckResult {
     /// True if this says something about a check of this kind now.
     pub(super) fn holds_for(&self, kind: &CheckKind, now: Instant) -> bool {
         match kind {
-            CheckKind::Ttl(ttl) => self.probe.is_none() && now < self.at + ttl.duration(),
+            CheckKind::Ttl(ttl) => {
+                self.probe.is_none() && (self.status == Status::Critical || now < self.at + ttl.duration())
+            }
             probe => self.probe.as_ref() == Some(probe),
         }
     }
@@ -91,6 +95,16 @@ impl CheckResults {
         }
     }
 
+    /// Takes over the heartbeats that an earlier run of the agent has sent, so that they outlast a restore.
+    fn adopt(&self, catalog: &Catalog) {
+        for (id, row) in &catalog.checks {
+            let is_ttl = matches!(row.definition.kind, CheckKind::Ttl(_)) && !row.details.host_lease;
+            if is_ttl && row.status != Status::Critical && self.get(id).is_none() {
+                self.set(id.clone(), CheckResult::new(row.status, row.output.clone(), Instant::now()), true);
+            }
+        }
+    }
+
     pub(super) fn get(&self, id: &CheckId) -> Option<CheckResult> {
         self.entries.lock().get(id).map(|entry| entry.result.clone())
     }
@@ -101,9 +115,10 @@ impl CheckResults {
 
     /// Results that the catalog lacks, with their rows.
     fn due(&self, catalog: &Catalog, now: Instant) -> Vec<(Arc<Check>, CheckResult)> {
-        let entries = self.entries.lock();
-        let due = entries.iter().filter_map(|(id, entry)| {
+        let mut entries = self.entries.lock();
+        let due = entries.iter_mut().filter_map(|(id, entry)| {
             let row = catalog.checks.get(id)?;
+            entry.expire(row, now);
             entry.is_due(row, now).then(|| (row.clone(), entry.result.clone()))
         });
         due.collect()
@@ -124,6 +139,18 @@ impl CheckResults {
 }
 
 impl Entry {
+    /// Makes an old heartbeat a failure, so that a restore doesn't revive its service. The servers' time began
+    /// with their response, and they end it first.
+    fn expire(&mut self, row: &Check, now: Instant) {
+        if let CheckKind::Ttl(ttl) = row.definition.kind
+            && self.result.status != Status::Critical
+            && now > self.result.at + ttl.duration() + ANSWER_TIME
+        {
+            self.result = CheckResult::new(Status::Critical, TTL_EXPIRED.into(), now);
+            self.is_sent = true;
+        }
+    }
+
     fn is_due(&self, row: &Check, now: Instant) -> bool {
         let CheckResult { status, output, probe, .. } = &self.result;
         let has_new_output = row.output != *output && (row.output.is_empty() || now >= self.output_at);
@@ -137,6 +164,9 @@ impl Entry {
 pub(super) async fn run(host: Arc<Host>) {
     let mut catalog = host.catalog.subscribe();
     let mut waiting = Waiting::default();
+    if let Ok(Some(first)) = catalog.wait_for(Option::is_some).await.map(|first| first.clone()) {
+        host.results.adopt(&first);
+    }
     loop {
         let can_report = host.presence.borrow().is_registered() && !host.servers.are_lost();
         let due =
@@ -236,7 +266,10 @@ mod tests {
         advance(RETRY_DELAY).await;
         assert_eq!([due(Status::Passing), due(Status::Critical)], [0, 1]);
         advance(Duration::from_secs(9)).await;
-        assert_eq!(due(Status::Critical), 0);
+        assert_eq!([due(Status::Passing), due(Status::Critical)], [0, 0]);
+        advance(ANSWER_TIME + RETRY_DELAY).await;
+        let revived = results.due(&catalog(check, Status::Passing), Instant::now());
+        assert_eq!((revived[0].1.status, due(Status::Critical)), (Status::Critical, 0));
     }
 
     #[tokio::test(start_paused = true)]

@@ -127,6 +127,7 @@ mod tests {
     use spine_consul::offer::HostWrite;
 
     use super::*;
+    use crate::limits::AGENT_STORE_BYTES_MAX;
     use crate::offers::{Origin, Source};
 
     fn register(store: &Store, body: &str) {

@@ -320,6 +320,13 @@ impl Pauses {
         self.0.values().map(|pause| pause.until).filter(|until| *until > Instant::now()).min()
     }
 
+    /// Lets the step of one row be sent again now.
+    pub(super) fn end(&mut self, row: &Row) {
+        if let Some(pause) = self.0.get_mut(row) {
+            pause.until = Instant::now();
+        }
+    }
+
     /// Lets every step be sent again now.
     pub(super) fn end_all(&mut self) {
         for pause in self.0.values_mut() {

@@ -200,6 +200,13 @@ impl DefinitionFiles {
 }
 
 impl Definitions {
+    /// True for a script check, and for a check that stands for one that can't be run.
+    pub fn takes_no_reports(&self, id: &CheckId) -> bool {
+        let mut definitions = self.checks.iter().map(|check| &check.offer.definition);
+        self.scripts.contains_key(id)
+            || definitions.any(|check| check.id == *id && content::is_placeholder(check))
+    }
+
     /// True if a file is wrong or can't be read. The warnings say which.
     pub fn has_errors(&self) -> bool {
         self.has_errors

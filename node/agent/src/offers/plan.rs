@@ -52,7 +52,11 @@ impl Offers {
         }
         for (id, check) in &self.checks {
             let service = check.content.definition.service.as_ref();
-            if service.is_some_and(|id| !catalog.instances.contains_key(id) && !self.offers_service(id)) {
+            // A file that names a missing service is sent, so that its author learns of the refusal.
+            let is_new_definition = check.source.origin == Origin::File && check.source.accepted_on.is_none();
+            if !is_new_definition
+                && service.is_some_and(|id| !catalog.instances.contains_key(id) && !self.offers_service(id))
+            {
                 gone.push(Row::Check(id.clone()));
             }
         }

@@ -88,6 +88,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::limits::AGENT_SERVERS_MAX;
 
     fn server(text: &str) -> Option<String> {
         text.parse::<ServerAddress>().ok().map(|server| server.to_string())

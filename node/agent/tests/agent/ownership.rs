@@ -86,6 +86,7 @@ async fn everything_returns_to_an_empty_cluster_except_what_was_removed_on_purpo
         put(local, REGISTER, &json!({"Name": name, "Check": {"TTL": "1h"}}).to_string()).await;
     }
     put(local, "/v1/agent/service/maintenance/file?enable=true", "").await;
+    put(local, "/v1/agent/check/pass/service:web", "").await;
     drop(before);
     put(http(&first), "/v1/catalog/deregister", r#"{"Node": "web7", "ServiceID": "removed"}"#).await;
     define(data.path(), "service { name = \"file\" port = 81 }");
@@ -93,7 +94,14 @@ async fn everything_returns_to_an_empty_cluster_except_what_was_removed_on_purpo
     let after = start().await;
     await_services(http(&first), "", &["file", "web"]).await;
     await_status(http(&first), "", "_service_maintenance:file", "critical").await;
-    put(after.http.unwrap(), "/v1/agent/check/pass/service:web", "").await;
+    // The agent has read the catalog once it notices a change there.
+    put(
+        http(&first),
+        "/v1/catalog/register",
+        r#"{"Node": "web7", "SkipNodeUpdate": true, "Service": {"Service": "file"}}"#,
+    )
+    .await;
+    read_until(http(&first), SERVICES, |answer| answer.json()["Services"]["file"]["Port"] == 81).await;
 
     let second = replace(first, data.path()).await;
     await_services(http(&second), "", &["file", "web"]).await;
@@ -211,6 +219,7 @@ async fn a_reload_has_acted_when_it_answers_and_a_refused_one_changes_nothing() 
         (service("b", &root), 200, "b"),
         (service("c", &root) + &service("d", &narrow), 500, "b"),
         (service("e", &root).replace("name", "port = 1 nmae"), 500, "b"),
+        (service("f", &root) + r#"check { name = "c" service_id = "typo" ttl = "1s" }"#, 500, "b"),
     ] {
         define(data.path(), &text);
         let reloaded = ask(agent.http.unwrap(), &format!("PUT /v1/agent/reload?token={root}"), "").await;
@@ -234,7 +243,8 @@ async fn a_script_runs_only_with_its_option_and_only_from_a_file() {
         assert_ne!(ask(running.http.unwrap(), &format!("PUT {path}"), body).await.status, 200, "{path}");
     }
     drop(running);
-    let _without = agent(data.path(), "web7", http(&server), &options[..2]).await;
+    let without = agent(data.path(), "web7", http(&server), &options[..2]).await;
+    assert_eq!(ask(without.http.unwrap(), "PUT /v1/agent/check/pass/service:web", "").await.status, 400);
     let row = await_status(http(&server), "", "service:web", "critical").await;
     assert!(row["Notes"].as_str().unwrap().contains("--enable-local-script-checks"), "{row}");
 }

@@ -102,11 +102,16 @@ pub(super) fn placeholder(id: &str, name: &str, service: &str, notes: &str) -> R
     decode_check(&json!({"id": id, "name": name, "service_id": service, "notes": notes, "ttl": "1s"}))
 }
 
+pub(super) fn is_placeholder(check: &spine_core::CheckDefinition) -> bool {
+    *check.notes == *super::strict::SCRIPTS_DISABLED || check.notes.starts_with(UNREADABLE)
+}
+
+/// Beginning of the notes of a placeholder in a wrong file.
+const UNREADABLE: &str = "A check can't be read from";
+
 pub(super) fn wrong_file_notes(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().display();
-    format!(
-        "A check can't be read from {name}. Correct the file and reload; `spine validate` names the error."
-    )
+    format!("{UNREADABLE} {name}. Correct the file and reload; `spine validate` names the error.")
 }
 
 pub(super) fn decode_service(body: &Value) -> Result<(ServiceOffer, Vec<CheckOffer>), String> {

@@ -161,6 +161,18 @@ impl<'a> Merger<'a> {
             extend_unique(&mut ignored, content.ignored);
             result.warnings.extend(content.warnings.iter().map(|text| format!("{}: {text}", path.display())));
         }
+        for check in &result.checks {
+            let is_defined = |id: &spine_core::InstanceId| {
+                result.services.iter().any(|it| it.offer.service.id == *id || it.offer.has_sidecar(id))
+            };
+            if check.offer.definition.service.as_ref().is_some_and(|id| !is_defined(id)) {
+                result.warnings.push(format!(
+                    "{}: a check has a `service_id` that no file defines; it is refused unless a program has \
+                     registered that service",
+                    check.file.display()
+                ));
+            }
+        }
         if !ignored.is_empty() {
             result.warnings.push(format!(
                 "these settings of the definition files have no effect: {}",

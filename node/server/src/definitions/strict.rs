@@ -23,7 +23,7 @@ const DEFINING_KEYS: [&str; 4] = ["service", "services", "check", "checks"];
 const MISSPELLING_DISTANCE_MAX: usize = 2;
 /// Consul's timeout of a script.
 const SCRIPT_TIMEOUT_DEFAULT: &str = "30s";
-const SCRIPTS_DISABLED: &str =
+pub(super) const SCRIPTS_DISABLED: &str =
     "This check runs a program, which only `spine agent --enable-local-script-checks` does.";
 
 /// Reads a file. `scripts` is the lease of the host, if script checks may run.
