@@ -279,7 +279,12 @@ impl Fleet {
         let is_done = wait::until_true(READY_WITHIN, || {
             error = match http::put(address, &url, body, READY_WITHIN) {
                 // An attempt whose outcome was unknown may have created a policy or a token.
-                Ok(response) if response.is_success() || response.text().contains("already") => return true,
+                Ok(response)
+                    if response.is_success()
+                        || (path.contains("/acl/") && response.text().contains("already")) =>
+                {
+                    return true;
+                }
                 Ok(response) => format!("{} {}", response.status, response.text()),
                 Err(error) => error.to_string(),
             };

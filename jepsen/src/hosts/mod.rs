@@ -75,7 +75,7 @@ pub fn run(plan: &HostsPlan) -> Result<Vec<ReportRow>, Error> {
     let factor = if record.asked.noise.is_some() { OVERLOAD_FACTOR } else { 1 };
     thread::sleep(RETURNS_WITHIN * factor + LAST_READS);
     runtime.block_on(clients.read_catalogs());
-    runtime.block_on(nemesis.end());
+    record.incidents.extend(runtime.block_on(nemesis.end()));
     file.end()?;
     recorder.flush()?;
 

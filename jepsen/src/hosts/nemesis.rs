@@ -102,9 +102,14 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Ends all clients.
-    pub(super) async fn end(mut self) {
-        self.tasks.shutdown().await;
+    /// Ends all clients. Returns the errors of those that have failed.
+    pub(super) async fn end(mut self) -> Vec<String> {
+        self.tasks.abort_all();
+        let mut failures = Vec::new();
+        while let Some(ended) = self.tasks.join_next().await {
+            failures.extend(ended.err().filter(|error| !error.is_cancelled()).map(|error| error.to_string()));
+        }
+        failures
     }
 
     fn inject(&mut self, kind: HostFault) -> io::Result<()> {

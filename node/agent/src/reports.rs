@@ -75,6 +75,19 @@ struct Entry {
     quiet_until: Instant,
     /// Time from which a changed output alone is worth a report.
     output_at: Instant,
+    age: Age,
+}
+
+/// What is known about the time of a report to a TTL check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    /// The agent has seen the report.
+    Known,
+    /// It comes from the catalog, and may be about to expire. Only a row that is registered anew gets it.
+    Unknown,
+    /// Its time has passed. A row that passes again, as after a restore, is made critical, but only once: its
+    /// program may report to a server now.
+    Expired,
 }
 
 impl CheckResults {
@@ -89,7 +102,7 @@ impl CheckResults {
             Some(_) | None => now,
         };
         let output_at = before.map_or(now + OUTPUT_REPORT_INTERVAL, |before| before.output_at);
-        entries.insert(id, Entry { result, is_sent, quiet_until, output_at });
+        entries.insert(id, Entry { result, is_sent, quiet_until, output_at, age: Age::Known });
         if is_news {
             self.news.notify_one();
         }
@@ -97,10 +110,14 @@ impl CheckResults {
 
     /// Takes over the heartbeats that an earlier run of the agent has sent, so that they outlast a restore.
     fn adopt(&self, catalog: &Catalog) {
+        let now = Instant::now();
         for (id, row) in &catalog.checks {
             let is_ttl = matches!(row.definition.kind, CheckKind::Ttl(_)) && !row.details.host_lease;
-            if is_ttl && row.status != Status::Critical && self.get(id).is_none() {
-                self.set(id.clone(), CheckResult::new(row.status, row.output.clone(), Instant::now()), true);
+            if is_ttl && row.status != Status::Critical {
+                let result = CheckResult::new(row.status, row.output.clone(), now);
+                let entry =
+                    Entry { result, is_sent: true, quiet_until: now, output_at: now, age: Age::Unknown };
+                self.entries.lock().entry(id.clone()).or_insert(entry);
             }
         }
     }
@@ -116,9 +133,9 @@ impl CheckResults {
     /// Results that the catalog lacks, with their rows.
     fn due(&self, catalog: &Catalog, now: Instant) -> Vec<(Arc<Check>, CheckResult)> {
         let mut entries = self.entries.lock();
-        let due = entries.iter_mut().filter_map(|(id, entry)| {
+        entries.retain(|id, entry| catalog.checks.get(id).is_none_or(|row| entry.update(row, now)));
+        let due = entries.iter().filter_map(|(id, entry)| {
             let row = catalog.checks.get(id)?;
-            entry.expire(row, now);
             entry.is_due(row, now).then(|| (row.clone(), entry.result.clone()))
         });
         due.collect()
@@ -126,28 +143,39 @@ impl CheckResults {
 
     fn record_attempt(&self, id: &CheckId, sent: &CheckResult, is_accepted: bool) {
         let now = Instant::now();
-        if let Some(entry) =
-            self.entries.lock().get_mut(id).filter(|entry| entry.result.status == sent.status)
-        {
-            entry.quiet_until = now + RETRY_DELAY;
-            if is_accepted {
-                entry.is_sent |= entry.result == *sent;
-                entry.output_at = now + OUTPUT_REPORT_INTERVAL;
-            }
+        let mut entries = self.entries.lock();
+        let Some(entry) = entries.get_mut(id).filter(|entry| entry.result.status == sent.status) else {
+            return;
+        };
+        entry.quiet_until = now + RETRY_DELAY;
+        if is_accepted && entry.age == Age::Expired {
+            entries.remove(id);
+        } else if is_accepted {
+            entry.is_sent |= entry.result == *sent;
+            entry.output_at = now + OUTPUT_REPORT_INTERVAL;
         }
     }
 }
 
 impl Entry {
-    /// Makes an old heartbeat a failure, so that a restore doesn't revive its service. The servers' time began
-    /// with their response, and they end it first.
-    fn expire(&mut self, row: &Check, now: Instant) {
-        if let CheckKind::Ttl(ttl) = row.definition.kind
-            && self.result.status != Status::Critical
-            && now > self.result.at + ttl.duration() + ANSWER_TIME
-        {
-            self.result = CheckResult::new(Status::Critical, TTL_EXPIRED.into(), now);
-            self.is_sent = true;
+    /// Lets a report to a TTL check age. Returns false if it says nothing any more.
+    fn update(&mut self, row: &Check, now: Instant) -> bool {
+        let CheckKind::Ttl(ttl) = row.definition.kind else { return true };
+        // The servers' time began with their response, and they end it first.
+        let is_old = now > self.result.at + ttl.duration() + ANSWER_TIME;
+        match self.age {
+            Age::Known if is_old => {
+                if self.result.status != Status::Critical {
+                    self.result = CheckResult::new(Status::Critical, TTL_EXPIRED.into(), now);
+                }
+                self.is_sent = true;
+                self.age = Age::Expired;
+                true
+            }
+            Age::Unknown => {
+                !is_old && (row.status == self.result.status || row.modify_index == row.create_index)
+            }
+            Age::Known | Age::Expired => true,
         }
     }
 
@@ -270,6 +298,23 @@ mod tests {
         advance(ANSWER_TIME + RETRY_DELAY).await;
         let revived = results.due(&catalog(check, Status::Passing), Instant::now());
         assert_eq!((revived[0].1.status, due(Status::Critical)), (Status::Critical, 0));
+        results.record_attempt(&id, &revived[0].1, true);
+        advance(RETRY_DELAY).await;
+        assert_eq!(due(Status::Passing), 0, "another way of reporting isn't fought");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heartbeat_from_before_a_restart_goes_to_a_new_row_but_revives_no_expired_one() {
+        let check = r#"{"Name": "c", "TTL": "10s"}"#;
+        let results = CheckResults::default();
+        results.adopt(&catalog(check, Status::Passing));
+        let new = catalog(check, Status::Critical);
+        let mut expired = new.clone();
+        for row in expired.checks.values_mut() {
+            Arc::make_mut(row).modify_index = spine_core::Index(9);
+        }
+        let due = [&new, &expired, &new].map(|catalog| results.due(catalog, Instant::now()).len());
+        assert_eq!(due, [1, 0, 0]);
     }
 
     #[tokio::test(start_paused = true)]

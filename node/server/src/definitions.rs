@@ -77,10 +77,9 @@ pub struct Definitions {
     pub scripts: BTreeMap<CheckId, Script>,
     /// Settings of a Consul client that have an equivalent.
     pub settings: ClientSettings,
-    /// False if a definition may be missing. Only checks of `whole_services` may be removed then. A wrong file
-    /// that has its last good form leaves nothing missing.
+    /// False if a definition may be missing. Only checks of `whole_services` may be removed then.
     pub is_complete: bool,
-    /// Services that a correct file defines. Checks that files gave them may be removed in any case.
+    /// Services that a correct file defines with a check. Their former checks may be removed in any case.
     pub whole_services: BTreeSet<InstanceId>,
     /// Messages for the operator, errors included.
     pub warnings: Vec<String>,

@@ -12,7 +12,10 @@ use serde_json::{Value, json};
 use spine_agent::Agent;
 use spine_fixtures::wait;
 use spine_server::server::Server;
-use tokio::{net::UdpSocket, time::timeout};
+use tokio::{
+    net::{TcpSocket, UdpSocket},
+    time::timeout,
+};
 
 use crate::support::{
     PASSING, PATIENCE, REGISTER, agent, ask, governed_server, http, nodes, put, read_until, server, web_token,
@@ -194,7 +197,10 @@ async fn a_narrow_token_runs_checks_and_an_ended_one_is_shown_until_the_operator
     let agent = agent(data.path(), "web7", address, &["--token", &narrow, "--lease", "3s"]).await;
     let (local, token) = (agent.http.unwrap(), web_token(&server, &root).await);
     let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| token[field].as_str().unwrap());
-    let dead = r#"{"Name": "web", "Check": {"TCP": "127.0.0.1:9", "Interval": "1s", "Status": "passing"}}"#;
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let check = json!({"TCP": closed.local_addr().unwrap(), "Interval": "1s", "Status": "passing"});
+    let dead = &json!({"Name": "web", "Check": check}).to_string();
     put(local, &format!("{REGISTER}?token={secret}"), dead).await;
     await_status(address, &root, "service:web", "critical").await;
 

@@ -78,8 +78,8 @@ impl Query for ServiceThrough {
     }
 }
 
-/// Node of the check that a call by id means at a server. `None` if it is missing or ambiguous, or if it is
-/// the check of a node: that never moves to another server.
+/// Node of a check whose instance was registered through a server. `None` if it is missing or ambiguous, or
+/// if it is the check of a node: that never moves to another server.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct NodeOfInstanceCheck(pub CheckKey);
@@ -90,7 +90,10 @@ impl Query for NodeOfInstanceCheck {
     fn ask(&self, state: &State) -> Answer<Self::Value> {
         let found = state.locate_check(&self.0.node, &self.0.id, Scope::Servers).ok().flatten();
         let instance = found.and_then(|key| state.health().check(&key)?.instance_key());
-        Answer::new(state, vec![Topic::Checks, Topic::Members], instance.map(|key| key.node))
+        let instance = instance.and_then(|key| state.catalog().instance(&key));
+        // Another process on another server may use the same id.
+        let node = instance.filter(|row| state.is_listed_by(row, &self.0.node)).map(|row| row.node.clone());
+        Answer::new(state, vec![Topic::Checks, Topic::Members], node)
     }
 
     fn restrict(&self, node: Self::Value, _reader: &Reader<'_>) -> Result<Self::Value, Need> {

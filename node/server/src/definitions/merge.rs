@@ -179,6 +179,10 @@ impl<'a> Merger<'a> {
                 ignored.join(", ")
             ));
         }
+        // The only check of a service may have moved into a file that is wrong.
+        let checked =
+            |id: &_| result.checks.iter().any(|it| it.offer.definition.service.as_ref() == Some(id));
+        result.whole_services = result.whole_services.iter().filter(|id| checked(id)).cloned().collect();
         result.has_errors = !self.errors.is_empty();
         (result, self.errors)
     }

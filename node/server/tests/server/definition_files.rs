@@ -302,7 +302,8 @@ fn a_sidecar_may_have_check_blocks() {
 
 #[test]
 fn services_of_correct_files_are_whole_while_another_file_is_wrong() {
-    let files = [("a.hcl", r#"service { name = "a" }"#), ("b.hcl", r#"service { name = "b" prot = 1 }"#)];
+    let correct = r#"service { name = "a" check { ttl = "9s" } } service { name = "unchecked" }"#;
+    let files = [("a.hcl", correct), ("b.hcl", r#"service { name = "b" prot = 1 }"#)];
     let read = Host::with(&files).start();
     let whole: Vec<_> = read.whole_services.iter().map(ToString::to_string).collect();
     assert_eq!((whole, read.is_complete), (vec!["a".to_owned()], false));
