@@ -127,13 +127,18 @@ fn files_read_as_in_consul() {
             r#"service { name = "a" check { ttl = "2s" } check { ttl = "3s" } }"#,
             "a service:a:1 service:a:2",
         ),
-        ("a.hcl", r#"check { id = "mem" service_id = "api" ttl = "5s" }"#, "mem"),
+        ("a.hcl", r#"check { id = "mem" service_id = "a" ttl = "5s" } service { name = "a" }"#, "a mem"),
     ];
     for (name, text, expected) in cases {
         let definitions = Host::with(&[(name, text)]).read().unwrap();
         assert_eq!((ids(&definitions).as_str(), &definitions.warnings), (expected, &vec![]), "{text}");
         assert!(definitions.is_complete);
     }
+    // A program may register the service, but more often its id is misspelt.
+    let apart =
+        Host::with(&[("a.hcl", r#"check { id = "mem" service_id = "api" ttl = "5s" }"#)]).read().unwrap();
+    assert_eq!(ids(&apart), "mem");
+    assert!(apart.warnings[0].contains("`service_id` that no file defines"), "{:?}", apart.warnings);
     let full = Host::with(&[("a.hcl", FULL_HCL)]).read().unwrap();
     assert_eq!(&*full.services[0].offer.service.tagged_addresses["wan"].address, "10.0.0.1");
     assert_eq!(&*full.services[0].offer.service.meta["Any_Key"], TOKEN);
