@@ -61,6 +61,7 @@ pub mod secrets;
 pub mod snapshot_file;
 pub mod upgrade;
 pub mod view;
+#[cfg(feature = "dialects")]
 #[doc(hidden)]
 pub mod workers;
 
