@@ -54,12 +54,12 @@ cd PLACE
 end() {
     touch stop
     while [ -e running ]; do
-        [ -e pid ] && kill "$(cat pid)" 2> /dev/null
+        { kill "$(cat pid)"; } 2> /dev/null
         sleep 0.2
     done
 }
 begin() {
-    rm -f stop
+    rm -f stop code
     touch running
     setsid unit < /dev/null > /dev/null 2>&1 &
     [ "$1" = --no-block ] && return
@@ -72,7 +72,8 @@ case "$1" in
     start) begin "$2" ;;
     stop) end ;;
     restart) end; begin "$2" ;;
-    show) cat code ;;
+    # The server's last words reach the log before it has ended.
+    show) until [ -s code ]; do sleep 0.2; done; cat code ;;
     *) echo "this systemctl has no $1" >&2; exit 2 ;;
 esac
 "#;

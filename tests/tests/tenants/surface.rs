@@ -56,7 +56,7 @@ pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         let dns = dns.map(|kind| Route::new(format!("DNS {kind}"), Port::Dns, Form::Dns));
         routes.extend(consul.chain(dns).map(|route| Route { is_of_agent, ..route }));
     }
-    for path in found("agent/src/local.rs", r#""(/[a-z][a-z0-9/-]+)""#) {
+    for path in found("agent/src/control.rs", r#""(/[a-z][a-z0-9/-]+)""#) {
         let is_known = |route: &Route| route.name.trim_end_matches('/').ends_with(&format!(" {path}"));
         let method = if path.starts_with("/v1/") { "PUT" } else { "GET" };
         if !routes.iter().any(is_known) {
