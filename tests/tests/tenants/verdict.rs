@@ -123,7 +123,10 @@ impl Verdict {
             }
         }
         for (alone, beside_a) in expected.iter().zip(seen) {
-            if alone.answer != beside_a.answer {
+            // SECURITY.md lists this: as in Consul, a service keeps its protocol while others route to it.
+            let is_listed = alone.step.ends_with("DELETE /v1/config/service-defaults/b")
+                && beside_a.answer.contains("uses inconsistent protocols");
+            if alone.answer != beside_a.answer && !is_listed {
                 self.is_b_harmed = true;
                 let pairs = alone.answer.chars().zip(beside_a.answer.chars());
                 let equal = pairs.take_while(|(one, other)| one == other).count();

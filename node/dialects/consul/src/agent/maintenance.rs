@@ -16,7 +16,7 @@ use crate::{
 
 /// Parameter of a service's registration, with the reason of a maintenance. A host agent sends it, so that a
 /// service in maintenance isn't listed as passing for a moment when it returns to the catalog.
-pub(crate) const PARAMETER: &str = "spine-maintenance";
+pub(crate) const PARAMETER: &str = "keep-maintenance";
 
 /// Enables or disables maintenance mode of an instance.
 pub(crate) async fn service(call: Call) -> HandlerResult {
