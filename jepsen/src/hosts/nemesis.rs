@@ -128,9 +128,7 @@ impl<'a> Nemesis<'a> {
             HostFault::PauseAgents => self.record(kind, |this| this.pause(&agents, lasts)),
             HostFault::KillServers => self.record(kind, |this| this.kill(stopped, lasts)),
             HostFault::PauseServers => self.record(kind, |this| this.pause(stopped, LONG)),
-            HostFault::PartitionSome => {
-                self.record(kind, |this| Ok(this.partition(&agents, &servers[..=usize::from(is_long)])))
-            }
+            HostFault::PartitionSome => self.partition_some(&agents, &servers, 1 + usize::from(is_long)),
             HostFault::PartitionAll => self.record(kind, |this| Ok(this.partition(&agents, &servers))),
             HostFault::ReplaceServers => (SERVERS + 1..).zip(&servers).try_for_each(|(number, old)| {
                 self.record(kind, |this| this.replace_server(*old, Machine::Server(number)))?;
@@ -197,6 +195,23 @@ impl<'a> Nemesis<'a> {
             cut_off: if is_cluster { self.all() } else { machines.to_vec() },
             evidence: (seen == machines.len()).then(|| format!("{seen} processes stood still")),
         }
+    }
+
+    /// Cuts agents off from `count` servers. An agent talks to one server only, so if none of them has noticed
+    /// it, the next servers are taken.
+    fn partition_some(&mut self, agents: &[Machine], servers: &[Machine], count: usize) -> io::Result<()> {
+        for some in servers.windows(count) {
+            let mut had_effect = false;
+            self.record(HostFault::PartitionSome, |this| {
+                let effect = this.partition(agents, some);
+                had_effect = effect.evidence.is_some();
+                Ok(effect)
+            })?;
+            if had_effect {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn partition(&self, agents: &[Machine], servers: &[Machine]) -> Effect {

@@ -59,6 +59,10 @@ pub(super) async fn run(clients: Clients, agent: Machine, files: PathBuf, mut rn
     for kind in kinds {
         programs.push(start(kind).await?);
     }
+    // Chance alone leaves one run in twenty without a dead instance at its first fault.
+    if matches!(agent, Machine::Agent(number) if number % 3 == 0) {
+        programs[1].die_or_recover(&mut rng);
+    }
     loop {
         // The first change comes at once, so that the first fault meets instances in every state.
         let place = rng.random_range(0..programs.len());

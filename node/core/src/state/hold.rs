@@ -116,11 +116,21 @@ impl State {
     /// Begins or widens a hold if the failures justify it. A further failure never ends or narrows a hold,
     /// even if the number of all instances has grown.
     pub(super) fn widen_hold(&mut self, w: &mut Writer) {
+        if self.check_failures.most_lost_on_one_host() > 0 && self.wider_scope().is_some() {
+            self.drop_failures_known_to_agents();
+        }
+        if let Some(scope) = self.wider_scope() {
+            self.set_hold_scope(w, scope);
+        }
+    }
+
+    /// Scope that the failures justify, if it covers more than the present hold.
+    fn wider_scope(&self) -> Option<HoldScope> {
         match (self.hold_scope(), self.mass_failure()) {
             (None, Some(scope)) | (Some(HoldScope::Service(_)), Some(scope @ HoldScope::Cluster)) => {
-                self.set_hold_scope(w, scope);
+                Some(scope)
             }
-            _ => {}
+            _ => None,
         }
     }
 

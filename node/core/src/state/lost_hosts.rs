@@ -26,9 +26,7 @@ impl State {
         }
         self.drop_old_failures(w);
         // These failed while the agent could still say so. A hold of the host must not hide them.
-        let is_from_agent =
-            |check: &&Arc<Check>| check.details.on_host || matches!(check.definition.kind, CheckKind::Ttl(_));
-        let known = self.health.on_node(node).filter(is_from_agent).filter(|check| !self.is_silenced(check));
+        let known = self.health.on_node(node).filter(|check| self.is_known_to_agent(check));
         let known: Vec<_> = known.map(|check| check.key()).collect();
         let had_suspects = known.iter().any(|check| self.is_suspect(check));
         for check in &known {
@@ -54,6 +52,21 @@ impl State {
             self.narrow_hold(w);
         }
         self.widen_hold(w);
+    }
+
+    /// Stops counting the failures that agents have seen, unless they are held already. A hold to which lost
+    /// hosts contribute would otherwise list an instance again that died on another host just before.
+    pub(super) fn drop_failures_known_to_agents(&mut self) {
+        let failed = self.check_failures.rows.iter().filter_map(|(key, _)| self.health.check(key));
+        let known = failed.filter(|check| self.is_known_to_agent(check)).map(|check| check.key());
+        for check in known.filter(|check| !self.is_suspect(check)).collect::<Vec<_>>() {
+            self.check_failures.remove(&check);
+        }
+    }
+
+    /// True if the status of a check comes from the agent of its host, and not from that agent's silence.
+    fn is_known_to_agent(&self, check: &Check) -> bool {
+        is_reported_by_agent(check) && self.host_lease(&check.node).is_some() && !self.is_silenced(check)
     }
 
     /// Records that the lease of a host was renewed or removed.
@@ -105,9 +118,7 @@ impl State {
     fn held_assignment(&self, check: &Check) -> Option<Assignment> {
         let is_open = match check.status {
             Status::Critical => self.is_silenced(check),
-            Status::Passing | Status::Warning => {
-                check.details.on_host || matches!(check.definition.kind, CheckKind::Ttl(_))
-            }
+            Status::Passing | Status::Warning => is_reported_by_agent(check),
         };
         if !is_open || !self.is_held_with_host(&check.instance_key()?) {
             return None;
@@ -136,4 +147,9 @@ impl State {
         self.put_check(w, Check { modify_index: w.index, ..after });
         true
     }
+}
+
+/// True for the kinds of checks that no server runs on a host with an agent.
+fn is_reported_by_agent(check: &Check) -> bool {
+    check.details.on_host || matches!(check.definition.kind, CheckKind::Ttl(_))
 }
