@@ -11,11 +11,13 @@ const NATIVE: &[&str] = &[
     "spine/v1/common.proto",
     "spine/v1/governance.proto",
     "spine/v1/health.proto",
+    "spine/v1/identity.proto",
     "spine/v1/kv.proto",
     "spine/v1/lease.proto",
     "spine/v1/lock.proto",
     "spine/v1/members.proto",
     "spine/v1/mesh.proto",
+    "spine/v1/objects.proto",
     "spine/v1/proxies.proto",
     "spine/v1/mirror.proto",
     "spine/v1/secret.proto",
@@ -36,8 +38,13 @@ const INTERNAL: &[&str] = &[
 /// Messages with secrets. `src/lib.rs` implements `Debug` for them.
 const SECRET: &[&str] = &[
     ".spine.internal.v1.Requester",
+    ".spine.v1.EnrollRequest",
+    ".spine.v1.EnrollResponse",
     ".spine.v1.GetLeafResponse",
     ".spine.v1.GetSecretResponse",
+    ".spine.v1.InviteResponse",
+    ".spine.v1.Object",
+    ".spine.v1.PutObjectRequest",
     ".spine.v1.PutSecretRequest",
 ];
 

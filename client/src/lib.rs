@@ -21,12 +21,14 @@ mod environment;
 mod error;
 mod governance;
 mod health;
+mod identities;
 mod kv;
 mod lease;
 mod limits;
 mod lock;
 mod members;
 mod mesh;
+mod objects;
 mod pool;
 mod proxies;
 mod queue;
@@ -51,11 +53,13 @@ pub use self::{
     error::{Error, Reason, Refusal, Result},
     governance::Governance,
     health::{CheckScope, Health},
+    identities::Identities,
     kv::{Guard, KeyRange, Kv, Scan},
     lease::{Lease, LeaseId, LeaseLost, Leases},
     lock::{Election, Leadership, Lock, LockGuard, Observer},
     members::Members,
     mesh::Mesh,
+    objects::Objects,
     proxies::Proxies,
     registration::Registration,
     resolver::{Resolver, ResolverBuilder},
@@ -167,6 +171,16 @@ impl Client {
     /// Needs no leader.
     pub fn stale(&self) -> Self {
         Self::over(Caller { consistency: proto::Consistency::Stale, ..self.kv.caller().clone() })
+    }
+
+    /// Policies, roles, tokens, auth methods, binding rules and prepared queries.
+    pub fn objects(&self) -> Objects {
+        Objects::new(self.kv.caller().clone())
+    }
+
+    /// Invitations, those that have joined with them, and the cluster's CA.
+    pub fn identities(&self) -> Identities {
+        Identities::new(self.kv.caller().clone())
     }
 
     fn over(caller: Caller) -> Self {

@@ -138,6 +138,21 @@ methods! {
         rotate_secret(v1::RotateSecretRequest) -> v1::RotateSecretResponse;
         seal_status(v1::SealStatusRequest) -> v1::SealStatusResponse;
     }
+    identities_client::IdentitiesClient {
+        get_cluster_ca(v1::GetClusterCaRequest) -> v1::GetClusterCaResponse;
+        invite(v1::InviteRequest) -> v1::InviteResponse;
+        list_identities(v1::ListIdentitiesRequest) -> v1::ListIdentitiesResponse;
+        list_invitations(v1::ListInvitationsRequest) -> v1::ListInvitationsResponse;
+        revoke_identity(v1::RevokeIdentityRequest) -> v1::RevokeIdentityResponse;
+        revoke_invitation(v1::RevokeInvitationRequest) -> v1::RevokeInvitationResponse;
+        rotate_cluster_ca(v1::RotateClusterCaRequest) -> v1::RotateClusterCaResponse;
+    }
+    objects_client::ObjectsClient {
+        delete_object(v1::DeleteObjectRequest) -> v1::DeleteObjectResponse;
+        get_object(v1::GetObjectRequest) -> v1::GetObjectResponse;
+        list_objects(v1::ListObjectsRequest) -> v1::ListObjectsResponse;
+        put_object(v1::PutObjectRequest) -> v1::PutObjectResponse;
+    }
     sessions_client::SessionsClient {
         open_session(v1::OpenSessionRequest) -> v1::OpenSessionResponse;
     }

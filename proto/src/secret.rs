@@ -24,3 +24,16 @@ impl fmt::Debug for GetLeafResponse {
         f.debug_struct("GetLeafResponse").field("uri", &self.uri).finish_non_exhaustive()
     }
 }
+
+/// Shows only the names of messages whose content is secret, or may be.
+macro_rules! opaque {
+    ($($message:ident),+) => {$(
+        impl fmt::Debug for crate::v1::$message {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.debug_struct(stringify!($message)).finish_non_exhaustive()
+            }
+        }
+    )+};
+}
+
+opaque!(EnrollRequest, EnrollResponse, InviteResponse, Object, PutObjectRequest);

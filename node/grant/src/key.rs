@@ -35,10 +35,16 @@ impl SigningKey {
         Self(KeyPair::new_with_algorithm(Algorithm::Ed25519))
     }
 
-    /// Parses a private key in PKCS #8 form.
+    /// Parses a private key in PKCS #8 form. Other lines may stand before it, as in a recovery file.
     pub fn from_pem(text: &str) -> Result<Self, MalformedKey> {
+        let text = text.find("-----BEGIN").map_or(text, |start| &text[start..]);
         let key = PrivateKey::from_pem_with_algorithm(text, Algorithm::Ed25519);
         key.map(|key| Self(KeyPair::from(&key))).map_err(|_| MalformedKey)
+    }
+
+    /// Returns the private key in PKCS #8 form.
+    pub fn to_pem(&self) -> String {
+        self.0.private().to_pem().expect("a valid key has a PEM text").to_string()
     }
 
     /// Returns the public key.

@@ -82,7 +82,7 @@ impl SigningKey {
         fs::create_dir_all(directory)
             .map_err(|source| KeyFileError::Unwritable { path: directory.to_owned(), source })?;
         let valid = "a valid key has a PEM text";
-        write_new(&key, &self.pair().private().to_pem().expect(valid), 0o600)?;
+        write_new(&key, &self.to_pem(), 0o600)?;
         write_new(&public, &self.pair().public().to_pem().expect(valid), 0o644)
     }
 }

@@ -18,6 +18,5 @@ pub mod server;
 pub mod telemetry;
 pub mod tls_authority;
 pub mod unquoted;
-pub mod x509;
-
+pub 
 pub use self::exit::Exit;

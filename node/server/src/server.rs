@@ -42,6 +42,7 @@ use std::{
 
 use futures::{FutureExt, future::BoxFuture};
 use spine_core::{State, access::AccessSettings};
+use spine_identity::x509;
 use spine_registry::Registry;
 pub use spine_replica::tls::TlsError;
 use spine_replica::{
@@ -77,7 +78,6 @@ use crate::{
         metrics::Metrics,
         traces::{Collector, Tracer},
     },
-    x509,
 };
 
 /// Interval between two checks of the reason why the node is not ready.

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use spine_identity::x509;
 use spine_replica::{
     World,
     limits::HANDSHAKE_TIME_MAX,
@@ -17,10 +18,7 @@ use spine_replica::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{ServeError, ServerLocations, TlsError, dns::DnsListener, socket::SocketFile, tls::Acceptor};
-use crate::{
-    config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort},
-    x509,
-};
+use crate::config::{Config, DnsConfig, Endpoint, GrpcTls, HostPort};
 
 /// All listeners of a server: bound, but not answering yet.
 pub(super) struct Listeners {

@@ -7,6 +7,7 @@ use rustls::{
     ServerConfig,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
+use spine_identity::x509;
 use spine_replica::{
     owner_only::ReadableByOthers,
     tls::{PemFile, TlsError, Trust, provider},
@@ -14,10 +15,7 @@ use spine_replica::{
 use time::OffsetDateTime;
 use tokio_rustls::TlsAcceptor;
 
-use crate::{
-    config::{ClientAuth, ClientCertificates, PortTls},
-    x509,
-};
+use crate::config::{ClientAuth, ClientCertificates, PortTls};
 
 /// TLS acceptor with the newest certificates that were read. Clones share it.
 #[derive(Clone)]

@@ -1,0 +1,54 @@
+//! Invitations, those that have joined with them, and the cluster's CA.
+
+use spine_proto::v1::{self, IdentityRole};
+
+use crate::{
+    error::{Kind, Result},
+    pool::Caller,
+};
+
+/// Invitations, the servers, hosts and operators that have joined with them, and the cluster's CA.
+#[derive(Clone, Debug)]
+pub struct Identities(Caller);
+
+impl Identities {
+    pub(crate) fn new(caller: Caller) -> Self {
+        Self(caller)
+    }
+
+    /// Makes an invitation.
+    pub async fn invite(&self, request: v1::InviteRequest) -> Result<v1::InviteResponse> {
+        self.0.pool.call(Kind::Write, request).await
+    }
+
+    /// Lists the invitations, with those that have ended recently.
+    pub async fn invitations(&self) -> Result<Vec<v1::Invitation>> {
+        Ok(self.0.pool.call(Kind::Read, v1::ListInvitationsRequest {}).await?.invitations)
+    }
+
+    /// Ends an invitation. Those that have joined with it stay.
+    pub async fn revoke_invitation(&self, id: impl Into<String>) -> Result<()> {
+        self.0.pool.call(Kind::Write, v1::RevokeInvitationRequest { id: id.into() }).await.map(drop)
+    }
+
+    /// Lists the servers, hosts and operators.
+    pub async fn list(&self) -> Result<Vec<v1::Identity>> {
+        Ok(self.0.pool.call(Kind::Read, v1::ListIdentitiesRequest {}).await?.identities)
+    }
+
+    /// Ends the identity of a host or an operator, with its token and its authority.
+    pub async fn revoke(&self, role: IdentityRole, name: impl Into<String>) -> Result<()> {
+        let request = v1::RevokeIdentityRequest { role: role.into(), name: name.into() };
+        self.0.pool.call(Kind::Write, request).await.map(drop)
+    }
+
+    /// Reads the state of the cluster's CA, and which former servers have known its keys.
+    pub async fn ca(&self) -> Result<v1::GetClusterCaResponse> {
+        self.0.pool.call(Kind::Read, v1::GetClusterCaRequest {}).await
+    }
+
+    /// Replaces the cluster's CA. Returns the number of the new one.
+    pub async fn rotate_ca(&self) -> Result<u32> {
+        Ok(self.0.pool.call(Kind::Write, v1::RotateClusterCaRequest {}).await?.generation)
+    }
+}

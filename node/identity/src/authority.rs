@@ -1,0 +1,339 @@
+//! Certificate authority (CA) of a cluster. Every server has its private key, and so renews its own
+//! certificate without the others.
+//!
+//! A new CA is also certified by the one before it, and each certificate is shown with that chain:
+//!
+//! ```text
+//!  certificate ◄── CA 3 ◄── CA 2 ◄── CA 1
+//! ```
+//!
+//! So a client that trusts an earlier CA accepts it, and a rotation needs no order among the machines.
+//!
+//! A certificate names its role and its node in its subject. It has no common name, from which etcd's API
+//! would take a user. Only that of a server may be used to accept connections.
+
+use std::{fmt, time::Duration};
+
+use p256::pkcs8::{EncodePrivateKey, LineEnding};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm,
+    date_time_ymd,
+};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+
+use crate::{Error, Fingerprint, Role, random, sha256, x509};
+
+/// A certificate is valid from this long before its creation, because the clocks of machines differ.
+const CLOCK_SKEW: Duration = Duration::from_mins(5);
+/// CAs in a chain. rustls follows at most six.
+const CHAIN_CAS_MAX: usize = 5;
+/// Attributes of a subject (RFC 4519): `ou`, `name` and `description`.
+const ROLE: [u64; 4] = [2, 5, 4, 11];
+const NAME: [u64; 4] = [2, 5, 4, 41];
+const POLICIES: [u64; 4] = [2, 5, 4, 13];
+
+/// CA of a cluster, with its private key. Its `Debug` output doesn't contain the key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterAuthority {
+    generation: u32,
+    /// This and the following are in PEM form.
+    key: String,
+    /// Certificate that it has signed itself.
+    root: String,
+    /// Root of the CA before.
+    previous_root: Option<String>,
+    /// This CA and the earlier ones, each certified by the next. The first CA has certified itself.
+    chain: Vec<String>,
+}
+
+/// Content of a host's certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostCertificate {
+    /// Name of its node.
+    pub name: String,
+    /// Its public key.
+    pub public_key: Vec<u8>,
+    /// Ids of the policies that its invitation gave it. With them it gets its token back after a restore.
+    pub policies: Vec<String>,
+}
+
+impl ClusterAuthority {
+    /// Creates the first CA of a cluster from the number that is its private key.
+    pub(crate) fn first(secret: [u8; 32]) -> Result<Self, Error> {
+        // One number in four billion is too large for the curve.
+        let unusable = || Error::Malformed("no key follows from this founding secret; make another one".into());
+        let key = p256::SecretKey::from_slice(&secret).map_err(|_| unusable())?;
+        let key = KeyPair::from_pem(&key.to_pkcs8_pem(LineEnding::LF).map_err(|_| unusable())?)?;
+        let root = authority_params(&key).self_signed(&key)?.pem();
+        Ok(Self { generation: 1, key: key.serialize_pem(), chain: vec![root.clone()], root, previous_root: None })
+    }
+
+    /// Creates the CA that replaces this one.
+    ///
+    /// # Errors
+    /// Its key or its certificates can't be made.
+    pub fn next(&self) -> Result<Self, Error> {
+        let key = KeyPair::generate()?;
+        let mut certified = authority_params(&key);
+        certified.use_authority_key_identifier_extension = true;
+        let certified = certified.signed_by(&key, &self.issuer()?)?.pem();
+        Ok(Self {
+            generation: self.generation + 1,
+            root: authority_params(&key).self_signed(&key)?.pem(),
+            previous_root: Some(self.root.clone()),
+            chain: [certified].into_iter().chain(self.chain.iter().cloned()).take(CHAIN_CAS_MAX).collect(),
+            key: key.serialize_pem(),
+        })
+    }
+
+    /// Reads the form that [`expose`](Self::expose) returns.
+    ///
+    /// # Errors
+    /// The bytes are something else. The error doesn't show them.
+    pub fn parse(bytes: &[u8]) -> Result<Self, Error> {
+        let parsed = serde_json::from_slice::<Self>(bytes).ok();
+        parsed
+            .filter(|authority| authority.issuer().is_ok() && public_key_of(&authority.root).is_some())
+            .ok_or_else(|| Error::Malformed("the cluster's CA is damaged".into()))
+    }
+
+    /// Form in which it is stored and sent to a new server. It contains the private key.
+    pub fn expose(&self) -> String {
+        serde_json::to_string_pretty(self).expect("numbers and texts have a JSON form")
+    }
+
+    /// Number of this CA: 1 for the first one.
+    pub fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    /// Fingerprint, by which a newcomer recognizes the cluster.
+    pub fn fingerprint(&self) -> Fingerprint {
+        Fingerprint(sha256(&public_key_of(&self.root).expect("the root was made here, or checked when read")))
+    }
+
+    /// Roots to trust, in PEM form. While a rotation lasts, the one before is among them.
+    pub fn roots(&self, is_rotating: bool) -> String {
+        self.trusted(is_rotating).collect()
+    }
+
+    /// Creates the certificate of a server, with its chain. Clients reach it under `hosts`.
+    ///
+    /// # Errors
+    /// A host is neither a DNS name nor an address.
+    pub fn certify_server(
+        &self,
+        name: &str,
+        public_key: &[u8],
+        hosts: Vec<String>,
+        now: OffsetDateTime,
+        lifetime: Duration,
+    ) -> Result<String, Error> {
+        let mut params = CertificateParams::new(hosts)?;
+        params.distinguished_name = subject(Role::Server, name);
+        // Servers connect to each other in both directions.
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.certify(params, public_key, now, lifetime)
+    }
+
+    /// Creates the certificate of a host, with its chain.
+    ///
+    /// # Errors
+    /// It can't be signed.
+    pub fn certify_host(
+        &self,
+        host: &HostCertificate,
+        now: OffsetDateTime,
+        lifetime: Duration,
+    ) -> Result<String, Error> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = subject(Role::Host, &host.name);
+        if !host.policies.is_empty() {
+            params.distinguished_name.push(DnType::from_oid(&POLICIES), host.policies.join(","));
+        }
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.certify(params, &host.public_key, now, lifetime)
+    }
+
+    /// Reads the certificate of a host, also an expired one. `None` unless a trusted CA has made it for a host.
+    pub fn read_host(&self, certificate: &[u8], is_rotating: bool) -> Option<HostCertificate> {
+        let certificate = CertificateDer::from(certificate);
+        let mut keys = self.trusted(is_rotating).filter_map(public_key_of);
+        let is_genuine = keys.any(|key| x509::is_signed_by(&certificate, &key));
+        let attribute = |kind| x509::subject_attribute(&certificate, kind);
+        if !is_genuine || attribute(&ROLE)? != Role::Host.as_str() {
+            return None;
+        }
+        Some(HostCertificate {
+            name: attribute(&NAME)?,
+            public_key: x509::public_key(&certificate)?,
+            policies: attribute(&POLICIES).iter().flat_map(|ids| ids.split(',')).map(str::to_owned).collect(),
+        })
+    }
+
+    /// Returns the name and the public key in the certificate of a server. It checks no signature.
+    pub fn server_in(certificate: &CertificateDer<'_>) -> Option<(String, Vec<u8>)> {
+        x509::subject_attribute(certificate, &ROLE).filter(|role| role == Role::Server.as_str())?;
+        x509::subject_attribute(certificate, &NAME).zip(x509::public_key(certificate))
+    }
+
+    fn trusted(&self, is_rotating: bool) -> impl Iterator<Item = &str> {
+        [self.root.as_str()].into_iter().chain(self.previous_root.as_deref().filter(|_| is_rotating))
+    }
+
+    fn certify(
+        &self,
+        mut params: CertificateParams,
+        public_key: &[u8],
+        now: OffsetDateTime,
+        lifetime: Duration,
+    ) -> Result<String, Error> {
+        params.not_before = now - CLOCK_SKEW;
+        params.not_after = now + lifetime;
+        params.serial_number = Some(serial_number());
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(&Point(public_key), &self.issuer()?)?.pem() + &self.chain.concat())
+    }
+
+    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Error> {
+        let key = KeyPair::from_pem(&self.key)?;
+        Ok(Issuer::new(authority_params(&key), key))
+    }
+}
+
+impl fmt::Debug for ClusterAuthority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterAuthority").field("generation", &self.generation).finish_non_exhaustive()
+    }
+}
+
+/// Time at which half of a certificate's life is over. `None` if the PEM text has no certificate.
+pub fn renewal_time(certificate: &str) -> Option<OffsetDateTime> {
+    let validity = x509::validity(&CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?)?;
+    let made = validity.start + CLOCK_SKEW;
+    Some(made + (validity.end - made) / 2)
+}
+
+/// Content of a CA's certificate. It follows from the key, so that all servers name the same issuer.
+fn authority_params(key: &KeyPair) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    // A CA ends by a rotation, and never by a date that somebody has to remember.
+    params.not_before = date_time_ymd(2020, 1, 1);
+    params.not_after = date_time_ymd(2120, 1, 1);
+    params.serial_number = Some(serial_number());
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let id = hex::encode(&sha256(key.public_key_raw())[..4]);
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, format!("Spine cluster CA {id}"));
+    params
+}
+
+/// rcgen would take it from the key, which a renewal keeps. Browsers refuse a number that is used twice.
+fn serial_number() -> SerialNumber {
+    SerialNumber::from_slice(&random::<16>())
+}
+
+fn subject(role: Role, name: &str) -> DistinguishedName {
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::from_oid(&ROLE), role.as_str());
+    subject.push(DnType::from_oid(&NAME), name);
+    subject
+}
+
+fn public_key_of(certificate: &str) -> Option<Vec<u8>> {
+    x509::public_key(&CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?)
+}
+
+/// Public P-256 key, as an uncompressed point.
+struct Point<'a>(&'a [u8]);
+
+impl PublicKeyData for Point<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::UnixTime;
+
+    use super::*;
+    use crate::{IdentityKey, connection::Trust};
+
+    const HOUR: Duration = Duration::from_hours(1);
+
+    fn now() -> OffsetDateTime {
+        date_time_ymd(2030, 1, 1)
+    }
+
+    fn chain(pem: &str) -> Vec<CertificateDer<'static>> {
+        CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect()
+    }
+
+    fn server(authority: &ClusterAuthority) -> String {
+        let key = IdentityKey::generate().unwrap();
+        authority.certify_server("n1", key.public(), vec!["10.0.0.1".into()], now(), HOUR).unwrap()
+    }
+
+    fn host() -> HostCertificate {
+        let public_key = IdentityKey::generate().unwrap().public().to_vec();
+        HostCertificate { name: "web7".into(), public_key, policies: vec!["a".into(), "b".into()] }
+    }
+
+    fn is_server(trust: &Trust, pem: &str) -> bool {
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now().unix_timestamp().try_into().unwrap()));
+        let chain = chain(pem);
+        trust.verify(&chain[0], &chain[1..], now).is_ok()
+    }
+
+    #[test]
+    fn a_client_of_an_earlier_ca_accepts_the_servers_of_a_later_one_but_not_the_other_way_round() {
+        let mut authorities = vec![ClusterAuthority::first([1; 32]).unwrap()];
+        for _ in 1..CHAIN_CAS_MAX {
+            authorities.push(authorities.last().unwrap().next().unwrap());
+        }
+        for trusted in &authorities {
+            for trust in [Trust::Pinned(trusted.fingerprint()), Trust::roots(&trusted.roots(false))] {
+                for signer in &authorities {
+                    assert_eq!(is_server(&trust, &server(signer)), signer.generation >= trusted.generation);
+                }
+            }
+        }
+        assert!(is_server(&Trust::roots(&authorities[1].roots(true)), &server(&authorities[0])));
+    }
+
+    #[test]
+    fn neither_a_host_nor_a_stranger_who_shows_the_right_ca_passes_for_a_server() {
+        let [ours, other] = [1, 2].map(|byte| ClusterAuthority::first([byte; 32]).unwrap());
+        let trust = Trust::Pinned(ours.fingerprint());
+        let of_host = ours.certify_host(&host(), now(), HOUR).unwrap();
+        assert!(!is_server(&trust, &of_host));
+        assert!(!is_server(&trust, &(server(&other) + &ours.root)));
+        assert_eq!(x509::common_name(&chain(&of_host)[0]), None);
+        assert_eq!(ClusterAuthority::server_in(&chain(&of_host)[0]), None);
+    }
+
+    #[test]
+    fn a_host_is_recognized_after_its_certificate_has_expired_and_only_by_a_trusted_ca() {
+        let (first, host) = (ClusterAuthority::first([1; 32]).unwrap(), host());
+        let made = date_time_ymd(2021, 1, 1);
+        let certificate = first.certify_host(&host, made, HOUR).unwrap();
+        assert_eq!(renewal_time(&certificate), Some(made + HOUR / 2));
+        let certificate = &chain(&certificate)[0];
+        assert_eq!(first.read_host(certificate, false).as_ref(), Some(&host));
+        let second = first.next().unwrap();
+        assert_eq!(second.read_host(certificate, true).as_ref(), Some(&host));
+        assert_eq!(second.read_host(certificate, false), None);
+        assert_eq!(first.read_host(&chain(&server(&first))[0], false), None);
+    }
+}

@@ -1,0 +1,168 @@
+//! Files of one identity. Only their owner may read them, and each is replaced as a whole.
+
+#![expect(clippy::disallowed_methods, reason = "these files exist before the node does")]
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Read, Write},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use spine_grant::SigningKey;
+
+use crate::{Enrolled, Error, IdentityKey, random, trimmed};
+
+/// Size limit of a file. A wrong path may lead to a huge one.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Directory with the identity of a server, a host or an operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdentityDirectory(PathBuf);
+
+impl IdentityDirectory {
+    /// Names a directory. It is created with its first file.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self(path.into())
+    }
+
+    /// Names the directory `identity` in the data directory of a server or an agent.
+    pub fn within(data_dir: &Path) -> Self {
+        Self(data_dir.join("identity"))
+    }
+
+    /// Path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// File with the private key.
+    pub fn key_file(&self) -> PathBuf {
+        self.0.join("key.pem")
+    }
+
+    /// File with the certificate and its chain. Operators have none.
+    pub fn certificate_file(&self) -> PathBuf {
+        self.0.join("certificate.pem")
+    }
+
+    /// File with the CAs to trust.
+    pub fn ca_file(&self) -> PathBuf {
+        self.0.join("ca.pem")
+    }
+
+    /// File with the secret of the token.
+    pub fn token_file(&self) -> PathBuf {
+        self.0.join("token")
+    }
+
+    /// File with the key with which an operator signs grants.
+    pub fn signing_key_file(&self) -> PathBuf {
+        self.0.join("authority.key")
+    }
+
+    /// Reads what a host or an operator knows of its cluster. `None` if it hasn't joined one.
+    ///
+    /// # Errors
+    /// The file can't be read, or is damaged.
+    pub fn enrolled(&self) -> Result<Option<Enrolled>, Error> {
+        self.read(&self.cluster_file(), |text| serde_json::from_str(text).ok())
+    }
+
+    pub(crate) fn set_enrolled(&self, enrolled: &Enrolled) -> Result<(), Error> {
+        let text = serde_json::to_string_pretty(enrolled).expect("texts have a JSON form");
+        write_private(&self.cluster_file(), text.as_bytes())
+    }
+
+    /// Reads the private key, or creates it.
+    ///
+    /// # Errors
+    /// Its file can't be used, or is damaged.
+    pub fn key(&self) -> Result<IdentityKey, Error> {
+        self.read_or_create(&self.key_file(), IdentityKey::from_pem, || Ok(IdentityKey::generate()?.to_pem()))
+    }
+
+    /// Reads the secret of the token, or creates it. It has the form of Consul's.
+    ///
+    /// # Errors
+    /// Its file can't be used, or is empty.
+    pub fn token(&self) -> Result<String, Error> {
+        let parse = |text: &str| Some(trimmed(text).to_owned()).filter(|token| !token.is_empty());
+        let create = || Ok(format!("{}\n", uuid::Builder::from_random_bytes(random()).into_uuid()));
+        self.read_or_create(&self.token_file(), parse, create)
+    }
+
+    pub(crate) fn signing_key(&self) -> Result<SigningKey, Error> {
+        let parse = |text: &str| SigningKey::from_pem(text).ok();
+        self.read_or_create(&self.signing_key_file(), parse, || Ok(SigningKey::generate().to_pem()))
+    }
+
+    /// Reads and parses a file. `None` if there is none.
+    ///
+    /// # Errors
+    /// It can't be read, or `parse` doesn't take it.
+    pub fn read<T>(&self, path: &Path, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, Error> {
+        match read_text(path) {
+            Ok(text) => parse(&text).map(Some).ok_or_else(|| self.damaged(path)),
+            Err(Error::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn read_or_create<T>(
+        &self,
+        path: &Path,
+        parse: impl Fn(&str) -> Option<T>,
+        create: impl FnOnce() -> Result<String, Error>,
+    ) -> Result<T, Error> {
+        if let Some(found) = self.read(path, &parse)? {
+            return Ok(found);
+        }
+        let text = create()?;
+        write_private(path, text.as_bytes())?;
+        parse(&text).ok_or_else(|| self.damaged(path))
+    }
+
+    fn damaged(&self, path: &Path) -> Error {
+        Error::Malformed(format!(
+            "{} is damaged; put it back, or remove {} and join again with a new invitation",
+            path.display(),
+            self.0.display()
+        ))
+    }
+
+    fn cluster_file(&self) -> PathBuf {
+        self.0.join("cluster.json")
+    }
+}
+
+/// Replaces a file as a whole, with the mode 0600, and creates its directory if necessary. Durable on return.
+///
+/// # Errors
+/// The file can't be written. The old one stays.
+pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
+    let write = || {
+        let directory = path.parent().filter(|parent| parent != &Path::new("")).unwrap_or(Path::new("."));
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let mut draft = tempfile::NamedTempFile::new_in(directory)?;
+        draft.write_all(content)?;
+        draft.as_file().sync_all()?;
+        draft.persist(path)?;
+        File::open(directory)?.sync_all()
+    };
+    write().map_err(|source| Error::File { path: path.to_owned(), source })
+}
+
+/// Replaces a file unless it has this content already.
+pub(crate) fn update(path: &Path, content: &str) -> Result<(), Error> {
+    if fs::read(path).is_ok_and(|old| old == content.as_bytes()) {
+        return Ok(());
+    }
+    write_private(path, content.as_bytes())
+}
+
+pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
+    let mut text = String::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
+    read.map(|_| text).map_err(|source| Error::File { path: path.to_owned(), source })
+}

@@ -1,0 +1,202 @@
+//! Newcomer's side of the calls with which it joins a cluster and renews its certificate.
+//!
+//! Keys and the token are on the disk before the cluster hears of them, so a call whose answer was lost can
+//! be repeated.
+
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use serde::{Deserialize, Serialize};
+use spine_proto::v1::{self, IdentityRole, enrollment_client::EnrollmentClient};
+use tonic::{Code, Response, Status, transport::Channel};
+
+use crate::{
+    Error, Fingerprint, IdentityDirectory, Invitation, Role,
+    connection::{Trust, connect},
+    directory::{read_text, update},
+    sha256,
+};
+
+/// Default port of the native API.
+const GRPC_PORT: u16 = 8502;
+
+/// Host or operator that has joined a cluster, and what it knows of that cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enrolled {
+    /// Role.
+    pub role: Role,
+    /// Name of the host's node, or of the operator.
+    pub name: String,
+    /// Name of the datacenter.
+    pub datacenter: String,
+    /// Addresses of the servers' native API, as `HOST:PORT`.
+    pub grpc_addresses: Vec<String>,
+    /// Addresses of their HTTPS ports.
+    pub https_addresses: Vec<String>,
+    /// URLs of their ports for etcd's API.
+    pub etcd_urls: Vec<String>,
+}
+
+impl Enrolled {
+    /// Name that the certificates of all servers carry.
+    pub fn server_name(&self) -> String {
+        format!("server.{}.spine", self.datacenter)
+    }
+}
+
+/// Joins a cluster as a host or an operator, and stores the identity.
+///
+/// # Errors
+/// [`Error`]. The call may be repeated after any of them.
+pub async fn enroll(directory: &IdentityDirectory, invitation: &Invitation, name: &str) -> Result<Enrolled, Error> {
+    let response = enroll_server(directory, invitation, name).await?;
+    store(directory, invitation.role, name, response)
+}
+
+/// Uses an invitation, and returns the cluster's answer. A server stores that itself.
+///
+/// # Errors
+/// As for [`enroll`].
+pub async fn enroll_server(
+    directory: &IdentityDirectory,
+    invitation: &Invitation,
+    name: &str,
+) -> Result<v1::EnrollResponse, Error> {
+    let proof = Some(proof(directory, invitation.role, name)?);
+    let request = v1::EnrollRequest { secret: invitation.secret.0.to_vec().into(), proof };
+    ask_any(&invitation.servers, &Trust::Pinned(invitation.fingerprint), |mut client| {
+        let request = request.clone();
+        async move { client.enroll(request).await }
+    })
+    .await
+}
+
+/// Fetches and stores the present CAs and addresses, and for a host a new certificate. `also` are further
+/// addresses of servers, for the case that all stored ones have been replaced.
+///
+/// # Errors
+/// [`Error`]. The stored identity then stays as it is.
+pub async fn renew(directory: &IdentityDirectory, also: &[String]) -> Result<Enrolled, Error> {
+    let absent = || Error::Malformed(format!("{} holds no identity", directory.path().display()));
+    let enrolled = directory.enrolled()?.ok_or_else(absent)?;
+    let first = |text: &str| CertificateDer::from_pem_slice(text.as_bytes()).ok();
+    let certificate = directory.read(&directory.certificate_file(), first)?;
+    let request = v1::RenewIdentityRequest {
+        proof: Some(proof(directory, enrolled.role, &enrolled.name)?),
+        certificate: certificate.map(|certificate| certificate.to_vec().into()).unwrap_or_default(),
+    };
+    let trust = Trust::roots(&read_text(&directory.ca_file())?);
+    let response = ask_any(&[&enrolled.grpc_addresses, also].concat(), &trust, |mut client| {
+        let request = request.clone();
+        async move { client.renew(request).await }
+    });
+    store(directory, enrolled.role, &enrolled.name, response.await?)
+}
+
+/// Asks the server at an address who it is.
+///
+/// # Errors
+/// It doesn't answer, or has the certificate of another CA.
+pub async fn describe(address: &str, fingerprint: Fingerprint) -> Result<v1::DescribeResponse, Error> {
+    let call = |mut client: EnrollmentClient<Channel>| async move { client.describe(v1::DescribeRequest {}).await };
+    ask_any(&[address.to_owned()], &Trust::Pinned(fingerprint), call).await
+}
+
+fn proof(directory: &IdentityDirectory, role: Role, name: &str) -> Result<v1::IdentityProof, Error> {
+    let authority_key = match role {
+        Role::Operator => directory.signing_key()?.public().to_bytes().to_vec(),
+        Role::Server | Role::Host => Vec::new(),
+    };
+    directory.key()?.prove(v1::IdentityClaim {
+        role: IdentityRole::from(role).into(),
+        name: name.to_owned(),
+        token_hash: sha256(directory.token()?.as_bytes()).to_vec().into(),
+        authority_key: authority_key.into(),
+        ..v1::IdentityClaim::default()
+    })
+}
+
+fn store(
+    directory: &IdentityDirectory,
+    role: Role,
+    name: &str,
+    response: v1::EnrollResponse,
+) -> Result<Enrolled, Error> {
+    update(&directory.ca_file(), &response.ca_certificates)?;
+    if !response.certificate.is_empty() {
+        update(&directory.certificate_file(), &response.certificate)?;
+    }
+    let v1::EnrollResponse { datacenter, grpc_addresses, https_addresses, etcd_urls, .. } = response;
+    let enrolled = Enrolled { role, name: name.to_owned(), datacenter, grpc_addresses, https_addresses, etcd_urls };
+    // Last, because it says that the other files are complete.
+    directory.set_enrolled(&enrolled)?;
+    Ok(enrolled)
+}
+
+/// Makes a call at one server after the other, until one answers it.
+async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
+    servers: &[String],
+    trust: &Trust,
+    call: impl Fn(EnrollmentClient<Channel>) -> F,
+) -> Result<T, Error> {
+    let (mut silent, mut foreign) = (Vec::new(), None);
+    for address in candidates(servers) {
+        match connect(&address, trust).await {
+            Ok(client) => match call(client).await {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) if is_final(&status) => return Err(Error::Refused(status.message().to_owned())),
+                Err(status) => silent.push(format!("{address}: {}", status.message())),
+            },
+            Err(error @ Error::OtherCluster(_)) => foreign = foreign.or(Some(error)),
+            Err(error) => silent.push(error.to_string()),
+        }
+    }
+    match foreign {
+        // One address may have gone to another cluster while the right servers restart.
+        Some(error) if !silent.is_empty() => Err(Error::Unreachable(format!("{error}; {}", silent.join("; ")))),
+        Some(error) => Err(error),
+        None => Err(Error::Unreachable(format!("no server answers: {}", silent.join("; ")))),
+    }
+}
+
+/// Returns true if no other server and no later attempt would give another answer.
+fn is_final(status: &Status) -> bool {
+    !matches!(
+        status.code(),
+        Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::Cancelled
+            | Code::Unknown
+            | Code::Internal
+            | Code::Aborted
+            | Code::ResourceExhausted
+    )
+}
+
+/// Addresses to try, each once. One without a port, or with the default port of another API, stands for the
+/// default port of the native API.
+fn candidates(servers: &[String]) -> Vec<String> {
+    let mut addresses = Vec::new();
+    for server in servers {
+        let server = server.split_once("://").map_or(server.as_str(), |(_, rest)| rest).trim_end_matches('/');
+        let address = match server.rsplit_once(':') {
+            _ if server.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{server}]:{GRPC_PORT}"),
+            Some((host, "8300" | "8500" | "8501")) => format!("{host}:{GRPC_PORT}"),
+            Some((_, port)) if !port.ends_with(']') => server.to_owned(),
+            _ => format!("{server}:{GRPC_PORT}"),
+        };
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_address_of_a_server_leads_to_its_native_api() {
+        let given = ["a", "https://a:8501/", "b:8300", "c:9000", "::1", "[::1]", "[::2]:9000"].map(str::to_owned);
+        assert_eq!(candidates(&given), ["a:8502", "b:8502", "c:9000", "[::1]:8502", "[::2]:9000"]);
+    }
+}

@@ -1,0 +1,82 @@
+//! Identities of a cluster's servers, hosts and operators, as each of them keeps its own.
+//!
+//! ```text
+//!  FoundingSecret ──► ClusterAuthority ── signs ──► certificates of servers and hosts
+//!                            ▲ fingerprint
+//!  newcomer ── Invitation ───┘──► enroll ──► IdentityDirectory ──► renew
+//! ```
+//!
+//! A newcomer makes its private key and the secret of its token itself, and sends neither. The rules that say
+//! who may join are in `spine-core`, and the answering side is in `spine-server`.
+//!
+//! The crate depends on `spine-proto` and `spine-grant`. Servers, agents and the command line use it.
+
+mod authority;
+mod connection;
+mod directory;
+mod enrollment;
+mod founding;
+mod invitation;
+mod key;
+pub mod x509;
+
+pub use self::{
+    authority::{ClusterAuthority, HostCertificate, renewal_time},
+    directory::{IdentityDirectory, write_private},
+    enrollment::{Enrolled, describe, enroll, enroll_server, renew},
+    founding::FoundingSecret,
+    invitation::{Fingerprint, Invitation, InvitationSecret, Role},
+    key::{IdentityKey, key_hash, verify_proof},
+};
+
+/// Error of a step towards an identity.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// An invitation, a founding secret or a stored file is damaged or of the wrong kind.
+    #[error("{0}")]
+    Malformed(String),
+    /// A file can't be read or written.
+    #[error("can't use {}: {source}", .path.display())]
+    File {
+        /// Path of the file.
+        path: std::path::PathBuf,
+        /// Error of the operating system.
+        source: std::io::Error,
+    },
+    /// No server has answered. A later attempt may succeed.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The servers have the certificate of another CA. They were told nothing.
+    #[error("{0}")]
+    OtherCluster(String),
+    /// The cluster has refused.
+    #[error("{0}")]
+    Refused(String),
+    /// A key or a certificate can't be made.
+    #[error("can't make a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+}
+
+impl Error {
+    /// Returns true if a later attempt may succeed without any change.
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Unreachable(_))
+    }
+}
+
+fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes)
+        .expect("the operating system has random numbers");
+    bytes
+}
+
+fn sha256(bytes: &[u8]) -> [u8; 32] {
+    ring::digest::digest(&ring::digest::SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// Removes what an editor or a shell adds around a secret: a byte-order mark, blanks and line ends.
+fn trimmed(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}').trim()
+}
