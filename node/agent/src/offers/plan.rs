@@ -126,9 +126,10 @@ impl Offers {
     }
 
     /// Requests that make the catalog equal to the offers, in groups that must follow each other: checks of
-    /// the host, so that its maintenance holds from the start; services; their other checks; removals, so
-    /// that a service under a new id is never absent.
-    pub(crate) fn plan(&self, catalog: &Catalog) -> [Vec<Step>; 4] {
+    /// the host, so that its maintenance holds from the start; services; their other checks; removals of
+    /// services, so that one under a new id is never absent; removals of checks, so that a dead service is
+    /// never listed without its own.
+    pub(crate) fn plan(&self, catalog: &Catalog) -> [Vec<Step>; 5] {
         let services: Vec<_> =
             self.services.values().filter_map(|it| self.service_step(it, catalog)).collect();
         let (mut of_host, mut of_services) = (Vec::new(), Vec::new());
@@ -152,7 +153,13 @@ impl Offers {
         };
         let removals =
             self.retired.iter().filter(|retired| is_there(&retired.row, retired.pending.is_some()));
-        let removals = removals.map(|retired| Step {
+        // Its service takes it along. If that removal is refused, the check must stay too.
+        let goes_with_service = |row: &Row| {
+            let Row::Check(id) = row else { return false };
+            let service = catalog.checks.get(id).and_then(|check| check.definition.service.clone());
+            service.is_some_and(|id| self.is_retired(&Row::Service(id)))
+        };
+        let removals = removals.filter(|retired| !goes_with_service(&retired.row)).map(|retired| Step {
             row: retired.row.clone(),
             with: Vec::new(),
             reason: Reason::Retired,
@@ -162,7 +169,9 @@ impl Offers {
             },
             source: retired.pending.clone(),
         });
-        [of_host, services, of_services, removals.collect()]
+        let (service_removals, check_removals) =
+            removals.partition(|step| matches!(step.row, Row::Service(_)));
+        [of_host, services, of_services, service_removals, check_removals]
     }
 
     fn service_step(&self, offer: &Offer<ServiceOffer>, catalog: &Catalog) -> Option<Step> {

@@ -52,13 +52,23 @@ impl Cluster {
     async fn round(&self, offers: &mut Offers) -> usize {
         let catalog = self.catalog().await;
         offers.learn(&catalog);
-        let steps = offers.plan(&catalog).concat();
+        // The steps of a group are sent at once, so they may arrive in another order.
+        let steps: Vec<_> =
+            offers.plan(&catalog).into_iter().flat_map(|group| group.into_iter().rev()).collect();
         for step in &steps {
             let (status, text) = self.send("PUT", &step.request.target, &step.request.body).await;
             assert!(status == 200 || (status == 404 && step.reason == Reason::Retired), "{step:?}: {text:?}");
             offers.confirm(step, catalog.node_created);
             // No service is ever listed without its maintenance.
             let now = self.catalog().await;
+            // Nor does one that is being removed lose its checks first, and pass without them.
+            for (id, check) in &catalog.checks {
+                let service = check.definition.service.clone().filter(|id| now.instances.contains_key(id));
+                assert!(
+                    service.is_none_or(|it| !offers.is_retired(&Row::Service(it)))
+                        || now.checks.contains_key(id)
+                );
+            }
             if let (Row::Service(id), false) = (&step.row, step.reason == Reason::Retired) {
                 let held = offers.checks_of(id).filter(|check| check.content.is_maintenance());
                 assert!(held.into_iter().all(|check| now.checks.contains_key(&check.content.definition.id)));
