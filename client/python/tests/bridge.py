@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Any, TypeVar
 
-from hms_spine import BreakerPolicy, Instance, SpineError, aio
+from hms_spine import BreakerPolicy, Entry, Instance, SpineError, aio
 from hms_spine.aio.serving import Serving as AioServing
 from hms_spine.breaker import BREAKER
 
@@ -42,6 +42,11 @@ class Loop:
         else:
             self.run(_await(manager.__aexit__(None, None, None)))
 
+    def each(self, items: AsyncIterator[T]) -> Iterator[T]:
+        """Converts an endless asynchronous iterator to an ordinary one."""
+        while True:
+            yield self.run(_await(items.__anext__()))
+
     def close(self) -> None:
         """Cancels all tasks, and ends the loop."""
         self.run(_cancel_others())
@@ -65,7 +70,7 @@ async def _cancel_others() -> None:
 class Spine:
     """`aio.Spine` with blocking calls."""
 
-    def __init__(self, loop: Loop, reg: str | Sequence[str], **options: Any) -> None:
+    def __init__(self, loop: Loop, reg: str | Sequence[str] | None = None, **options: Any) -> None:
         self._loop = loop
         self._spine = aio.Spine(reg, **options)
 
@@ -77,6 +82,29 @@ class Spine:
 
     def lookup(self, name: str, *, version: str | None = None) -> str:
         return self._loop.run(self._spine.lookup(name, version=version))
+
+    def get(self, key: str) -> Entry | None:
+        return self._loop.run(self._spine.get(key))
+
+    def put(self, key: str, value: bytes | str, **options: Any) -> None:
+        self._loop.run(self._spine.put(key, value, **options))
+
+    def delete(self, key: str, **options: Any) -> None:
+        self._loop.run(self._spine.delete(key, **options))
+
+    def list_keys(self, prefix: str = "") -> dict[str, Entry]:
+        return self._loop.run(self._spine.list_keys(prefix))
+
+    def watch(self, key: str) -> Iterator[Entry | None]:
+        return self._loop.each(self._spine.watch(key))
+
+    def watch_prefix(self, prefix: str) -> Iterator[dict[str, Entry]]:
+        return self._loop.each(self._spine.watch_prefix(prefix))
+
+    @contextmanager
+    def lock(self, name: str, **options: Any) -> Iterator[Lock]:
+        with self._loop.within(self._spine.lock(name, **options)) as lock:
+            yield Lock(self._loop, lock)
 
     def secret(self, name: str, **options: Any) -> bytes:
         return self._loop.run(self._spine.secret(name, **options))
@@ -100,6 +128,22 @@ class Spine:
 
     def resolver(self, name: str, *, breaker: BreakerPolicy = BREAKER) -> Resolver:
         return Resolver(self._loop, self._spine.resolver(name, breaker=breaker))
+
+
+class Lock:
+    """`aio.Lock` with blocking calls."""
+
+    def __init__(self, loop: Loop, lock: aio.Lock) -> None:
+        self._loop = loop
+        self._lock = lock
+        self.fence = lock.fence
+
+    @property
+    def is_held(self) -> bool:
+        return self._lock.is_held
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        return self._loop.run(self._lock.wait_lost(timeout))
 
 
 class Resolver:

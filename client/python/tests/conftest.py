@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Union
 
 import pytest
@@ -45,6 +47,15 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., AnySpine]]
 @pytest.fixture
 def spine(connect: Callable[..., AnySpine], registry: Registry) -> AnySpine:
     return connect(registry.url)
+
+
+@pytest.fixture(autouse=True)
+def own_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Hides the variables and the contexts of the user who runs the tests."""
+    for name in [name for name in os.environ if name.startswith(("SPINE_", "REG_")) and name != "SPINE_BIN"]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
 
 
 @pytest.fixture(autouse=True)

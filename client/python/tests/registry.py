@@ -93,6 +93,10 @@ class Registry:
             self.services.pop((row["Node"], row["ServiceID"]), None)
             self.changed()
             return 200, b"true"
+        if parts.path.startswith("/v1/agent/service/deregister/"):
+            del self.services[self.node, unquote(rest.removeprefix("service/deregister/"))]
+            self.changed()
+            return 200, b""
         if parts.path.startswith("/v1/health/service/"):
             return self._health(unquote(rest.removeprefix("service/")), query)
         return 404, b"Invalid URL path"

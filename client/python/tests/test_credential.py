@@ -44,9 +44,21 @@ def test_a_replaced_token_file_needs_no_new_client(connect: Connect, registry: R
         spine.lookup("identity")
 
 
-def test_the_environment_gives_a_token_and_its_text_form_hides_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SPINE_TOKEN", "s3cret")
-    credential = Credential.given(None, None)
-    assert credential.headers() == {"X-Consul-Token": "s3cret"}
-    assert "s3cret" not in repr(credential)
-    assert Credential.given("mine", None).headers() == {"X-Consul-Token": "mine"}
+def test_the_text_form_hides_the_token() -> None:
+    assert "s3cret" not in repr(Credential("s3cret"))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_byte_order_mark_and_a_line_end_are_ignored(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "token").write_bytes("s3cret\r\n".encode(encoding))
+    assert Credential(file=str(tmp_path / "token")).headers() == {"X-Consul-Token": "s3cret"}
+
+
+@pytest.mark.parametrize(
+    "content", [b"s3cret\nmore", "s3cret\u2026".encode(), b"s3cret\xff", b"s3cret" * 200_000], ids=len
+)
+def test_a_file_with_something_else_is_named_and_not_shown(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "odd").write_bytes(content)
+    with pytest.raises(SpineError, match="/odd") as caught:
+        Credential(file=str(tmp_path / "odd")).headers()
+    assert "s3cret" not in str(caught.value)

@@ -1,4 +1,4 @@
-"""Client of the Spine registry: registers services, and finds their instances.
+"""Client of the Spine registry: registers services, finds their instances, and uses keys, locks and secrets.
 
 `Spine` is the client, `aio.Spine` the same client for asyncio. `exceptions` contains the exceptions of both.
 
@@ -6,22 +6,39 @@ Modules without I/O, which both clients share:
 
 - `operations`: the requests of each operation
 - `secrets`: the requests for secrets
+- `keys`: the requests for keys, and their watches
+- `place`: the rules of locks
 - `instance`: instances and registrations, and their JSON
 - `balancer`: choice of the instance for the next call
 - `breaker`: the circuit breaker of one instance
 - `service`: the known instances of one service, with their circuit breakers
-- `watch`: the blocking queries of a resolver, and the pauses between them
+- `watch`: the blocking queries of resolvers and watches, and the pauses between them
 - `servers`: the order in which the registry's servers are asked
-- `tls`: the certificates for `https` URLs
-- `credential`: the token of the requests
 
-Modules with I/O: `transport`, `resolver`, `serving` and `core`. They exist twice: here for threads, and under `aio`.
+Both also share the modules that read the environment and small files: `settings`, `context`, `tls`, `credential` and
+`text_file`.
+
+Modules with connections: `transport`, `resolver`, `serving`, `lock` and `core`. They exist twice: here for threads, and
+under `aio`.
 """
 
 from .breaker import BreakerPolicy
 from .core import REG_URL, Spine
-from .exceptions import CircuitOpen, Forbidden, NonePasses, NotFound, SpineError, Unavailable
+from .exceptions import (
+    CircuitOpen,
+    Conflict,
+    Forbidden,
+    Hidden,
+    LockBusy,
+    LockLost,
+    NonePasses,
+    NotFound,
+    SpineError,
+    Unavailable,
+)
 from .instance import Check, Instance
+from .keys import Entry
+from .lock import Lock
 from .resolver import Resolver
 
 __all__ = [
@@ -29,8 +46,14 @@ __all__ = [
     "BreakerPolicy",
     "Check",
     "CircuitOpen",
+    "Conflict",
+    "Entry",
     "Forbidden",
+    "Hidden",
     "Instance",
+    "Lock",
+    "LockBusy",
+    "LockLost",
     "NonePasses",
     "NotFound",
     "Resolver",

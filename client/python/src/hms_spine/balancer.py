@@ -5,18 +5,29 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
-from .exceptions import CircuitOpen, NotFound
+from .exceptions import CircuitOpen, Hidden, NotFound
 from .instance import Instance, failed_threshold
+from .message import Visibility
 
 
-def of_version(name: str, instances: Sequence[Instance], version: str | None) -> Sequence[Instance]:
+def of_version(
+    name: str, instances: Sequence[Instance], version: str | None, visibility: Visibility
+) -> Sequence[Instance]:
     """Returns the instances that have this version, or all if it is `None`. Raises `NotFound` if there are none."""
     matching = [instance for instance in instances if version is None or instance.is_version(version)]
-    if matching:
-        return matching
-    if version is None:
-        raise NotFound(f"no instance of {name!r} is registered")
-    raise NotFound(f"no instance of {name!r} with version {version!r} is registered")
+    if not matching:
+        raise not_found(name, version, visibility)
+    return matching
+
+
+def not_found(name: str, version: str | None, visibility: Visibility) -> NotFound:
+    """Creates the exception for a service without instances."""
+    wanted = f"instance of {name!r}" if version is None else f"instance of {name!r} with version {version!r}"
+    if visibility is Visibility.FILTERED:
+        return Hidden(f"the token may see no {wanted}: it needs to read the service and the nodes on which it runs")
+    if visibility is Visibility.UNKNOWN:
+        return NotFound(f"no {wanted} is registered, or it is hidden from clients without a token")
+    return NotFound(f"no {wanted} is registered")
 
 
 def passing(name: str, instances: Sequence[Instance], none: type[CircuitOpen] = CircuitOpen) -> Sequence[Instance]:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 
 from .exceptions import SpineError
+from .text_file import read_text
+
+#: Header with the token.
+TOKEN_HEADER = "X-Consul-Token"
 
 
 @dataclass(frozen=True)
@@ -17,23 +20,19 @@ class Credential:
     #: File with the token. It is read for each request, so a replaced token needs no restart.
     file: str | None = None
 
-    @classmethod
-    def given(cls, token: str | None, file: str | None) -> Credential:
-        """Returns the credential of the arguments, or that of the environment without them."""
-        if token or file:
-            return cls(token, file)
-        return cls(os.getenv("SPINE_TOKEN"), os.getenv("SPINE_TOKEN_FILE"))
-
     def headers(self) -> Mapping[str, str]:
-        """Returns the headers that carry the token. Raises `SpineError` if its file can't be read."""
+        """Returns the headers that carry the token. Raises `SpineError` if it is unreadable or malformed."""
         token = self.token
         if not token and self.file:
             try:
-                with open(self.file, encoding="utf-8") as file:
-                    token = file.read().strip()
-            except OSError as error:
+                token = read_text(self.file)
+            except (OSError, ValueError) as error:
                 raise SpineError(f"the token file can't be read: {error}") from error
-        return {"X-Consul-Token": token} if token else {}
+        token = (token or "").lstrip("\ufeff").strip()
+        if not (token.isascii() and token.isprintable()):
+            source = "the token" if self.token else f"the token in {self.file}"
+            raise SpineError(f"{source} has several lines or characters other than ASCII: give the token alone")
+        return {TOKEN_HEADER: token} if token else {}
 
     def __repr__(self) -> str:
         return "Credential(...)"

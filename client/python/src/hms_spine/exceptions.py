@@ -5,6 +5,9 @@
   subclass `NonePasses` if the reason is failed checks, not failed calls.
 - `Unavailable`: no registry server could answer. Repeat the call.
 - `Forbidden`: the token is missing, no longer valid, or lacks the right that the text names. Get another one.
+- `Hidden`: nothing was found, because the token may not read it. Both a `NotFound` and a `Forbidden`.
+- `Conflict`: a key doesn't have the expected index. Read it again.
+- `LockBusy`: another client still holds the lock after the timeout. `LockLost`: another one may hold it now. Stop.
 - Any other `SpineError`: the registry refused the request, or its response is invalid. The text contains the reason.
 """
 
@@ -48,10 +51,26 @@ class Forbidden(SpineError):
     """The registry refused the request because of the token, or because there is none. Nothing was written."""
 
 
+class Hidden(NotFound, Forbidden):
+    """Nothing was found, and the registry has left out what the token may not read."""
+
+
+class Conflict(SpineError):
+    """A key doesn't have the index that a compare-and-set expects. Nothing was written."""
+
+
+class LockBusy(SpineError):
+    """Another client still holds the lock at the end of the timeout."""
+
+
+class LockLost(SpineError):
+    """The lock is no longer held, so another client may hold it."""
+
+
 class Unavailable(SpineError):
     """No registry server answered, or none could decide. A write may or may not have been applied.
 
-    Every request of `Spine` can be repeated without harm, so repeat the call.
+    Repeat the call. After a write with `expected`, read first: the write may have changed the index.
     """
 
 

@@ -12,7 +12,9 @@ from urllib.parse import urlsplit
 
 from .version import will_do
 
-#: Seconds between two runs of an instance's check.
+#: Path that an instance's check requests by default, behind the instance's URL.
+CHECK_PATH = "/health"
+#: Default seconds between two runs of that check.
 CHECK_INTERVAL = 5
 #: Seconds that a run may take. Below the interval, so that a hanging service is noticed almost as fast as a dead one.
 CHECK_TIMEOUT = 2
@@ -92,6 +94,8 @@ class Registration:
     weight: int | None = None
     check: bool = True
     removed_after: str = REMOVED_AFTER
+    check_path: str = CHECK_PATH
+    check_interval: float = CHECK_INTERVAL
 
     def __post_init__(self) -> None:
         """Removes slashes at the end of the URL, so that they don't create another instance."""
@@ -120,10 +124,14 @@ class Registration:
         if self.weight is not None:
             body["Weights"] = {"Passing": _checked_weight(self.weight), "Warning": min(self.weight, 1)}
         if self.check:
+            if not self.check_path.startswith("/"):
+                raise ValueError(f"a check's path begins with a slash, not {self.check_path!r}")
+            if not 1 <= self.check_interval <= 86_400:
+                raise ValueError(f"a check's interval is from 1 to 86400 seconds, not {self.check_interval}")
             body["Check"] = {
-                "HTTP": self.url + "/health",
-                "Interval": f"{CHECK_INTERVAL}s",
-                "Timeout": f"{CHECK_TIMEOUT}s",
+                "HTTP": self.url + self.check_path,
+                "Interval": f"{self.check_interval:g}s",
+                "Timeout": f"{min(CHECK_TIMEOUT, self.check_interval):g}s",
                 "FailuresBeforeCritical": FAILURES_BEFORE_CRITICAL,
                 # The instance passes from its registration on, until its check fails.
                 "Status": "passing",

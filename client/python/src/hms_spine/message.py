@@ -1,14 +1,16 @@
 """Requests, responses and operations, without I/O.
 
-An *operation* is a generator. It yields requests, receives their responses, and returns the result for the caller. The
-same operations run in threads and in asyncio tasks, so each rule is written only once.
+An *operation* is a generator. It yields requests, receives their responses, and returns the result for the caller. A
+request that fails raises its `SpineError` at the `yield`. The same operations run in threads and in asyncio tasks, so
+each rule is written only once.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Generator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -31,12 +33,30 @@ class Request:
     body: bytes | None = None
     #: Seconds for which the server may delay the response of a blocking query until there is a change.
     wait: float = 0.0
+    #: Seconds to pause before the request is sent.
+    delay: float = 0.0
+    #: Seconds to wait for the response of one server, if that must be less than the client's timeout.
+    timeout: float | None = None
+
+    def after(self, index: int, wait: float) -> Request:
+        """Returns this request as a blocking query for changes after `index`. With 0, it is answered at once."""
+        return replace(self, query={**self.query, "index": str(index)}, wait=wait) if index else self
 
     @property
     def target(self) -> str:
         """Path and query string."""
         query = {**self.query, "wait": f"{self.wait:g}s"} if self.wait else self.query
         return self.path + ("?" + urlencode(query, quote_via=quote) if query else "")
+
+
+class Visibility(Enum):
+    """Completeness of a list in a response."""
+
+    ALL = auto()
+    #: The registry has left out rows that the token may not read.
+    FILTERED = auto()
+    #: The registry has access control, and doesn't tell a client without a token whether it has left out rows.
+    UNKNOWN = auto()
 
 
 @dataclass(frozen=True)
@@ -47,6 +67,14 @@ class Answer:
     body: bytes
     #: Index for the next blocking query, from the header `X-Consul-Index`; 0 if the response has none.
     index: int = 0
+    visibility: Visibility = Visibility.ALL
+    #: True if another server got the request before, and may have applied it.
+    is_repeat: bool = False
+
+    @property
+    def is_filtered(self) -> bool:
+        """True if the registry says that it has left out rows."""
+        return self.visibility is Visibility.FILTERED
 
     def json(self) -> Any:
         """Decodes the body as JSON. Raises `SpineError` if it isn't JSON."""

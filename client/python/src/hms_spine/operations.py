@@ -7,25 +7,37 @@ that other programs registered only there.
 
 from __future__ import annotations
 
-import base64
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from .balancer import choose, of_version, passing, sharing
-from .exceptions import NotFound, SpineError
+from . import keys
+from .balancer import choose, not_found, of_version, passing, sharing
+from .exceptions import Forbidden, SpineError, Unavailable
 from .instance import Instance, Registration
-from .message import Answer, Operation, Request
+from .message import Answer, Operation, Request, Visibility
 
 # Attempts at a compare-and-set of the key `services/NAME`, which other clients may change at the same time.
 _CAS_ATTEMPTS_MAX = 5
 
 
 def register(registration: Registration) -> Operation[None]:
-    """Registers an instance in the catalog, and writes its URL to the key."""
-    (yield _put("/v1/agent/service/register", registration.body())).done()
-    (yield Request("PUT", _key_path(registration.name), body=registration.url.encode())).done()
+    """Writes the URL of an instance to the key, and registers it in the catalog. Undoes both after a failure.
+
+    The key comes first, because its old value can be put back. An earlier registration can't be read completely.
+    """
+    body, key = registration.body(), _key(registration.name)
+    before = yield from keys.get(key)
+    try:
+        yield from keys.put(key, registration.url)
+        yield from _register_instance(registration.name, body)
+    except SpineError:
+        # The caller needs the first error. A registry that is still unavailable can't undo anything.
+        with suppress(SpineError):
+            yield from _restore_key(key, registration.url.encode(), before)
+        raise
 
 
 def repeat(registration: Registration) -> Operation[None]:
@@ -41,7 +53,8 @@ def repeat(registration: Registration) -> Operation[None]:
 def deregister(name: str, url: str | None = None) -> Operation[None]:
     """Deregisters the instance at `url`, or all instances of `name` without `url`."""
     url = url and url.rstrip("/")
-    instances = instances_in((yield health(name)))
+    answer = yield health(name)
+    instances = instances_in(answer)
     removed = [instance for instance in instances if url is None or instance.url == url]
     for instance in removed:
         # Node and ID together identify an instance. The same ID may exist on several nodes.
@@ -49,22 +62,24 @@ def deregister(name: str, url: str | None = None) -> Operation[None]:
         (yield _put("/v1/catalog/deregister", row)).done()
     remaining = [instance for instance in instances if instance not in removed]
     yield from _release_key(name, url, remaining)
+    if answer.is_filtered and not instances:
+        raise not_found(name, None, answer.visibility)
 
 
 def lookup(name: str, version: str | None = None) -> Operation[str]:
     """Returns the URL of an instance of `name` that passes its checks, chosen at random by weight."""
-    instances = instances_in((yield health(name)))
+    answer = yield health(name)
+    instances = instances_in(answer)
     if not instances and version is None:
-        return (yield from _lookup_key(name))
-    return choose(sharing(passing(name, of_version(name, instances, version)))).url
+        return (yield from _lookup_key(name, answer.visibility))
+    return choose(sharing(passing(name, of_version(name, instances, version, answer.visibility)))).url
 
 
-def health(name: str, index: int = 0, wait: float = 0.0) -> Request:
-    """Creates the request for all instances of `name` with their checks. With `index`, it is a blocking query."""
+def health(name: str) -> Request:
+    """Creates the request for all instances of `name` with their checks."""
     if not name:
         raise ValueError("a service needs a name")
-    query = {"index": str(index)} if index else {}
-    return Request("GET", f"/v1/health/service/{quote(name, safe='')}", query, wait=wait if index else 0.0)
+    return Request("GET", f"/v1/health/service/{quote(name, safe='')}")
 
 
 def instances_in(answer: Answer) -> list[Instance]:
@@ -76,11 +91,43 @@ def instances_in(answer: Answer) -> list[Instance]:
         raise SpineError(f"the response is not a list of instances, check the registry URL: {error!r}") from error
 
 
-def _lookup_key(name: str) -> Operation[str]:
-    entry = yield from _read_key(name)
+def _register_instance(name: str, body: dict[str, Any]) -> Operation[None]:
+    """Registers an instance in the catalog. Removes it if the outcome is unknown, unless it may have existed before."""
+    is_new = False
+    with suppress(Forbidden):
+        answer = yield health(name)
+        is_new = all(instance.id != body["ID"] for instance in instances_in(answer)) and not answer.is_filtered
+    try:
+        (yield _put("/v1/agent/service/register", body)).done()
+    except Unavailable:
+        if is_new:
+            with suppress(SpineError):
+                yield Request("PUT", "/v1/agent/service/deregister/" + quote(body["ID"], safe=""))
+        raise
+
+
+def _restore_key(key: str, written: bytes, before: keys.Entry | None) -> Operation[None]:
+    """Undoes the write of a key, unless another client has written it since."""
+    now = yield from keys.get(key)
+    if now is None or now == before or now.value != written:
+        return
+    if before is None:
+        yield from keys.delete(key, now.index)
+    else:
+        yield from keys.put(key, before.value, now.index, before.flags)
+
+
+def _lookup_key(name: str, visibility: Visibility) -> Operation[str]:
+    try:
+        entry = yield from _read_key(name)
+    except Forbidden:
+        if visibility is not Visibility.FILTERED:
+            raise
+        # The right that is missing first is the one to the instances.
+        entry = None
     url = entry and entry[0]
     if not url:
-        raise NotFound(f"no instance of {name!r} is registered")
+        raise not_found(name, None, visibility)
     return url
 
 
@@ -106,11 +153,8 @@ def _release_key(name: str, url: str | None, remaining: Sequence[Instance]) -> O
 
 def _read_key(name: str) -> Operation[tuple[str | None, int] | None]:
     """Returns the URL in the key `services/NAME`, and the key's ModifyIndex; `None` if the key doesn't exist."""
-    response = yield Request("GET", _key_path(name))
-    if response.status == 404:
-        return None
-    row = response.done().json()[0]
-    return _decode_url(base64.b64decode(row["Value"] or "")), row["ModifyIndex"]
+    entry = yield from keys.get(_key(name))
+    return None if entry is None else (_decode_url(entry.value), entry.index)
 
 
 def _put(path: str, body: dict[str, Any]) -> Request:
@@ -122,7 +166,7 @@ def _key(name: str) -> str:
 
 
 def _key_path(name: str) -> str:
-    return "/v1/kv/" + quote(_key(name))
+    return keys.path(_key(name))
 
 
 def _decode_url(value: bytes) -> str | None:

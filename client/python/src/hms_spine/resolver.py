@@ -12,9 +12,8 @@ from types import TracebackType
 from .breaker import BreakerPolicy
 from .exceptions import SpineError, trouble_of
 from .instance import Instance
-from .service import Service
+from .service import Service, Watch
 from .transport import CONNECT_TIMEOUT, Cut, Line, Transport
-from .watch import Watch
 
 
 class Resolver:
@@ -94,7 +93,7 @@ class Resolver:
             while not self._stop_requested.is_set():
                 try:
                     response = self._transport.request(watch.ask(time.monotonic()), self._connection)
-                    self._service.learn(watch.answered(response))
+                    self._service.learn(watch.answered(response), response.visibility)
                 except Cut:
                     break
                 except Exception as error:

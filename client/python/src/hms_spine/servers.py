@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import http.client
 import re
+import socket
+import ssl
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from .exceptions import Unavailable
-from .message import Answer, Request
+from .message import Answer, Request, Visibility
 from .tls import TlsFiles
 
 # Statuses after which the next server is asked. A server returns 500 if it has no leader or doesn't know the outcome. A
 # proxy returns 429 or 5xx if a server is overloaded or shuts down.
 _STATUSES_TO_RETRY = frozenset({429, 500, 502, 503, 504})
+
+# Errors after which the server has certainly not received the request.
+_ERRORS_BEFORE_SENDING = (ConnectionRefusedError, socket.gaierror, ssl.SSLCertVerificationError)
 
 # Largest delay that a server adds to the wait time of a blocking query, as a fraction of it. The delay is random, so
 # that not all queries end at the same time.
@@ -73,14 +78,15 @@ class Servers:
 
     def timeout(self, request: Request) -> float:
         """Returns the seconds to wait for the response of one server."""
-        return self._timeout + request.wait * (1 + _WAIT_JITTER)
+        timeout = self._timeout if request.timeout is None else min(self._timeout, request.timeout)
+        return timeout + request.wait * (1 + _WAIT_JITTER)
 
 
 class Round:
     """Attempts to send one request, to one server after the other.
 
-    Every request of this package has the same result if it is sent twice. Therefore all of them, including writes, are
-    repeated on the next server.
+    No request of this package does harm if it is sent twice. Therefore all of them, including writes, are repeated on
+    the next server. A compare-and-set may then fail because of its own first attempt, which `Answer.is_repeat` tells.
     """
 
     def __init__(self, servers: Servers, turns: Sequence[Server]) -> None:
@@ -88,28 +94,55 @@ class Round:
         self._servers = servers
         self._order = turns
         self._failures: list[str] = []
+        self._may_be_applied = False
 
     def __iter__(self) -> Iterator[Server]:
         return iter(self._order)
 
-    def settled_by(self, server: Server, answer: Answer) -> bool:
-        """Returns true if this response is final, and false if the next server must be asked."""
+    def settle(self, server: Server, answer: Answer) -> Answer | None:
+        """Returns the final response, or `None` if the next server must be asked."""
         if answer.status in _STATUSES_TO_RETRY:
             self._failures.append(f"{server.url}: {answer.status} {answer.text()[:200]}")
-            return False
+            self._may_be_applied |= answer.status != 429 and answer.text() != "No cluster leader"
+            return None
         self._servers.prefer(server)
-        return True
+        return replace(answer, is_repeat=self._may_be_applied)
 
     def failed(self, server: Server, error: Exception) -> None:
         """Records that this server didn't respond."""
-        self._failures.append(f"{server.url}: {str(error) or type(error).__name__}")
+        self._failures.append(f"{server.url}: {_describe(server, error)}")
+        self._may_be_applied |= not isinstance(error, _ERRORS_BEFORE_SENDING)
 
     def unavailable(self) -> Unavailable:
         """Creates the exception for the case that all servers failed. Its text contains the error of each."""
         return Unavailable("no registry server could answer, try again or check the URLs: " + "; ".join(self._failures))
 
 
-def index_of(headers: http.client.HTTPMessage) -> int:
-    """Returns the index in the header `X-Consul-Index`; 0 if it is missing or invalid."""
-    value = headers.get("X-Consul-Index", "")
-    return int(value) if re.fullmatch(r"[0-9]{1,20}", value) else 0
+def answer_of(response: http.client.HTTPResponse, body: bytes, *, has_token: bool) -> Answer:
+    """Converts a response. An index that is missing or invalid becomes 0."""
+    index = response.headers.get("X-Consul-Index", "")
+    visibility = Visibility.ALL
+    if response.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true":
+        visibility = Visibility.FILTERED
+    elif response.headers.get("X-Consul-Default-ACL-Policy") == "deny" and not has_token:
+        visibility = Visibility.UNKNOWN
+    return Answer(response.status, body, int(index) if re.fullmatch(r"[0-9]{1,20}", index) else 0, visibility)
+
+
+def _describe(server: Server, error: Exception) -> str:
+    """Describes a failed attempt. Names a wrong scheme or port instead of the bytes that it has caused."""
+    ports = "the HTTP API usually has port 8500 for http:// and 8501 for https://"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"{error.strerror}; check ca_file and server_name"
+    if isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+        return f"this port doesn't speak TLS; {ports}"
+    if isinstance(error, (http.client.RemoteDisconnected, ConnectionResetError, ssl.SSLEOFError)):
+        return f"the connection was closed without a response; {ports}"
+    if isinstance(error, http.client.BadStatusLine):
+        # An alert of TLS begins with these bytes, and a frame of HTTP/2 with its length in three bytes.
+        if str(error).startswith("\x15\x03"):
+            return f"this port speaks TLS; {ports}"
+        if str(error).startswith("\x00\x00"):
+            return f"this is the gRPC port; {ports}"
+        return f"the response isn't HTTP; {ports}"
+    return str(error) or type(error).__name__

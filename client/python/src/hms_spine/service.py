@@ -15,6 +15,9 @@ from .balancer import choose, of_version, passing, sharing
 from .breaker import Breaker, BreakerPolicy
 from .exceptions import CircuitOpen, NonePasses, SpineError, Unavailable
 from .instance import Instance
+from .message import Answer, Visibility
+from .operations import health, instances_in
+from .watch import Queries
 
 
 class Service:
@@ -32,8 +35,9 @@ class Service:
         self._instances: tuple[Instance, ...] | None = None
         self._breakers: dict[tuple[str, str, str], Breaker] = {}
         self._trouble: SpineError | None = None
+        self._visibility = Visibility.ALL
 
-    def learn(self, instances: Sequence[Instance]) -> None:
+    def learn(self, instances: Sequence[Instance], visibility: Visibility = Visibility.ALL) -> None:
         """Replaces the known instances by those that the registry returned."""
         with self._lock:
             failing = {_key(instance) for instance in self._instances or () if not instance.passing}
@@ -46,6 +50,7 @@ class Service:
                 breakers[key] = known or Breaker(self._policy)
             self._instances = tuple(instances)
             self._breakers = breakers
+            self._visibility = visibility
             self._trouble = None
 
     def lost(self, trouble: SpineError) -> None:
@@ -109,7 +114,8 @@ class Service:
         return self._instances
 
     def _healthy(self, version: str | None) -> Sequence[Instance]:
-        return passing(self.name, of_version(self.name, self._known_instances(), version), NonePasses)
+        instances = self._known_instances()
+        return passing(self.name, of_version(self.name, instances, version, self._visibility), NonePasses)
 
     def _awaiting_probe(self, healthy: Sequence[Instance], now: float) -> Instance | None:
         """Returns the first instance whose breaker awaits a probe, regardless of its weight."""
@@ -122,6 +128,20 @@ class Service:
 
     def _raise_open(self) -> NoReturn:
         raise CircuitOpen(self.name, self._policy.failures, self._policy.failures)
+
+
+class Watch(Queries):
+    """Progress of one resolver in following a service."""
+
+    def __init__(self, name: str) -> None:
+        """Starts before the first query."""
+        super().__init__(health(name))
+
+    def answered(self, answer: Answer) -> list[Instance]:
+        """Returns the instances in the response. Raises `SpineError` if it has another content: then call `failed`."""
+        instances = instances_in(answer)
+        self.advance(answer)
+        return instances
 
 
 def _key(instance: Instance) -> tuple[str, str, str]:

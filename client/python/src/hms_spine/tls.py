@@ -20,13 +20,8 @@ class TlsFiles:
     certificate: str | None = None
     #: Private key of that certificate. `None`: it is in the same file. Only its owner may read the file.
     key: str | None = None
-
-    @classmethod
-    def given(cls, ca: str | None, certificate: str | None, key: str | None) -> TlsFiles:
-        """Returns the files of these arguments, or of `REG_CA_FILE`, `REG_CLIENT_CERT` and `REG_CLIENT_KEY`."""
-        if certificate is None and key is None:
-            certificate, key = os.getenv("REG_CLIENT_CERT") or None, os.getenv("REG_CLIENT_KEY") or None
-        return cls(ca or os.getenv("REG_CA_FILE") or None, certificate, key)
+    #: Name that the servers' certificates must have. `None`: the host in the URL.
+    server_name: str | None = None
 
     def context(self) -> ssl.SSLContext:
         """Reads the files. Raises `OSError` if one is missing or unusable."""

@@ -14,10 +14,10 @@ import socket
 import threading
 from collections.abc import Mapping
 
-from .credential import Credential
+from .credential import TOKEN_HEADER, Credential
 from .exceptions import SpineError
 from .message import Answer, Operation, Request, T
-from .servers import Server, Servers, index_of
+from .servers import Server, Servers, answer_of
 
 #: Seconds to wait for a connection. Short, because the next server may answer.
 CONNECT_TIMEOUT = 2.0
@@ -32,7 +32,7 @@ _READ_BYTES = 64 * 1024
 
 
 class Cut(Exception):
-    """Request ended by `Line.cut`. Only the resolver that called `cut` gets this exception."""
+    """Request ended by `Line.cut`. Only the resolver or the lock that called `cut` gets this exception."""
 
 
 class Line:
@@ -42,19 +42,24 @@ class Line:
         """Creates a connection without a socket."""
         self._lock = threading.Lock()
         self._socket: socket.socket | None = None
-        self._is_cut = False
+        self._was_cut = threading.Event()
 
     def attach(self, connected: socket.socket | None) -> None:
         """Sets the socket that `cut` shuts down; `None` if there is none. Raises `Cut` if `cut` was called before."""
         with self._lock:
-            if self._is_cut:
+            if self._was_cut.is_set():
                 raise Cut
             self._socket = connected
+
+    def pause(self, seconds: float) -> None:
+        """Waits. Raises `Cut` as soon as `cut` is called."""
+        if self._was_cut.wait(seconds):
+            raise Cut
 
     def cut(self) -> None:
         """Ends the current request and every later one."""
         with self._lock:
-            self._is_cut = True
+            self._was_cut.set()
             if self._socket is not None:
                 try:
                     self._socket.shutdown(socket.SHUT_RDWR)
@@ -70,19 +75,27 @@ class Transport:
         self._servers = servers
         self._credential = credential
 
-    def run(self, operation: Operation[T]) -> T:
-        """Sends all requests of an operation, and returns its result."""
+    def run(self, operation: Operation[T], line: Line | None = None) -> T:
+        """Sends all requests of an operation, and returns its result. Raises `Cut` like `request`."""
         try:
             request = next(operation)
             while True:
-                request = operation.send(self.request(request))
+                try:
+                    answer = self.request(request, line)
+                except SpineError as error:
+                    request = operation.throw(error)
+                else:
+                    request = operation.send(answer)
         except StopIteration as end:
             result: T = end.value
             return result
+        finally:
+            operation.close()
 
     def request(self, request: Request, line: Line | None = None) -> Answer:
         """Returns the first usable response. Raises `Cut` if another thread calls `line.cut`."""
         line = line or Line()
+        line.pause(request.delay)
         timeout = self._servers.timeout(request)
         headers = {**HEADERS, **self._credential.headers()}
         attempts = self._servers.round()
@@ -93,29 +106,27 @@ class Transport:
                 line.attach(None)  # raises `Cut` if `cut` caused this error, and not the server
                 attempts.failed(server, error)
                 continue
-            if attempts.settled_by(server, response):
-                return response
+            if answer := attempts.settle(server, response):
+                return answer
         raise attempts.unavailable()
 
 
 def _send(server: Server, request: Request, headers: Mapping[str, str], timeout: float, line: Line) -> Answer:
-    connection = _create_connection(server)
+    connection = http.client.HTTPConnection(server.host, server.port, timeout=CONNECT_TIMEOUT)
     try:
         connection.connect()
+        if server.secure:
+            # `HTTPSConnection` can't verify another name than the host's.
+            name = server.tls.server_name or server.host
+            connection.sock = server.tls.context().wrap_socket(connection.sock, server_hostname=name)
+            connection.default_port = http.client.HTTPS_PORT
         connection.sock.settimeout(timeout)
         line.attach(connection.sock)
         connection.request(request.method, server.prefix + request.target, body=request.body, headers=headers)
         response = connection.getresponse()
-        return Answer(response.status, _read_body(server, response), index_of(response.headers))
+        return answer_of(response, _read_body(server, response), has_token=TOKEN_HEADER in headers)
     finally:
         connection.close()
-
-
-def _create_connection(server: Server) -> http.client.HTTPConnection:
-    if server.secure:
-        context = server.tls.context()
-        return http.client.HTTPSConnection(server.host, server.port, timeout=CONNECT_TIMEOUT, context=context)
-    return http.client.HTTPConnection(server.host, server.port, timeout=CONNECT_TIMEOUT)
 
 
 def _read_body(server: Server, response: http.client.HTTPResponse) -> bytes:

@@ -1,4 +1,4 @@
-"""Blocking queries that follow the changes of one service. Pure: the caller sends them, and passes the current time.
+"""Blocking queries that follow a service or keys. Pure: the caller sends them, and passes the current time.
 
 Each query contains the index of the last response. The registry responds as soon as it has a newer index. One query is
 always open, so a change arrives without delay.
@@ -8,14 +8,12 @@ from __future__ import annotations
 
 import random
 
-from .instance import Instance
 from .message import Answer, Request
-from .operations import health, instances_in
 
 #: Seconds for which the registry may delay its response. A server that fails silently is noticed up to this much later.
 WAIT = 20.0
 
-# Shortest time between two queries in seconds. It limits a service that changes constantly to 20 queries a second.
+# Shortest time between two queries in seconds. It limits a watch of constant changes to 20 queries a second.
 _QUERY_INTERVAL_MIN = 0.05
 
 # Seconds to wait after a failure. The time doubles with each further failure, up to the maximum.
@@ -26,12 +24,12 @@ _RETRY_PAUSE_MAX = 2.0
 _POLL_INTERVAL = 5.0
 
 
-class Watch:
-    """Progress of one resolver in following a service."""
+class Queries:
+    """Progress in repeating one request as a blocking query."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, request: Request) -> None:
         """Starts without an index, so that the first query is answered at once."""
-        self._name = name
+        self._request = request
         self._index = 0
         self._queried_at = 0.0
         self._failures = 0
@@ -39,15 +37,13 @@ class Watch:
     def ask(self, now: float) -> Request:
         """Returns the next query. After a failure it doesn't block, so that a recovered registry is noticed at once."""
         self._queried_at = now
-        return health(self._name, 0 if self._failures else self._index, WAIT)
+        return self._request.after(0 if self._failures else self._index, WAIT)
 
-    def answered(self, answer: Answer) -> list[Instance]:
-        """Returns the instances in the response. Raises `SpineError` if it has another content: then call `failed`."""
-        instances = instances_in(answer)
+    def advance(self, answer: Answer) -> None:
+        """Records a usable response."""
         # The new index may be lower: a registry that lost its data counts from the beginning again.
         self._index = answer.index
         self._failures = 0
-        return instances
 
     def failed(self) -> None:
         """Records that there was no response, or an unusable one."""

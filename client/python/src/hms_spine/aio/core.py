@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager
 
-from .. import core, operations, secrets
+from .. import core, keys, operations, secrets
 from ..breaker import BREAKER, BreakerPolicy
-from ..credential import Credential
-from ..instance import REPEATED_REMOVED_AFTER, Registration
+from ..instance import CHECK_INTERVAL, CHECK_PATH, REMOVED_AFTER, REPEATED_REMOVED_AFTER, Registration
+from ..keys import Entry
+from ..place import TTL, Place
 from ..servers import Servers
-from ..tls import TlsFiles
+from ..settings import Settings
+from .lock import Lock, locked
 from .resolver import Resolver
 from .serving import Serving
 from .transport import Transport
@@ -23,7 +26,7 @@ class Spine:
 
     def __init__(
         self,
-        reg: str | Sequence[str] = core.REG_URL,
+        reg: str | Sequence[str] | None = None,
         *,
         timeout: float = core.TIMEOUT,
         token: str | None = None,
@@ -31,15 +34,21 @@ class Spine:
         ca_file: str | None = None,
         client_cert: str | None = None,
         client_key: str | None = None,
+        server_name: str | None = None,
+        context: str | None = None,
     ) -> None:
-        """Creates a client.
-
-        `reg`: URL of a server, or URLs of several servers of one cluster. `timeout`: seconds to wait for the response
-        of one server. `token`: credential of the requests, if the cluster needs one. `token_file`: a file that holds it
-        and may be replaced at any time. The environment can set both.
-        """
-        tls = TlsFiles.given(ca_file, client_cert, client_key)
-        self._transport = Transport(Servers(reg, timeout, tls), Credential.given(token, token_file))
+        """Creates a client. What isn't given comes from the variables and the context of the command line."""
+        settings = Settings.given(
+            reg,
+            context_name=context,
+            token=token,
+            token_file=token_file,
+            ca_file=ca_file,
+            client_cert=client_cert,
+            client_key=client_key,
+            server_name=server_name,
+        )
+        self._transport = Transport(Servers(settings.urls, timeout, settings.tls), settings.credential)
 
     async def register(
         self,
@@ -50,9 +59,11 @@ class Spine:
         version: str | None = None,
         weight: int | None = None,
         check: bool = True,
+        check_path: str = CHECK_PATH,
+        check_interval: float = CHECK_INTERVAL,
     ) -> None:
         """Registers an instance of `name` at `url`. A repeated call changes its version, weight or check."""
-        registration = Registration(name, url, id, version, weight, check)
+        registration = Registration(name, url, id, version, weight, check, REMOVED_AFTER, check_path, check_interval)
         await self._transport.run(operations.register(registration))
 
     def serving(
@@ -64,12 +75,16 @@ class Spine:
         version: str | None = None,
         weight: int | None = None,
         check: bool = True,
+        check_path: str = CHECK_PATH,
+        check_interval: float = CHECK_INTERVAL,
     ) -> Serving:
         """Registers an instance for the length of an `async with` block, and deregisters it at the end.
 
         A task repeats the registration while the block runs.
         """
-        registration = Registration(name, url, id, version, weight, check, REPEATED_REMOVED_AFTER)
+        registration = Registration(
+            name, url, id, version, weight, check, REPEATED_REMOVED_AFTER, check_path, check_interval
+        )
         return Serving(self._transport, registration)
 
     async def deregister(self, name: str, url: str | None = None) -> None:
@@ -86,6 +101,38 @@ class Spine:
     def resolver(self, name: str, *, breaker: BreakerPolicy = BREAKER) -> Resolver:
         """Creates a `Resolver`, which caches the instances of `name` for programs that call it often."""
         return Resolver(self._transport, name, breaker)
+
+    async def get(self, key: str) -> Entry | None:
+        """Returns a key with its value and its index; `None` if it doesn't exist."""
+        return await self._transport.run(keys.get(key))
+
+    async def put(self, key: str, value: bytes | str, *, expected: int | None = None) -> None:
+        """Stores a value."""
+        await self._transport.run(keys.put(key, value, expected))
+
+    async def delete(self, key: str, *, expected: int | None = None) -> None:
+        """Deletes a key. Succeeds if it doesn't exist. `expected`: as for `put`."""
+        await self._transport.run(keys.delete(key, expected))
+
+    async def list_keys(self, prefix: str = "") -> dict[str, Entry]:
+        """Returns the keys that begin with `prefix` and that the token may read, in their order."""
+        return await self._transport.run(keys.below(prefix))
+
+    async def watch(self, key: str) -> AsyncIterator[Entry | None]:
+        """Yields the entry of a key at once, and again after each change; `None` while the key doesn't exist."""
+        watch = keys.watch(key)
+        while True:
+            yield await self._transport.run(watch.change())
+
+    async def watch_prefix(self, prefix: str) -> AsyncIterator[dict[str, Entry]]:
+        """Yields the result of `list_keys` at once, and again after each change, as `watch` does for one key."""
+        watch = keys.watch_prefix(prefix)
+        while True:
+            yield await self._transport.run(watch.change())
+
+    def lock(self, name: str, *, timeout: float | None = None, ttl: float = TTL) -> AbstractAsyncContextManager[Lock]:
+        """Waits for a lock, holds it for the length of an `async with` block, and releases it."""
+        return locked(self._transport, Place(name, ttl), timeout)
 
     async def secret(self, name: str, *, version: int | None = None) -> bytes:
         """Returns the value of a secret: the newest version, or an older one by its number."""

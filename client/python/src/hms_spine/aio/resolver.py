@@ -11,8 +11,7 @@ from types import TracebackType
 from ..breaker import BreakerPolicy
 from ..exceptions import SpineError, trouble_of
 from ..instance import Instance
-from ..service import Service
-from ..watch import Watch
+from ..service import Service, Watch
 from .transport import Transport
 
 
@@ -103,7 +102,7 @@ class _Follower:
             while True:
                 try:
                     response = await transport.request(watch.ask(time.monotonic()))
-                    service.learn(watch.answered(response))
+                    service.learn(watch.answered(response), response.visibility)
                 except Exception as error:
                     # Includes unexpected exceptions: `trouble` reports them, and the task tries again.
                     watch.failed()

@@ -13,9 +13,10 @@ from collections.abc import Mapping
 from typing import cast
 
 from .. import transport as bounds
-from ..credential import Credential
+from ..credential import TOKEN_HEADER, Credential
+from ..exceptions import SpineError
 from ..message import Answer, Operation, Request, T
-from ..servers import Server, Servers, index_of
+from ..servers import Server, Servers, answer_of
 from ..transport import CONNECT_TIMEOUT, HEADERS, too_long
 
 _HEAD_BYTES_MAX = 64 * 1024
@@ -35,13 +36,21 @@ class Transport:
         try:
             request = next(operation)
             while True:
-                request = operation.send(await self.request(request))
+                try:
+                    answer = await self.request(request)
+                except SpineError as error:
+                    request = operation.throw(error)
+                else:
+                    request = operation.send(answer)
         except StopIteration as end:
             result: T = end.value
             return result
+        finally:
+            operation.close()
 
     async def request(self, request: Request) -> Answer:
         """Returns the first usable response. Closes the connection if the task is cancelled."""
+        await asyncio.sleep(request.delay)
         timeout = self._servers.timeout(request)
         headers = {**HEADERS, **self._credential.headers()}
         attempts = self._servers.round()
@@ -51,18 +60,19 @@ class Transport:
             except (OSError, EOFError, http.client.HTTPException, asyncio.TimeoutError) as error:
                 attempts.failed(server, error)
                 continue
-            if attempts.settled_by(server, response):
-                return response
+            if answer := attempts.settle(server, response):
+                return answer
         raise attempts.unavailable()
 
 
 async def _send(server: Server, request: Request, headers: Mapping[str, str], timeout: float) -> Answer:
     tls = server.tls.context() if server.secure else None
-    connecting = asyncio.open_connection(server.host, server.port, ssl=tls, limit=_HEAD_BYTES_MAX)
+    name = server.tls.server_name if server.secure else None
+    connecting = asyncio.open_connection(server.host, server.port, ssl=tls, server_hostname=name, limit=_HEAD_BYTES_MAX)
     reader, writer = await asyncio.wait_for(connecting, CONNECT_TIMEOUT)
     try:
         writer.write(_encode(server, request, headers))
-        return await asyncio.wait_for(_read_response(server, reader), timeout)
+        return await asyncio.wait_for(_read_response(server, reader, TOKEN_HEADER in headers), timeout)
     finally:
         # No data is left to send, so there is no need to wait until the connection is closed.
         writer.close()
@@ -78,9 +88,13 @@ def _encode(server: Server, request: Request, common: Mapping[str, str]) -> byte
     return "\r\n".join([*lines, "", ""]).encode("ascii") + body
 
 
-async def _read_response(server: Server, reader: asyncio.StreamReader) -> Answer:
+async def _read_response(server: Server, reader: asyncio.StreamReader, has_token: bool) -> Answer:
     try:
         head = await reader.readuntil(b"\r\n\r\n")
+    except asyncio.IncompleteReadError as error:
+        # Raises what the client for threads raises if these bytes aren't the beginning of a response.
+        _parse(error.partial)
+        raise
     except asyncio.LimitOverrunError as error:
         raise http.client.HTTPException(f"the response headers are longer than {_HEAD_BYTES_MAX} bytes") from error
     response = _parse(head)
@@ -91,7 +105,7 @@ async def _read_response(server: Server, reader: asyncio.StreamReader) -> Answer
     else:
         # The body is chunked or has no length. It ends with the connection: every request sends `Connection: close`.
         body = _parse(head + await _read_to_end(server, reader)).read()
-    return Answer(response.status, body, index_of(response.headers))
+    return answer_of(response, body, has_token=has_token)
 
 
 async def _read_to_end(server: Server, reader: asyncio.StreamReader) -> bytes:

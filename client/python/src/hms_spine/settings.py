@@ -1,0 +1,141 @@
+"""Settings of a client. Each comes from the first of these that has it: argument, variable, context, default."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from . import context
+from .credential import Credential
+from .tls import TlsFiles
+
+DEFAULT_URL = "http://localhost:8500"
+
+# Variables of this package alone, by the variable of the command line that they take precedence over.
+_OWN_VARIABLES = {
+    "SPINE_URL": "REG_URL",
+    "SPINE_CA_FILE": "REG_CA_FILE",
+    "SPINE_CLIENT_CERT": "REG_CLIENT_CERT",
+    "SPINE_CLIENT_KEY": "REG_CLIENT_KEY",
+}
+
+#: Settings from one source, by the names of their variables.
+_Layer = Mapping[str, str]
+
+
+@dataclass(frozen=True)
+class Settings:
+    """Servers of a cluster, and what a client needs to talk to them."""
+
+    urls: Sequence[str]
+    tls: TlsFiles
+    credential: Credential
+
+    @classmethod
+    def given(
+        cls,
+        reg: str | Sequence[str] | None,
+        *,
+        context_name: str | None,
+        token: str | None,
+        token_file: str | None,
+        ca_file: str | None,
+        client_cert: str | None,
+        client_key: str | None,
+        server_name: str | None,
+    ) -> Settings:
+        """Completes the arguments of `Spine`. Raises `ValueError` if a context that was named can't be read."""
+        arguments = {
+            "SPINE_TOKEN": token,
+            "SPINE_TOKEN_FILE": token_file,
+            "SPINE_CA_FILE": ca_file,
+            "SPINE_CLIENT_CERT": client_cert,
+            "SPINE_CLIENT_KEY": client_key,
+            "SPINE_TLS_SERVER_NAME": server_name,
+        }
+        own_variables = {key: os.getenv(name) for key, name in _OWN_VARIABLES.items()}
+        layers = [_without_empty(layer) for layer in (arguments, own_variables, os.environ)]
+
+        urls: Sequence[str] | None = None if reg is None else [reg] if isinstance(reg, str) else list(reg)
+        if urls is None and (listed := _first(layers, "SPINE_URL")):
+            urls = _split(listed)
+        addresses = _split(_first(layers, "SPINE_ADDR") or "")
+        cluster = _context(context_name, urls, addresses)
+        layers.append(cluster)
+
+        ca = _first(layers, "SPINE_CA_FILE")
+        if urls is None:
+            urls = _urls(cluster, addresses, has_ca=ca is not None)
+        certificate, key = _pair(layers, "SPINE_CLIENT_CERT", "SPINE_CLIENT_KEY")
+        tls = TlsFiles(ca, certificate, key, _first(layers, "SPINE_TLS_SERVER_NAME"))
+        return cls(urls, tls, Credential(*_pair(layers, "SPINE_TOKEN", "SPINE_TOKEN_FILE")))
+
+
+def _context(name: str | None, urls: Sequence[str] | None, addresses: Sequence[str]) -> _Layer:
+    """Returns the context to use beside the URLs, or else the gRPC addresses, that were given."""
+    if name:
+        return context.named(name)
+    if variable := os.getenv("SPINE_CONTEXT", "").strip():
+        # The container image names a file that only a server with an identity has.
+        return {} if "/" in variable and not os.path.lexists(variable) else context.named(variable)
+    current = context.current()
+    # The credential of a context that nobody named goes neither to other hosts nor over a network in plain text.
+    if not _hosts(addresses if urls is None else urls) <= _hosts_of(current):
+        return {}
+    if "SPINE_CA_FILE" in current and any(_is_plain_and_remote(url) for url in urls or ()):
+        return {}
+    return current
+
+
+def _urls(cluster: _Layer, addresses: Sequence[str], *, has_ca: bool) -> Sequence[str]:
+    """Returns the URLs of the context, or those of the default HTTP ports on the hosts of the gRPC addresses."""
+    if "SPINE_URL" in cluster and _hosts(addresses) <= _hosts_of(cluster):
+        return _split(cluster["SPINE_URL"])
+    addresses = addresses or _split(cluster.get("SPINE_ADDR", ""))
+    if not addresses:
+        return [DEFAULT_URL]
+    form = "https://{}:8501" if has_ca or addresses[0].startswith("https://") else "http://{}:8500"
+    return [form.format(f"[{host}]" if ":" in host else host) for host in map(_host, addresses)]
+
+
+def _is_plain_and_remote(url: str) -> bool:
+    if urlsplit(url).scheme == "https":
+        return False
+    try:
+        return not ipaddress.ip_address(_host(url)).is_loopback
+    except ValueError:
+        return _host(url) != "localhost"
+
+
+def _hosts_of(cluster: _Layer) -> set[str]:
+    return _hosts(_split(cluster.get("SPINE_URL", "")) + _split(cluster.get("SPINE_ADDR", "")))
+
+
+def _hosts(addresses: Sequence[str]) -> set[str]:
+    return {_host(address) for address in addresses}
+
+
+def _host(address: str) -> str:
+    return urlsplit(address if "://" in address else "//" + address).hostname or ""
+
+
+def _split(listed: str) -> list[str]:
+    return [item.strip() for item in listed.split(",") if item.strip()]
+
+
+def _without_empty(layer: Mapping[str, str | None]) -> _Layer:
+    # Compose files and systemd units often leave a variable empty.
+    return {key: value for key, value in layer.items() if value and value.strip()}
+
+
+def _first(layers: Sequence[_Layer], key: str) -> str | None:
+    return next((layer[key] for layer in layers if key in layer), None)
+
+
+def _pair(layers: Sequence[_Layer], one: str, other: str) -> tuple[str | None, str | None]:
+    """Returns two settings that belong together, from the first source that has one of them."""
+    layer = next((layer for layer in layers if one in layer or other in layer), {})
+    return layer.get(one), layer.get(other)

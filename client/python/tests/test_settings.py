@@ -1,0 +1,97 @@
+"""Tests of the sources of a client's settings, and of their precedence."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from hms_spine.credential import Credential
+from hms_spine.settings import Settings
+from hms_spine.tls import TlsFiles
+
+PROD = """\ufeff# A comment
+SPINE_ADDR=https://n1:8502,n2:8502
+SPINE_URL=https://n1:9501,https://n2:9501\r
+SPINE_TOKEN_FILE=token
+SPINE_CA_FILE=/etc/ca.pem
+SPINE_OF_A_LATER_RELEASE=1
+"""
+
+
+def given(reg: str | None = None, **arguments: Any) -> Settings:
+    names = ("context_name", "token", "token_file", "ca_file", "client_cert", "client_key", "server_name")
+    return Settings.given(reg, **{name: arguments.get(name) for name in names})
+
+
+@pytest.fixture
+def prod(tmp_path: Path) -> Path:
+    """Directory of the current context."""
+    directory = tmp_path / "config/spine/contexts/prod"
+    directory.mkdir(parents=True)
+    (directory / "context.env").write_bytes(PROD.encode())
+    (tmp_path / "config/spine/current-context").write_text("prod\n")
+    return directory
+
+
+def test_without_any_setting_the_registry_is_on_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SPINE_URL", " ")
+    assert given() == Settings(["http://localhost:8500"], TlsFiles(), Credential())
+
+
+def test_the_current_context_gives_everything(prod: Path) -> None:
+    urls = ["https://n1:9501", "https://n2:9501"]
+    assert given() == Settings(urls, TlsFiles("/etc/ca.pem"), Credential(file=str(prod / "token")))
+
+
+def test_arguments_precede_variables_and_those_the_context(prod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SPINE_CA_FILE", "SPINE_TOKEN", "SPINE_TLS_SERVER_NAME"):
+        monkeypatch.setenv(name, "variable")
+    assert (given().tls, given().credential) == (TlsFiles("variable", server_name="variable"), Credential("variable"))
+    monkeypatch.setenv("REG_CA_FILE", "own")
+    assert given().tls.ca == "own"
+    assert given(ca_file="argument").tls.ca == "argument"
+    assert given(token_file="argument").credential == Credential(file="argument")
+    monkeypatch.setenv("SPINE_URL", "https://a:1, https://b:1")
+    assert given().urls == ["https://a:1", "https://b:1"]
+    monkeypatch.setenv("REG_URL", "https://c:1")
+    assert given().urls == ["https://c:1"]
+
+
+@pytest.mark.parametrize(
+    ("url", "is_used"), [("https://N2:8501", True), ("https://other:8501", False), ("http://n1:8500", False)]
+)
+def test_the_token_of_the_current_context_goes_only_to_its_cluster(prod: Path, url: str, is_used: bool) -> None:
+    assert (given(url).credential != Credential()) == is_used
+    assert given(url, context_name="prod").credential == Credential(file=str(prod / "token"))
+
+
+@pytest.mark.parametrize(
+    ("addresses", "urls", "is_used"),
+    [
+        ("n2", ["https://n1:9501", "https://n2:9501"], True),
+        ("n1,other:8502", ["http://n1:8500", "http://other:8500"], False),
+        ("https://[::1]:8502,b", ["https://[::1]:8501", "https://b:8501"], False),
+    ],
+)
+def test_grpc_addresses_name_the_hosts(
+    prod: Path, monkeypatch: pytest.MonkeyPatch, addresses: str, urls: list[str], is_used: bool
+) -> None:
+    monkeypatch.setenv("SPINE_ADDR", addresses)
+    assert (given().urls, given().credential != Credential()) == (urls, is_used)
+
+
+def test_a_context_that_was_named_must_be_readable(prod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SPINE_CONTEXT", "prdo")
+    with pytest.raises(ValueError, match="the context 'prdo' can't be read"):
+        given()
+    (prod / "context.env").write_text("\nnonsense\n")
+    with pytest.raises(ValueError, match="line 2 of .*context.env isn't KEY=VALUE"):
+        given(context_name=str(prod / "context.env"))
+
+
+@pytest.mark.parametrize("name", ["none", "./absent/context.env"])
+def test_none_and_a_missing_file_stand_for_no_context(prod: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setenv("SPINE_CONTEXT", name)
+    assert given() == Settings(["http://localhost:8500"], TlsFiles(), Credential())
