@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -82,12 +81,10 @@ def _context(name: str | None, urls: Sequence[str] | None, addresses: Sequence[s
         # The container image names a file that only a server with an identity has.
         return {} if "/" in variable and not os.path.lexists(variable) else context.named(variable)
     current = context.current()
-    # The credential of a context that nobody named goes neither to other hosts nor over a network in plain text.
-    if not _hosts(addresses if urls is None else urls) <= _hosts_of(current):
-        return {}
-    if "SPINE_CA_FILE" in current and any(_is_plain_and_remote(url) for url in urls or ()):
-        return {}
-    return current
+    # The credential of a context that nobody named goes neither to other hosts nor out in plain text.
+    given = addresses if urls is None else urls
+    drops_tls = "SPINE_CA_FILE" in current and any(address.lower().startswith("http://") for address in given)
+    return current if _hosts(given) <= _hosts_of(current) and not drops_tls else {}
 
 
 def _urls(cluster: _Layer, addresses: Sequence[str], *, has_ca: bool) -> Sequence[str]:
@@ -99,15 +96,6 @@ def _urls(cluster: _Layer, addresses: Sequence[str], *, has_ca: bool) -> Sequenc
         return [DEFAULT_URL]
     form = "https://{}:8501" if has_ca or addresses[0].startswith("https://") else "http://{}:8500"
     return [form.format(f"[{host}]" if ":" in host else host) for host in map(_host, addresses)]
-
-
-def _is_plain_and_remote(url: str) -> bool:
-    if urlsplit(url).scheme == "https":
-        return False
-    try:
-        return not ipaddress.ip_address(_host(url)).is_loopback
-    except ValueError:
-        return _host(url) != "localhost"
 
 
 def _hosts_of(cluster: _Layer) -> set[str]:
